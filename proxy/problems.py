@@ -457,8 +457,8 @@ QUERY_TIMEOUT: Final = ProblemKind(
 JOURNAL_UNREADABLE: Final = ProblemKind(
     "journal_unreadable",
     503,
-    "The events after this cursor are damaged, or in an archive that the reader can't read. Ask an"
-    " operator to check the reader's log, and then retry with the same cursor.",
+    "The events that this request reads are damaged, or in an archive that the reader can't read."
+    " Ask an operator to check the reader's log, and then retry with the same cursor, if any.",
 )
 TOO_MANY_REQUESTS: Final = ProblemKind(
     "too_many_requests",

@@ -88,6 +88,21 @@ class TipQuery(Struct, frozen=True, array_like=True, tag=46):
     after_sequence: int
 
 
+class CallerQuery(Struct, frozen=True, array_like=True, tag=47):
+    """Get the client that requested a payment, which only the journal has. Always linearizable."""
+
+    account_id: str
+    """The payer; of a transaction, the first."""
+    transaction_id: str
+
+
+class CallerResponse(Struct, frozen=True, array_like=True, tag=47):
+    """The client that requested a payment."""
+
+    name: str | None
+    """Empty without authentication. None if the search missed the event among fenced frames."""
+
+
 class FeedResponse(Struct, frozen=True, array_like=True, tag=45):
     """Public events in the order of their journal."""
 

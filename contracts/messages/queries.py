@@ -16,7 +16,7 @@ from contracts.limits import (
 )
 from contracts.messages.changes import Change, Kind
 from contracts.messages.commands import NO_LIMITS, AccountStatus, Limits, Refund, Terms
-from contracts.messages.feed import FeedQuery, FeedResponse, TipQuery
+from contracts.messages.feed import CallerQuery, CallerResponse, FeedQuery, FeedResponse, TipQuery
 from contracts.rejections import Rejection
 
 Consistency = Literal["linearizable", "stale"]
@@ -299,6 +299,7 @@ Query = (
     | TotalsQuery
     | FeedQuery
     | TipQuery
+    | CallerQuery
     | FundsQuery
     | HoldQuery
     | HoldsQuery
@@ -694,6 +695,7 @@ Response = (
     | ClockResponse
     | TotalsResponse
     | FeedResponse
+    | CallerResponse
     | FundsResponse
     | HoldResponse
     | HoldsResponse

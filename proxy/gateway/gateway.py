@@ -18,6 +18,7 @@ from contracts.identifiers import IdempotencyKey
 from contracts.limits import OUTCOMES_QUERY_KEYS_MAX, SEQUENCE_WAIT_MS
 from contracts.messages.batches import COMPLETED, DUPLICATE
 from contracts.messages.commands import Command, Refund, Transaction, Transfer, UpTo
+from contracts.messages.feed import CallerQuery
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
@@ -97,6 +98,7 @@ OneAccountQuery = (
     | EntriesQuery
     | StatementQuery
     | TransferQuery
+    | CallerQuery
     | CreditStepsQuery
     | HoldQuery
     | HoldsQuery

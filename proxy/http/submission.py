@@ -18,6 +18,7 @@ from contracts.messages.commands import (
     Transfer,
     VoidHold,
 )
+from contracts.messages.feed import CallerResponse
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
@@ -84,6 +85,7 @@ _UPDATES: Final = (ChangeAccount, VoidHold)
 _Response = TypeVar(
     "_Response",
     AccountResponse,
+    CallerResponse,
     CreditStepsResponse,
     EntriesResponse,
     HoldResponse,

@@ -278,11 +278,16 @@ class EventsParameters(Struct, frozen=True, forbid_unknown_fields=True):
     limit: Annotated[PageLimit, Meta(description="Events per page.")] = PAGE_ENTRIES_DEFAULT
 
 
-class TransferParameters(Struct, frozen=True, forbid_unknown_fields=True):
-    """Parameters for retrieving a transfer or a transaction. The account is its (first) payer."""
+class PaymentKeyParameters(Struct, frozen=True, forbid_unknown_fields=True):
+    """Parameters that name a transfer or a transaction. The account is its (first) payer."""
 
     account_id: Annotated[Identifier, Meta(examples=["bank"])]
     transaction_id: Annotated[Identifier, Meta(examples=["order-4711"])]
+
+
+class TransferParameters(PaymentKeyParameters, frozen=True, forbid_unknown_fields=True):
+    """Parameters for retrieving a transfer or a transaction."""
+
     at_ms: (
         Annotated[Timestamp, Meta(description="`final_at` of the transfer's `202`.")] | UnsetType
     ) = field(default=UNSET, name="final_at")

@@ -115,6 +115,21 @@ class RecordedPending(_Recorded):
     started_at: Timestamp
 
 
+class PaymentCaller(TypedDict):
+    """The client that made a transfer or a transaction."""
+
+    caller: Annotated[
+        str | None,
+        Meta(
+            description=(
+                "Its name, as in the event feed; empty without authentication. Null in the rare"
+                " case that the search missed the event after a failover: the feed still has it."
+            ),
+            examples=["shop-app"],
+        ),
+    ]
+
+
 class Unfinished(TransferFields):
     """A transfer that has started but has no outcome yet."""
 

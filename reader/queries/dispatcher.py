@@ -15,7 +15,7 @@ from msgspec import structs
 
 from contracts.cursors import EventCursor
 from contracts.limits import REPLAY_CHANGES_MAX, SEQUENCE_WAIT_MS
-from contracts.messages.feed import TIP_WAIT_MS, FeedQuery, TipQuery
+from contracts.messages.feed import TIP_WAIT_MS, CallerQuery, FeedQuery, TipQuery
 from contracts.messages.queries import (
     AccountQuery,
     AccountsQuery,
@@ -65,13 +65,14 @@ _NEVER_LINEARIZABLE: Final = (
     TipQuery,  # a `FeedQuery` follows
     UnfinishedQuery,  # operators need it most in an outage
 )
-_ALWAYS_LINEARIZABLE: Final = (ChangesQuery, FeedQuery, FundsQuery)
+_ALWAYS_LINEARIZABLE: Final = (CallerQuery, ChangesQuery, FeedQuery, FundsQuery)
 _PAGES_IN_MEMORY: Final = (AccountsQuery, HoldsQuery, UnfinishedQuery)
-_SEARCHES_BY_KEY: Final = (CreditStepsQuery, HoldQuery, TransferQuery)
+_SEARCHES_BY_KEY: Final = (CallerQuery, CreditStepsQuery, HoldQuery, TransferQuery)
 _FUNDS_BYTES_PER_ROW: Final = 256
 """Funds are read as columns, so this many bytes of account ids cost as much as one row."""
 _WITHOUT_MIN_SEQUENCE: Final = (
     AssetsQuery,
+    CallerQuery,
     ClockQuery,
     CreditStepsQuery,
     FeedQuery,
@@ -260,11 +261,20 @@ class QueryDispatcher:
             case FeedQuery():
                 empty = empty_page(query, self._projection.cursor)
                 return empty or Scan(lambda: self._respond_feed(query))
+            case CallerQuery():
+                start = self.transfers.start((query.account_id, query.transaction_id))
+                if start is None:
+                    return self.not_found(Missing.TRANSFER)
+                return Scan(lambda: self._respond_caller(query, start))
             case _:
                 assert_never(query)
 
     async def _respond_feed(self, query: FeedQuery) -> Response:
         found = await self._feed.respond(query, self._projection.cursor)
+        return self.not_found(found) if isinstance(found, Missing) else found
+
+    async def _respond_caller(self, query: CallerQuery, start: EventCursor) -> Response:
+        found = await self._feed.caller(query.transaction_id, start, self._projection.cursor)
         return self.not_found(found) if isinstance(found, Missing) else found
 
     def _respond_changes(self, query: ChangesQuery) -> Response | Lookup:

@@ -3,21 +3,37 @@
 A read starts with the position's own frame, verifies the hash chain from there, and never passes
 the projection. So it reports no fenced or modified frame, and this reader's queries reflect all
 that it reports. Its work is bounded and yields after each slice, so that results aren't delayed.
+
+The client that made a payment is read from the journal too, so that no row has to store it.
 """
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
 from contracts.chain import Tip, UnsupportedFormatError, genesis, tip_before
+from contracts.cursors import EventCursor
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import FRAME_BYTES_MAX, PAGE_ENTRIES_MAX, SEQUENCE_WAIT_MS
-from contracts.messages.feed import HASH_PREFIX_BYTES, FeedQuery, FeedRecord, FeedResponse, Position
-from contracts.messages.frames import FrameDecodeError, decode_events, frame_hash
+from contracts.messages.feed import (
+    HASH_PREFIX_BYTES,
+    CallerResponse,
+    FeedQuery,
+    FeedRecord,
+    FeedResponse,
+    Position,
+)
+from contracts.messages.frames import (
+    EventFrame,
+    FrameDecodeError,
+    JournalFrame,
+    decode_events,
+    frame_hash,
+)
 from contracts.messages.queries import (
     HoldQuery,
     HoldResponse,
@@ -47,6 +63,14 @@ SLICES_MAX: Final = 256
 """Slices per query. It bounds a query that finds only internal events, such as duplicates."""
 
 _RECORDS_BYTES_MAX: Final = FRAME_BYTES_MAX - 1_024
+
+_PROBED_MESSAGES: Final = 4
+"""Consecutive messages in each probe of a binary search, so that a late frame can't mislead it."""
+
+_SCANNED_MESSAGES: Final = 32
+"""That search ends at a range of this many messages. It is scanned, and as many after it."""
+
+_T = TypeVar("_T")
 
 
 def publisher_of(
@@ -115,9 +139,18 @@ class FeedQueryHandler:
         if after.sequence > end.tip.sequence:
             # A journal's time never runs backwards. Otherwise another reader may be ahead.
             return Missing.HISTORY if after.at_ms < end.tip.at_ms else Missing.SEQUENCE
+        return await self._in_turn(lambda: self._read(after, query.limit, end))
+
+    async def caller(
+        self, transaction_id: str, start: EventCursor, end: Cursor
+    ) -> CallerResponse | Missing:
+        """Return the client of a payment's first event, which is projected. It takes O(log n)."""
+        return await self._in_turn(lambda: self._read_caller(transaction_id, start, end))
+
+    async def _in_turn(self, read: Callable[[], Awaitable[_T]]) -> _T | Missing:
         try:
             async with asyncio.timeout(SEQUENCE_WAIT_MS / 1_000), self._lock:
-                return await self._read(after, query.limit, end)
+                return await read()
         except (FatalBrokerError, UnsupportedFormatError) as error:
             _log.error("The event feed can't be read: %s", error)  # not a bug
             count_fault(Fault.DAMAGED_JOURNAL)
@@ -152,7 +185,38 @@ class FeedQueryHandler:
                 await asyncio.sleep(0)  # noqa: TID251  # yields
         return FeedResponse(records, position, position.sequence < end.tip.sequence)
 
-    async def _links(self, tip: Tip, first: int, end: Cursor) -> AsyncIterator[Link]:
+    async def _read_caller(
+        self, transaction_id: str, start: EventCursor, end: Cursor
+    ) -> CallerResponse:
+        first = await self._shortly_before(start.sequence, end.stream_sequence)
+        last = min(first + 2 * _SCANNED_MESSAGES, end.stream_sequence)
+        for number in range(first, last + 1):
+            message = await self._journal.message(self._partition, number, last)
+            if start.sequence not in _sequences_in(message):
+                continue
+            frame = decode_events(message.data)
+            if (name := _caller_in(frame, transaction_id, start)) is not None:
+                async with aclosing(self._links(tip_before(frame), number, end)) as links:
+                    await anext(links, None)
+                    await anext(links, None)  # the next frame has the hash of this one
+                return CallerResponse(name)
+        return CallerResponse(None)
+
+    async def _shortly_before(self, sequence: int, high: int) -> int:
+        """Return a stream sequence at or shortly before the first frame that reaches an event."""
+        low = 1
+        while high - low > _SCANNED_MESSAGES:
+            guess = (low + high) // 2
+            for number in range(guess - _PROBED_MESSAGES + 1, guess + 1):
+                message = await self._journal.message(self._partition, number, guess)
+                if _sequences_in(message).stop > sequence:
+                    high = number
+                    break
+            else:
+                low = guess + 1
+        return low
+
+    async def _links(self, tip: Tip, first: int, end: Cursor) -> AsyncGenerator[Link, None]:
         """Yield the verified frames from stream sequence `first`, which continues `tip`."""
         last = end.stream_sequence
         mark = HighWaterMark(end.tip.sequence, end.tip.hash, last)
@@ -199,6 +263,18 @@ def _position(sequence: int, tip: Tip, stream_sequence: int) -> Position:
     if not sequence:
         return Position()
     return Position(sequence, stream_sequence, tip.hash[:HASH_PREFIX_BYTES], tip.at_ms)
+
+
+def _caller_in(frame: JournalFrame, transaction_id: str, start: EventCursor) -> str | None:
+    """Return the caller of an event; None if the frame is a fenced one with another event there."""
+    index = start.sequence - frame.first_sequence
+    if not isinstance(frame, EventFrame):
+        frame, index = frame.expanded(range(index, index + 1)), 0
+    facts = zip(frame.events, frame.times_of_events(), frame.callers_of_events(), strict=True)
+    event, at_ms, caller = list(facts)[index]
+    if (getattr(event, "transaction_id", None), at_ms) != (transaction_id, start.at_ms):
+        return None
+    return "" if caller is None else caller.name
 
 
 def _sequences_in(message: StoredMessage) -> range:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from contracts.accounts import Accounts
 from contracts.coordination import Coordination, Step
+from contracts.cursors import EventCursor
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.messages.queries import (
@@ -96,6 +97,13 @@ class TransferQueryHandler:
         """Return what this partition's accounts have refunded of a payment."""
         original = (query.from_account_id, query.transaction_id)
         return RefundedResponse(self._history.refunded(original, query.pairs))
+
+    def start(self, key: IdempotencyKey) -> EventCursor | None:
+        """Return the event that a payment's request caused, or None if there is no such payment."""
+        if (found := self._find(key)) is None:
+            return None
+        sequence = self._start_of(found)
+        return EventCursor(sequence, self._history.time_of(sequence))
 
     def _visible(self, query: TransferQuery) -> TransferResponse | NotFound:
         key = (query.account_id, query.transaction_id)

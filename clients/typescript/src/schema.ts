@@ -254,6 +254,27 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/wallet/accounts/{account_id}/transfers/{transaction_id}/caller": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Retrieve the client that made a transfer or a transaction
+         * @description This searches the journal, so it costs much more than retrieving the record. For many payments,
+         *     read the event feed or use SQL. Like the feed, it requires the `every-account` scope.
+         */
+        get: operations["get_transfer_caller"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/wallet/accounts/{account_id}/holds/{hold_id}": {
         parameters: {
             query?: never;
@@ -1741,6 +1762,17 @@ export interface components {
             /** @example order-4711 */
             transaction_id: string;
             transfers: components["schemas"]["Leg"][];
+        };
+        /**
+         * PaymentCaller
+         * @description The client that made a transfer or a transaction.
+         */
+        PaymentCaller: {
+            /**
+             * @description Its name, as in the event feed; empty without authentication. Null in the rare case that the search missed the event after a failover: the feed still has it.
+             * @example shop-app
+             */
+            caller: string | null;
         };
         /**
          * Hold
@@ -3744,6 +3776,64 @@ export interface operations {
             };
         };
     };
+    get_transfer_caller: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                account_id: string;
+                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                transaction_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The client's name. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PaymentCaller"];
+                };
+            };
+            /** @description `transfer_not_found`: This payer has no transfer with this transaction id. After a 202, it may still execute until its final_at, so keep polling the URL in Location. Retrying the transfer with the same transaction id is always safe. A transaction is found only under its first payer. */
+            404: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example transfer_not_found */
+                        code?: string;
+                    };
+                };
+            };
+            /** @description `journal_unreadable`: The events that this request reads are damaged, or in an archive that the reader can't read. Ask an operator to check the reader's log, and then retry with the same cursor, if any. */
+            503: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example journal_unreadable */
+                        code?: string;
+                    };
+                };
+            };
+            /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"];
+                };
+            };
+        };
+    };
     get_hold: {
         parameters: {
             query?: {
@@ -4321,7 +4411,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `journal_unreadable`: The events after this cursor are damaged, or in an archive that the reader can't read. Ask an operator to check the reader's log, and then retry with the same cursor. */
+            /** @description `journal_unreadable`: The events that this request reads are damaged, or in an archive that the reader can't read. Ask an operator to check the reader's log, and then retry with the same cursor, if any. */
             503: {
                 headers: {
                     [name: string]: unknown;

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from contracts.coordination import Coordination
 from contracts.limits import TRANSACTION_BYTES_MAX
+from contracts.messages.feed import CallerQuery, CallerResponse
 from contracts.messages.queries import (
     CreditStepsQuery,
     StepRecord,
@@ -34,6 +35,7 @@ from proxy.http.whole_response import WholeResponse, json_response
 from proxy.problems import TRANSFER_NOT_EXECUTED, TRANSFER_NOT_FOUND, Problem
 from proxy.requests.fields import COORDINATION_HEADER
 from proxy.requests.parameters import (
+    PaymentKeyParameters,
     TransferParameters,
     TransfersParameters,
     choose_coordination,
@@ -48,6 +50,7 @@ from proxy.requests.transactions import (
 )
 from proxy.responses.outcomes import TransferOutcome
 from proxy.responses.recorded import (
+    PaymentCaller,
     RecordedCompleted,
     RecordedPending,
     RecordedRejected,
@@ -175,6 +178,18 @@ async def recorded_transfer(app: App, request: Request) -> WholeResponse:
         steps = await credit_steps(app, credit)
     to_partition = app.gateway.slots.partition_of(response.to_account_id)
     return json_response(200, transfer_record(response, steps, to_partition, refunded))
+
+
+async def transfer_caller(app: App, request: Request) -> WholeResponse:
+    """Retrieve the client that made a transfer or a transaction.
+
+    This searches the journal, so it costs much more than retrieving the record. For many payments,
+    read the event feed or use SQL. Like the feed, it requires the `every-account` scope.
+    """
+    check_reads_all(request.identity)
+    found = await query_reader(app, CallerQuery(**request.values), CallerResponse)
+    body: PaymentCaller = {"caller": found.name}
+    return json_response(200, body)
 
 
 def _coordination(app: App, request: web.BaseRequest) -> Coordination:
@@ -330,6 +345,16 @@ TRANSFERS: Final = EndpointSection(
                 problems.TRANSFER_NOT_VISIBLE,
                 problems.TIMESTAMP_IN_FUTURE,
             ),
+        ),
+        Endpoint(
+            "GET",
+            "/wallet/accounts/{account_id}/transfers/{transaction_id}/caller",
+            transfer_caller,
+            Scope.READ,
+            operation_id="get_transfer_caller",
+            parameters=PaymentKeyParameters,
+            replies=(Reply(200, "The client's name.", (PaymentCaller,)),),
+            problems=(problems.TRANSFER_NOT_FOUND, problems.JOURNAL_UNREADABLE),
         ),
     ),
 )

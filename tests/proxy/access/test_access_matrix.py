@@ -187,6 +187,36 @@ async def test_a_forced_debit_needs_its_scope_and_the_account(stage: Stage) -> N
     assert (await pay(stage, ANN, "ann", "issuer", force=True))[1] == "invalid_request"
 
 
+async def test_every_kind_of_payment_names_the_client_that_first_sent_it(stage: Stage) -> None:
+    http, ann, bank = stage.wallet.client, with_key("ann", ANN), with_key("bank", BANK)
+    slots, names = SlotMap(PARTITIONS), [f"payee-{number}" for number in range(20)]
+    sent: dict[str, str] = {}
+    for partition in range(PARTITIONS):
+        payee = next(name for name in names if slots.partition_of(name) == partition)
+        await http.put(f"/wallet/accounts/{payee}", json={"currency": "USD"}, headers=bank.headers)
+        kinds = [("transfer", each) for each in ("choreography", "orchestration", "tcc")]
+        kinds += [("transfers", "choreography"), ("transactions", "")]
+        for (path, protocol), amount in product(kinds, ("0.01", "9999.00")):
+            leg = {"from_account_id": "ann", "to_account_id": payee}
+            leg |= {"amount": amount, "currency": "USD"}
+            key = {"transaction_id": f"p{next(IDS)}"}
+            body = {"transfers": [leg | key], "transactions": {"transfers": [leg, leg], **key}}
+            clients = (ann, bank) if len(sent) % 3 else (bank, ann)
+            for client in clients:  # the second request is a retry
+                headers = {**client.headers, "Wallet-Coordination": protocol or "tcc"}
+                async with http.post(
+                    f"/wallet/{path}", json=body.get(path, leg | key), headers=headers
+                ) as response:
+                    assert response.status in {200, 201, 422}, await response.text()
+                    await response.read()
+            sent[key["transaction_id"]] = clients[0].kind
+    for transaction_id, name in (sent | {"unknown": None}).items():
+        path = f"/wallet/accounts/ann/transfers/{transaction_id}/caller"
+        async with http.get(path, headers=bank.headers) as response:
+            found = response.status, (await response.json()).get("caller")
+        assert found == (200 if name else 404, name), transaction_id
+
+
 async def test_accounts_of_others_look_like_unknown_ones(stage: Stage) -> None:
     bob = with_key("stranger", BOB)
     for endpoint in ENDPOINTS:

@@ -68,6 +68,7 @@ RULES: Final = {
     "totals": Rule(Scope.READ, "insufficient_scope", "insufficient_scope", 200),
     "transfers": Rule(Scope.READ, "insufficient_scope", "insufficient_scope", 200),
     "recorded_transfer": Rule(Scope.READ, 200, "transfer_not_visible", 200),
+    "transfer_caller": Rule(Scope.READ, "insufficient_scope", "insufficient_scope", 200),
     "events": Rule(Scope.READ, "insufficient_scope", "insufficient_scope", 200),
     "subscribe": Rule(Scope.READ, 101, 101, 101),
     "unfinished_transfers": Rule(Scope.MONITOR, "insufficient_scope", "insufficient_scope", 200),

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from contracts.messages.commands import AccountStatus, ChangeAccount, Command, OpenAccount
 from contracts.messages.events import HoldEvent, TimestampClosed, TransactionEvent
-from contracts.messages.feed import FeedQuery, TipQuery
+from contracts.messages.feed import CallerQuery, FeedQuery, TipQuery
 from contracts.messages.queries import (
     AccountQuery,
     AccountsQuery,
@@ -322,7 +322,7 @@ def _no_damage(damage: CorruptFileError) -> None:
 
 
 def _expected(books: TransactionBooks, query: Query, tip: int, tip_ms: int) -> Response:  # noqa: PLR0911  # a case per kind
-    assert not isinstance(query, FeedQuery | TipQuery), "these read the journal: see test_feed.py"
+    assert not isinstance(query, CallerQuery | FeedQuery | TipQuery), "see test_feed.py"
     match query:
         case AccountQuery() | EntriesQuery():
             return _expected_account(books, query, tip)

@@ -10,18 +10,20 @@ from typing import Final, NoReturn
 import msgspec
 import pytest
 
-from contracts.chain import Chained, genesis, verify_frame
+from contracts.chain import Chained, Tip, advance_tip, genesis, verify_frame
+from contracts.cursors import EventCursor
 from contracts.limits import FRAME_BYTES_MAX
-from contracts.messages.commands import LinkedTransfer
+from contracts.messages.commands import Caller, LinkedTransfer
 from contracts.messages.events import (
     AccountOpened,
     EpochOpened,
     Event,
     TimestampClosed,
     TransactionCompleted,
+    TransferCompleted,
 )
-from contracts.messages.feed import FeedQuery, FeedRecord, FeedResponse, Position
-from contracts.messages.frames import response_frames
+from contracts.messages.feed import CallerResponse, FeedQuery, FeedRecord, FeedResponse, Position
+from contracts.messages.frames import EVENT_FRAME, response_frames
 from contracts.messages.queries import Missing, encode_response
 from contracts.subjects import journal_stream, journal_subject
 from infra.broker.archive import Archive
@@ -62,6 +64,12 @@ class Journal:
 
     async def respond(self, after: Position | None, limit: int = 500) -> FeedResponse | Missing:
         return await self._feed.respond(FeedQuery(after, limit), self.end)
+
+    async def caller(self, transaction_id: str, tip: Tip) -> CallerResponse | Missing:
+        """Return the caller of the last event before a tip."""
+        return await self._feed.caller(
+            transaction_id, EventCursor(tip.sequence, tip.at_ms), self.end
+        )
 
     async def pages(self, after: Position = START, limit: int = 500) -> list[FeedResponse]:
         pages: list[FeedResponse] = []
@@ -160,6 +168,45 @@ async def test_a_frame_that_was_modified_later_is_never_reported(
     data = stored[changed].data.replace(b"USD", b"EUR")
     stored[changed] = msgspec.structs.replace(stored[changed], data=data)
     assert await journal.respond(START) is Missing.JOURNAL
+    assert new_faults() == {"damaged_journal": 1}
+
+
+def paid_by(client: str, tip: Tip, transaction_id: str, late_ms: int = 0) -> tuple[Tip, bytes]:
+    """Return a frame with an event of no client and then a client's payment, and its tip."""
+    payment = TransferCompleted("a", "b", 1, "USD", transaction_id)
+    before = msgspec.structs.replace(tip, at_ms=tip.at_ms + late_ms)
+    frame = msgspec.structs.replace(
+        EVENT_FRAME.decode(next_frame(before, TimestampClosed(), payment)[1]),
+        callers=(Caller(client, may_debit_any=True),),
+        caller_indexes=(0, 1),
+    )
+    data = EVENT_FRAME.encode(frame)
+    return advance_tip(tip, frame, data), data
+
+
+async def test_the_caller_of_every_payment_is_found_among_fenced_frames() -> None:
+    tips, messages = [genesis(0)], list[bytes]()
+    for number in range(150):
+        tip, data = paid_by(f"client-{number}", tips[-1], f"t{number}")
+        messages.append(data)
+        if number % 3 == 2:  # a former leader has the next payment's sequence, and an old one
+            fork, _ = paid_by("fenced", tips[-1], "other")
+            id_and_delay = (f"t{number + 1}", 1) if number % 2 else ("other", 0)
+            messages += [paid_by("fenced", fork, *id_and_delay)[1], b"garbage", messages[0]]
+        tips.append(tip)
+    journal = Journal(messages)
+    for number, tip in enumerate(tips[1:]):
+        assert await journal.caller(f"t{number}", tip) == CallerResponse(f"client-{number}")
+
+
+async def test_a_caller_that_was_modified_later_is_never_reported(
+    new_faults: Callable[[], Counter[str]],
+) -> None:
+    tip, first = paid_by("mallory", genesis(0), "t1")
+    journal = Journal([first, paid_by("bob", tip, "t2")[1]])
+    stored = journal.server.streams[journal_stream(0)].messages
+    stored[0] = msgspec.structs.replace(stored[0], data=first.replace(b"mallory", b"alice-1"))
+    assert await journal.caller("t1", tip) is Missing.JOURNAL
     assert new_faults() == {"damaged_journal": 1}
 
 
