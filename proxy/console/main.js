@@ -1,7 +1,7 @@
 // The router: shows the view that the URL names, and maintains the connections that it needs.
 
 import { TIME_ZONE } from "./parts/format.js";
-import { startSuggesting, isSuggested } from "./parts/suggestions.js";
+import { startSuggesting } from "./parts/suggestions.js";
 import { Session } from "./session.js";
 import { Status } from "./status.js";
 import { html, render } from "./vendor/lit-html/lit-html.js";
@@ -12,20 +12,23 @@ import { NewTransferView } from "./views/new_transfer.js";
 import { OverviewView } from "./views/overview.js";
 import { ReceiptView } from "./views/receipt.js";
 import { RefundView } from "./views/refund.js";
+import { SearchView } from "./views/search.js";
 import { SystemView } from "./views/system.js";
+import { TotalsView } from "./views/totals.js";
 import { TransfersView } from "./views/transfers.js";
 
 /** Views by the first segment of the URL fragment and the number of segments after it. A view has a
  * `title`, its navigation `area`, and `template()`. It may have `refresh()`, which is called with each
- * status report, `setVisible(isVisible)`, and `close()`. A listing may have `filter(text)` and `prefix`,
- * the text in the search field. */
+ * status report, `setVisible(isVisible)`, `close()`, and `searchText` for the search field. */
 const VIEWS = {
   "/0": OverviewView,
-  "accounts/0": AccountsView, "accounts/1": AccountView, "find/1": AccountsView,
+  "accounts/0": AccountsView, "accounts/1": AccountView,
+  "find/1": SearchView,
   "transfers/0": TransfersView, "transfers/2": ReceiptView, "transfers/4": ReceiptView,
   "new/0": NewTransferView, "new/1": NewTransferView, "new/4": NewTransferView,
   "refund/0": RefundView, "refund/2": RefundView, "refund/5": RefundView,
   "holds/2": HoldView,
+  "totals/0": TotalsView, "totals/1": TotalsView,
   "system/0": SystemView,
 };
 
@@ -106,7 +109,7 @@ function openView() {
   view?.close?.();
   render(html``, main);
   view = new View(app, ...names.map(decoded));
-  find.text.value = view.prefix ?? "";
+  find.text.value = view.searchText ?? "";
   for (const link of links) {
     if (link.hash === `#/${view.area}`) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
@@ -119,17 +122,11 @@ function openView() {
   return main.focus({ preventScroll: true }); // screen readers go on at the new view
 }
 
-find.addEventListener("input", () => {
-  if (!view?.filter) return;
-  const text = find.text.value.trim();
-  view.filter(text);
-  history.replaceState(null, "", text ? `#/find/${encodeURIComponent(text)}` : "#/accounts");
-});
 find.addEventListener("submit", (event) => {
   event.preventDefault();
   const text = find.text.value.trim();
-  const area = isSuggested(text) ? "accounts" : "find";
-  if (text) location.hash = `#/${area}/${encodeURIComponent(text)}`;
+  if (text === view?.searchText) openView(); // the address stays the same, but the results may not
+  else if (text) location.hash = `#/find/${encodeURIComponent(text)}`;
 });
 document.querySelector(".skip").addEventListener("click", (event) => {
   event.preventDefault(); // the link itself would replace the address of the view

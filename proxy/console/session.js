@@ -4,6 +4,7 @@
 import { request, problemText, UnreachableError, retryUntilResponse } from "./api.js";
 
 export class Session {
+  name = null; // of the client; null without authentication
   #dialog = document.getElementById("sign-in");
   #form = document.getElementById("sign-in-form");
   #feedback = document.getElementById("sign-in-feedback");
@@ -37,8 +38,8 @@ export class Session {
     if (!this.#button.hidden) request("GET", "/session").catch(() => {}); // rechecked on the next disconnect
   }
 
-  may(scope) {
-    return this.#scopes.includes(scope);
+  may(...scopes) {
+    return scopes.every((each) => this.#scopes.includes(each));
   }
 
   #open() {
@@ -63,11 +64,12 @@ export class Session {
     }
   }
 
-  /** Apply the caller's name and scopes to the page. Without authentication, the name is null. */
+  /** Apply the caller's name and scopes to the page. */
   #apply({ name, scopes }) {
+    this.name = name;
     this.#scopes = scopes;
     for (const link of document.querySelectorAll("[data-scope]")) {
-      link.hidden = !this.may(link.dataset.scope);
+      link.hidden = !this.may(...link.dataset.scope.split(" "));
     }
     this.#button.hidden = name === null;
     this.#button.textContent = `Sign out ${name}`;

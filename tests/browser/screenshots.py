@@ -17,7 +17,7 @@ from urllib.error import HTTPError
 from playwright.sync_api import Browser, Page, expect
 
 from tests.browser.browsing import Visit, chromium
-from tests.browser.test_transfers import expect_paid, send
+from tests.browser.test_transfers import expect_paid, search, send, unfold_details
 from tests.browser.wallet import BrowsedWallet, browsed_wallet
 
 FOLDER: Final = Path(__file__).parents[2] / "docs" / "images"
@@ -44,9 +44,10 @@ def load(wallet: BrowsedWallet) -> Iterator[None]:
                 return
             payer, payee = drawn.sample(PEOPLE, 2)
             amount = drawn.uniform(2, 90) * (100 if drawn.random() < 0.04 else 1)
+            reference, labels = drawn.choice(REFERENCES), {"via": drawn.choice(("app", "card"))}
             try:
                 wallet.pay(
-                    payer, payee, f"{amount:.2f}", f"order-{number}", drawn.choice(REFERENCES)
+                    payer, payee, f"{amount:.2f}", f"order-{number}", reference, metadata=labels
                 )
             except HTTPError as rejection:
                 rejection.close()
@@ -74,6 +75,7 @@ def take_all(wallet: BrowsedWallet, browser: Browser) -> None:
     for number, name in enumerate(PEOPLE):
         wallet.open(name)
         wallet.pay("bank", name, f"{500 + 77 * number}.00", f"salary-{number}", "Salary")
+    wallet.change("amelia-hart", metadata={"customer": "c-1042", "tier": "gold"})
     desk = Visit(browser, wallet.url, viewport={"width": 1100, "height": 860})
     page = desk.go()
     with load(wallet):
@@ -82,13 +84,18 @@ def take_all(wallet: BrowsedWallet, browser: Browser) -> None:
         desk.go("accounts/amelia-hart")
         page.locator("time-chart .u-over").hover(position={"x": 400, "y": 60})
         take(page, "console-accounts")
+    page.set_viewport_size({"width": 1100, "height": 420})
+    search(page, "via=card")
+    expect(page.get_by_role("table")).to_be_visible()
+    take(page, "console-search")
     payer = wallet.open(wallet.id_in(0, "anna"), "1000")
     payee = wallet.open(wallet.id_in(1, "ben"))
     for _ in range(3):  # the first one meets processes that have rested
         send(page, payer, payee, "12.30")
         expect_paid(page, "12.30 USD")
+    unfold_details(page)
     expect(page.locator(".bars")).to_have_count(2)
-    page.set_viewport_size({"width": 1100, "height": 630})
+    page.set_viewport_size({"width": 1100, "height": 700})
     take(page, "console-transfer")
 
 

@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import Locator, Page, Route, expect
 
 from tests.browser.browsing import WAIT_MS, Visit
-from tests.browser.test_transfers import send
+from tests.browser.test_transfers import search, send
 from tests.browser.wallet import BrowsedWallet
 
 pytestmark = [pytest.mark.browser, pytest.mark.server]
@@ -34,21 +34,42 @@ def test_accounts_are_listed_and_found_by_the_beginning_of_their_id(
     for name in ("find-me-1", "find-me-2", "find-others"):
         wallet.open(name)
     page = visit.go("accounts")
-    find = page.get_by_label("Find an account")
     rows = page.get_by_role("table", name="Accounts").locator("tbody tr")
-    find.fill("find-me")
+    expect(rows.filter(has_text="Open").first).to_be_visible()
+    search(page, "find-me")
     expect(rows).to_have_count(2)
     expect(rows.first).to_contain_text("find-me-1 Open")
-    page.get_by_role("link", name="System").click()
-    find.fill("find-o")
-    find.press("Enter")
-    expect(rows).to_have_count(1)
-    find.fill("find-me-2")
+    search(page, "find-me-2")
     expect(rows).to_contain_text(["find-me-2"])
+    expect(rows).to_have_count(1)
     rows.first.click()
     expect_balance(page, "0.00 USD")
     page.go_back()
     expect(rows).to_have_count(1)
+
+
+def test_an_account_shows_its_own_metadata_and_filters_its_statement(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    user, shop = wallet.open("sift-user", "100"), wallet.open("sift-shop")
+    page = visit.go(f"accounts/{user}")
+    now = page.get_by_role("region", name="Balance now")
+    wallet.change(user, metadata={"tier": "gold"})
+    expect(now).to_contain_text("tiergold")
+    wallet.pay(user, shop, "5.00", "sift-1", metadata={"till": "7"})
+    wallet.pay(user, wallet.open("sift-other"), "1.00", "sift-2")
+    wallet.pay(shop, user, "2.00", "sift-3")
+    wallet.pay(user, shop, "3.00", "sift-4", metadata={"till": "8"})
+    ids = statement(page).locator(".id")
+    page.get_by_label("Order").select_option("asc")
+    expect(ids).to_have_text(["sift-1", "sift-2", "sift-3", "sift-4"])
+    page.get_by_label("Other account").fill(shop)
+    page.keyboard.press("Enter")
+    expect(ids).to_have_text(["sift-1", "sift-3", "sift-4"])
+    page.get_by_label("Direction").select_option("debit")
+    expect(statement(page).locator(".pair")).to_have_text(["till=7", "till=8"])
+    expect(ids).to_have_count(2)
+    expect(now.locator(".metadata dl")).to_have_text("tiergold")
 
 
 def test_an_account_is_opened_shown_and_frozen(visit: Visit, wallet: BrowsedWallet) -> None:

@@ -8,7 +8,7 @@ from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-unt
 from playwright.sync_api import Browser, Page, expect
 
 from tests.browser.browsing import WAIT_MS, Visit
-from tests.browser.test_transfers import expect_paid, form
+from tests.browser.test_transfers import expect_paid, form, search
 from tests.browser.wallet import BrowsedWallet
 
 pytestmark = [pytest.mark.browser, pytest.mark.server]
@@ -18,6 +18,7 @@ expect.set_options(timeout=WAIT_MS)
 WCAG: Final = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice"]
 WIDE: Final = {"width": 1280, "height": 900}
 NARROW: Final = {"width": 320, "height": 800}
+LABELS: Final = {"k" * 64: "v" * 300, "long": "yes"}
 
 
 @pytest.fixture(scope="module")
@@ -25,7 +26,8 @@ def names(wallet: BrowsedWallet) -> tuple[str, str]:
     """Return a payer and a payee with the longest ids, after two transfers between partitions."""
     payer = wallet.open(wallet.id_in(0, "long-payer" + "x" * 48), "1000")
     payee = wallet.open(wallet.id_in(1, "long-payee" + "x" * 48))
-    wallet.pay(payer, payee, "1.00", "long-transaction-" + "x" * 47)
+    wallet.pay(payer, payee, "1.00", "long-transaction-" + "x" * 47, metadata=LABELS)
+    wallet.change(payer, metadata=LABELS)
     wallet.reject(payer, payee, "123456789.00", "rejected")
     return payer, payee
 
@@ -51,10 +53,14 @@ def test_every_view_is_accessible_and_never_wider_than_the_screen(
         f"transfers/{payer}/rejected": "No money moved",
         f"refund/{payer}/long-transaction-{'x' * 47}": "1.00 USD left",
         f"new/{payer}": "available",
+        "find/long=yes": "1.00 USD",
+        "totals": "In transit",
         "system": "intact, at",
     }.items():
         page = visit.go(address)
         expect(page.locator("main")).to_contain_text(text)
+        for folded in page.locator("details.card > summary").all():
+            folded.click()
         check_view(page, size["width"], f"{scheme} {size} {address}")
     page.get_by_role("link", name="Accounts").click()
     page.get_by_role("button", name="Open an account").click()
@@ -67,7 +73,8 @@ def check_view(page: Page, width: int, where: str) -> None:
     found = Axe().run(page, options={"runOnly": WCAG, "resultTypes": ["violations"]})
     assert found.violations_count == 0, f"{where}: {found.generate_report()}"
     wide = page.evaluate(
-        """() => [...document.querySelectorAll("main *")].filter(each => !each.closest(".scroll")
+        """() => [...document.querySelectorAll("main *")].filter(each =>
+            !each.closest(".scroll, td .pair") // these scroll, or are cut off by their cell
             && each.getBoundingClientRect().right > innerWidth).map(each => each.outerHTML)"""
     )
     assert wide == [], where
@@ -111,7 +118,7 @@ def test_a_phone_finds_an_account_looks_into_its_past_and_pays(
     wallet.pay(payer, payee, "1.00", "phone-1")
     visit = Visit(browser, wallet.url, viewport={"width": 390, "height": 800}, has_touch=True)
     page = visit.go("accounts")
-    page.get_by_label("Find an account").fill("phone-pay")
+    search(page, "phone-pay")
     page.get_by_role("link", name=payer).tap()
     expect(page.get_by_role("table", name="Statement")).to_contain_text(payee)
     page.locator("time-chart .u-over").tap()

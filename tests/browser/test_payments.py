@@ -24,7 +24,7 @@ def leg(payer: str, payee: str, amount: str) -> dict[str, Any]:
 
 
 def transact(wallet: BrowsedWallet, transaction_id: str, *legs: dict[str, Any]) -> None:
-    body = {"transaction_id": transaction_id, "transfers": legs}
+    body = {"transaction_id": transaction_id, "transfers": legs, "metadata": {"cart": "c-1"}}
     wallet.send("POST", "/wallet/transactions", body)
 
 
@@ -43,9 +43,11 @@ def test_a_transaction_shows_every_leg_and_the_one_that_failed(
     both = [f"{buyer} → {shop} 10.00 USD", f"{shop} → {fees} 0.30 USD"]
     expect(legs).to_have_text(both)
     expect(receipt(page)).to_contain_text(f"New balance of {buyer}")
+    expect(receipt(page)).to_contain_text("cartc-1")
     statement(visit.go(f"accounts/{fees}")).click()
     expect(legs).to_have_text(both[1:])
     expect(receipt(page)).to_contain_text(f"only the transfers of {fees}")
+    expect(receipt(page)).to_contain_text("cartc-1")
 
     with pytest.raises(HTTPError):
         transact(wallet, "legs-2", leg(buyer, shop, "1.00"), leg(shop, fees, "50.00"))
@@ -66,7 +68,7 @@ def test_open_holds_are_listed_until_they_are_captured_or_voided(
     page = visit.go(f"accounts/{rider}")
     path = f"/wallet/accounts/{rider}/holds"
     for hold_id in ("ride-1", "ride-2"):
-        wallet.send("PUT", f"{path}/{hold_id}", {"amount": "8.00"})
+        wallet.send("PUT", f"{path}/{hold_id}", {"amount": "8.00", "metadata": {"trip": hold_id}})
     holds = page.get_by_role("table", name="Open holds").locator("tbody tr")
     expect(holds).to_contain_text(["ride-1", "ride-2"])
     capture = leg(rider, driver, "6.50") | {"transaction_id": "fare-1", "hold_id": "ride-1"}
@@ -77,6 +79,9 @@ def test_open_holds_are_listed_until_they_are_captured_or_voided(
     page.get_by_role("button", name="Void ride-2").click()
     expect(holds).to_contain_text(["Voided"])
     assert wallet.send("GET", f"{path}/ride-2")["status"] == "voided"
+    page.get_by_text("Closed holds").click()
+    closed = page.get_by_role("table", name="Closed holds").locator("tbody tr")
+    expect(closed).to_contain_text(["trip=ride-2 \N{EN DASH} 8.00 Voided", "6.50 8.00 Captured"])
     statement(page).click()
     expect_paid(page, "6.50 USD")
     expect(receipt(page)).to_contain_text("Holdride-1")

@@ -12,6 +12,7 @@ from playwright.sync_api import Browser, Page, Route, expect
 from ewallet.embedded.ports import free_loopback_ports
 from tests.browser.browsing import Visit
 from tests.browser.test_design import NARROW, WIDE, check_view
+from tests.browser.test_transfers import search
 from tests.system.embedded_stack import Stack
 
 pytestmark = [pytest.mark.browser, pytest.mark.server, pytest.mark.xdist_group("guarded")]
@@ -94,6 +95,7 @@ def test_a_user_signs_in_makes_the_first_transfer_and_signs_out(
     expect(receipt).to_contain_text("bank → alice-2")
     page.reload()
     expect(receipt).to_contain_text("Completed")
+    expect(receipt).to_contain_text("Made bymaria")
     assert call_api("GET", "/wallet/accounts/alice-2")["balance"] == "10.00"
     page.get_by_role("button", name="Sign out maria").click()
     expect(dialog).to_be_visible()
@@ -160,6 +162,9 @@ def test_a_key_without_the_right_to_operate_shows_its_own_accounts_only(
     page.get_by_role("dialog").get_by_role("button", name="Open").click()
     expect(page.get_by_role("region", name="Balance now")).to_contain_text("0.00 USD")
     expect(page.get_by_role("heading", level=1)).to_contain_text("owner ann")
+    search(page, "a")
+    expect(page.get_by_role("table", name="Accounts").get_by_role("link")).to_have_text(["ann"])
+    expect(page.get_by_role("main")).to_contain_text("your key lacks the scope every-account")
     visit.check()
 
 
@@ -235,6 +240,20 @@ def test_a_payee_opens_the_receipt_of_a_payment_and_refunds_it_without_the_scope
         page.get_by_label(label).fill(text)
     page.get_by_role("button", name="Refund").click()
     expect(receipt).to_contain_text("New balance of till500 JPY")
+
+    visit.context.clear_cookies()
+    page.goto("/console")
+    sign_in(page, make_key(guarded, "finance", "read", "every-account"))
+    page.get_by_role("link", name="Totals").click()
+    expect(page.get_by_role("table", name="Totals")).to_contain_text("JPY 500")
+    page.get_by_label("At the end of").fill("2020-02-29")
+    page.get_by_role("button", name="Show").click()
+    expect(page.get_by_role("main")).to_contain_text("29 Feb 2020, 23:59:59.999")
+    expect(page.get_by_role("main")).to_contain_text("No account had been opened by then.")
+    search(page, "tea")
+    page.get_by_role("link", name="Receipt of tea").click()
+    expect(receipt).to_contain_text("Refunded200 JPY")
+    expect(receipt).to_contain_text("Made bybuyer")
     visit.check()
 
 

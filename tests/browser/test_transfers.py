@@ -44,6 +44,17 @@ def expect_paid(page: Page, amount: str) -> None:
     expect(receipt(page)).to_contain_text("Completed")
 
 
+def search(page: Page, text: str) -> None:
+    page.get_by_role("search").get_by_label("Search").fill(text)
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("heading", level=1)).to_have_text(f"Results for “{text}”")
+
+
+def unfold_details(page: Page) -> None:
+    expect(page.get_by_text("of partition")).to_be_hidden()
+    page.get_by_text("Technical details").click()
+
+
 def balance(wallet: BrowsedWallet, account_id: str) -> str:
     text: str = wallet.account(account_id)["balance"]
     return text
@@ -155,18 +166,49 @@ def test_the_list_shows_outcomes_and_links_to_receipts(visit: Visit, wallet: Bro
     expect(receipt(page)).to_contain_text("No money moved. Send less")
     receipt(page).get_by_role("link", name="Try again").click()
     expect(form(page).get_by_label("Amount")).to_have_value("1234.00")
-    page.get_by_role("link", name="Transfers", exact=True).click()
-    find(page, payer, "list-1")
-    expect_paid(page, "1.00 USD")
-    page.get_by_role("link", name="Transfers", exact=True).click()
-    find(page, payer, "list-9")
+    visit.go(f"transfers/{payer}/list-9")
     expect(page.locator("main")).to_contain_text(f"{payer} has made no transfer with this id")
 
 
-def find(page: Page, payer: str, transaction_id: str) -> None:
-    page.get_by_label("Payer").fill(payer)
-    page.get_by_label("Transaction id").fill(transaction_id)
-    page.get_by_role("button", name="Find").click()
+def test_one_box_finds_payments_by_id_reference_and_metadata(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    payer, payee = wallet.open("sought", "10"), wallet.open("other-sought")
+    markup = "<b>1 + 1</b> & a=b"
+    wallet.pay(payer, payee, "1.00", "sought", metadata={"note": markup})
+    wallet.pay(payer, payee, "2.00", "sought-2", "sought")
+    wallet.pay(payer, payee, "3.00", "sought-3", f"note={markup}")
+    page = visit.go("transfers")
+    lists = page.get_by_role("main").get_by_role("region")
+    search(page, "sought")
+    expect(lists).to_contain_text(["6.00 USD", "1.00 USD", "2.00 USD"])
+    search(page, "sought-")
+    expect(page.get_by_role("main")).to_contain_text("Nothing matches.")
+    search(page, f"note={markup}")
+    expect(lists.locator("tbody .num")).to_have_text(["1.00 USD", "3.00 USD"])
+    expect(lists.first).to_contain_text(f"note={markup}")
+    page.get_by_role("link", name="Receipt of sought", exact=True).click()
+    expect(receipt(page).locator(".metadata dd")).to_have_text(markup)
+
+
+def test_a_search_continues_after_empty_pages(visit: Visit, wallet: BrowsedWallet) -> None:
+    """Real empty pages take thousands of payments, so the first seven responses are replaced."""
+    wallet.pay(wallet.open("far-payer", "1"), wallet.open("far-payee"), "1.00", "far-1", "Far off")
+    tokens: list[str] = []
+
+    def respond(route: Route) -> None:
+        first_page, _, token = route.request.url.partition("&page_token=")
+        tokens.append(token)
+        if len(tokens) > 7:
+            route.continue_(url=first_page)
+        else:
+            route.fulfill(json={"transfers": [], "next_page_token": str(len(tokens))})
+
+    visit.page.route("**/wallet/transfers?*reference=*", respond)
+    page = visit.go("find/Far off")
+    page.get_by_role("button", name="Keep searching").click()
+    expect(page.get_by_role("link", name="Receipt of far-1")).to_be_visible()
+    assert tokens == ["", *"1234567"]
 
 
 def test_new_transfers_appear_and_stand_still_under_the_pointer(
@@ -200,6 +242,8 @@ def test_the_timeline_shows_the_steps_of_both_branches(
     payee = wallet.open(wallet.id_in(1, f"steps-payee-{protocol}"))
     page = visit.go()
     send(page, payer, payee, "1.00", protocol)
+    expect_paid(page, "1.00 USD")
+    unfold_details(page)
     rows = page.locator(".bars").last.get_by_role("listitem")
     for step in steps:
         expect(rows.filter(has_text=step).first).to_be_visible()
@@ -229,6 +273,7 @@ def test_any_transfer_in_the_list_shows_both_branches_and_how_long_each_step_too
         wallet.pay(payer, payee, "1.00", f"any-{width}-{partition}")
         page = visit.go("transfers")
         page.get_by_role("link", name=f"Receipt of any-{width}-{partition}").click()
+        unfold_details(page)
         timeline = page.get_by_role("region", name="Timeline")
         expect(timeline).to_contain_text(f"Payer {payer}, partition 0\N{MINUS SIGN}1.00 USD")
         expect(timeline).to_contain_text(f"Payee {payee}, partition {partition}+1.00 USD")
@@ -384,7 +429,7 @@ def test_an_unfinished_transfer_is_listed_and_its_receipt_waits_for_the_outcome(
     page = visit.go("transfers")
     wanted = {"Wallet-Coordination": "tcc", "Prefer": "wait=0"}
     with wallet.no_coordinator():
-        wallet.pay(payer, payee, "7.00", "unfinished-1", **wanted)
+        wallet.pay(payer, payee, "7.00", "unfinished-1", metadata=None, **wanted)
         page.get_by_role("link", name="Unfinished: 1").click()
         row = page.get_by_role("region", name="Unfinished transfers", exact=True).locator(
             "tbody tr"

@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -48,6 +48,8 @@ class BrowsedWallet:
         amount: str,
         transaction_id: str,
         reference: str = "",
+        *,
+        metadata: Mapping[str, str] | None = None,
         **headers: str,
     ) -> dict[str, Any]:
         form = {
@@ -57,6 +59,7 @@ class BrowsedWallet:
             "currency": "USD",
             "transaction_id": transaction_id,
             "reference": reference,
+            "metadata": metadata or {},
         }
         return self.send("POST", "/wallet/transfer", form, headers)
 

@@ -2,11 +2,16 @@
 
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
+const ID = "[A-Za-z0-9_\\-]{1,64}";
+
+/** Return whether a text can be an id, or a key of metadata. */
+export const isId = (text) => new RegExp(`^${ID}$`).test(text);
+
 /** An id field. It optionally `suggests` accounts, and is described by the element with the id
- * `about`. */
-export function idField({ label, name, value = "", suggests = false, about = nothing }) {
-  return html`<label>${label} <input name=${name} .value=${value} required maxlength="64"
-    pattern="[A-Za-z0-9_\\-]{1,64}" title="letters, digits, _ and -"
+ * `about`. It is optional if `ifEmpty` says what no id means. */
+export function idField({ label, name, value = "", suggests = false, ifEmpty = "", about = nothing }) {
+  return html`<label>${label} <input name=${name} .value=${value} ?required=${!ifEmpty} maxlength="64"
+    pattern=${ID} title="letters, digits, _ and -" placeholder=${ifEmpty || nothing}
     list=${suggests ? "known-accounts" : nothing} aria-describedby=${about}></label>`;
 }
 

@@ -53,6 +53,20 @@ export const TIME_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
 const OFFSET = new Intl.DateTimeFormat("en", { timeZoneName: "shortOffset" });
 const offset = (date) => OFFSET.formatToParts(date).at(-1).value.replace("GMT", "UTC").replace(/\+0$/, "");
 
+/** Return the local midnight that begins a day (YYYY-MM-DD), or one that is `daysLater`. */
+export function midnight(day, daysLater = 0) {
+  const [year, month, date] = day.split("-").map(Number);
+  return new Date(year, month - 1, date + daysLater);
+}
+
+export function today() {
+  const now = new Date();
+  return new Date(now - now.getTimezoneOffset() * 60_000).toISOString().slice(0, 10);
+}
+
+/** Return the last millisecond of a past local day as a timestamp. For no day or any other, return "". */
+export const endOf = (day) => (day && day < today() ? new Date(midnight(day, 1) - 1).toISOString() : "");
+
 const CLOCK = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" }); // slow to make
 export const clock = (date) => CLOCK.format(date);
 

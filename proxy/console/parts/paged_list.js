@@ -1,16 +1,20 @@
 // A paginated list whose first page can be reloaded whenever the wallet changes.
 //
-// Reloading pauses while the list is hovered or focused, so that no row moves away from a click.
+// Reloading pauses while the list is hovered or focused, so that no row moves away from a click. A filtered
+// page may be empty and still have a token, so a few such pages are skipped before the user is asked.
 
 import { request, problemText, retryUntilResponse } from "../api.js";
 
 const BETWEEN_MS = 1000; // people can't read rows that change faster
-const HELD = ".list:is(:hover, :focus-within)";
+const HELD = ".list:is(:hover, :has(table:focus-within))";
+const EMPTY_PAGES_MAX = 4;
 
 export class PagedList {
   items = null; // null until the first page has come
   problem = null; // the document of a rejection
   next = null; // token of the next page
+  page = null; // the latest one, as the wallet sent it
+  isExtending = false; // whether `more` is at work
   #path;
   #name;
   #onChange;
@@ -40,7 +44,7 @@ export class PagedList {
       while (this.#isOpen && !this.#isLong && this.#read !== this.#wanted) {
         if (this.items === null || !document.querySelector(HELD)) {
           const requested = this.#wanted;
-          await this.#readPage(this.#path(requested), []);
+          await this.#readPage(this.#path(requested), null, []);
           this.#read = requested;
         }
         await new Promise((done) => setTimeout(done, BETWEEN_MS));
@@ -52,18 +56,27 @@ export class PagedList {
 
   /** Append the next page. From then on the list is no longer refreshed. */
   async more() {
-    this.#isLong = true;
-    const path = this.#path(this.#read);
-    await this.#readPage(`${path}&page_token=${encodeURIComponent(this.next)}`, this.items);
+    if (this.isExtending) return;
+    this.#isLong = this.isExtending = true;
+    this.#onChange();
+    await this.#readPage(this.#path(this.#read), this.next, this.items);
+    this.isExtending = false;
   }
 
-  async #readPage(path, before) {
-    const response = await retryUntilResponse(() => request("GET", path), undefined, () => this.#isOpen);
+  async #readPage(path, token, before, skipped = 0) {
+    const address = token ? `${path}&page_token=${encodeURIComponent(token)}` : path;
+    const response = await retryUntilResponse(() => request("GET", address), undefined, () => this.#isOpen);
     if (!this.#isOpen || !response) return;
+    const { [this.#name]: items, next_page_token: next = null } = response.body;
+    if (response.ok && items.length === 0 && next && skipped < EMPTY_PAGES_MAX) {
+      await this.#readPage(path, next, before, skipped + 1);
+      return;
+    }
     this.problem = response.ok ? null : response.body;
     if (response.ok) {
-      this.items = [...before, ...response.body[this.#name]];
-      this.next = response.body.next_page_token;
+      this.page = response.body;
+      this.items = [...before, ...items];
+      this.next = next;
     }
     this.#onChange();
   }

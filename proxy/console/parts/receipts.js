@@ -33,6 +33,12 @@ export function facts(rows) {
     ([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
 }
 
+/** Show metadata under its own heading, so that no key can pass for one of the wallet's own facts. */
+export function metadataFacts({ metadata = {} }) {
+  if (Object.keys(metadata).length === 0) return nothing;
+  return html`<div class="metadata"><h2>Metadata</h2>${facts(metadata)}</div>`;
+}
+
 /** Explain the problem document that a transfer was rejected with. */
 export function rejection(problem, transfer) {
   const help = advice(problem.code, transfer);

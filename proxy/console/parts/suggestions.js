@@ -3,6 +3,7 @@
 
 import { request } from "../api.js";
 import { html, render } from "../vendor/lit-html/lit-html.js";
+import { isId } from "./fields.js";
 import { decimals, money } from "./format.js";
 
 const SHOWN = 8;
@@ -18,9 +19,14 @@ let newest = null;
 async function suggest({ target }) {
   if (target.list !== LIST) return;
   newest?.abort();
+  const text = target.value.trim();
+  if (text && !isId(text)) {
+    render([], LIST);
+    return;
+  }
   const { signal } = newest = new AbortController();
   try {
-    const response = await request("GET", accountsWithPrefix(target.value.trim(), SHOWN), { signal });
+    const response = await request("GET", accountsWithPrefix(text, SHOWN), { signal });
     if (!response.ok) return;
     render(response.body.accounts.map((each) => html`
       <option value=${each.account_id}>${money(each.balance, each.currency)}</option>`), LIST);
@@ -40,6 +46,3 @@ export function startSuggesting() {
   addEventListener("input", suggest);
   addEventListener("focusin", suggest);
 }
-
-/** Return whether a text is one of the accounts that are suggested now. */
-export const isSuggested = (text) => [...LIST.options].some((each) => each.value === text);

@@ -1,7 +1,7 @@
-// The tables of transfers and accounts, which several views show.
+// The tables of transfers, accounts and totals, which several views show.
 
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
-import { money, timestamp } from "./format.js";
+import { amount, money, timestamp } from "./format.js";
 import { KINDS, reason } from "./labels.js";
 
 export function outcome({ status, code }) {
@@ -9,6 +9,11 @@ export function outcome({ status, code }) {
   if (status === "pending") return html`<span class="tag warn">Pending</span>`;
   return html`<span class="tag bad" title=${code}>${reason(code)}</span>`;
 }
+
+const HOLD_STATUSES = { open: "Open", captured: "Captured", voided: "Voided", expired: "Expired" };
+
+export const holdStatus = (hold) =>
+  (hold.status === "rejected" ? outcome(hold) : html`<span class="tag">${HOLD_STATUSES[hold.status]}</span>`);
 
 /** Return the key of a transfer or transaction as two segments of an address. */
 export const paymentKey = (record) => `${(record.transfers?.[0] ?? record).from_account_id}/${record.transaction_id}`;
@@ -20,10 +25,16 @@ export const holdAddress = (accountId, holdId) => `#/holds/${accountId}/${holdId
 /** Return a tag for a `kind`, or nothing for a plain transfer. */
 export const kindTag = (kind) => (KINDS[kind] ? html`<span class="tag">${KINDS[kind]}</span>` : nothing);
 
+/** Return a reference and metadata on one line, with the pairs as the search field takes them. */
+export function memo({ reference, metadata = {} }) {
+  return html`<bdi>${reference}</bdi>${Object.entries(metadata).map(
+    ([key, value]) => html` <small class="pair">${key}=<bdi>${value}</bdi></small>`)}`;
+}
+
 /** All rows are links to their receipts. */
 export function transferTable(label, transfers) {
   return html`<table class="transfers lines" aria-label=${label}>
-    <thead><tr><th>Time<th>From<th>To<th class="num">Amount<th class="wide">Reference
+    <thead><tr><th>Time<th>From<th>To<th class="num">Amount<th class="wide memo">Reference, metadata
       <th class="widest">Transaction<th>Outcome</tr></thead>
     <tbody>${transfers.map(transferRow)}</tbody></table>`;
 }
@@ -39,7 +50,7 @@ function transferRow(record) {
     <td class="from">${lines((leg) => leg.from_account_id)}</td>
     <td class="to">${lines((leg) => leg.to_account_id)}</td>
     <td class="num">${lines((leg) => money(leg.amount, leg.currency))}</td>
-    <td class="wide">${lines((leg, index) => html`${index === 0 ? tag : nothing} ${leg.reference}`)}</td>
+    <td class="wide">${lines((leg, index) => (index === 0 ? html`${tag} ${memo(record)}` : memo(leg)))}</td>
     <td class="widest id">${record.transaction_id}</td>
     <td class="last">${outcome(record)}</td></tr>`;
 }
@@ -49,11 +60,35 @@ export function accountStatus({ status }) {
   return html`<span class="tag warn">${status === "frozen" ? "Frozen" : "Closed"}</span>`;
 }
 
+export function accountTable(accounts) {
+  return html`<table class="accounts lines" aria-label="Accounts">
+    <thead><tr><th>Account<th>Status<th class="wide">Owner<th class="num wide">Available
+      <th class="num">Balance</tr></thead>
+    <tbody>${accounts.map((each) => html`<tr>
+      <td class="with"><a href="#/accounts/${each.account_id}">${each.account_id}</a></td>
+      <td class="when">${accountStatus(each)}</td>
+      <td class="wide">${each.owner || "–"}</td>
+      <td class="num wide ${each.available.startsWith("-") ? "bad" : ""}">${amount(each.available)}</td>
+      <td class="num">${money(each.balance, each.currency)}</td></tr>`)}</tbody></table>`;
+}
+
+export function totalsTable(totals) {
+  return html`<table aria-label="Totals">
+    <thead><tr><th>Currency<th class="num">Positive balances<th class="num">Negative balances
+      <th class="num">In transit</tr></thead>
+    <tbody>${totals.map((each) => html`<tr><td>${each.currency}</td>
+      <td class="num" data-label="Positive">${amount(each.positive)}</td>
+      <td class="num" data-label="Negative">${amount(each.negative)}</td>
+      <td class="num" data-label="In transit">${amount(each.in_transit)}</td></tr>`)}</tbody></table>`;
+}
+
 /** The end of a list: why it is empty, or a button for the next page. */
 export function listEnd(list, emptyText) {
   if (list.problem) return html`<p class="note" role="status">${list.feedback}</p>`;
   if (list.items === null) return html`<p class="note">Loading …</p>`;
-  if (list.items.length === 0) return html`<p class="note">${emptyText}</p>`;
-  if (list.next === null) return nothing;
-  return html`<button class="quiet" type="button" @click=${() => list.more()}>Show more</button>`;
+  const isEmpty = list.items.length === 0;
+  if (list.next === null) return isEmpty ? html`<p class="note">${emptyText}</p>` : nothing;
+  return html`${isEmpty ? html`<p class="note">None so far, but there is more to search.</p>` : nothing}
+    <button class="quiet" type="button" aria-disabled=${list.isExtending} @click=${() => list.more()}>
+      ${isEmpty ? "Keep searching" : "Show more"}</button>`;
 }

@@ -1,24 +1,22 @@
-// One account: its balance as it changes, its balance over time, its open holds, and its statement.
+// One account: its balance as it changes, its balance over time, its holds, and its statement.
 
 import { AccountSubscription } from "../account_subscription.js";
 import { accountPath, request, problemText, UnreachableError, retryUntilResponse } from "../api.js";
+import { AccountDetails } from "../parts/account_details.js";
 import { BalanceHistory, RANGES, rangeSince } from "../parts/balance_history.js";
 import { formDialog } from "../parts/dialog.js";
 import { amountField } from "../parts/fields.js";
-import { amount, change, timestamp, timestampText, money } from "../parts/format.js";
-import { PagedList } from "../parts/paged_list.js";
-import { facts } from "../parts/receipts.js";
-import { Returns } from "../parts/returns.js";
-import { accountStatus, kindTag, listEnd } from "../parts/tables.js";
+import { amount, timestampText, money } from "../parts/format.js";
+import { facts, metadataFacts } from "../parts/receipts.js";
+import { accountStatus } from "../parts/tables.js";
 import { wholeScale } from "../parts/time_chart.js";
-import { reason } from "../parts/labels.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
-import { Holds } from "./holds.js";
-import { limitFacts, limitFields, Spent, withLimits } from "./limits.js";
+import { ClosedHolds, Holds } from "./holds.js";
+import { limitFacts, limitFields, withLimits } from "./limits.js";
+import { Statement } from "./statement.js";
 import { StatementDownload } from "./statement_download.js";
 
 const FALLBACK_MS = 2000;
-const PAGE = 20;
 
 export class AccountView {
   area = "accounts";
@@ -30,9 +28,9 @@ export class AccountView {
   #subscription;
   #statement;
   #balances;
-  #returns;
   #holds;
-  #spent;
+  #closedHolds;
+  #details;
   #download;
   #fallback; // a timer; null once the view is closed
   #past = "Any time, to the millisecond."; // or the result of a lookup
@@ -44,13 +42,11 @@ export class AccountView {
     this.#subscription = new AccountSubscription(
       accountId, (message) => this.#apply(message), (state) => this.#setState(state));
     this.#balances = new BalanceHistory(accountId, app.update);
-    this.#returns = new Returns(accountId, app.update);
     this.#holds = new Holds(app, accountId);
-    this.#spent = new Spent(accountId, app.update);
+    this.#closedHolds = new ClosedHolds(app, accountId);
+    this.#details = new AccountDetails(accountId, app.update);
     this.#download = new StatementDownload(accountId, app.update);
-    this.#statement = new PagedList(
-      (sequence) => `${accountPath(accountId)}/entries?limit=${PAGE}&min_sequence=${sequence}&consistency=stale`,
-      "entries", () => this.#onStatementLoaded());
+    this.#statement = new Statement(app, accountId, (entries) => this.#chooseRange(entries));
     this.#fallback = setTimeout(() => this.#showLastKnown(), FALLBACK_MS);
   }
 
@@ -61,16 +57,17 @@ export class AccountView {
       () => request("GET", `${accountPath(this.#id)}?consistency=stale`), undefined, isWanted);
     if (!response?.ok || !isWanted()) return;
     this.#account = response.body;
-    this.#refreshParts(response.body.sequence);
+    this.#refreshParts(response.body);
     this.#app.update();
   }
 
   /** Reload what live messages don't carry. The lists then include every entry up to a sequence,
    * however many share it. */
-  #refreshParts(sequence) {
+  #refreshParts({ sequence, type }) {
     this.#statement.refresh(sequence);
     this.#holds.refresh(sequence);
-    if (this.#account.spending_limit) this.#spent.refresh(sequence);
+    this.#closedHolds.refresh(sequence);
+    if (type !== "change" || this.#account.spending_limit) this.#details.refresh(sequence);
   }
 
   setVisible(isVisible) {
@@ -84,7 +81,8 @@ export class AccountView {
     this.#app.reportState("account", null);
     this.#statement.close();
     this.#holds.close();
-    this.#spent.close();
+    this.#closedHolds.close();
+    this.#details.close();
     this.#balances.close();
   }
 
@@ -105,21 +103,15 @@ export class AccountView {
       if (message.type === "state") this.#isLive = true;
       this.#balances.add(message.at, message.balance);
       if (isAgain && this.#balances.range !== null) this.#balances.read(this.#balances.range);
-      this.#refreshParts(message.sequence);
+      this.#refreshParts(message);
     }
     this.#app.update();
   }
 
-  #onStatementLoaded() {
-    const { items } = this.#statement;
-    if (items !== null) {
-      if (this.#balances.range === null) {
-        const oldest = items.length > 0 ? Date.parse(items.at(-1).at) : Date.now();
-        this.#balances.read(rangeSince(oldest));
-      }
-      this.#returns.check(items);
-    }
-    this.#app.update();
+  /** Start the chart with a range that shows the first page of the statement. */
+  #chooseRange(entries) {
+    if (this.#balances.range !== null) return;
+    this.#balances.read(rangeSince(entries.length > 0 ? Date.parse(entries.at(-1).at) : Date.now()));
   }
 
   template() {
@@ -135,7 +127,7 @@ export class AccountView {
         <div class="row">${this.#download.template()}
           ${this.#app.session.may("operate") ? this.#changeForm() : nothing}</div></div>
       <div class="aside account">${this.#now()}${this.#overTime()}</div>
-      ${this.#holds.template()}${this.#entries()}`;
+      ${this.#holds.template()}${this.#statement.template()}${this.#closedHolds.template()}`;
   }
 
   #now() {
@@ -146,10 +138,11 @@ export class AccountView {
       <p class="total" aria-live="polite">${amount(balance)} <small>${currency}</small></p>
       ${facts({
         Available: html`<span class=${isOverdrawn ? "bad" : ""}>${amount(available)}</span>`,
-        Held: amount(held), "Overdraft limit": amount(limit), ...limitFacts(this.#account, this.#spent.amount),
+        Held: amount(held), "Overdraft limit": amount(limit), ...limitFacts(this.#account, this.#details.spent),
       })}
       ${isOverdrawn ? html`<p class="note">A forced debit took this account below its limit. It can't spend until
         it has recovered.</p>` : nothing}
+      ${metadataFacts(this.#details)}
       ${this.#app.session.may("transfer") ? html`<p class="actions">
         <a class="button" href="#/new/${this.#id}">Send from here</a></p>` : nothing}</section>`;
   }
@@ -188,39 +181,6 @@ export class AccountView {
       this.#past = `${error.message} Choose the time again.`;
     }
     this.#app.update();
-  }
-
-  #entries() {
-    const list = this.#statement;
-    return html`<section class="card list" aria-labelledby="statement">
-      <h2 id="statement">Statement <span class="follows">newest first</span></h2>
-      ${list.items?.length ? html`<table class="statement lines" aria-label="Statement">
-        <thead><tr><th>Time<th>With<th class="wide">Reference<th class="widest">Transaction
-          <th class="num">Amount<th class="num">Balance</tr></thead>
-        <tbody>${list.items.map((each) => this.#entry(each))}</tbody></table>` : ""}
-      ${listEnd(list, "No entries yet.")}</section>`;
-  }
-
-  #entry(entry) {
-    const { transaction_id: id, direction, kind, counterparty_id: other } = entry;
-    const isDebit = direction === "debit";
-    const rejection = this.#returns.codeOf(entry);
-    const payer = isDebit || kind === "return" ? this.#id : other;
-    const tag = rejection ? html`<span class="tag warn">
-      ${isDebit ? "Rejected, see its return" : `Returned: ${reason(rejection)}`}</span>` : kindTag(kind);
-    // A payee may not be allowed to read the payer's record, and a transaction's may be under another payer.
-    // Then the link also names this entry.
-    const hasRecord = kind === "return"
-      || (kind === "transfer" && (isDebit || this.#app.session.may("every-account")));
-    const own = hasRecord ? "" : `/${this.#id}/${encodeURIComponent(entry.at)}`;
-    return html`<tr>
-      <td class="when"><a href="#/transfers/${payer}/${id}${own}" aria-label="Receipt of ${id}">
-        ${timestamp(entry.at)}</a></td>
-      <td class="with">${other}</td>
-      <td class=${tag === nothing ? "wide" : "kind"}>${tag} ${rejection ? nothing : entry.reference}</td>
-      <td class="widest id">${id}</td>
-      <td class="num ${direction}">${change(entry)}</td>
-      <td class="num last">${amount(entry.balance)}</td></tr>`;
   }
 
   #changeForm() {

@@ -1,12 +1,11 @@
-// All accounts, or those whose ids begin with what is typed into the search field.
+// All accounts, and the custom assets.
 
 import { accountPath, request, problemText, retryUntilSettled } from "../api.js";
 import { formDialog } from "../parts/dialog.js";
 import { amountField, currencyField, idField } from "../parts/fields.js";
-import { amount, decimals, money, timestamp } from "../parts/format.js";
+import { decimals, timestamp } from "../parts/format.js";
 import { PagedList } from "../parts/paged_list.js";
-import { accountsWithPrefix } from "../parts/suggestions.js";
-import { accountStatus, listEnd } from "../parts/tables.js";
+import { accountTable, listEnd } from "../parts/tables.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
 const PAGE = 50;
@@ -17,14 +16,13 @@ export class AccountsView {
   #app;
   #list;
   #assets;
-  prefix; // of the ids that are shown
   #feedback = "";
 
-  constructor(app, prefix = "") {
+  constructor(app) {
     this.#app = app;
     this.#assets = new PagedList(() => "/wallet/assets", "assets", app.update);
     this.#assets.refresh("once");
-    this.filter(prefix);
+    this.#list = new PagedList(() => `/wallet/accounts?limit=${PAGE}`, "accounts", app.update);
   }
 
   close() {
@@ -36,28 +34,15 @@ export class AccountsView {
     this.#list.refresh(this.#app.status.tips);
   }
 
-  /** Show only ids that begin with a text. */
-  filter(prefix) {
-    this.#list?.close();
-    this.prefix = prefix;
-    this.#list = new PagedList(
-      () => accountsWithPrefix(prefix, PAGE), "accounts", this.#app.update);
-    this.refresh();
-  }
-
   template() {
     const list = this.#list;
-    const empty = this.prefix ? "None. Ids are case-sensitive. Transfers have their own search." : "There are no accounts yet.";
     return html`<div class="head"><h1>Accounts</h1>
       ${this.#app.session.may("open") ? this.#form() : nothing}</div>
       <section class="card list" aria-labelledby="all">
-        ${this.prefix
-          ? html`<h2 id="all">Accounts that begin with “${this.prefix}”
-            <a href="#/accounts">All accounts</a></h2>`
-          : html`<h2 id="all">All accounts <span>by id</span></h2>`}
+        <h2 id="all">All accounts <span>by id</span></h2>
         ${list.items?.length ? accountTable(list.items) : ""}
-        ${listEnd(list, empty)}</section>
-      ${this.#assets.items?.length && !this.prefix ? assetTable(this.#assets.items) : nothing}`;
+        ${listEnd(list, "There are no accounts yet.")}</section>
+      ${this.#assets.items?.length ? assetTable(this.#assets.items) : nothing}`;
   }
 
   #form() {
@@ -101,16 +86,4 @@ function assetTable(assets) {
       <thead><tr><th>Code<th>Precision<th class="num">Defined</tr></thead>
       <tbody>${assets.map((each) => html`<tr><td>${each.code}</td><td>${decimals(each.decimals)}</td>
         <td class="num">${timestamp(each.defined_at)}</td></tr>`)}</tbody></table></section>`;
-}
-
-function accountTable(accounts) {
-  return html`<table class="accounts lines" aria-label="Accounts">
-    <thead><tr><th>Account<th>Status<th class="wide">Owner<th class="num wide">Available
-      <th class="num">Balance</tr></thead>
-    <tbody>${accounts.map((each) => html`<tr>
-      <td class="with"><a href="#/accounts/${each.account_id}">${each.account_id}</a></td>
-      <td class="when">${accountStatus(each)}</td>
-      <td class="wide">${each.owner || "–"}</td>
-      <td class="num wide ${each.available.startsWith("-") ? "bad" : ""}">${amount(each.available)}</td>
-      <td class="num">${money(each.balance, each.currency)}</td></tr>`)}</tbody></table>`;
 }

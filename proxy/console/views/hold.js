@@ -3,11 +3,9 @@
 import { holdPath, request, problemText, retryUntilResponse } from "../api.js";
 import { exactTimestamp, money } from "../parts/format.js";
 import { advice } from "../parts/labels.js";
-import { facts, holdLink, transferLink } from "../parts/receipts.js";
-import { outcome } from "../parts/tables.js";
+import { facts, holdLink, metadataFacts, transferLink } from "../parts/receipts.js";
+import { holdStatus } from "../parts/tables.js";
 import { html } from "../vendor/lit-html/lit-html.js";
-
-const STATUSES = { open: "Open", captured: "Captured", voided: "Voided", expired: "Expired" };
 
 export class HoldView {
   title = "Hold";
@@ -40,7 +38,7 @@ export class HoldView {
       <p class="total">${money(hold.amount, currency)}</p>
       <p class="who">on <a href="#/accounts/${accountId}">${accountId}</a></p>
       ${facts({
-        Status: status === "rejected" ? outcome(hold) : html`<span class="tag">${STATUSES[status]}</span>`,
+        Status: holdStatus(hold),
         Reference: hold.reference || null,
         Placed: exactTimestamp(hold.placed_at),
         Expires: status === "open" && hold.expires_at ? exactTimestamp(hold.expires_at) : null,
@@ -50,6 +48,6 @@ export class HoldView {
         Captured: capture && html`${money(hold.captured_amount, currency)} by
           ${transferLink({ from_account_id: accountId, transaction_id: capture })}`,
         Hold: html`<span class="id">${hold.hold_id}</span>`,
-      })}</section></div>`;
+      })}${metadataFacts(hold)}</section></div>`;
   }
 }

@@ -1,14 +1,19 @@
-// An account's open holds, each with a button that voids it.
+// An account's open holds, each with a button that voids it, and its closed holds.
 
 import { accountPath, holdPath, request, retryUntilSettled } from "../api.js";
 import { amount, money, timestamp } from "../parts/format.js";
 import { reason } from "../parts/labels.js";
 import { PagedList } from "../parts/paged_list.js";
 import { mayRefund } from "../parts/refunds.js";
-import { holdAddress, listEnd } from "../parts/tables.js";
+import { holdAddress, holdStatus, listEnd, memo } from "../parts/tables.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
 const PAGE = 20;
+
+function holdList(app, accountId, status) {
+  const path = `${accountPath(accountId)}/holds?status=${status}&limit=${PAGE}&consistency=stale`;
+  return new PagedList((sequence) => `${path}&min_sequence=${sequence}`, "holds", app.update);
+}
 
 export class Holds {
   #app;
@@ -17,9 +22,7 @@ export class Holds {
 
   constructor(app, accountId) {
     this.#app = app;
-    const path = `${accountPath(accountId)}/holds`;
-    this.#list = new PagedList(
-      (sequence) => `${path}?limit=${PAGE}&min_sequence=${sequence}&consistency=stale`, "holds", app.update);
+    this.#list = holdList(app, accountId, "open");
   }
 
   /** Show the holds as of a sequence of the account's partition, or later. */
@@ -36,14 +39,14 @@ export class Holds {
     if (!list.items?.length) return nothing;
     return html`<section class="card list" aria-labelledby="holds">
       <h2 id="holds">Open holds <span class="follows">by id</span></h2>
-      <table class="lines" aria-label="Open holds">
-        <thead><tr><th>Expires<th>Hold<th class="wide">Reference<th class="widest">Placed
+      <table class="holds lines" aria-label="Open holds">
+        <thead><tr><th>Expires<th>Hold<th class="wide memo">Reference, metadata<th class="widest">Placed
           <th class="num">Amount<th class="num">Action</tr></thead>
         <tbody>${list.items.map((hold) => html`<tr>
           <td class="when">${hold.expires_at ? timestamp(hold.expires_at) : "No expiry"}</td>
           <td class="with"><a href=${holdAddress(hold.account_id, hold.hold_id)}>${hold.hold_id}
             ${hold.replaces ? html`<small>replaces ${hold.replaces}</small>` : nothing}</a></td>
-          <td class="wide">${hold.reference}</td>
+          <td class="wide">${memo(hold)}</td>
           <td class="widest">${timestamp(hold.placed_at)}</td>
           <td class="num">${amount(hold.amount)}</td>
           <td class="num last" aria-live="polite">${this.#action(hold)}</td></tr>`)}</tbody></table>
@@ -69,5 +72,48 @@ export class Holds {
     if (body.replaced_by) show("warn", `Replaced by ${body.replaced_by}`); // which still holds the funds
     else if (ok) show("good", "Voided");
     else show("bad", reason(body.code));
+  }
+}
+
+/** A folded section. Finding closed holds takes a search of the history, so it reads only while it is unfolded. */
+export class ClosedHolds {
+  #list;
+  #sequence = 0;
+  #isUnfolded = false;
+
+  constructor(app, accountId) {
+    this.#list = holdList(app, accountId, "closed");
+  }
+
+  /** Show the holds as of a sequence of the account's partition, or later. */
+  refresh(sequence) {
+    this.#sequence = sequence;
+    if (this.#isUnfolded) this.#list.refresh(sequence);
+  }
+
+  close() {
+    this.#list.close();
+  }
+
+  #toggle = ({ target }) => {
+    this.#isUnfolded = target.open;
+    this.refresh(this.#sequence);
+  };
+
+  template() {
+    const list = this.#list;
+    return html`<details class="card list" @toggle=${this.#toggle}><summary>Closed holds</summary>
+      ${list.items?.length ? html`<table class="holds lines" aria-label="Closed holds">
+        <thead><tr><th>Closed<th>Hold<th class="wide memo">Reference, metadata<th class="num widest">Captured
+          <th class="num">Amount<th class="num">Status</tr></thead>
+        <tbody>${list.items.map((hold) => html`<tr>
+          <td class="when">${timestamp(hold.closed_at)}</td>
+          <td class="with"><a href=${holdAddress(hold.account_id, hold.hold_id)}>${hold.hold_id}
+            ${hold.replaced_by ? html`<small>replaced by ${hold.replaced_by}</small>` : nothing}</a></td>
+          <td class="wide">${memo(hold)}</td>
+          <td class="num widest">${hold.captured_amount ? amount(hold.captured_amount) : "–"}</td>
+          <td class="num">${amount(hold.amount)}</td>
+          <td class="num last">${holdStatus(hold)}</td></tr>`)}</tbody></table>` : nothing}
+      ${listEnd(list, "None.")}</details>`;
   }
 }

@@ -1,9 +1,9 @@
 // The wallet at a glance: health, metrics, partitions, totals and recent transfers.
 
-import { amount, clock, count, duration, rate } from "../parts/format.js";
+import { clock, count, duration, rate } from "../parts/format.js";
 import { healthLine } from "../parts/health.js";
 import { PagedList } from "../parts/paged_list.js";
-import { listEnd, transferTable } from "../parts/tables.js";
+import { listEnd, totalsTable, transferTable } from "../parts/tables.js";
 import { scaleTop } from "../parts/time_chart.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 import { FirstSteps, hasMovedNothing, isCompleted } from "./first_steps.js";
@@ -25,7 +25,7 @@ export class OverviewView {
   constructor({ status, session, update }) {
     this.#status = status;
     this.#firstSteps = new FirstSteps(session, update);
-    if (session.may("every-account")) {
+    if (session.may("read", "every-account")) {
       this.#recent = new PagedList(() => `/wallet/transfers?limit=${SHOWN}`, "transfers", update);
       this.#totals = new PagedList(() => "/wallet/totals", "totals", update);
       hasMovedNothing().then((isNew) => {
@@ -64,7 +64,7 @@ export class OverviewView {
       ${isNew ? this.#firstSteps.template() : html`
         <section class="two" aria-label="Metrics">${this.#metrics()}${this.#latency()}</section>
         ${report ? partitionTiles(report.partitions) : nothing}
-        ${this.#totals?.items?.length ? totalsTable(this.#totals.items) : nothing}`}
+        ${this.#totals?.items?.length ? totalsCard(this.#totals.items) : nothing}`}
       ${list && (!isNew || list.items?.length) ? recentTransfers(list) : nothing}</div>`;
   }
 
@@ -139,16 +139,10 @@ const readout = (seconds, text) => `${clock(new Date(seconds * 1000))} · ${text
 
 const accountsOf = ({ accounts }) => (accounts === 1 ? "1 account" : `${count(accounts)} accounts`);
 
-function totalsTable(totals) {
+function totalsCard(totals) {
   return html`<section class="card totals" aria-labelledby="totals">
-    <h2 id="totals">Totals <span>each line adds up to zero</span></h2>
-    <table aria-labelledby="totals">
-      <thead><tr><th>Currency<th class="num">Positive balances<th class="num">Negative balances
-        <th class="num">In transit</tr></thead>
-      <tbody>${totals.map((each) => html`<tr><td>${each.currency}</td>
-        <td class="num">${amount(each.positive)}</td>
-        <td class="num">${amount(each.negative)}</td>
-        <td class="num">${amount(each.in_transit)}</td></tr>`)}</tbody></table></section>`;
+    <h2 id="totals">Totals <span>each line adds up to zero</span> <a href="#/totals">Any date</a></h2>
+    ${totalsTable(totals)}</section>`;
 }
 
 function recentTransfers(list) {

@@ -1,8 +1,8 @@
-// The receipt of a transfer, with its timeline, or of a transaction.
+// The receipt of a transfer or a transaction. How the wallet carried it out is in a folded section.
 
-import { accountPath, request, problemText, transferPath, retryUntilResponse } from "../api.js";
+import { accountPath, request, problemText, transferPath, retryUntilResponse, UnreachableError } from "../api.js";
 import { count, exactTimestamp, isZero, money } from "../parts/format.js";
-import { facts, holdLink, summary, transferLink } from "../parts/receipts.js";
+import { facts, holdLink, metadataFacts, summary, transferLink } from "../parts/receipts.js";
 import { isLegacyRefund, mayRefund, refundable, refundsOf } from "../parts/refunds.js";
 import { outcome, paymentKey } from "../parts/tables.js";
 import { advice, PROTOCOLS } from "../parts/labels.js";
@@ -26,6 +26,7 @@ export class ReceiptView {
   #named;
   #transfer;
   #entries = []; // of the account whose statement led here, if the record is not found
+  #caller = null; // the client that made it, in words, if the user may know
   #feedback = "Loading …";
   #isOpen = true;
 
@@ -56,6 +57,7 @@ export class ReceiptView {
       const sent = responseTo(named);
       if (response.ok) {
         this.#transfer = response.body;
+        this.#readCaller(response.body);
         forget(named);
       } else if (sent?.ok) { // the key may pay but not read
         this.#transfer = sent.body;
@@ -68,6 +70,20 @@ export class ReceiptView {
       if (this.#transfer ? this.#transfer.status !== "pending" : !unseen(named)) return;
       await new Promise((done) => setTimeout(done, PAUSE_MS));
     }
+  }
+
+  /** The wallet searches a journal for the client, so the receipt doesn't wait for it, and asks only once. */
+  async #readCaller({ transaction_id: id, transfers, ...transfer }) {
+    if (this.#caller !== null || this.#session.name === null || !this.#session.may("every-account")) return;
+    this.#caller = "…";
+    const path = `${transferPath({ ...(transfers?.[0] ?? transfer), transaction_id: id })}/caller`;
+    const response = await request("GET", path).catch((error) => {
+      if (!(error instanceof UnreachableError)) throw error;
+    });
+    const name = response?.body.caller ?? null;
+    const words = name === "" ? "no client: authentication was off" : "not available now";
+    this.#caller = name || html`<span class="note">${words}</span>`;
+    this.#update();
   }
 
   #get(path) {
@@ -112,7 +128,7 @@ export class ReceiptView {
     }
     if (this.#transfer) {
       return html`<h1>Receipt</h1>
-        <div class="two">${this.#receipt()}${this.#transfer.transfers ? nothing : this.#timeline()}</div>`;
+        <div class="two">${this.#receipt()}${this.#details()}</div>`;
     }
     const sent = unseen(this.#named);
     return html`<h1>Receipt</h1>${sent ? unknown(sent) : html`<p role="status">${this.#feedback}</p>`}`;
@@ -132,26 +148,35 @@ export class ReceiptView {
       Debit: transfer.force ? html`<span class="tag warn">Forced</span>` : null,
       Requested: transfer.requested_amount ? `up to ${money(transfer.requested_amount, currency)}` : null,
       ...refundedRows(transfer),
-      [`New balance of ${payer}`]: status === "completed" ? money(transfer.balance, currency) : null,
-      "Commit protocol": PROTOCOLS[transfer.coordination] ?? null,
-      [eventLabel(transfer)]:
-        `event ${count(transfer.sequence)} of partition ${transfer.partition}`,
+      "Made by": this.#caller,
       Transaction: html`<span class="id">${transfer.transaction_id}</span>`,
+      [`New balance of ${payer}`]: status === "completed" ? money(transfer.balance, currency) : null,
     };
     return html`<section class="card" aria-label="Receipt">${summary(transfer)}
       ${facts(rows)}
       ${status === "rejected" ? html`<p class="feedback">No money moved.
         ${advice(transfer.code, transfers[transfer.leg ?? 0])}</p>` : nothing}
+      ${metadataFacts(transfer)}
       <p class="actions">
         ${this.#session.may("transfer") ? html`<a class="button" href="#/new">New transfer</a>` : nothing}
         ${nextAction(transfer, this.#session)}</p></section>`;
+  }
+
+  #details() {
+    const transfer = this.#transfer;
+    return html`<details class="card"><summary>Technical details</summary>
+      ${facts({
+        "Commit protocol": PROTOCOLS[transfer.coordination] ?? null,
+        [eventLabel(transfer)]: `event ${count(transfer.sequence)} of partition ${transfer.partition}`,
+      })}
+      ${transfer.transfers ? nothing : this.#timeline()}</details>`;
   }
 
   #timeline() {
     const { steps = [], status, coordination } = this.#transfer;
     const timed = responseTo(this.#named);
     const isTimed = timed?.headers.has("Server-Timing") && !isReplayed(timed); // then another request moved the money
-    return html`<section class="card" aria-labelledby="timeline">
+    return html`<section aria-labelledby="timeline">
       <h2 id="timeline">Timeline</h2>
       ${branches(this.#transfer)}
       ${isTimed ? stageBars(timed) : nothing}
@@ -168,9 +193,11 @@ function eventLabel({ status, coordination }) {
   return status === "completed" && coordination === "choreography" ? "Debited by" : "Decided by";
 }
 
-/** Return how much has been refunded, if anything; for a transaction, of each pair of accounts. */
+/** Return how much has been refunded, if the record says; for a transaction, of each pair of accounts. */
 function refundedRows(record) {
-  return Object.fromEntries(refundsOf(record).filter((pair) => !isZero(pair.refunded)).map((pair) => [
+  const pairs = refundsOf(record);
+  if (pairs.length > 0 && pairs.every((pair) => isZero(pair.refunded))) return { Refunds: "none" };
+  return Object.fromEntries(pairs.filter((pair) => !isZero(pair.refunded)).map((pair) => [
     record.transfers ? `Refunded, ${pair.to_account_id} → ${pair.from_account_id}` : "Refunded",
     `${money(pair.refunded, pair.currency)}${isZero(pair.left) ? ", in full" : ""}`,
   ]));
@@ -202,6 +229,7 @@ function fromEntries(entries, session) {
       [`New balance of ${last.account_id}`]: money(last.balance, last.currency),
       Transaction: html`<span class="id">${last.transaction_id}</span>`,
     })}
+    ${metadataFacts(last)}
     ${isTransaction ? html`<p class="note">These are only the transfers of ${last.account_id}. The statement of
       the transaction's first payer leads to all of them.</p>` : nothing}
     ${isRefundable && mayRefund(session) ? html`<p class="actions">${action(

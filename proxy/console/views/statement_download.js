@@ -2,19 +2,8 @@
 
 import { accountPath, request, problemText, UnreachableError } from "../api.js";
 import { formDialog } from "../parts/dialog.js";
-import { TIME_ZONE } from "../parts/format.js";
+import { endOf, midnight, TIME_ZONE, today } from "../parts/format.js";
 import { html } from "../vendor/lit-html/lit-html.js";
-
-/** Return the local midnight that begins a day (YYYY-MM-DD), or one that is `daysLater`. */
-function midnight(day, daysLater = 0) {
-  const [year, month, date] = day.split("-").map(Number);
-  return new Date(year, month - 1, date + daysLater);
-}
-
-function today() {
-  const now = new Date();
-  return new Date(now - now.getTimezoneOffset() * 60_000).toISOString().slice(0, 10);
-}
 
 function keepInOrder({ target: { form } }) {
   form.elements.until.min = form.elements.from.value;
@@ -45,7 +34,7 @@ export class StatementDownload {
   #download = async (event) => {
     event.preventDefault();
     const { from, until } = Object.fromEntries(new FormData(event.target));
-    const end = until && until < today() && new Date(midnight(until, 1) - 1).toISOString(); // otherwise, now
+    const end = endOf(until); // empty means now
     const obstacle = await this.#obstacle(end);
     if (obstacle) return this.#showFeedback(obstacle);
     const query = new URLSearchParams({ ...(from && { from: midnight(from).toISOString() }), ...(end && { until: end }) });

@@ -1,4 +1,4 @@
-// All transfers, newest first, with a lookup by id.
+// All transfers, newest first.
 
 import { count } from "../parts/format.js";
 import { unfinishedIn } from "../parts/health.js";
@@ -29,13 +29,7 @@ export class TransfersView {
 
   template() {
     const list = this.#list;
-    return html`<div class="head"><h1>Transfers</h1>
-      <form class="find" aria-label="Find a transfer" autocomplete="off" @submit=${find}>
-        <input name="payer" aria-label="Payer" placeholder="Payer" required maxlength="64"
-          list="known-accounts">
-        <input name="id" aria-label="Transaction id" placeholder="Transaction id" required
-          maxlength="64">
-        <button class="quiet">Find</button></form></div>
+    return html`<h1>Transfers</h1>
       <section class="card list" aria-labelledby="all">
         <h2 id="all">All transfers <span class="follows">newest first</span>
           ${unfinishedLink(this.#status.report)}</h2>
@@ -47,10 +41,4 @@ export class TransfersView {
 /** Unfinished transfers are not in the list yet. */
 function unfinishedLink(report) {
   return report ? html`<a href="#/system">Unfinished: ${count(unfinishedIn(report))}</a>` : nothing;
-}
-
-function find(event) {
-  event.preventDefault();
-  const { payer, id } = Object.fromEntries(new FormData(event.target));
-  location.hash = `#/transfers/${encodeURIComponent(payer.trim())}/${encodeURIComponent(id.trim())}`;
 }
