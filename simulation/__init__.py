@@ -15,7 +15,7 @@ All randomness derives from one seed, and the same seed produces byte-identical 
     processes       writers, readers and proxies
     clients/        send transfers, batches, transactions and holds, and watch live balances
     audit/          a naive model that checks every event, and keeps its own books
-    checks/         compare responses, queries, live changes and processes with those books
+    checks/         compare responses, queries, searches, live changes and processes with the books
     cases           hard cases that must be covered
     run             runs one seed
     trace           the log that a failed run prints

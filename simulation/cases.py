@@ -92,6 +92,10 @@ def killed(case: str) -> str:
     return f"killed during: {case}"
 
 
+DEATHS: Final = tuple(
+    death(protocol, stage) for protocol, table in PROTOCOLS.items() for stage in table.stages
+)
+
 REQUIRED_PER_RUN: Final = (
     FLUSHED,
     COMPACTED,
@@ -166,6 +170,6 @@ REQUIRED: Final = (
     *(rejected("capture", reason) for reason in HOLD_CLOSED),
     rejected("void", Rejection.HOLD_CAPTURED),
     rejected("void", Rejection.HOLD_EXPIRED),
-    *(death(protocol, stage) for protocol, table in PROTOCOLS.items() for stage in table.stages),
+    *DEATHS,
 )
 """Cases that a long series of runs must reach."""

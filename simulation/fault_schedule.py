@@ -1,7 +1,8 @@
 """The fault schedule of one run, drawn from its seed.
 
 Some faults are injected at random times and others right after a message is stored, so a process
-can crash between any two steps of a transfer.
+can crash between any two steps of a transfer. The stages of a commit protocol are too short to hit
+by chance, so the coordinator also crashes as soon as a transfer is in one of some chosen stages.
 """
 
 import asyncio
@@ -10,9 +11,11 @@ from random import Random
 from typing import Final
 
 from contracts.limits import RESERVATION_MS, STEP_RESPONSE_TICKS_MAX, TICK_MS
-from contracts.partitions import all_partitions
+from contracts.partitions import COORDINATOR, all_partitions
+from contracts.subjects import journal_stream
+from simulation.cases import DEATHS
 from simulation.processes import PARTITION_COUNT, Process, WriterProcess
-from simulation.world import Appended, World
+from simulation.world import Appended, World, deaths_of
 
 _SPLIT_S: Final = (0.05, 0.5, 3.0, 9.0)
 _BLIP_S: Final = 0.1
@@ -46,6 +49,8 @@ class FaultSchedule:
             (2, self._duplicate_steps),
             (3, self._damage_file),
         ]
+        self._deaths = set(rng.sample(DEATHS, len(DEATHS) // 2) if self._per_s else ())
+        """The stages in which the coordinator is to die, once each."""
         self._is_over = False
         world.listeners.append(self._after_message)
 
@@ -70,7 +75,15 @@ class FaultSchedule:
         _, kind = self._rng.choices(self._kinds, weights)[0]
         kind()
 
+    def _crash_coordinator(self) -> None:
+        """Crash the coordinator if it has a transfer in a stage in which it has yet to die."""
+        for writer in self._world.writers:
+            if any(not self._world.cases[case] for case in deaths_of(writer) & self._deaths):
+                self._world.crash(writer)
+
     def _after_message(self, appended: Appended) -> None:
+        if not self._is_over and appended.stream == journal_stream(COORDINATOR):
+            asyncio.get_running_loop().call_soon(self._crash_coordinator)
         if self._is_over or self._rng.random() >= self._per_message:
             return
         kind = self._rng.random()

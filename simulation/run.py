@@ -105,8 +105,10 @@ class _Run:
         self._fault_schedule = FaultSchedule(world, Random(f"{seed} trouble"))
         self._auditor = Auditor(SLOTS, world.cases, world.outbox_capacity)
         self._responses = Responses(self._auditor)
-        self._queries = Queries(self._auditor)
-        self._clients = Clients(world, workload, self._queries, Random(f"{seed} clients"))
+        self._queries = Queries(self._auditor, Random(f"{seed} queries"))
+        self._clients = Clients(
+            world, workload, self._auditor.books, self._queries, Random(f"{seed} clients")
+        )
         self._violated: asyncio.Future[None] = loop.create_future()
         self._handler = TraceHandler(world.trace)
         logging.getLogger().addHandler(self._handler)

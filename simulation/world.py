@@ -105,8 +105,8 @@ class World:
         loop.do = Threads(self.crash, self.cases, Random(f"{seed} deaths")).do
         calendar = Random(f"{seed} calendar")
         self.crosses_midnight = calendar.random() < _MIDNIGHTS_SHARE
-        """Whether the run starts at most half a minute before the end of a UTC day."""
-        before_midnight_ms = calendar.choice(_MIDNIGHTS_MS) - calendar.randint(5_000, 30_000)
+        """Whether the run starts a few seconds before the end of a UTC day."""
+        before_midnight_ms = calendar.choice(_MIDNIGHTS_MS) - calendar.randint(4_000, 16_000)
         self._start_ms = before_midnight_ms if self.crosses_midnight else _MIDDAY_MS
         self.clock_skew_s = 0.0
         self.jumped_forward_s = 0.0
@@ -399,10 +399,17 @@ def _note_death(writer: WriterProcess, cases: Counter[str]) -> None:
     for led in writer.led:
         cases[RECOVERED] += led.snapshots.restored_sequence > 0
         cases[WHOLE_JOURNAL] += led.snapshots.restored_sequence == 0 and writer.starts > 1
-    for leader in writer.leaders:
-        if isinstance(leader.machine.rules, Coordinator):
-            running = leader.machine.rules.running.values()
-            cases.update({death(each.coordination, each.phase.stage) for each in running})
+    cases.update(deaths_of(writer))
+
+
+def deaths_of(writer: WriterProcess) -> set[str]:
+    """Return the cases that a crash would reach now: the stages of its coordinator's transfers."""
+    return {
+        death(each.coordination, each.phase.stage)
+        for leader in writer.leaders
+        if isinstance(leader.machine.rules, Coordinator)
+        for each in leader.machine.rules.running.values()
+    }
 
 
 def _note_old_ids(outcomes: IdempotencyStore, cases: Counter[str]) -> None:

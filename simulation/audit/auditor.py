@@ -292,14 +292,18 @@ class Auditor:
         known = self.books.accounts.get(command.account_id)
         limit_minor, owner = command.overdraft_limit_minor, command.owner
         opened = AccountOpened(
-            command.account_id, command.currency, limit_minor, owner, command.limits
+            command.account_id, command.currency, limit_minor, owner, command.limits, command.memo
         )
         expected: Event
         if known is None:
             expected = opened
-            settings = AccountSettings(position.sequence, owner, limit_minor, limits=command.limits)
-            self.books.accounts[command.account_id] = Account(opened, position.at_ms, [settings])
-            self.books.accounts[command.account_id].note_funds(position.sequence)
+            settings = AccountSettings(
+                position.sequence, owner, limit_minor, limits=command.limits, memo=command.memo
+            )
+            memos_set = {0: command.memo} if command.memo else {}
+            account = Account(opened, position.at_ms, [settings], memos_set=memos_set)
+            self.books.accounts[command.account_id] = account
+            account.note_funds(position.sequence)
         elif known.opened == opened:
             expected = AccountOpenDeduplicated(command.account_id, known.history[0].sequence)
         else:
@@ -319,9 +323,14 @@ class Auditor:
             known.owner, known.limit_minor, known.status
         )
         limits = known.limits if command.limits is None else command.limits
-        compare(event, AccountChanged(command.account_id, owner, limit_minor, status, limits))
+        memo = account.new_memo(command)
+        compare(event, AccountChanged(command.account_id, owner, limit_minor, status, limits, memo))
+        if memo is None:
+            memo = known.memo
+        else:
+            account.memos_set[known.sequence] = memo
         account.history.append(
-            AccountSettings(position.sequence, owner, limit_minor, status, limits)
+            AccountSettings(position.sequence, owner, limit_minor, status, limits, memo)
         )
         account.note_funds(position.sequence)
         self.cases[SETTINGS_CHANGED] += 1

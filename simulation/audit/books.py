@@ -252,6 +252,7 @@ class Books:
         present = (settings.owner, settings.limit_minor, settings.status)
         _, limit_minor, status = wanted = command.applied_to(*present)
         is_change = wanted != present or command.limits not in {None, settings.limits}
+        is_change |= account.new_memo(command) is not None
         if settings.sequence != command.known_sequence and is_change:
             return Rejection.ACCOUNT_CHANGED
 

@@ -58,6 +58,7 @@ class AccountSettings:
     limit_minor: int
     status: AccountStatus = AccountStatus.OPEN
     limits: Limits = NO_LIMITS
+    memo: str = ""
 
 
 @dataclass(frozen=True)
@@ -119,6 +120,8 @@ class Account:
     """By transaction id or `hold_name`, whether or not the account had a limit."""
     reserved_credits: dict[IdempotencyKey, int] = field(default_factory=dict)
     """What each unfinished payment that passed its credit check would add to the balance."""
+    memos_set: dict[int, str] = field(default_factory=dict)
+    """Each memo that it was given, by the sequence of the settings before; 0 for its opening."""
     forced_sequence: int = 0
     """The sequence at which its latest forced debit was accepted."""
 
@@ -131,6 +134,10 @@ class Account:
     def settings(self) -> AccountSettings:
         """Return the current settings."""
         return self.history[-1]
+
+    def new_memo(self, command: commands.ChangeAccount) -> str | None:
+        """Return the memo that a change sets, unless a copy of the change has already set it."""
+        return None if self.memos_set.get(command.known_sequence) == command.memo else command.memo
 
     def note_funds(self, sequence: int) -> None:
         """Add the current funds to their history. They replace those of the same event."""

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Sides
+from contracts.memos import memo_of, metadata_of, reference_of
 from contracts.messages.changes import Kind
 from contracts.messages.commands import Refund, Terms, UpTo
 from contracts.messages.commands import Transaction as Command
@@ -398,6 +399,7 @@ class Transactions:
         check(event.capture == capture, f"expected {capture}")
         check(position.at_ms >= transaction.committed_at_ms, "posted before its commit's time")
         kind = Kind.TRANSACTION if len(command.transfers) > 1 else Kind.TRANSFER
+        metadata = metadata_of(command.transfers[0].memo)
         for sign in (1, -1):
             for transfer in command.transfers:
                 account_id, other_id = (transfer.to_account_id, transfer.from_account_id)[::sign]
@@ -409,7 +411,7 @@ class Transactions:
                     position.at_ms,
                     command.transaction_id,
                     other_id,
-                    transfer.memo,
+                    memo_of(reference_of(transfer.memo), metadata),
                     sign * transfer.amount_minor,
                     kind=Kind.CAPTURE if is_capture else kind,
                 )

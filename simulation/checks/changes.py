@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+from contracts.memos import memo_of
 from contracts.messages.changes import Kind
 from proxy.live.messages import ChangeMessage, StateMessage
 from simulation.audit.books import Books, check
@@ -49,7 +50,7 @@ class Changes:
                 line.at_ms,
                 message["transaction_id"],
                 message["counterparty_id"],
-                message["reference"],
+                memo_of(message["reference"], message["metadata"]),
                 amount_minor,
                 posted_minor,
                 Kind[message["kind"].upper()],

@@ -30,6 +30,7 @@ _POLL_S: Final = 0.5
 _EXPIRING_MS: Final = 10_000
 """Holds that expire this soon are awaited, so they must expire while the wallet is idle."""
 _SAMPLE: Final = 12
+_SEARCHES: Final = 5
 _CUTS: Final = 5
 """Number of past timestamps at which the totals are checked."""
 
@@ -182,6 +183,7 @@ class FinalChecks:
                 settings.overdraft_limit_minor,
                 settings.status,
                 settings.limits,
+                known_settings.memo,  # only readers keep it
             )
             at_ms = self._auditor.journals[partition].at_ms
             allowance_minor = accounts.spending.allowance_minor(account_id, at_ms)
@@ -223,18 +225,28 @@ class FinalChecks:
             await self._queries.statement(gateway, account)
         for transfer in rng.sample(transfers, min(_SAMPLE, len(transfers))):
             await self._queries.transfer(gateway, transfer)
-        transactions, holds = list(books.transactions.values()), list(books.holds.values())
+        transactions = list(books.transactions.values())
         for transaction in rng.sample(transactions, min(_SAMPLE, len(transactions))):
             await self._queries.transaction(gateway, transaction)
         originals = [key for key in books.refunds if refundable(books, key)]
         for key in rng.sample(originals, min(_SAMPLE, len(originals))):
             await self._queries.refunded(gateway, key)
-        for hold in rng.sample(holds, min(_SAMPLE, len(holds))):
-            await self._queries.hold(gateway, hold)
-            if hold.command.account_id in books.accounts:
-                await self._queries.open_holds(gateway, hold.command.account_id)
+        await self._check_holds(gateway)
+        for _ in range(_SEARCHES):
+            await self._queries.searches.search(gateway)
         await self._queries.nothing_unfinished(gateway)
         times = [line.at_ms for account in accounts for line in account.lines]
         for at_ms in (None, *self._rng.sample(times, min(len(times), _CUTS))):
             await self._queries.totals(gateway, at_ms)
         await self._queries.past(gateway)
+
+    async def _check_holds(self, gateway: Gateway) -> None:
+        """Check some holds, and both listings of their accounts."""
+        holds = list(self._books.holds.values())
+        holds = self._rng.sample(holds, min(_SAMPLE, len(holds)))
+        for hold in holds:
+            await self._queries.hold(gateway, hold)
+        holders = {hold.command.account_id for hold in holds}
+        for account_id in sorted(holders & self._books.accounts.keys()):
+            await self._queries.open_holds(gateway, account_id)
+            await self._queries.closed_holds(gateway, account_id)

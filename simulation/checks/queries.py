@@ -8,6 +8,7 @@ reflects every event that was in the journal when the query was sent.
 import asyncio
 from contextlib import suppress
 from math import inf
+from random import Random
 from typing import Final
 
 from msgspec.structs import astuple, replace
@@ -58,6 +59,7 @@ from simulation.audit.records import (
 )
 from simulation.audit.refunds import refundable, refunded_minor
 from simulation.cases import PAGE_WITHIN_EVENT
+from simulation.checks.searches import Searches
 
 _PAGE: Final = 7
 _HOLDS_PAGE: Final = 2
@@ -68,7 +70,9 @@ _PAUSE_S: Final = 2.0
 class Queries:
     """Sends queries through a proxy. Raises InvariantError on a wrong response."""
 
-    def __init__(self, auditor: Auditor) -> None:
+    def __init__(self, auditor: Auditor, rng: Random) -> None:
+        self.searches = Searches(auditor, rng)
+        self._rng = rng
         self._auditor = auditor
         self._books = auditor.books
         self.count = 0
@@ -178,6 +182,7 @@ class Queries:
             response.overdraft_limit_minor,
             response.status,
             response.limits,
+            response.memo,
         )
         check(response.currency == account.opened.currency, context)
         check(
@@ -201,21 +206,27 @@ class Queries:
             check(now == last < following, f"{context}, whose window ends at another time")
 
     async def statement(self, gateway: Gateway, account: Account) -> None:
-        """Check all entries of an account, page by page."""
-        entries: list[Entry] = []
-        before: int | None = None
-        remaining = 0
+        """Check an account's entries page by page, in either order and often with filters."""
+        rng, entries = self._rng, list[Entry]()
+        query = EntriesQuery(account.account_id, _PAGE, order=rng.choice(("desc", "asc")))
+        if account.lines and rng.random() < 0.5:
+            query = replace(
+                query,
+                limit=rng.choice((2, _PAGE)) if len(account.lines) < 4 * _PAGE else _PAGE,
+                counterparty_id=rng.choice((None, rng.choice(account.lines).counterparty_id)),
+                direction=rng.choice((None, "debit", "credit")),
+            )
         while True:
-            query = EntriesQuery(account.account_id, _PAGE, before, remaining=remaining)
             response = await self._query(gateway, query)
             context = f"the entries of {account.account_id} returned {response}"
             assert isinstance(response, EntriesResponse), context
-            check(len(response.entries) <= _PAGE, context)
+            check(len(response.entries) <= query.limit, context)
             entries += response.entries
-            before, _, remaining = response.next_cursor or (None, 0, 0)
+            before, at_ms, remaining = response.next_cursor or (None, 0, 0)
             self._auditor.cases[PAGE_WITHIN_EVENT] += remaining > 0
             if before is None:
                 break
+            query = replace(query, before_sequence=before, before_ms=at_ms, remaining=remaining)
         expected = [
             Entry(
                 line.sequence,
@@ -227,13 +238,15 @@ class Queries:
                 line.memo,
                 line.kind,
             )
-            for line in reversed(account.lines)
+            for line in (account.lines if query.order == "asc" else reversed(account.lines))
+            if query.counterparty_id in {None, line.counterparty_id}
+            if query.direction in {None, "debit" if line.amount_minor < 0 else "credit"}
         ]
-        check(entries == expected, f"{account.account_id}: entries {entries}, not {expected}")
+        check(entries == expected, f"{query} ended the entries {entries}, not {expected}")
 
     async def transfer(self, gateway: Gateway, transfer: Transfer) -> None:
         """Check one finished transfer in the payer's and the payee's partition."""
-        payer_id, payee_id, amount, currency, transaction_id, reference = transfer.content
+        payer_id, payee_id, amount, currency, transaction_id, memo = transfer.content
         response = await self._query(gateway, TransferQuery(payer_id, transaction_id))
         ending = transfer.ending
         assert ending is not None
@@ -249,7 +262,7 @@ class Queries:
             coordination=ending.coordination,
             is_finished=True,
             steps=_records(transfer.payer_steps),
-            memo=reference,
+            memo=memo,
             from_account_id=payer_id,
             transaction_id=transaction_id,
             to_sequence=ending.to_sequence,
@@ -335,6 +348,25 @@ class Queries:
             listed, after = [each.hold_id for each in response.holds], response.next_after_hold_id
             is_right = listed == (expected if after is None else expected[:_HOLDS_PAGE])
             check(is_right, f"the open holds of {account_id} are {expected}, not {response}")
+
+    async def closed_holds(self, gateway: Gateway, account_id: str) -> None:
+        """Check an account's closed holds, page by page, as of the first page's sequence."""
+        query = HoldsQuery(account_id, _HOLDS_PAGE, is_closed=True)
+        pages: list[HoldsResponse] = []
+        while not pages or query.before is not None:
+            response = await self._query(gateway, query)
+            assert isinstance(response, HoldsResponse), response
+            pages.append(response)
+            query = replace(query, before=response.next_before)
+        closed = {
+            hold.closed_sequence: self._shown(hold)
+            for (holder_id, _), hold in self._books.holds.items()
+            if holder_id == account_id and hold.closed_sequence
+            if hold.closed_sequence <= pages[0].sequence
+        }
+        listed = [hold for page in pages for hold in page.holds]
+        expected = [closed[sequence] for sequence in sorted(closed, reverse=True)]
+        check(listed == expected, f"the closed holds of {account_id} are {expected}, not {listed}")
 
     def _shown(self, hold: Hold) -> HoldResponse:
         command = hold.command

@@ -8,7 +8,7 @@ the employer has a spending limit and the clerk a maximum balance, which the bat
 
 import asyncio
 from collections import Counter
-from itertools import count
+from itertools import count, cycle
 from random import Random
 from typing import Final
 
@@ -27,6 +27,7 @@ from proxy.requests.columns import columns_of
 from proxy.responses.outcomes import PENDING
 from simulation.audit.books import Books, InvariantError, check
 from simulation.cases import BATCH_RETRIED
+from simulation.clients.memos import random_memo
 from simulation.clients.workload import id_in
 from simulation.processes import PARTITION_COUNT, SLOTS, unless_gone
 from simulation.world import World
@@ -75,8 +76,12 @@ class BatchClient:
         try:
             for kind in self._rng.sample(kinds, 2):
                 await asyncio.sleep(2 * self._rng.random())
+                memos = [random_memo(self._rng) for _ in range(self._rng.choice((0, 8)))]
+                lines = cycle(memos or [""])
                 transfers = [
-                    Transfer(payer, payee, amount, "USD", f"b{next(self._numbers)}")
+                    Transfer(
+                        payer, payee, amount, "USD", f"b{next(self._numbers)}", memo=next(lines)
+                    )
                     for payer, payee, amount in kind()
                 ]
                 await self._settle({transfer: self._serial(transfer) for transfer in transfers})

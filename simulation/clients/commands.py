@@ -17,7 +17,7 @@ from proxy.gateway.gateway import Gateway
 from proxy.problems import Problem
 from proxy.requests.columns import columns_of
 from proxy.responses.outcomes import PENDING, code_of
-from simulation.audit.books import InvariantError, check
+from simulation.audit.books import Books, InvariantError, check
 from simulation.checks.queries import Queries
 from simulation.clients.batches import BatchClient
 from simulation.clients.watcher import Watcher
@@ -45,8 +45,11 @@ class ClientResponse:
 class Clients:
     """All clients of a run."""
 
-    def __init__(self, world: World, workload: Workload, queries: Queries, rng: Random) -> None:
+    def __init__(
+        self, world: World, workload: Workload, books: Books, queries: Queries, rng: Random
+    ) -> None:
         self._world = world
+        self._books = books
         self._queries = queries
         self._workload = workload
         self._rng = rng
@@ -74,6 +77,8 @@ class Clients:
         self.watching = asyncio.create_task(watcher.run(self._workload.watched()))
         async with asyncio.TaskGroup() as clients:
             clients.create_task(batches.run())
+            for hold in self._workload.overnight_holds():
+                clients.create_task(self._settle(hold))
             for _ in range(count):
                 clients.create_task(self.work())
 
@@ -91,6 +96,10 @@ class Clients:
                 await self._read_balance(command.routing_account_id)
             if self._rng.random() < 0.03:
                 await self._read_totals()
+            if self._rng.random() < 0.03:
+                await self._search()
+            if self._rng.random() < 0.2:
+                await self._credit_locked_account()
             await asyncio.sleep(self._rng.random() * 2 * self._think_s)
 
     async def _send(self, command: Command) -> Result:
@@ -133,6 +142,20 @@ class Clients:
                 await self._queries.try_totals(gateway, at_ms)
             except InvariantError as violation:
                 self._world.on_violation(violation)
+
+    async def _search(self) -> None:
+        """Search for payments once."""
+        if (gateway := self._rng.choice(self._world.proxies).gateway) is not None:
+            try:
+                await self._queries.searches.try_search(gateway)
+            except InvariantError as violation:
+                self._world.on_violation(violation)
+
+    async def _credit_locked_account(self) -> None:
+        """Pay an account that a two-phase commit has locked, if there is one."""
+        locked = [name for name, account in self._books.accounts.items() if account.locked_by]
+        if locked:
+            await self._settle(self._workload.credit(self._rng.choice(locked)))
 
     async def _settle(self, command: Command) -> Result:
         """Retry a command until its outcome is known, sometimes with two concurrent requests."""

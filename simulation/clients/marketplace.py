@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from contracts.coordination import Coordination
 from contracts.limits import AMOUNT_MINOR_MAX, TRANSACTION_TRANSFERS_MAX
+from contracts.memos import memo_of, metadata_of, reference_of
 from contracts.messages.commands import (
     AccountStatus,
     ChangeAccount,
@@ -23,11 +24,13 @@ from contracts.messages.commands import (
     LinkedTransfer,
     PlaceHold,
     Refund,
+    Terms,
     Transaction,
     Transfer,
     UpTo,
     VoidHold,
 )
+from simulation.clients.memos import REFERENCES, conflicting_memo, random_memo
 
 POINTS: Final = "PTS/0"
 """The custom asset of the accounts of the kind "other"."""
@@ -36,7 +39,6 @@ _AMOUNTS: Final = (1, 7, 10, 40, 100)
 _BUSY: Final = ("issuer", "a", "a", "b", "c")
 _LIFETIMES_MS: Final = (None, None, -100, 300, 1_000, 2_000, 2_500, 6_000)
 """Writers' clocks are up to 1.8 s ahead, so the short ones may have passed on arrival."""
-_REFERENCES: Final = ("", "", "order 7", "Gebühr")
 
 
 class Marketplace:
@@ -110,13 +112,17 @@ class Marketplace:
             return rng.choice(
                 (
                     replace(first, amount_minor=3),
-                    replace(first, memo="!"),
+                    replace(first, memo=conflicting_memo(rng, first.memo)),
                     replace(first, replaces="" if first.replaces else "unknown"),
                     _void(first),
                 )
             )
         transfers, one = first.transfers, rng.choice(first.transfers)
-        reordered = replace(first, transfers=tuple(rng.sample(transfers, len(transfers))))
+        memo = transfers[0].memo
+        shuffled = rng.sample(transfers, len(transfers))
+        moved = memo_of(reference_of(shuffled[0].memo), metadata_of(memo))
+        reordered = replace(first, transfers=_with_memo(shuffled, moved))
+        relabelled = replace(first, transfers=_with_memo(transfers, conflicting_memo(rng, memo)))
         plain = Transfer(
             one.from_account_id,
             one.to_account_id,
@@ -126,9 +132,20 @@ class Marketplace:
             memo=one.memo,
         )
         if first.terms is not None:
-            return rng.choice((first, plain, replace(first, terms=None)))
+            return rng.choice((first, plain, relabelled, replace(first, terms=None)))
         other_hold = replace(first, hold_id="" if first.hold_id else "unknown")
-        return rng.choice((reordered, reordered, plain, plain, other_hold))
+        return rng.choice((reordered, reordered, plain, plain, other_hold, relabelled))
+
+    def _labelled(
+        self,
+        transaction_id: str,
+        transfers: list[LinkedTransfer],
+        hold_id: str = "",
+        terms: Terms | None = None,
+    ) -> Transaction:
+        """Return a transaction with random metadata."""
+        labelled = _with_memo(transfers, random_memo(self._rng))
+        return Transaction(transaction_id, labelled, hold_id, terms=terms)
 
     # --- holds ---
 
@@ -143,7 +160,7 @@ class Marketplace:
             f"{rng.choice('ht')}{next(self._numbers)}",  # transfers have ids like t1 too
             rng.choice(_AMOUNTS),
             0 if lifetime_ms is None else self._now_ms() + lifetime_ms,
-            rng.choice(_REFERENCES),
+            random_memo(rng),
             currency=POINTS if rng.random() < 0.05 else "USD",
         )
 
@@ -165,7 +182,7 @@ class Marketplace:
             transfers.append(self._transfer(payee, fee_payee, rng.choice((1, amount))))
         if rng.random() < 0.25:
             transfers.append(self._failing(partitions))
-        return Transaction(f"x{next(self._numbers)}", tuple(transfers), hold.hold_id)
+        return self._labelled(f"x{next(self._numbers)}", transfers, hold.hold_id)
 
     # --- refunds, forced debits and up-to transfers ---
 
@@ -194,7 +211,7 @@ class Marketplace:
         if rng.random() < 0.25:  # it may fail in another partition, after reserving its allowance
             transfers.append(self._failing(self._partitions))
         terms = Refund(original.from_account_id, original.transaction_id, ())
-        return Transaction(f"x{next(self._numbers)}", tuple(transfers), terms=terms)
+        return self._labelled(f"x{next(self._numbers)}", transfers, terms=terms)
 
     def _reversed(self, paid: Transfer | LinkedTransfer) -> LinkedTransfer:
         """Return a transfer that sends back a little, over half, all or too much of another."""
@@ -207,14 +224,14 @@ class Marketplace:
         kind = rng.choice(("a", "b", "c", "c", "full"))
         payer = payer or self._ids[rng.choice(self._partitions), kind]
         transfer = self._transfer(payer, self._payee(), rng.choice(_AMOUNTS))
-        return Transaction(f"x{next(self._numbers)}", (transfer,), terms=Force())
+        return self._labelled(f"x{next(self._numbers)}", [transfer], terms=Force())
 
     def _up_to(self) -> Transaction:
         rng = self._rng
         payer = self._ids[rng.choice(self._partitions), rng.choice(("issuer", "a", "a", "b"))]
         transfer = self._transfer(payer, self._payee(), rng.choice((10, 100, 400)))
         terms = UpTo(transfer.amount_minor)
-        return Transaction(f"x{next(self._numbers)}", (transfer,), terms=terms)
+        return self._labelled(f"x{next(self._numbers)}", [transfer], terms=terms)
 
     def _drain(self, payer: str) -> Transfer:
         """Return a transfer that takes funds and allowance, and often gives them back."""
@@ -232,8 +249,8 @@ class Marketplace:
 
     def _transaction(self) -> Transaction:
         rng, partitions = self._rng, self._some_partitions()
-        shape = rng.choice((self._purchase, self._chain, self._chain, self._exchange, self._mesh))
-        transfers = shape(partitions)
+        shapes = self._purchase, self._chain, self._exchange, self._mesh, self._payout
+        transfers = rng.choices(shapes, (2, 4, 2, 2, 1))[0](partitions)
         if rng.random() < 0.25:
             transfers[rng.randrange(len(transfers))] = self._failing(partitions)
         transaction_id = f"x{next(self._numbers)}"
@@ -243,7 +260,7 @@ class Marketplace:
             transfers[-1] = self._transfer(plain.from_account_id, plain.to_account_id, 1)
         if rng.random() < 0.3:
             rng.shuffle(transfers)
-        return Transaction(transaction_id, tuple(transfers))
+        return self._labelled(transaction_id, transfers)
 
     def _purchase(self, partitions: list[int]) -> list[LinkedTransfer]:
         """One payer pays a price and a fee."""
@@ -272,6 +289,16 @@ class Marketplace:
         pairs = (rng.sample(accounts, 2) for _ in range(rng.choice((5, TRANSACTION_TRANSFERS_MAX))))
         return [self._transfer(payer, payee, rng.choice((1, 7))) for payer, payee in pairs]
 
+    def _payout(self, _partitions: list[int]) -> list[LinkedTransfer]:
+        """Credits everywhere. The driver may reject its own before the others reserve theirs."""
+        driver, last = sorted(self._rng.sample(self._partitions, 2))
+        payee = self._ids[driver, self._rng.choice(("nobody", "nobody", "c"))]
+        payees = [self._ids[at, "c"] for at in self._partitions if at != driver]
+        return [
+            self._transfer(self._ids[driver, "issuer"], payee, 1),
+            *(self._transfer(self._ids[last, "issuer"], each, 1) for each in payees),
+        ]
+
     def _failing(self, partitions: list[int]) -> LinkedTransfer:
         """Return a transfer that is likely to be rejected, mostly by its payee's partition."""
         rng = self._rng
@@ -291,7 +318,7 @@ class Marketplace:
         return self._transfer(self._ids[payer_at, payer], self._ids[payee_at, payee], amount)
 
     def _transfer(self, payer: str, payee: str, amount_minor: int) -> LinkedTransfer:
-        return LinkedTransfer(payer, payee, amount_minor, "USD", self._rng.choice(_REFERENCES))
+        return LinkedTransfer(payer, payee, amount_minor, "USD", self._rng.choice(REFERENCES))
 
     def _some_partitions(self) -> list[int]:
         return self._rng.sample(self._partitions, self._rng.choice((1, 2, 2, 4)))
@@ -306,6 +333,14 @@ class Marketplace:
             if (account_id := self._account(partitions)) not in found:
                 found.append(account_id)
         return found
+
+
+def _with_memo(transfers: Sequence[LinkedTransfer], memo: str) -> tuple[LinkedTransfer, ...]:
+    """Give the first transfer a memo, and leave the others only their references."""
+    first, *rest = transfers
+    return replace(first, memo=memo), *(
+        replace(each, memo=reference_of(each.memo)) for each in rest
+    )
 
 
 def _void(hold: PlaceHold) -> VoidHold:

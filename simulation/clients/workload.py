@@ -5,8 +5,8 @@ Transaction ids are reused with the same and with different content. Some accoun
 hold another currency, some amounts are at the limits, and all four commit protocols are used.
 
 In most runs clients are authenticated: some accounts have an owner, and other callers try to debit
-them. Some have a maximum balance or a spending limit. Occasionally an account's owner, limits or
-status change. `marketplace` adds transactions, refunds and holds on the same accounts.
+them. Some have a maximum balance or a spending limit. Occasionally an account's owner, limits,
+status or metadata change. `marketplace` adds transactions, refunds and holds on the same accounts.
 """
 
 from collections.abc import Callable, Iterator
@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from contracts.coordination import Coordination
 from contracts.limits import AMOUNT_MINOR_MAX
+from contracts.memos import memo_of
 from contracts.messages.commands import (
     NO_LIMITS,
     AccountStatus,
@@ -36,6 +37,7 @@ from contracts.messages.commands import (
 )
 from contracts.slot_map import SlotMap
 from simulation.clients.marketplace import POINTS, Marketplace
+from simulation.clients.memos import conflicting_memo, random_memo, random_metadata
 
 _PROTOCOLS: Final = tuple(
     protocol for protocol in Coordination if protocol is not Coordination.NONE
@@ -46,7 +48,8 @@ _CALLERS: Final = (
     *[Caller("bank", may_debit_any=True)] * 6,
     *(Caller(name, may_debit_any=False) for name in _OWNERS.values()),
 )
-_REFERENCES: Final = ("", "", "rent", "Miete für Mai")
+_DAY_MS: Final = 86_400_000
+_OVERNIGHT_MS_MAX: Final = 15_000
 _OVERDRAFTS: Final = {"issuer": 10_000, "a": 50, "other": 100, "full": AMOUNT_MINOR_MAX}
 _SPENDING_LIMITS: Final = {"issuer": (150, 600), "a": (30, 100), "b": (0, 50)}
 _OPEN, _FROZEN, _CLOSED = AccountStatus
@@ -74,6 +77,8 @@ class Workload:
         self._opening_limits = {
             account_id: self._limits(kind) for (_, kind), account_id in self._ids.items()
         }
+        self._opening_memos = {each: self._account_memo() for each in self._ids.values()}
+        self._now_ms = now_ms
         self._sent: list[Transfer] = []
         self._marketplace = Marketplace(rng, self._ids, now_ms, self._sent)
 
@@ -85,8 +90,33 @@ class Workload:
                 currency = POINTS if kind == "other" else "USD"
                 limit = _OVERDRAFTS.get(kind, 0)
                 owner, limits = _OWNERS.get(kind, ""), self._opening_limits[account_id]
-                opened.append(OpenAccount(account_id, currency, limit, owner, limits=limits))
+                memo = self._opening_memos[account_id]
+                opened.append(OpenAccount(account_id, currency, limit, owner, None, limits, memo))
         return opened
+
+    def overnight_holds(self) -> list[ClientCommand]:
+        """If midnight is near, return a hold that outlasts it for each period of spending limit."""
+        now_ms = self._now_ms()
+        expires_at_ms = now_ms - now_ms % _DAY_MS + _DAY_MS + 500
+        if expires_at_ms - now_ms > _OVERNIGHT_MS_MAX:
+            return []
+        holders = {
+            limits.spending.per: account_id
+            for account_id, limits in self._opening_limits.items()
+            if limits.spending and _OVERDRAFTS.get(account_id.rstrip(digits))
+        }
+        holds = (PlaceHold(each, "overnight", 7, expires_at_ms) for each in holders.values())
+        return [*map(self._signed, holds)]
+
+    def credit(self, payee: str) -> ClientCommand:
+        """Return a transfer to an account through an outbox, which doesn't wait for its lock."""
+        home = next(at for (at, _), account_id in self._ids.items() if account_id == payee)
+        payer_at = self._rng.choice([each for each in self._partitions if each != home])
+        self._spend(1)
+        transaction_id = f"t{next(self._numbers)}"
+        return self._signed(
+            Transfer(self._ids[payer_at, "issuer"], payee, 2, "USD", transaction_id)
+        )
 
     def watched(self) -> list[str]:
         """Return the busiest accounts of two partitions."""
@@ -161,6 +191,9 @@ class Workload:
             spending if rng.random() < share else None,
         )
 
+    def _account_memo(self) -> str:
+        return memo_of("", random_metadata(self._rng))
+
     def _signed(self, command: ClientCommand) -> ClientCommand:
         if self._is_authenticated:
             return replace(command, caller=self._rng.choice(_CALLERS))
@@ -173,7 +206,10 @@ class Workload:
         if self._sent and rng.random() < 0.05:
             return self._conflicting(rng.choice(self._sent[-20:]))
         if rng.random() < 0.03:
-            return rng.choice((*self.openings(), DefineAsset("PTS", 2)))
+            opening = rng.choice((*self.openings(), DefineAsset("PTS", 2)))
+            if isinstance(opening, OpenAccount) and rng.random() < 0.5:
+                return replace(opening, memo=self._account_memo())
+            return opening
         if rng.random() < 0.03:
             return self._change()
         transfer = self._transfer()
@@ -191,18 +227,19 @@ class Workload:
             overdraft_limit_minor=rng.choice((0, 500, 10_000)),
             status=rng.choice((_OPEN, _OPEN, _OPEN, _FROZEN, _CLOSED)),
             limits=rng.choice((None, self._limits(kind))),
+            memo=rng.choice((None, self._account_memo())),
         )
 
     def _conflicting(self, first: Transfer) -> Transfer:
         """Return a transfer with the same id but different content, or just another protocol."""
         rng, protocol = self._rng, self._rng.choice(_PROTOCOLS)
         kind = rng.random()
-        if kind < 0.5:
+        if kind < 0.35:
             return replace(
                 first, coordination=protocol, amount_minor=first.amount_minor % 1_000 + 1
             )
-        if kind < 0.7:
-            return replace(first, coordination=protocol, memo=first.memo + "!")
+        if kind < 0.75:
+            return replace(first, coordination=protocol, memo=conflicting_memo(rng, first.memo))
         return replace(first, coordination=protocol)
 
     def _transfer(self) -> Transfer:
@@ -228,9 +265,8 @@ class Workload:
             payee = self._ids[payee_at, "rich"]
         currency = "KRW" if rng.random() < 0.02 else "USD"
         protocol = rng.choice(self._protocols)
-        reference = rng.choice(_REFERENCES)
         return Transfer(
-            payer, payee, amount, currency, f"t{next(self._numbers)}", protocol, reference
+            payer, payee, amount, currency, f"t{next(self._numbers)}", protocol, random_memo(rng)
         )
 
 
