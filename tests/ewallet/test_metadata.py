@@ -14,6 +14,7 @@ import pytest
 from contracts.limits import ARROW_BYTES_MAX, JSON_BATCH_BYTES_MAX
 from ewallet_client import AsyncWalletClient, RejectedError, WalletClient
 from ewallet_client._batch_split import split
+from ewallet_client._batches import JSON_TRANSFERS_MAX
 from tests.ewallet.test_onboarding import run
 from tests.ewallet.test_wallet_rules import output
 from tests.proxy.conftest import Wallet, run_wallet
@@ -157,3 +158,14 @@ async def test_the_guide_moves_in_and_its_proof_finds_a_difference() -> None:
             old["u-4"] = Decimal(0)
             with pytest.raises(AssertionError, match="u-4"):
                 await asyncio.to_thread(exec, proof, {"wallet": client, "old_balances": old})
+
+
+async def test_many_invalid_rows_with_metadata_do_not_hide_the_outcome_of_a_paid_one(
+    client: AsyncWalletClient,
+) -> None:
+    row = ROUTE | {"amount_minor": 1, "metadata.run": "1"}
+    invalid = [row | {"transaction_id": "not an id"}] * (JSON_TRANSFERS_MAX // 2 + 1)
+    table = pa.Table.from_pylist([row | {"transaction_id": "t"}, *invalid])
+    paid, *others = [each async for each in client.transfer_batch(table)]
+    assert paid["status"] == "completed"
+    assert [each["errors"][0]["field"] for each in others] == ["transaction_id"] * len(invalid)

@@ -110,7 +110,7 @@ async def _add_field_errors(
     """Say which fields of a table's invalid rows are wrong, which only a JSON response does.
 
     The rows are sent again without their amounts, so the wallet validates them but can't pay them.
-    One request explains the first few thousand.
+    Only the first few thousand are explained.
     """
     invalid = [
         index
@@ -120,8 +120,9 @@ async def _add_field_errors(
     if not invalid:
         return
     rows = batch.take(invalid).rows()
-    (probe,) = json_batches({**row, "amount": None, "amount_minor": None} for row in rows)
-    for index, row, checked in zip(invalid, rows, await _send(transport, probe, None), strict=True):
+    probes = json_batches({**row, "amount": None, "amount_minor": None} for row in rows)
+    probed = [each for probe in probes for each in await _send(transport, probe, None)]
+    for index, row, checked in zip(invalid, rows, probed, strict=True):
         errors = [error for error in checked.get("errors", ()) if error["field"] != "amount"]
         if (row.get("amount_minor", 1) or 0) <= 0:
             errors.append(_AMOUNT_NOT_POSITIVE.copy())
