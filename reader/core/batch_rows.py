@@ -40,8 +40,8 @@ from reader.core.fingerprints import (
     fingerprints_of,
     records_of,
 )
-from reader.core.rows import HOLDS, NO_ACCOUNT, OUTCOMES, TERMS, RejectionRow, TransferRow
-from reader.core.terms import id_terms, memo_terms
+from reader.core.rows import HOLDS, NO_ACCOUNT, OUTCOMES, SEARCH_TERMS, RejectionRow, TransferRow
+from reader.core.search_terms import id_terms, memo_terms
 
 _HAS_ROW: Final = ~np.isin(np.arange(256), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUMED])
 """Outcome code → whether that outcome produces a row."""
@@ -94,10 +94,10 @@ class ColumnarRows(ABC):
 
     def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
         """Return up to `count` sequences under `key` in (after, before), newest first."""
-        if HOLDS <= key < TERMS and key != OUTCOMES:
+        if HOLDS <= key < SEARCH_TERMS and key != OUTCOMES:
             return []
         low, high = index_range(key, self.first_sequence, after, before)
-        entries = self._index if key < TERMS else self._term_index
+        entries = self._index if key < SEARCH_TERMS else self._term_index
         return sequences_in(entries, low, high, count, self.first_sequence)
 
     @abstractmethod
@@ -113,7 +113,7 @@ class ColumnarRows(ABC):
     @cached_property
     def _term_index(self) -> memoryview:
         """The same for the search terms, built by the first search."""
-        return sorted_index(self.terms(), self.first_sequence).data
+        return sorted_index(self.search_index(), self.first_sequence).data
 
     # --- flushing ---
 
@@ -141,7 +141,7 @@ class ColumnarRows(ABC):
         """Return the index entries, shape (2, entries): row keys, then their sequences."""
 
     @abstractmethod
-    def terms(self) -> Numbers:
+    def search_index(self) -> Numbers:
         """Return the index entries of the search terms, in the same shape."""
 
     # --- rows ---
@@ -271,7 +271,7 @@ class DecidedRows(ColumnarRows):
         keys = np.concatenate([payers, payees, np.full(len(outcomes), OUTCOMES)])
         return np.stack([keys, self.first_sequence + np.concatenate([debited, credited, outcomes])])
 
-    def terms(self) -> Numbers:
+    def search_index(self) -> Numbers:
         """Return the index entries of the search terms, in the same shape."""
         outcomes = np.flatnonzero(self._has_row)
         sequences = self.first_sequence + outcomes
@@ -383,7 +383,7 @@ class ReceivedRows(ColumnarRows):
         applied = np.flatnonzero(self._is_posted)
         return np.stack([self._payees.take(applied), self.first_sequence + applied])
 
-    def terms(self) -> Numbers:
+    def search_index(self) -> Numbers:
         """Return no entries: only the payer's partition lists a payment."""
         return NO_KEYS
 

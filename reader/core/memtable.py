@@ -20,8 +20,8 @@ from infra.storage.rows import Rows
 from infra.storage.segments import index_range, sequences_in, sorted_index
 from reader.core.batch_rows import ColumnarRows
 from reader.core.fingerprints import KeyFingerprints, Records, records_of
-from reader.core.rows import OUTCOMES, TERMS, AnyRow, OutcomeRow
-from reader.core.terms import row_terms
+from reader.core.rows import OUTCOMES, SEARCH_TERMS, AnyRow, OutcomeRow
+from reader.core.search_terms import row_terms
 
 _sequence = attrgetter("sequence")
 _time = attrgetter("at_ms")
@@ -74,7 +74,7 @@ class EventRows:
 
     def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
         """Return up to `count` sequences under `key` in (after, before), newest first."""
-        if key >= TERMS:
+        if key >= SEARCH_TERMS:
             low, high = index_range(key, self.first_sequence, after, before)
             return sequences_in(self._term_index(), low, high, count, self.first_sequence)
         if not (found := self.sequences_of.get(key)):
@@ -119,7 +119,7 @@ class EventRows:
         every = chain.from_iterable(found.values())
         return np.stack([keys, np.fromiter(every, np.int64, len(keys))])
 
-    def terms(self) -> Numbers:
+    def search_index(self) -> Numbers:
         """Return the index entries of the search terms, in the same shape."""
         return self._terms_of(self.sequences_of.get(OUTCOMES, []))
 

@@ -38,8 +38,8 @@ SETTLEMENTS: Final = OUTCOMES + 1
 """Plus a partition's number: the settlements of the outbox for it."""
 TOTALS: Final = OUTCOMES + (1 << 16)
 """Plus a currency's number: the timestamp rows that record its totals."""
-TERMS: Final = 1 << 30
-"""Plus a fingerprint: the rows under OUTCOMES that have a search term (`reader.core.terms`)."""
+SEARCH_TERMS: Final = 1 << 30
+"""Plus a fingerprint: the rows under OUTCOMES that have a term of `reader.core.search_terms`."""
 
 NO_ACCOUNT: Final = -1
 """Number of an account that is in another partition, or was never opened."""

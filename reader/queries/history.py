@@ -388,7 +388,7 @@ def rows_in(part: Part, sequences: list[int], decode: Callable[[StoredRow], _R])
 def store(files: PartitionStore, parts: Sequence[AnyRows], chunks: Iterable[bytes]) -> None:
     """Flush memtable parts along with a snapshot. Raises the same as `PartitionStore.store`."""
     rows = [each for part in parts for each in part.stored_rows()]
-    entries = (each for part in parts for each in (part.index(), part.terms()))
+    entries = (each for part in parts for each in (part.index(), part.search_index()))
     index = np.concatenate([NO_KEYS, *entries], axis=1)
     records = np.concatenate([NO_RECORDS, *(part.records() for part in parts)])
     files.store(records, chunks, rows, index)

@@ -7,7 +7,7 @@ from contracts.memos import metadata_of, reference_of
 from contracts.messages.queries import TransfersQuery
 from reader.core.fingerprints import KeyFingerprints
 from reader.core.rows import OUTCOMES, OutcomeRow, row_of
-from reader.core.terms import memos_of, search_terms
+from reader.core.search_terms import memos_of, search_terms
 from reader.queries.history import History, Part, rows_in
 
 SEARCH_ROWS_MAX: Final = 4_096

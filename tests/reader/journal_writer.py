@@ -414,13 +414,11 @@ class Writer:
 
     def _decide_opening(self, command: OpenAccount) -> Event:
         first = self.books.opening(command.account_id)
+        requested = (command.currency, command.overdraft_limit_minor, command.owner)
         if first is None:
-            return AccountOpened(
-                command.account_id, command.currency, command.overdraft_limit_minor, command.owner
-            )
+            return AccountOpened(command.account_id, *requested, memo=command.memo)
         opened = first.event
         assert isinstance(opened, AccountOpened)
-        requested = (command.currency, command.overdraft_limit_minor, command.owner)
         if (opened.currency, opened.overdraft_limit_minor, opened.owner) == requested:
             return AccountOpenDeduplicated(command.account_id, first.sequence)
         return AccountOpenRejected(command.account_id, Rejection.ACCOUNT_EXISTS)
@@ -437,7 +435,7 @@ class Writer:
         is_closed = status is AccountStatus.CLOSED
         if (is_closed and (posted or held)) or posted - held + limit_minor < 0:
             return AccountChangeRejected(account_id, Rejection.ACCOUNT_IN_USE)
-        return AccountChanged(account_id, owner, limit_minor, status)
+        return AccountChanged(account_id, owner, limit_minor, status, memo=command.memo)
 
     def _decide_transfer(self, command: Transfer) -> Event:
         content = _content(command)

@@ -112,3 +112,18 @@ async def test_transfers_and_live_balances_in_a_custom_asset_have_its_code_and_d
         await client.say(**payment("t1", amount="1.5", currency="GOLD", **between))
         heard = {each["type"]: each for each in [await client.hear() for _ in range(2)]}
     assert (heard["change"]["amount"], heard["change"]["currency"]) == ("1.500", "GOLD")
+
+
+async def test_a_transfers_metadata_appears_in_live_and_replayed_changes(
+    wallet: LiveWallet,
+) -> None:
+    cursor, metadata = await wallet.cursor(), {"op": "transfer", "city": "Köln"}
+    async with wallet.socket() as client:
+        await client.subscribe("ann")
+        await client.say(**payment("forged", metadata={"a": "b\x1ec\x1fd"}))
+        assert (await client.hear())["errors"][0]["code"] == "invalid_metadata"
+        await client.say(**payment("t", reference="Tea", metadata=metadata))
+        heard = {each["type"]: each for each in (await client.hear(), await client.hear())}
+    assert (heard["change"]["reference"], heard["change"]["metadata"]) == ("Tea", metadata)
+    async with wallet.socket() as client:
+        assert await client.subscribe("ann", cursor) == heard["change"]

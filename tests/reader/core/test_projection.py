@@ -11,8 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.accounts import Accounts
+from contracts.memos import memo_of
 from contracts.messages.changes import Change
-from contracts.messages.commands import Command, OpenAccount, Transfer
+from contracts.messages.commands import ChangeAccount, Command, OpenAccount, Transfer
 from contracts.messages.events import AccountOpened, TransferCompleted
 from contracts.messages.frames import DECIDED_BATCH, Source
 from contracts.messages.results import Result
@@ -27,13 +28,14 @@ from tests.reader.histories import (
     OPENED,
     batches,
     issuer_and_anna,
+    opened_writer,
     received,
     settling,
     transfer,
     written,
     written_frames,
 )
-from tests.reader.journal_writer import Writer
+from tests.reader.journal_writer import AS_KNOWN_NOW, Writer
 from tests.strategies import examples
 
 Outcome = tuple[Rejection | None, int, int, bool]
@@ -228,3 +230,17 @@ def test_balances_and_statements_follow_the_postings_of_each_transfer(
                 for row in rows
                 for entry in entries_of(number, row, accounts.account_ids)
             ]
+
+
+def test_the_memos_of_accounts_survive_a_restart_from_the_snapshot(tmp_path: Path) -> None:
+    desk, writer = Desk(tmp_path), opened_writer()
+    gold, silver = (memo_of("", {"tier": tier}) for tier in ("gold", "silver"))
+    writer.write([("p1", 1, [OpenAccount("vip", "USD", 0, memo=gold)])])
+    writer.write([("p1", 2, [ChangeAccount("vip", AS_KNOWN_NOW, None, None, None, memo=silver)])])
+    desk.take_all(writer.frames)
+    desk.store_pending()
+    restarted = Desk(tmp_path)
+    account = restarted.projection.directory.account("vip")
+    assert account is not None
+    assert account.memo == silver
+    assert restarted.history.memo_at(account.number, account.opened_sequence) == gold

@@ -12,7 +12,7 @@ from contracts.messages.queries import TransferResponse, TransfersQuery, Transfe
 from infra.storage.integrity import fault_counts
 from reader.core.fingerprints import KeyFingerprints
 from reader.core.projection import COLUMNS_MIN
-from reader.core.terms import search_terms
+from reader.core.search_terms import search_terms
 from reader.queries.transfers import TransferQueryHandler
 from tests.infra.storage.reads import BLOCK, counted_reads
 from tests.journals.recorded import FOLDER, read

@@ -11,7 +11,7 @@ import numpy as np
 from contracts.memos import PAIR_SEPARATOR
 from contracts.messages.batches import Numbers, Texts
 from reader.core.fingerprints import KeyFingerprints, Sums, texts_of
-from reader.core.rows import TERMS, OutcomeRow, PostingsRow
+from reader.core.rows import SEARCH_TERMS, OutcomeRow, PostingsRow
 
 
 def memos_of(row: OutcomeRow) -> Sequence[str]:
@@ -68,4 +68,4 @@ def memo_terms(
 
 def _terms(sums: Sums) -> Numbers:
     """Keep the upper 30 bits, because those of a multilinear hash are the strong ones."""
-    return TERMS + (sums >> np.uint64(34)).view(np.int64)
+    return SEARCH_TERMS + (sums >> np.uint64(34)).view(np.int64)
