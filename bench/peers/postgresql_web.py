@@ -96,6 +96,7 @@ class Entry(msgspec.Struct, gc=False):
     amount: str
     balance: str
     reference: str = ""
+    metadata: dict[str, str] = {}
 
 
 class OpenAccount(msgspec.Struct, forbid_unknown_fields=True):
@@ -263,6 +264,7 @@ class Wallet:
             "status": "completed",
             "transaction_id": transaction_id,
             **fields,
+            "metadata": {},
             "balance": decimal_string(balance, first.currency),
             "sequence": sequence,
             "completed_at": at,
@@ -301,6 +303,7 @@ class Wallet:
             "amount": decimal_string(minor, currency),
             "currency": currency,
             "reference": "",
+            "metadata": {},
             "expires_at": None,
             "placed_at": at,
             "closed_at": None,
@@ -352,8 +355,12 @@ class Wallet:
             "held": decimal_string(held, currency),
             "available": decimal_string(balance - held + overdraft, currency),
             "overdraft_limit": decimal_string(overdraft, currency),
+            "max_balance": None,
+            "spending_limit": None,
+            "spent": None,
             "owner": "",
             "status": "open",
+            "metadata": {},
             "as_of": now,
         }
         return respond(200, document, {})

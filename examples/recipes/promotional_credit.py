@@ -34,11 +34,15 @@ def pay(wallet: WalletClient, order_id: str, price: Decimal) -> bool:
 
 @contextmanager
 def unless_short() -> Iterator[None]:
-    """Suppress the rejection of a payer that is short. It is final, so every retry gets it too."""
+    """Suppress the rejection of a payer that is short or frozen. Every retry gets it too."""
     try:
         yield
     except RejectedError as error:
-        if error.code not in {"insufficient_funds", "spending_limit_exceeded"}:
+        if error.code not in {
+            "insufficient_funds",
+            "spending_limit_exceeded",
+            "from_account_not_open",
+        }:
             raise
 
 

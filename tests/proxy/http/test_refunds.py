@@ -178,7 +178,10 @@ async def test_a_202_repeats_the_terms() -> None:
             plain = {"transaction_id": "t", **leg(ANN, SHOP, "1.00")}
             sent = await call(wallet, "POST", "/wallet/transfer", plain | terms, Prefer="wait=0")
             del sent.body["final_at"]
-            assert (sent.status, sent.body) == (202, {"status": "pending", **plain, **shown})
+            assert (sent.status, sent.body) == (
+                202,
+                {"status": "pending", "metadata": {}, **plain, **shown},
+            )
 
 
 async def test_a_record_soon_comes_without_its_refunds_if_the_payees_partition_is_unreadable(

@@ -102,7 +102,9 @@ def change_an_amount(archive: Archive, copies: list[Path]) -> int:
     journal = copies[0].parent.name
     messages = list(archive.messages(journal, 1))
     frames = (decode_event_frame(message.data) for message in messages)
-    at, frame = next(each for each in enumerate(frames) if hasattr(each[1].events[0], "memo"))
+    at, frame = next(
+        each for each in enumerate(frames) if hasattr(each[1].events[0], "amount_minor")
+    )
     changed = structs.replace(frame, events=[structs.replace(frame.events[0], amount_minor=1)])
     messages[at] = structs.replace(messages[at], data=EVENT_FRAME.encode(changed))
     for location, copy in zip(archive.locations, copies, strict=True):
