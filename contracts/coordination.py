@@ -15,7 +15,7 @@ class Coordination(IntEnum):
     CHOREOGRAPHY = 1
     """Saga: each partition reacts to the other's event."""
     ORCHESTRATION = 2
-    """Saga: the coordinator requests the debit, then the credit, and a refund if that fails."""
+    """Saga: the coordinator requests the debit, then the credit, and a return if that fails."""
     TCC = 3
     """Try-confirm-cancel: both branches reserve the amount, then both confirm or both cancel."""
     TWO_PHASE_COMMIT = 4

@@ -110,7 +110,7 @@ BATCH_FRAME_BYTES_MAX: Final = 775 * 1_024
 OUTBOX_TRANSFERS_MAX: Final = 65_536
 """Unsettled transfers from one partition to another. This is a bulkhead: transfers stuck on a
 leaderless partition don't use up the capacity for other destinations. The receiver remembers the
-rejections among this many offsets, so lowering it would lose refunds.
+rejections among this many offsets, so lowering it would lose returns.
 """
 
 OUTBOX_BYTES_MAX: Final = 8 * 1_024 * 1_024

@@ -129,7 +129,7 @@ OUTBOX_MOVES: Final[dict[type, Move]] = {
 READER_OUTBOX_MOVES: Final[dict[type, Move]] = {
     event_type: replace(move, incoming=0) for event_type, move in OUTBOX_MOVES.items()
 }
-"""`OUTBOX_MOVES` without the headroom that is reserved for refunds, which only writers need.
+"""`OUTBOX_MOVES` without the headroom that is reserved for returns, which only writers need.
 
 Releasing it would take the payer and the amount of every unsettled transfer.
 """
@@ -139,7 +139,7 @@ assert READER_OUTBOX_MOVES[OutboxSettled] == Move(BranchState.DONE), (
 
 
 def outbox_postings(event: OutboxEvent) -> Postings:
-    """Return the postings of a debit, refund or credit. The customer's account comes first."""
+    """Return the postings of a debit, return or credit. The customer's account comes first."""
     move = OUTBOX_MOVES[type(event)]
     account_id = event.to_account_id if move.receives else event.from_account_id
     return move_postings(move, account_id, event.amount_minor, event.currency)

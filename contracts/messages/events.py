@@ -245,7 +245,7 @@ class CreditApplied(_OfTransfer, frozen=True, tag=23):
 
 
 class CreditRejected(_OfTransfer, frozen=True, tag=24):
-    """A transfer from another partition's outbox was rejected. The sender refunds the payer."""
+    """A transfer from another partition's outbox was rejected. The sender returns the money."""
 
     sender: int
     offset: int

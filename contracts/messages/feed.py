@@ -66,7 +66,7 @@ class FeedRecord(Struct, frozen=True, array_like=True):
     caller: str
     event: PublicEvent
     kind: Kind = Kind.TRANSFER
-    """RETURN for a rejected transfer whose payer was debited and refunded."""
+    """RETURN for a rejected transfer whose payer was debited and got the money back."""
     currency: str = ""
     """For `AccountChanged`, that of the account."""
     memo: str = ""

@@ -35,7 +35,7 @@ class BranchState(IntEnum):
     DONE = 7
     """The branch has committed."""
     UNDONE = 8
-    """The branch has aborted: nothing moved here, or it was refunded."""
+    """The branch has aborted: nothing moved here, or it was returned."""
 
 
 FINAL: Final = frozenset({BranchState.DONE, BranchState.UNDONE})

@@ -1,6 +1,6 @@
-"""The two sagas: debit the payer, then credit the payee or compensate with a refund.
+"""The two sagas: debit the payer, then credit the payee or compensate by returning the amount.
 
-While the amount is in transit, the payer's account reserves headroom, so a refund always fits.
+While the amount is in transit, the payer's account reserves headroom, so a return always fits.
 Source: Garcia-Molina and Salem, "Sagas" (1987).
 
 With choreography, each partition reacts to the other's event. Whole ranges of transfers make these

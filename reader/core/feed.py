@@ -75,7 +75,7 @@ class Publisher(Struct, frozen=True):
                 at_ms,
                 "" if caller is None else caller.name,
                 public,
-                Kind.RETURN if _is_refund(event) else Kind.TRANSFER,
+                Kind.RETURN if _is_return(event) else Kind.TRANSFER,
                 currency,
                 memo,
             )
@@ -129,7 +129,7 @@ def _content(transfer: _Content) -> tuple[str, str, int, str, str]:
     )
 
 
-def _is_refund(event: events.Event) -> bool:
+def _is_return(event: events.Event) -> bool:
     if isinstance(event, events.TransferFinished):
         return event.step is Step.REFUND
     return isinstance(event, events.TransferReturned)

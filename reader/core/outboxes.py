@@ -1,4 +1,4 @@
-"""Projects the transfers that go through outboxes: debits, credits, refunds and settlements.
+"""Projects the transfers that go through outboxes: debits, credits, returns and settlements.
 
 A debit is one row, which never changes. Its outcome is in the `SettlementRow` that covers it, so
 settling a range costs the same whatever its length. Only the sequences of unsettled debits are kept
@@ -38,7 +38,7 @@ from reader.core.rows import (
     OUTCOMES,
     SETTLEMENTS,
     OutboxState,
-    Refund,
+    Return,
     SettlementRow,
     State,
     TransferRow,
@@ -77,7 +77,7 @@ class _WaitingBatch:
 class _Outbox:
     """The unsettled transfers to one partition, oldest first."""
 
-    __slots__ = ("batches", "debits", "first_offset", "refunds", "requests")
+    __slots__ = ("batches", "debits", "first_offset", "requests", "returns")
 
     def __init__(self) -> None:
         self.first_offset = 0
@@ -86,8 +86,8 @@ class _Outbox:
         self.requests: deque[_WaitingRequest] = deque()
         self.batches: deque[tuple[_WaitingBatch, Numbers]] = deque()
         """Each batch, with the indexes of its transfers that are still in this outbox."""
-        self.refunds: dict[int, tuple[TransferRow, Rejection]] = {}
-        """Debit's sequence → its refund, until the settlement later in the same frame."""
+        self.returns: dict[int, tuple[TransferRow, Rejection]] = {}
+        """Debit's sequence → its return, until the settlement later in the same frame."""
 
     @property
     def end_offset(self) -> int:
@@ -218,7 +218,7 @@ class Outboxes:
         self, event: TransferReturned, sequence: int, _number: int, context: Context
     ) -> None:
         row = self._credit(event, sequence, context)
-        self._outboxes[event.receiver].refunds[event.debit_sequence] = row, event.reason
+        self._outboxes[event.receiver].returns[event.debit_sequence] = row, event.reason
 
     def _credit(
         self, event: CreditApplied | TransferReturned, sequence: int, context: Context
@@ -257,14 +257,14 @@ class Outboxes:
         outbox = self._outboxes[event.receiver]
         count = event.end_offset - outbox.first_offset
         assert 0 < count <= len(outbox.debits), "only transfers in the outbox are settled"
-        refunds = outbox.refunds.items()
+        returns = outbox.returns.items()
         settlement = SettlementRow(
             sequence,
             context.at_ms,
             outbox.debits[0],
             outbox.debits[count - 1],
             event.receiver_sequence,
-            {debit: Refund(row.sequence, int(reason)) for debit, (row, reason) in refunds},
+            {debit: Return(row.sequence, int(reason)) for debit, (row, reason) in returns},
         )
         pending = self._memtable.pending
         pending.rows.append(settlement)
@@ -273,17 +273,17 @@ class Outboxes:
         _resolve_batches(outbox, settlement, context.results)
         del outbox.debits[:count]
         outbox.first_offset = event.end_offset
-        outbox.refunds.clear()
+        outbox.returns.clear()
 
 
 def _resolve_requests(outbox: _Outbox, settlement: SettlementRow, results: Results) -> None:
     """Report the outcomes of the single transfers that a settlement covers."""
-    requests, refunds = outbox.requests, outbox.refunds
+    requests, returns = outbox.requests, outbox.returns
     while requests and requests[0].debit.sequence <= settlement.last_debit:
         debit, proxy_id, number = requests.popleft()
-        if debit.sequence in refunds:
-            refund, reason = refunds[debit.sequence]
-            outcome = (refund.payee_balance_minor, refund.sequence, refund.at_ms)
+        if debit.sequence in returns:
+            returned, reason = returns[debit.sequence]
+            outcome = (returned.payee_balance_minor, returned.sequence, returned.at_ms)
             result = Result(number, reason, *outcome, duplicate=False, coordination=_CHOREOGRAPHY)
         else:
             result = Result(
@@ -307,7 +307,7 @@ def _resolve_batches(outbox: _Outbox, settlement: SettlementRow, results: Result
         if not count:
             return
         batch.codes[indexes[:count]] = COMPLETED
-        for debit, (_, reason) in outbox.refunds.items():
+        for debit, (_, reason) in outbox.returns.items():
             if 0 <= debit - batch.first_sequence < len(batch.codes):
                 batch.codes[debit - batch.first_sequence] = reason
         batch.report(results)

@@ -77,7 +77,7 @@ class SettingsRow(Row, frozen=True, tag=2):
 class TransferRow(Row, frozen=True, tag=3):
     """Money that moved in one event. Payer and payee are account numbers.
 
-    A debit into an outbox has the payee NO_ACCOUNT. A credit or a refund from another partition has
+    A debit into an outbox has the payee NO_ACCOUNT. A credit or a return from another partition has
     the payer NO_ACCOUNT. The balance of that side is 0.
     """
 
@@ -93,7 +93,7 @@ class TransferRow(Row, frozen=True, tag=3):
     receiver: int = 0
     """For a debit into an outbox, the payee's partition."""
     is_return: bool = False
-    """Whether this is a refund."""
+    """Whether this is a return."""
 
     @property
     def is_sent(self) -> bool:
@@ -119,7 +119,7 @@ class RejectionRow(Row, frozen=True, tag=4):
     """Posted balance of the payer, 0 for an unknown account."""
 
 
-class Refund(NamedTuple):
+class Return(NamedTuple):
     """The return of a transfer whose credit was rejected."""
 
     sequence: int
@@ -127,14 +127,14 @@ class Refund(NamedTuple):
 
 
 class SettlementRow(Row, frozen=True, tag=6):
-    """The outcomes of consecutive transfers of one outbox: completed, unless refunded."""
+    """The outcomes of consecutive transfers of one outbox: completed, unless returned."""
 
     first_debit: int
     """Sequence of the first transfer's debit."""
     last_debit: int
     receiver_sequence: int
     """A sequence at which the receiver's journal includes all of them."""
-    refunds: dict[int, Refund]
+    returns: dict[int, Return]
     """By the sequence of the debit."""
 
 

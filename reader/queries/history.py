@@ -239,7 +239,7 @@ class History:
         return cast("list[OutcomeRow]", [*self._rows(wanted[::-1], row_of)][::-1])
 
     def transfer_at(self, sequence: int) -> TransferRow:
-        """Return the row of a debit into an outbox, or of a refund."""
+        """Return the row of a debit into an outbox, or of a return."""
         row = self._row(sequence)
         assert isinstance(row, TransferRow)
         return row

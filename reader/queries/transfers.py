@@ -146,7 +146,7 @@ class TransferQueryHandler:
         """Return the response for a transfer that has left its outbox."""
         sent = _sent(debit, self._partition, self._accounts)
         at_ms, to_sequence = settlement.at_ms, settlement.receiver_sequence
-        if debit.sequence not in settlement.refunds:
+        if debit.sequence not in settlement.returns:
             steps = (
                 StepRecord(Step.CREDIT, debit.receiver, to_sequence, at_ms, None),
                 StepRecord(Step.COMPLETE, self._partition, settlement.sequence, at_ms, None),
@@ -158,18 +158,18 @@ class TransferQueryHandler:
                 steps=[*sent.steps, *steps],
                 to_sequence=to_sequence,
             )
-        sequence, code = settlement.refunds[debit.sequence]
-        refund, reason = self._history.transfer_at(sequence), Rejection(code)
+        sequence, code = settlement.returns[debit.sequence]
+        returned, reason = self._history.transfer_at(sequence), Rejection(code)
         steps = (
-            StepRecord(Step.CREDIT, debit.receiver, to_sequence, refund.at_ms, reason),
-            StepRecord(Step.REFUND, self._partition, sequence, refund.at_ms, reason),
+            StepRecord(Step.CREDIT, debit.receiver, to_sequence, returned.at_ms, reason),
+            StepRecord(Step.REFUND, self._partition, sequence, returned.at_ms, reason),
         )
         return replace(
             sent,
             sequence=sequence,
-            at_ms=refund.at_ms,
+            at_ms=returned.at_ms,
             rejection=reason,
-            balance_minor=refund.payee_balance_minor,
+            balance_minor=returned.payee_balance_minor,
             is_finished=True,
             steps=[*sent.steps, *steps],
         )

@@ -278,7 +278,7 @@ class Partition:
             case CreditRejected():
                 self.inboxes.advance(event.sender, event.offset, 1, [(event.offset, event.reason)])
             case TransferReturned():
-                self.outboxes.refund(event, sequence)
+                self.outboxes.apply_return(event, sequence)
             case StepTaken():
                 self.branches.apply_step(event, sequence, at_ms)
             case TransferStarted():

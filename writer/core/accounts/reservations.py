@@ -3,7 +3,7 @@
     kind            column     set aside by
     HOLD            held       a client's hold
     HELD_DEBIT      held       an undecided transaction, or a TCC transfer        may come back
-    POSTED_DEBIT    incoming   a saga, which keeps headroom for the refund        may come back
+    POSTED_DEBIT    incoming   a saga, which keeps headroom for the return        may come back
     CREDIT          incoming   an undecided transaction, or a TCC transfer
     PASSING_CREDIT  incoming   a transaction, for what the account pays out again
     DEBIT_VOTE      none       2PC, which locks the account instead
@@ -129,7 +129,7 @@ class Reservations:
             self.unlocked.append(account)
 
     def post_sent(self, move: Move, payer: int, amount_minor: int) -> None:
-        """Post the debit, refund or settlement of a transfer in an outbox."""
+        """Post the debit, return or settlement of a transfer in an outbox."""
         self._accounts.post_move(move, payer, amount_minor)
         self.sent_minor[payer] += move.incoming * amount_minor
 

@@ -284,7 +284,7 @@ class Outboxes:
             keys = entry.records["key"][max(outbox.settled - entry.first_offset, 0) :]
             self._claims.update(dict.fromkeys(keys.tolist(), entry))
 
-    def refund(self, event: TransferReturned, sequence: int) -> None:
+    def apply_return(self, event: TransferReturned, sequence: int) -> None:
         """Give the amount of a rejected credit back to its payer."""
         outbox = self._outboxes[event.receiver]
         previous = outbox.returned[-1] if outbox.returned else outbox.settled - 1
