@@ -40,7 +40,7 @@ FOUND_BUGS: Final = {
 }
 """Regression seeds, with the bug that each one found. Add every seed that fails."""
 
-REACH_ALL_CASES: Final = (38_071, 38_113, 38_120, 38_127, 38_180, 38_201)
+REACH_ALL_CASES: Final = (42_049, 42_075, 42_209, 43_009, 43_021, 43_064)
 """Seeds that together reach every hard case.
 
 A change of behaviour can change what happens in a seed. If a case is then missing, add a seed that
