@@ -20,7 +20,9 @@ def test_the_fixture_starts_a_wallet_and_stops_it(tmp_path: Path) -> None:
     subprocess.run(
         [sys.executable, "-m", "pytest", f"--basetemp={tmp_path / 'temp'}"],
         cwd=tmp_path,
-        env=environment(WALLET_COMMAND=program, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1"),
+        env=environment(
+            WALLET_COMMAND=program, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1", PYTEST_ADDOPTS=""
+        ),
         timeout=COMMAND_S_MAX,
         check=True,
     )

@@ -11,7 +11,7 @@ from contracts.messages.queries import AccountQuery, AccountResponse, Missing, N
 from contracts.subjects import journal_stream, journal_subject
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.reader_consumers import serve_reader_consumers
-from infra.broker.port import NoResponseError
+from infra.broker.port import AppendRejectedError, NoResponseError
 from infra.runtime.settings import JournalSettings
 from proxy.gateway.readers import Readers
 from reader.bootstrap import serve_on
@@ -34,7 +34,7 @@ async def test_without_a_quorum_only_stale_reads_are_served(
         async with connected(",".join(cluster.nats_urls("writer")), replicas=SERVERS) as writer:
             await provide(writer, 1)
             for last, frame in enumerate(issuer_and_anna().frames):
-                await (await writer.append(journal_subject(0), frame, expected_last_sequence=last))
+                await append(writer, frame, last)
             survivor = (await leader_of(STREAM, writer) + 1) % SERVERS
         async with (
             asyncio.timeout(DEADLINE_S),
@@ -60,6 +60,16 @@ async def test_without_a_quorum_only_stale_reads_are_served(
     assert isinstance(before, AccountResponse)
     assert linearizable == NotFound(0, before.sequence, Missing.JOURNAL_END)
     assert stale == before
+
+
+async def append(broker: NatsBroker, frame: bytes, last: int) -> None:
+    """Store a frame. A new stream accepts none until all servers know where its leader is."""
+    async with asyncio.timeout(DEADLINE_S):
+        while True:
+            with suppress(AppendRejectedError):
+                await (await broker.append(journal_subject(0), frame, expected_last_sequence=last))
+                return
+            await asyncio.sleep(RETRY_S)
 
 
 async def until_leaderless(broker: NatsBroker) -> None:
