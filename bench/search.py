@@ -30,9 +30,9 @@ from contracts.messages.batches import Outcomes, TransferBatch
 from contracts.messages.events import AccountOpened
 from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, Source
 from contracts.messages.queries import TransfersQuery, TransfersResponse, encode_response
+from reader.core.lineage import Cursor
 from reader.core.memtable import Memtable
 from reader.core.projection import Projection
-from reader.core.rows import Cursor
 from reader.queries.history import History
 from reader.queries.transfers import TransferQueryHandler
 from reader.service.flusher import Flusher, opened

@@ -2,10 +2,13 @@
 
 Accounts are numbered from 0 in the order they were opened. Writers and readers both keep their
 balances here, and change them only by applying double-entry postings (`contracts.postings`).
+
+An account that leaves in a split keeps its number, because the history refers to it. But its id no
+longer resolves, so to all other code it is an account of another partition.
 """
 
 from array import array
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, count
 from typing import Final
 
@@ -16,7 +19,7 @@ from numpy.typing import NDArray
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.batches import Numbers
 from contracts.messages.commands import NO_LIMITS, AccountStatus, Limits
-from contracts.messages.events import AccountChanged, AccountOpened
+from contracts.messages.events import AccountChanged, AccountOpened, PartitionSplit
 from contracts.postings import (
     IN_TRANSIT,
     TO_PAYEE,
@@ -26,6 +29,7 @@ from contracts.postings import (
     total_minor,
 )
 from contracts.protocols.lifecycle import Move
+from contracts.slot_map import SlotMap
 from contracts.spending import Spending
 from contracts.totals import BalanceSums, Totals
 
@@ -79,6 +83,10 @@ class Accounts:
         """For each of `currencies`."""
         self._checks_limits = checks_limits
         self.numbers: dict[str, int] = {}
+        self.departed: dict[str, int] = {}
+        """The numbers of the accounts that have left in a split. They are not in `numbers`."""
+        self._split: PartitionSplit | None = None
+        """The latest split."""
         self.account_ids: list[str] = []
         """This column is append-only, as are those for currency, owner, overdraft limit, and
         opening sequence and time: they describe the account as it was opened.
@@ -140,6 +148,29 @@ class Accounts:
         )
         self._set(self.numbers[changed.account_id], settings)
         self.spending.set_limit(changed.account_id, changed.limits.spending, sequence)
+
+    def split(self, split: PartitionSplit) -> None:
+        """Keep only the accounts that stay. The others' balances go to the clearing account."""
+        assert not any(self.incoming_minor), "nothing is in flight during a split"
+        self._split = split
+        for number in self._depart(split):
+            if posted_minor := self.posted_minor[number]:
+                self._add(number, -posted_minor)
+                self._post_in_transit(self.currency(number), posted_minor)
+            self.held_minor[number] = 0
+        self.spending.forget(self.departed)
+
+    def _depart(self, split: PartitionSplit) -> Iterable[int]:
+        """Stop resolving the ids that a split assigns elsewhere, and return their numbers."""
+        partition_of = SlotMap.of(split.partition_counts).partition_of
+        leaving = {
+            id_: n for id_, n in self.numbers.items() if partition_of(id_) != split.partition
+        }
+        for account_id, number in leaving.items():
+            del self.numbers[account_id]
+            self.limits.pop(number, None)
+        self.departed |= leaving
+        return leaving.values()
 
     def _set(self, number: int, settings: AccountSettings) -> None:
         self.changed[number] = settings
@@ -380,7 +411,9 @@ class Accounts:
         # As decimal digits, because a sum of amounts may overflow 64 bits.
         in_transit = {currency: str(sent) for currency, sent in self.in_transit_minor.items()}
         chunks = self._chunks(columns, [*self.currencies], {**self.changed})
-        return chain([msgpack.encode(in_transit)], self.spending.dump_state(), chunks)
+        return chain(
+            [msgpack.encode((in_transit, self._split))], self.spending.dump_state(), chunks
+        )
 
     def _chunks(
         self,
@@ -412,7 +445,10 @@ class Accounts:
 
     def load_state(self, chunks: Iterator[bytes]) -> None:
         """Restore the output of `dump_state` into an empty instance."""
-        for currency, sent in msgpack.decode(next(chunks), type=dict[str, str]).items():
+        in_transit, self._split = msgpack.decode(
+            next(chunks), type=tuple[dict[str, str], PartitionSplit | None]
+        )
+        for currency, sent in in_transit.items():
             self.in_transit_minor[currency] = int(sent)
         self.spending.load_state(chunks)
         for chunk in chunks:
@@ -437,6 +473,8 @@ class Accounts:
             for number, settings in columns.changed.items():
                 self._set(number, settings)
         assert len(self.numbers) == len(self.opened_sequence), "every account has a number"
+        if self._split is not None:
+            self._depart(self._split)
         if self._keeps_totals:
             posted = np.frombuffer(self.posted_minor, np.int64)
             currencies = np.frombuffer(self.currency_numbers, np.uint16)

@@ -10,7 +10,7 @@ from hashlib import blake2b
 
 from msgspec import Struct
 
-from contracts.messages.events import EpochOpened
+from contracts.messages.events import EpochOpened, PartitionSplit
 from contracts.messages.frames import (
     HASH_BYTES,
     DecidedBatch,
@@ -22,7 +22,7 @@ from contracts.messages.frames import (
     frame_hash,
     peek_prev_hash,
 )
-from contracts.partitions import partition_name
+from contracts.partitions import COORDINATOR, partition_name
 
 
 class Tip(Struct, frozen=True):
@@ -62,6 +62,24 @@ def genesis(partition: int) -> Tip:
     name = f"ewallet journal {partition_name(partition)}"
     seed = blake2b(name.encode(), digest_size=HASH_BYTES).digest()
     return Tip(sequence=0, hash=seed, epoch=0, at_ms=0)
+
+
+def genesis_before(partition: int, first_frame: bytes) -> Tip:
+    """Return the tip before a journal's first frame, which a fork has inherited from an ancestor.
+
+    A journal that begins as another's must reach the `PartitionSplit` that makes it its own.
+    """
+    prev_hash = peek_prev_hash(first_frame)
+    counts = () if partition == COORDINATOR else range(1, partition + 1)
+    ancestors = (genesis(partition % count) for count in counts)
+    return next((tip for tip in ancestors if tip.hash == prev_hash), genesis(partition))
+
+
+def split_in(frame: JournalFrame) -> PartitionSplit | None:
+    """Return the event of a frame that records a split."""
+    if isinstance(frame, EventFrame) and type(first := frame.events[0]) is PartitionSplit:
+        return first
+    return None
 
 
 class UnsupportedFormatError(Exception):

@@ -1,10 +1,19 @@
 """Hash slots and their assignment to partitions.
 
+A new wallet's partitions have equal, consecutive ranges of slots. A split divides each range: the
+partition keeps the first part, and the others go to new partitions, which are forked from it. As in
+linear hashing (Litwin, 1980), a fork's number is its parent's plus a multiple of the old count:
+
+    2 partitions    0       1
+    4 partitions    0   2   1   3
+
 Source: Redis Cluster specification, "Key distribution model" (CRC16-CCITT, XMODEM variant).
 """
 
 from binascii import crc_hqx
-from itertools import count
+from collections.abc import Sequence
+from functools import cached_property
+from itertools import count, pairwise
 from typing import Annotated, Final, Self
 
 import msgspec
@@ -26,10 +35,30 @@ class InvalidSlotMapError(Exception):
     """The bytes are not a valid slot map. The message says why."""
 
 
-class SlotMap(Struct, frozen=True):
-    """Maps hash slots to partitions, in contiguous ranges of even size."""
+_Count = Annotated[int, Meta(ge=1, le=PARTITION_COUNT_MAX)]
 
-    partition_count: Annotated[int, Meta(ge=1, le=PARTITION_COUNT_MAX)]
+
+class SlotMap(Struct, frozen=True, omit_defaults=True, dict=True):
+    """Maps hash slots to partitions. Raise ValueError if no splits lead to these counts."""
+
+    partition_count: _Count
+    former_counts: tuple[_Count, ...] = ()
+    """The number of partitions before each split, oldest first."""
+
+    def __post_init__(self) -> None:
+        for before, after in pairwise(self.partition_counts):
+            if not 0 < before < after <= PARTITION_COUNT_MAX or after % before:
+                raise ValueError(f"{before} partitions can't be split into {after}")
+
+    @classmethod
+    def of(cls, partition_counts: Sequence[int]) -> Self:
+        """Return the map with these `partition_counts`."""
+        return cls(partition_counts[-1], tuple(partition_counts[:-1]))
+
+    @property
+    def partition_counts(self) -> tuple[int, ...]:
+        """Every number of partitions that the wallet has had, oldest first."""
+        return (*self.former_counts, self.partition_count)
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
@@ -51,7 +80,7 @@ class SlotMap(Struct, frozen=True):
         """Return the partition (0 … partition_count - 1) in which an account lives."""
         if self.partition_count == 1:
             return 0
-        return slot_of(account_id) * self.partition_count // SLOT_COUNT
+        return self._by_slot[slot_of(account_id)]
 
     def partitions_of(self, account_ids: NDArray[np.bytes_]) -> NDArray[np.int64]:
         """Return `partition_of` for each id of a fixed-width array, one character at a time."""
@@ -61,4 +90,18 @@ class SlotMap(Struct, frozen=True):
             for column in characters.reshape(-1, account_ids.itemsize).T.copy():
                 stepped = (crcs << 8) ^ _CRC_OF_BYTE.take((crcs >> 8) ^ column)
                 crcs = stepped if column.all() else np.where(column, stepped, crcs)  # 0 is padding
-        return (crcs.astype(np.int64) & (SLOT_COUNT - 1)) * self.partition_count // SLOT_COUNT
+        return self._partitions.take(crcs & (SLOT_COUNT - 1))
+
+    @cached_property
+    def _partitions(self) -> NDArray[np.int64]:
+        """The partition of each slot."""
+        slots, partitions = np.arange(SLOT_COUNT), np.zeros(SLOT_COUNT, np.int64)
+        for before, after in pairwise((1, *self.partition_counts)):
+            partitions += before * (slots * after // SLOT_COUNT % (after // before))
+        return partitions
+
+    @cached_property
+    def _by_slot(self) -> list[int]:
+        """`_partitions` as a list, which is faster for a single slot."""
+        by_slot: list[int] = self._partitions.tolist()
+        return by_slot

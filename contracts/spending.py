@@ -8,7 +8,7 @@ counted, and a transaction counts each payer's net debit. Windows follow the eve
 writers and readers derive the same sums from a journal.
 """
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from itertools import chain, islice
 from typing import Any, Final
 
@@ -106,6 +106,11 @@ class Spending:
             self.windows[account_id] = replace(window, limit=limit)
         else:
             self.windows[account_id], self.is_active = Window(limit, sequence), True
+
+    def forget(self, account_ids: Container[str]) -> None:
+        """Drop the windows and the holds of accounts that have no unfinished payment."""
+        self.windows = {id_: each for id_, each in self.windows.items() if id_ not in account_ids}
+        self._holds = {key: each for key, each in self._holds.items() if key[0] not in account_ids}
 
     def apply(self, event: Event, sequence: int, at_ms: int) -> None:
         """Count what any event spends or returns. For batches, see `Accounts.count_spending`."""

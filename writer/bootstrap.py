@@ -159,9 +159,8 @@ async def provide(broker: Broker, partition_count: int) -> SlotMap:
     """
     streams = partial(broker.ensure_streams, partition_count)
     await retry_until_success(broker, streams, "the streams")
-    slots = SlotMap(partition_count)
-    await retry_until_success(broker, partial(ensure_slot_map, broker, slots), "the slot map")
-    return slots
+    slots = partial(ensure_slot_map, broker, SlotMap(partition_count))
+    return await retry_until_success(broker, slots, "the slot map")
 
 
 def make_writers(
@@ -251,7 +250,7 @@ def _partition_status(leader: Leader) -> WriterPartition:
         partition=leader.partition,
         epoch=leader.epoch,
         sequence=leader.durable.sequence,
-        accounts=len(rules.accounts),
+        accounts=len(rules.accounts.numbers),
         unfinished=rules.unfinished_count,
         oldest_started_at_ms=rules.oldest_started_at_ms,
         tip_hash=leader.durable.hash.hex(),

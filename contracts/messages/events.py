@@ -77,6 +77,30 @@ class EpochOpened(StrictStruct, frozen=True, tag=0):
     """The format of the epoch's frames: JOURNAL_FORMAT. Formats 1 to 7 did not record it."""
 
 
+class PartitionSplit(StrictStruct, frozen=True, tag=70):
+    """The wallet was split while nothing was in flight. The event has a frame of its own.
+
+    The journal of a new partition is a copy of its parent's up to this event. In both, the balances
+    of the accounts that now belong elsewhere go to the clearing account, their holds are dropped,
+    and the offsets of outboxes restart at 0.
+    """
+
+    partition: int
+    """The partition whose journal this is from here on."""
+    partition_counts: tuple[int, ...]
+    """Every number of partitions that the wallet has had, ending with the new one."""
+
+    @property
+    def parent(self) -> int:
+        """The partition whose journal this was so far. An existing partition is its own parent."""
+        return self.partition % self.partition_counts[-2]
+
+    @property
+    def is_fork(self) -> bool:
+        """Whether the split created this partition."""
+        return self.partition != self.parent
+
+
 class AccountOpened(StrictStruct, frozen=True, tag=1):
     """An account was opened, with a posted balance of 0."""
 
@@ -531,6 +555,7 @@ HoldEvent = (
 
 Event = (
     EpochOpened
+    | PartitionSplit
     | AccountOpened
     | AccountOpenDeduplicated
     | AccountOpenRejected

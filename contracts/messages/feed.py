@@ -80,6 +80,8 @@ class FeedQuery(Struct, frozen=True, array_like=True, tag=45):
     """None for the journal's current end."""
     limit: int
     """Maximum number of events. With 0, the position is only verified."""
+    partition_count: int = 0
+    """The cursor's number of partitions. If it is a former one, the journal ends at that split."""
 
 
 class TipQuery(Struct, frozen=True, array_like=True, tag=46):

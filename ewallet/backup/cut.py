@@ -26,16 +26,16 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from contracts.chain import Tip, genesis
+from contracts.chain import Tip, genesis, genesis_before, split_in
 from contracts.messages.commands import CloseTimestamp
 from contracts.messages.frames import COMMAND_FRAME, CommandFrame
 from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, journal_stream
-from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress
+from ewallet.backup.history import DamagedHistoryError, Frame, History, Lineage, Progress
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import APPEND_S_MAX, Broker, Consumer, StoredMessage
-from infra.broker.verifier import BrokenChainError, ChainVerifier, Link
+from infra.broker.verifier import BrokenChainError, ChainVerifier, Link, foreign_journal_error
 from infra.runtime.journal_check import JournalMismatchError, checked_mark, journal_end
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
@@ -81,6 +81,14 @@ class WalletHistory(History):
         self._close_timeout_s = close_timeout_s
         self._partitions = all_partitions(partition_count) if partitions is None else partitions
 
+    async def first_slots(self) -> SlotMap:
+        """See History. The first fork's number is the original number of partitions."""
+        for partition in range(1, self.partition_count):
+            first = await self._broker.stored_message(journal_stream(partition), 1)
+            if first and genesis_before(partition, first.data) != genesis(partition):
+                return SlotMap(partition)
+        return SlotMap(self.partition_count)
+
     async def _read(self, progress: Progress) -> AsyncIterator[Frame]:
         begun_ms, self.last = unix_ms(), dict(self._after)
         marks = {each: await self._checked_mark(each) for each in self._partitions}
@@ -97,11 +105,19 @@ class WalletHistory(History):
                 journals.append(_Journal(partition, consumer, last, end, marks[partition]))
                 journals[-1].extend(await self._end_of(partition))  # fails now if it shrank
             total, done = sum(each.unread for each in journals), 0
+            lineage = Lineage(self.partition_count, {n: at.tip for n, at in self._after.items()})
             async for journal in self._cut(journals):
                 link = self.last[journal.partition] = journal.take()
                 done += 1
                 progress(min(done / max(total, 1), 1))
-                yield Frame(journal.partition, link.tip, link.frame, link.message.data)
+                if not journal.is_inherited:
+                    frame = Frame(journal.partition, link.tip, link.frame, link.message.data)
+                    lineage.add(frame)
+                    yield frame
+        for journal in journals:
+            if journal.is_inherited:
+                raise _damaged(journal.partition, foreign_journal_error(journal.partition, 0))
+        lineage.end()
         self.complete_ms = min(
             each.complete_ms(begun_ms if each.partition in leaderless else 0)
             for each in journals
@@ -110,13 +126,13 @@ class WalletHistory(History):
 
     async def _cut(self, journals: list["_Journal"]) -> AsyncIterator["_Journal"]:
         """Yield the journal whose head is the cut's next frame. The caller takes that frame."""
-        heads = [(at_ms, n) for n, each in enumerate(journals) if (at_ms := await each.peek()) >= 0]
+        heads = [each.rank(n) for n, each in enumerate(journals) if await each.peek() >= 0]
         heapq.heapify(heads)
         while heads:
-            _, number = heapq.heappop(heads)
+            *_, number = heapq.heappop(heads)
             yield journals[number]
-            if (at_ms := await journals[number].peek()) >= 0:
-                heapq.heappush(heads, (at_ms, number))
+            if await journals[number].peek() >= 0:
+                heapq.heappush(heads, journals[number].rank(number))
         cut_ms = max(each.tip.at_ms for each in journals)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + _SETTLE_S_MAX
@@ -189,19 +205,26 @@ class _Journal:
         self.partition = partition
         self.tip: Tip = after.tip if after else genesis(partition)
         """The tip before the head."""
+        self.is_inherited = False
+        """Whether the frames that were taken are all copies from a fork's ancestors."""
         self._end = self._stored_end = end
         if mark and mark.stream_sequence == end:
             self._stored_end = 0  # the end may be the mark's, which NATS has yet to report
         self._groups = aiter(consumer)
         self._ahead: deque[StoredMessage] = deque()
         self._read = after.message.sequence if after else 0
-        self._chain = ChainVerifier(partition, self.tip, end=end, mark=mark)
+        self._chain = ChainVerifier(partition, after.tip if after else None, end=end, mark=mark)
         self._verified: deque[Link] = deque()
 
     @property
     def head(self) -> Link | None:
         """The next frame, if `peek` found one."""
         return self._verified[0] if self._verified else None
+
+    def rank(self, number: int) -> tuple[int, int, int]:
+        """Return the head's place in the order of `History.frames`. It ends with `number`."""
+        head = self._verified[0]
+        return head.tip.at_ms, -self.partition if split_in(head.frame) else 1, number
 
     @property
     def unread(self) -> int:
@@ -229,15 +252,16 @@ class _Journal:
             try:
                 self._verified += self._chain.verify(message)
             except BrokenChainError as error:
-                evidence = f"the hash chain is broken: {error.evidence}"
-                raise DamagedHistoryError(
-                    self.partition, error.sequence, evidence, str(error)
-                ) from error
+                raise _damaged(self.partition, error) from error
         return self._verified[0].tip.at_ms if self._verified else -1
 
     def take(self) -> Link:
         """Return the head, and move past it."""
         link = self._verified.popleft()
+        if not self.tip.sequence:
+            self.is_inherited = link.frame.prev_hash != self.tip.hash
+        if self.is_inherited and (split := split_in(link.frame)):
+            self.is_inherited = split.partition != self.partition
         self.tip = link.tip
         return link
 
@@ -260,6 +284,11 @@ class _Journal:
                 f" {_IDLE_TIMEOUT_S:g} s, but should reach stream sequence {self._end}. Check the"
                 " NATS servers, and run the command again."
             ) from None
+
+
+def _damaged(partition: int, error: BrokenChainError) -> DamagedHistoryError:
+    evidence = f"the hash chain is broken: {error.evidence}"
+    return DamagedHistoryError(partition, error.sequence, evidence, str(error))
 
 
 def _unsettled_error(partition: int) -> FatalError:

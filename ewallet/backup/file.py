@@ -6,13 +6,14 @@ r"""The backup file format, which is written and read sequentially.
 
 The first record is the header and the last is the end record; both are human-readable JSON. The
 others are journal frames exactly as stored, each prefixed with a 2-byte partition number. Each
-journal is in order. Integers are big-endian.
+journal is in order, and a fork's begins at its split (see `History.frames`). Integers are
+big-endian.
 """
 
 import os
 import struct
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from hashlib import blake2b
 from pathlib import Path
 from typing import Annotated, BinaryIO, Final, TypeVar
@@ -20,11 +21,19 @@ from typing import Annotated, BinaryIO, Final, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
-from contracts.chain import Tip, Unchained, UnsupportedFormatError, genesis, verify_frame
+from contracts.chain import Tip, Unchained, UnsupportedFormatError, verify_frame
 from contracts.limits import FRAME_BYTES_MAX, PARTITION_COUNT_MAX, TIMESTAMP_MS_MAX
-from contracts.messages.frames import DECODE_ERRORS
-from contracts.partitions import all_partitions, partition_name, partition_title
-from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, no_progress
+from contracts.messages.frames import DECODE_ERRORS, peek_prev_hash
+from contracts.partitions import partition_name, partition_title
+from contracts.slot_map import SlotMap
+from ewallet.backup.history import (
+    DamagedHistoryError,
+    Frame,
+    History,
+    Lineage,
+    Progress,
+    no_progress,
+)
 from infra.runtime.process import FatalError
 from infra.storage.s3 import S3Path
 from proxy.requests.timestamps import parse_timestamp
@@ -47,12 +56,16 @@ class NotABackupError(FatalError):
     """The file is not a backup that this version can read. The message says why."""
 
 
-class Header(Struct, frozen=True):
+class Header(Struct, frozen=True, omit_defaults=True):
     """The wallet that was backed up."""
 
     begun_at: str
     """RFC 3339, by the clock of the machine that took the backup."""
     partitions: Annotated[int, Meta(ge=1, le=PARTITION_COUNT_MAX)]
+    api_keys: str = ""
+    """The stored list of API keys, which has only their hashes. Only `ewallet split` includes it:
+    restoring an ordinary backup must not revive the keys that were revoked since.
+    """
 
 
 class JournalEnd(Struct, frozen=True):
@@ -139,6 +152,19 @@ class Backup(History):
         begun_ms = parse_timestamp(self.header.begun_at) or 0
         self.complete_ms = begun_ms if self.end.complete_ms is None else self.end.complete_ms
 
+    async def first_slots(self) -> SlotMap:
+        """See History."""
+        return self.slots_at(-1)
+
+    def slots_at(self, at_ms: int | None) -> SlotMap:
+        """Return the slot map at a timestamp, or with None at the end."""
+        for split_ms, slots in reversed(self._splits):
+            if at_ms is None or split_ms <= at_ms:
+                return slots
+        return SlotMap(
+            self._splits[0][1].former_counts[0] if self._splits else self.partition_count
+        )
+
     async def _read(self, progress: Progress) -> AsyncIterator[Frame]:
         for frame in self._checked_frames(progress):
             yield frame
@@ -152,22 +178,25 @@ class Backup(History):
             self._check_magic(file.readline(_MAGIC_BYTES_MAX))
             kind, body = self._record(file)
             self.header = self._decoded(body if kind == _HEADER else b"", Header)
-            tips = {each: genesis(each) for each in all_partitions(self.header.partitions)}
-            counts = Counter[int]()
+            lineage = Lineage(self.header.partitions)
+            tips, counts = lineage.tips, Counter[int]()
             while (record := self._record(file))[0] == _FRAME:
                 partition = int.from_bytes(record[1][: _PARTITION.size])
                 if partition not in tips:
                     raise self._damaged_here("the next frame is of no partition of this wallet")
                 self._position = partition, tips[partition].sequence
                 data = record[1][_PARTITION.size :]
-                link = verify_frame(tips[partition], data)
+                tip = tips[partition] if counts[partition] else _start_of(partition, data, tips)
+                link = verify_frame(tip, data)
                 if isinstance(link, Unchained):
                     evidence = f"the hash chain is broken: the next frame {link.reason}"
                     raise self._damaged_here(evidence)
-                tips[partition], self._position = link.tip, (partition, link.tip.sequence)
+                frame = Frame(partition, link.tip, link.content, data)
+                lineage.add(frame)
+                self._position = partition, link.tip.sequence
                 counts[partition] += 1
                 progress(file.tell() / size)
-                yield Frame(partition, link.tip, link.content, data)
+                yield frame
             self.end = self._decoded(record[1] if record[0] == _END else b"", End)
             if size - file.tell() != CHECKSUM_BYTES:
                 raise self._damaged_here("the file is damaged or cut off after its last frame")
@@ -176,7 +205,8 @@ class Backup(History):
             if JournalEnd.of(tip, counts[partition]) != recorded:
                 evidence = "the hash chain does not lead to the end that the backup records"
                 raise self._damaged(partition, tip.sequence, evidence)
-        self.tips = tips
+        lineage.end()
+        self.tips, self._splits = tips, lineage.splits
 
     def _record(self, file: BinaryIO) -> tuple[int, bytes]:
         """Return the next record's kind and body."""
@@ -222,6 +252,13 @@ class Backup(History):
             return DamagedHistoryError(None, None, evidence, f"{evidence.capitalize()}. {advice}")
         message = f"{partition_title(partition)}, sequence {sequence}: {evidence}. {advice}"
         return DamagedHistoryError(partition, sequence, evidence, message)
+
+
+def _start_of(partition: int, first_frame: bytes, tips: Mapping[int, Tip]) -> Tip:
+    """Return the tip before a partition's first frame. For a fork it is that of its parent."""
+    prev_hash = peek_prev_hash(first_frame)
+    parents = (tip for tip in tips.values() if tip.sequence and tip.hash == prev_hash)
+    return next(parents, tips[partition])
 
 
 def _size_of(file: BinaryIO) -> int:

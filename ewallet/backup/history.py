@@ -9,12 +9,14 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import suppress
 from typing import NamedTuple
 
-from contracts.chain import Tip, genesis
+from contracts.chain import Tip, genesis, split_in
 from contracts.limits import TIMESTAMP_MS_MAX
 from contracts.messages.frames import JournalFrame
-from contracts.partitions import COORDINATOR, all_partitions
+from contracts.partitions import COORDINATOR, all_partitions, partition_title
+from contracts.slot_map import SlotMap
 from infra.runtime.process import FatalError
 from proxy.requests.timestamps import format_timestamp
 
@@ -78,11 +80,80 @@ def proven_ms(tips: Mapping[int, Tip]) -> int:
     return min(oldest_ms - 1, TIMESTAMP_MS_MAX)
 
 
+class Lineage:
+    """Follows the journals of a history through its splits, and checks that they fit together."""
+
+    def __init__(self, partition_count: int, tips: Mapping[int, Tip] | None = None) -> None:
+        """`partition_count` is the final one. `tips` are those after which to resume."""
+        self.tips = {each: genesis(each) for each in all_partitions(partition_count)}
+        self.tips |= tips or {}
+        self.splits: list[tuple[int, SlotMap]] = []
+        """The time of each split, Unix ms, and the slot map after it."""
+        self._partition_count = partition_count
+        self._due = 0
+        """The partitions below this number have yet to record the latest split."""
+
+    def add(self, frame: Frame) -> None:
+        """Take a history's next frame. Raise DamagedHistoryError."""
+        partition = parent = frame.partition
+        if (split := split_in(frame.content)) is not None:
+            if not self._due:
+                self._begin_split(frame, split.partition_counts)
+            at_ms, slots = self.splits[-1]
+            self._due -= 1
+            found = (partition, split.partition, split.partition_counts, frame.tip.at_ms)
+            if frame.content.count > 1 or found != (
+                self._due,
+                self._due,
+                slots.partition_counts,
+                at_ms,
+            ):
+                raise self._damaged(partition, "its record of a split differs from the others")
+            parent = split.parent
+        elif self._due:
+            raise self._damaged(self._due - 1, "the journal lacks the record of a split")
+        elif self.splits and self.splits[-1][1].partition_count <= partition < COORDINATOR:
+            raise self._damaged(partition, "the journal has events before its partition exists")
+        if frame.content.prev_hash != self.tips[parent].hash:
+            raise self._damaged(
+                partition, f"it does not continue the journal of partition {parent}"
+            )
+        self.tips[partition] = frame.tip
+
+    def end(self) -> None:
+        """Raise DamagedHistoryError unless the splits have led to the final partition count."""
+        if self._due or (
+            self.splits and self.splits[-1][1].partition_count < self._partition_count
+        ):
+            last = self._due or self._partition_count
+            raise self._damaged(last - 1, "the journal lacks the record of a split")
+
+    def _begin_split(self, frame: Frame, counts: tuple[int, ...]) -> None:
+        before = self.splits[-1][1].partition_counts if self.splits else counts[:1]
+        if len(counts) > 1 and counts[:-1] == before and counts[-1] <= self._partition_count:
+            forks = range(before[-1], self._partition_count)
+            with suppress(ValueError):
+                slots = SlotMap.of(counts)
+                if not any(self.tips[each].sequence for each in forks):
+                    self.splits.append((frame.tip.at_ms, slots))
+                    self._due = slots.partition_count
+                    return
+        raise self._damaged(frame.partition, "it records a split that the wallet can't have had")
+
+    def _damaged(self, partition: int, evidence: str) -> DamagedHistoryError:
+        sequence = self.tips[partition].sequence
+        message = (
+            f"{partition_title(partition)}, sequence {sequence}: {evidence}. Keep a copy of the"
+            " data, and use the newest backup that is intact."
+        )
+        return DamagedHistoryError(partition, sequence, evidence, message)
+
+
 class History(ABC):
     """A consistent cut of a wallet's journals: it includes the cause of each of its events."""
 
     partition_count: int
-    """The number of account partitions."""
+    """The number of account partitions, after all splits."""
     complete_ms: int
     """Unix ms. The history has every event that is dated at or before it, and may have later ones.
 
@@ -102,6 +173,11 @@ class History(ABC):
         may come shortly before its cause. Skip the frames after `until_ms`, but verify them too.
         Each call reads from the beginning.
 
+        Every event comes once: a fork's frames begin with its split, because its parent has the
+        past that they share. The frames of a split are consecutive, in descending order of their
+        partitions, so each fork is made while its parent is still whole. They follow all frames of
+        account partitions that precede the split.
+
         Raise DamagedHistoryError, IncompleteHistoryError or UnsupportedFormatError, and
         FatalError, BrokerError or OSError if the history can't be read.
         """
@@ -119,6 +195,10 @@ class History(ABC):
         """Raise IncompleteHistoryError if the history is known to end before this time."""
         if until_ms is not None and until_ms > self.complete_ms:
             raise IncompleteHistoryError(until_ms, self.complete_ms)
+
+    @abstractmethod
+    async def first_slots(self) -> SlotMap:
+        """Return the slot map with which the history begins, before any split."""
 
     @abstractmethod
     def _read(self, progress: Progress) -> AsyncIterator[Frame]:

@@ -6,6 +6,7 @@ checks every protocol.
 
 from collections import Counter
 
+from contracts.chain import split_in
 from contracts.messages.batches import sent_ranges
 from contracts.messages.events import CreditApplied, CreditRejected, OutboxSettled, TransferSent
 from contracts.messages.frames import DecidedBatch, JournalFrame, ReceivedBatch
@@ -21,9 +22,17 @@ class Outboxes:
         self._received = Counter[tuple[int, int]]()
         self._settled = Counter[tuple[int, int]]()
 
+    @property
+    def unsettled_count(self) -> int:
+        """The number of transfers that are still in outboxes."""
+        return self._sent.total() - self._settled.total()
+
     def add(self, partition: int, frame: JournalFrame) -> None:
-        """Add the next frame of a partition."""
-        if isinstance(frame, DecidedBatch):
+        """Add the next frame of a partition. Raise FatalError like `check` at a split."""
+        if split_in(frame):
+            self.check()
+            self._sent, self._received, self._settled = Counter(), Counter(), Counter()
+        elif isinstance(frame, DecidedBatch):
             for sent in sent_ranges(frame.outcomes):
                 self._sent[partition, sent.receiver] = sent.first_offset + len(sent.rows)
         elif isinstance(frame, ReceivedBatch):

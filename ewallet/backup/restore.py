@@ -2,6 +2,8 @@
 
 The slot map is stored last, and no service starts without it. To resume an interrupted restore, run
 it again.
+
+A backup has the past that split partitions share only once. Each of them gets a copy here.
 """
 
 import asyncio
@@ -10,7 +12,7 @@ from collections import Counter, deque
 from collections.abc import AsyncIterator, Mapping
 from typing import Final
 
-from contracts.chain import Tip
+from contracts.chain import Tip, split_in
 from contracts.messages.events import (
     CoordinationBegun,
     CoordinationTimedOut,
@@ -22,9 +24,9 @@ from contracts.messages.events import (
     TransferStarted,
 )
 from contracts.messages.frames import EventFrame
-from contracts.partitions import all_partitions, partition_title
+from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
-from contracts.subjects import SLOT_MAP_SUBJECT, journal_stream, journal_subject
+from contracts.subjects import API_KEYS_SUBJECT, SLOT_MAP_SUBJECT, journal_stream, journal_subject
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup
 from ewallet.backup.history import Frame, Progress, no_progress
@@ -92,10 +94,12 @@ async def restore_into(
     Call `check_restorable` for the timestamp first. Raise FatalError or FatalBrokerError if the
     broker holds other data. After a BrokerError, calling again resumes.
     """
+    slots = backup.slots_at(until_ms)
     revision = await _mark_restoring(broker, backup, until_ms)
     tips, lengths = await _append_all(broker, backup, until_ms, progress)
-    await _check_stored(broker, backup.partition_count, tips, lengths)
-    slots = SlotMap(backup.partition_count)
+    await _check_stored(broker, slots.partition_count, tips, lengths)
+    if backup.header.api_keys:
+        await broker.put(API_KEYS_SUBJECT, backup.header.api_keys.encode())
     await broker.put(SLOT_MAP_SUBJECT, slots.encode(), expected_revision=revision)
 
 
@@ -107,8 +111,9 @@ async def _mark_restoring(broker: Broker, backup: Backup, until_ms: int | None) 
     marker = RESTORING + f"{backup.checksum.hex()} until {until_ms}".encode()
     found = await broker.value(SLOT_MAP_SUBJECT)
     if found is None:
-        partitions = all_partitions(backup.header.partitions)
-        await broker.ensure_streams(backup.header.partitions)
+        partition_count = backup.slots_at(until_ms).partition_count
+        partitions = all_partitions(partition_count)
+        await broker.ensure_streams(partition_count)
         if not any(
             [await broker.last_sequence(journal_stream(partition)) for partition in partitions]
         ):
@@ -129,15 +134,16 @@ async def _append_all(
     Each frame is accepted only at its own stream sequence, so a late append does no harm. Return
     each journal's tip and its number of frames.
     """
-    clock = asyncio.get_running_loop().time
+    clock, slots = asyncio.get_running_loop().time, backup.slots_at(until_ms)
     before, deadline = None, 0.0
     while True:
         stored = {
             partition: await broker.last_sequence(journal_stream(partition))
-            for partition in all_partitions(backup.partition_count)
+            for partition in all_partitions(slots.partition_count)
         }
         try:
-            return await _append_missing(broker, backup.frames(until_ms, progress), stored)
+            frames = _with_copies(backup.frames(until_ms, progress), slots)
+            return await _append_missing(broker, frames, stored)
         except (AppendRejectedError, AppendTimeoutError, DisconnectedError) as error:
             if stored != before:
                 before, deadline = stored, clock() + _STALL_S_MAX
@@ -145,6 +151,18 @@ async def _append_all(
             elif clock() >= deadline:
                 raise
         await asyncio.sleep(_RETRY_S)
+
+
+async def _with_copies(frames: AsyncIterator[Frame], slots: SlotMap) -> AsyncIterator[Frame]:
+    """Yield each frame for its own partition, and for those that are forked from it later."""
+    count = slots.partition_counts[0]
+    async for frame in frames:
+        if split := split_in(frame.content):
+            count = split.partition_counts[-1]
+        yield frame
+        if frame.partition != COORDINATOR:
+            for fork in range(frame.partition + count, slots.partition_count, count):
+                yield frame._replace(partition=fork)
 
 
 async def _append_missing(

@@ -25,7 +25,7 @@ from typing import Final, TypeVar, TypeVarTuple
 import msgspec
 from msgspec import Struct
 
-from contracts.chain import genesis, tip_after
+from contracts.chain import tip_after
 from contracts.legacy_formats import name_archived_part
 from contracts.messages.frames import FrameDecodeError
 from contracts.partitions import parse_partition_name, partition_title
@@ -227,7 +227,7 @@ def _partition_of(journal: str) -> int:
 def _verify(partition: int, before: StoredMessage | None, part: Sequence[StoredMessage]) -> None:
     """Raise BrokenChainError unless the chain leads from the previous part to this one's end."""
     try:
-        tip = genesis(partition) if before is None else tip_after(before.data)
+        tip = None if before is None else tip_after(before.data)
     except FrameDecodeError as error:
         raise FatalBrokerError(
             f"{partition_title(partition)}: the archived message at stream sequence"

@@ -14,20 +14,21 @@ RESTORING: Final = b"restoring "
 """Prefix of the restore marker. The backup's seal follows it."""
 
 
-async def ensure_slot_map(broker: Broker, wanted: SlotMap) -> None:
-    """Store the slot map if there is none. The wallet's streams must exist.
+async def ensure_slot_map(broker: Broker, wanted: SlotMap) -> SlotMap:
+    """Store the slot map if there is none, and return the stored one. The streams must exist.
 
     Raise FatalBrokerError if the stored map is corrupt or has a different partition count.
     """
     with suppress(AppendRejectedError):  # there is one already
         await broker.put(SLOT_MAP_SUBJECT, wanted.encode(), expected_revision=0)
     found = await read_slot_map(broker)
-    if found != wanted:
+    if found.partition_count != wanted.partition_count:
         raise FatalBrokerError(
-            f"The slot map belongs to a wallet of {found.partition_count} partitions, not "
-            f"{wanted.partition_count}. The number is fixed when a wallet is created: set "
-            f"EWALLET_PARTITIONS={found.partition_count}, or use another server or data folder."
+            f"The slot map belongs to a wallet of {found.partition_count} partitions, not"
+            f" {wanted.partition_count}. Set EWALLET_PARTITIONS={found.partition_count}, or use"
+            " another server or data folder. To add partitions, run `ewallet split`."
         )
+    return found
 
 
 async def read_slot_map(broker: Broker) -> SlotMap:

@@ -15,7 +15,7 @@ At the end of the journal nothing is held back, so live results are not delayed.
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from contracts.chain import Chained, Tip, verify_frame
+from contracts.chain import Chained, Tip, genesis, genesis_before, verify_frame
 from contracts.messages.frames import JournalFrame
 from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
@@ -43,6 +43,12 @@ class BrokenChainError(FatalBrokerError):
         )
 
 
+def foreign_journal_error(partition: int, sequence: int) -> BrokenChainError:
+    """Return the error for a journal that is read to its end, and is not the partition's."""
+    evidence = "it is another partition's journal, or lacks the record of a split"
+    return BrokenChainError(partition, sequence, evidence)
+
+
 class Link(NamedTuple):
     """A verified frame."""
 
@@ -58,19 +64,20 @@ class ChainVerifier:
     def __init__(
         self,
         partition: int,
-        tip: Tip,
+        tip: Tip | None,
         *,
         end: int,
         mark: HighWaterMark | None = None,
         on_skip: Callable[[StoredMessage, str], None] = lambda _message, _why: None,
     ) -> None:
-        """Start verifying after a trusted tip.
+        """Start verifying after a trusted tip, or with None at the start of what may be a fork.
 
         `end` is the stream sequence of the journal's current last message, and `mark` is its
         high-water mark, which must not be after `end`. `on_skip` is called with each skipped
         message and the reason.
         """
-        self.tip = tip
+        self._may_be_fork = tip is None
+        self.tip = tip or genesis(partition)
         """The tip after all messages so far, including a frame that is held back."""
         self._partition = partition
         self._end = end
@@ -86,6 +93,8 @@ class ChainVerifier:
 
         Raise BrokenChainError or UnsupportedFormatError.
         """
+        if self._may_be_fork:
+            self._may_be_fork, self.tip = False, genesis_before(self._partition, message.data)
         step = verify_frame(self.tip, message.data)
         is_at_end = message.sequence >= self._end
         released: list[Link] = []

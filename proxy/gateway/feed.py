@@ -2,6 +2,9 @@
 
 A request that finds no events waits for a reader to report a new one. All such requests of a proxy
 share one held query per partition, so idle consumers cost nearly nothing.
+
+A cursor has a position for each partition that the wallet had at its point in the history. It gains
+those of a split once it has read all that came before, so each account's events stay in order.
 """
 
 import asyncio
@@ -30,15 +33,17 @@ class Page(Struct, frozen=True):
 class EventFeed:
     """One proxy process's client for the event feed."""
 
-    def __init__(self, readers: Readers, partition_count: int) -> None:
+    def __init__(self, readers: Readers, partition_counts: Sequence[int]) -> None:
+        """See `SlotMap.partition_counts`."""
         self._readers = readers
-        self._partitions = range(partition_count)
+        self._counts = partition_counts
+        self._partitions = range(partition_counts[-1])
         self._tips: dict[tuple[int, int], asyncio.Task[int | None]] = {}
         """The `TipQuery`s in flight, by partition and sequence."""
 
     def start(self) -> FeedCursor:
         """Return the cursor before the first event."""
-        return FeedCursor((Position(),) * len(self._partitions))
+        return FeedCursor((Position(),) * self._counts[0])
 
     async def end(self) -> FeedCursor:
         """Return the cursor after the newest event. Raise Problem if a query fails."""
@@ -50,10 +55,16 @@ class EventFeed:
 
         Raise Problem if any partition can't be read or lacks the cursor's position.
         """
-        if len(cursor.positions) != len(self._partitions):
+        if len(cursor.positions) not in self._counts:
             raise Problem(HISTORY_REPLACED, "The cursor belongs to another wallet.")
         until_s = asyncio.get_running_loop().time() + wait_ms / 1_000
-        page = await self._read(cursor, self._partitions, limit)
+        page = await self._read(cursor, range(len(cursor.positions)), limit)
+        while not page.has_more and (count := len(page.cursor.positions)) < self._counts[-1]:
+            next_count = self._counts[self._counts.index(count) + 1]
+            cursor = FeedCursor(page.cursor.positions + (Position(),) * (next_count - count))
+            if page.records:
+                return Page(page.records, cursor, has_more=True)
+            page = await self._read(cursor, range(next_count), limit)
         while wait_ms and not (page.records or page.has_more):
             try:
                 async with asyncio.timeout_at(until_s):
@@ -68,14 +79,14 @@ class EventFeed:
         positions, first, count = (
             list(cursor.positions),
             cursor.first_partition,
-            len(self._partitions),
+            len(cursor.positions),
         )
         records: list[PartitionRecord] = []
         has_more = False
         for partition in sorted(
             partitions, key=lambda each: (each - cursor.first_partition) % count
         ):
-            query = FeedQuery(positions[partition], limit - len(records))
+            query = FeedQuery(positions[partition], limit - len(records), count)
             response = await self._query(partition, query)
             positions[partition] = response.position
             has_more |= response.has_more

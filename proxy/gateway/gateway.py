@@ -125,7 +125,7 @@ class Gateway:
         self.currencies: Final = AccountCurrencies()
         self.openings: Final = OpeningSender(self._commands, slots)
         """Opens batches of accounts."""
-        self.feed: Final = EventFeed(self._readers, slots.partition_count)
+        self.feed: Final = EventFeed(self._readers, slots.partition_counts)
         self.refunds: Final = Refunds(self.query_partition, slots)
         delivery = Delivery(self._commands)
         self._commands.on_batch_results = delivery.receive

@@ -8,7 +8,7 @@ from msgspec import Struct
 from sortedcontainers import SortedList
 
 from contracts.accounts import Accounts, AccountSettings
-from contracts.messages.events import AccountChanged, AccountOpened
+from contracts.messages.events import AccountChanged, AccountOpened, PartitionSplit
 
 _AFTER_OWNER: Final = "\0"
 """Separates owner and account id. It occurs in neither and sorts before all their characters."""
@@ -33,8 +33,11 @@ class Directory:
         self._accounts = accounts
         self.memos = dict(memos)
         """Number → current memo, for the accounts that ever had one; read-only for callers."""
-        self._sorted = SortedList(accounts.account_ids)
-        self._sorted_by_owner = SortedList(map(self._owner_key, accounts.account_ids))
+        self._index()
+
+    def _index(self) -> None:
+        self._sorted = SortedList(self._accounts.numbers)
+        self._sorted_by_owner = SortedList(map(self._owner_key, self._accounts.numbers))
 
     def open(self, opened: AccountOpened, sequence: int, at_ms: int) -> None:
         """Add an account."""
@@ -52,6 +55,11 @@ class Directory:
             self.memos[self._accounts.numbers[changed.account_id]] = changed.memo
         self._sorted_by_owner.add(self._owner_key(changed.account_id))
 
+    def split(self, split: PartitionSplit) -> None:
+        """Keep only the accounts that stay."""
+        self._accounts.split(split)
+        self._index()
+
     def account(self, account_id: str, owner: str | None = None) -> Account | None:
         """Return an account's current state, or None if it was never opened in this partition.
 
@@ -61,6 +69,16 @@ class Directory:
         number = accounts.numbers.get(account_id)
         if number is None or (owner is not None and owner != accounts.current_owner(number)):
             return None
+        return self._account(number)
+
+    def known_account(self, account_id: str) -> Account:
+        """Return an account that was opened in this journal, even if it has left in a split."""
+        accounts = self._accounts
+        number = accounts.numbers.get(account_id)
+        return self._account(accounts.departed[account_id] if number is None else number)
+
+    def _account(self, number: int) -> Account:
+        accounts = self._accounts
         return Account(
             number,
             accounts.currency(number),

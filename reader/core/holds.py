@@ -8,7 +8,7 @@ A space sorts before every character of an id, so packed holds sort by account i
 """
 
 import struct
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from itertools import islice
 from typing import Final
 
@@ -46,6 +46,11 @@ class OpenHolds:
         assert packed is not None, "only an open hold is closed"
         self._packed.remove(packed)
         return _unpacked(packed)
+
+    def forget(self, account_ids: Container[str]) -> None:
+        """Drop all holds of these accounts."""
+        kept = (each for each in self._packed if _unpacked(each).account_id not in account_ids)
+        self._packed = SortedList(kept)
 
     def get(self, account_id: str, hold_id: str) -> Hold | None:
         """Return a hold if it is open."""

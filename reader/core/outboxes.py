@@ -126,6 +126,11 @@ class Outboxes:
             for receiver, outbox in sorted(self._outboxes.items())
         ]
 
+    def restart(self) -> None:
+        """Restart all offsets at 0, as a split does."""
+        assert not self.unsettled_count, "nothing is in flight during a split"
+        self._outboxes.clear()
+
     # --- unsettled transfers ---
 
     @property

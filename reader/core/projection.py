@@ -19,6 +19,7 @@ from contracts.messages.events import (
     AccountOpened,
     AccountOpenRejected,
     EpochOpened,
+    PartitionSplit,
     TimestampClosed,
     TransferAwaited,
     TransferCompleted,
@@ -37,13 +38,13 @@ from reader.core.changes import changes_of
 from reader.core.context import Applier, Context, Results
 from reader.core.coordinated import CoordinatedTransfers
 from reader.core.directory import Directory
+from reader.core.lineage import Cursor, Lineage
 from reader.core.memtable import Memtable
 from reader.core.outboxes import Outboxes
 from reader.core.rows import (
     OUTCOMES,
     SETTINGS,
     TOTALS,
-    Cursor,
     RejectionRow,
     SettingsRow,
     State,
@@ -64,6 +65,7 @@ class Projection:
     def __init__(self, state: State, memtable: Memtable) -> None:
         """Resume from `state`, adding rows to `memtable`."""
         self.cursor = state.cursor
+        self.lineage = state.lineage
         self.at_ms = state.at_ms
         """Timestamp of the newest event. The tip's can be later, if a source has no events."""
         self.active_ms = state.active_ms
@@ -85,6 +87,7 @@ class Projection:
         # A dict is the fastest way to dispatch on the event's type.
         self._appliers: dict[type, Applier] = {
             EpochOpened: self._epoch_opened,
+            PartitionSplit: self._partition_split,
             AccountOpened: self._account_opened,
             AccountOpenDeduplicated: self._account_open_deduplicated,
             AccountOpenRejected: self._account_rejected,
@@ -111,7 +114,9 @@ class Projection:
         Account changes are appended to `changes`, if given.
         """
         assert frame.first_sequence + frame.count == cursor.tip.sequence + 1, "the cursor follows"
-        results = Results()
+        if not self.cursor.tip.sequence:
+            self.lineage = Lineage(frame.prev_hash)
+        self.cursor, results = cursor, Results()
         if isinstance(frame, EventFrame):
             self._apply_events(frame, results, changes, is_batch=False)
         elif frame.count < COLUMNS_MIN:
@@ -126,7 +131,6 @@ class Projection:
             results.batches[batch.sender_id, batch.first_number] = result
             if outcomes.receivers:
                 self.outboxes.await_settlement(frame)
-        self.cursor = cursor
         if not _only_closes(frame):
             self.active_ms = self.at_ms
         return results
@@ -207,6 +211,15 @@ class Projection:
         self, event: EpochOpened, _sequence: int, _number: int, _context: Context
     ) -> None:
         self.memtable.fingerprints.use(event.fingerprint_key)
+
+    def _partition_split(
+        self, event: PartitionSplit, _sequence: int, _number: int, _context: Context
+    ) -> None:
+        splits = (*self.lineage.splits, (event, self.cursor))
+        self.lineage = Lineage(self.lineage.genesis_hash, splits)
+        self.directory.split(event)
+        self.transactions.holds.forget(self.accounts.departed)
+        self.outboxes.restart()
 
     def _account_opened(
         self, event: AccountOpened, sequence: int, request_number: int, context: Context

@@ -12,7 +12,6 @@ from msgspec import Struct
 from msgspec.msgpack import Decoder
 
 from contracts.assets import Asset
-from contracts.chain import Tip
 from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.changes import Direction, Kind
@@ -21,6 +20,7 @@ from contracts.messages.queries import HoldStatus, Pair
 from contracts.postings import OpenBranch
 from contracts.rejections import Rejection
 from infra.storage.rows import Row, StoredRow
+from reader.core.lineage import Cursor, Lineage
 
 BEFORE_ANY_TIME: Final = -1
 """Stands in for the newest event's timestamp while there are no events."""
@@ -43,14 +43,6 @@ SEARCH_TERMS: Final = 1 << 30
 
 NO_ACCOUNT: Final = -1
 """Number of an account that is in another partition, or was never opened."""
-
-
-class Cursor(NamedTuple):
-    """How far a journal is projected: the tip, and the stream sequence of the tip's frame."""
-
-    tip: Tip
-    stream_sequence: int
-    """0 before the first frame."""
 
 
 class TimestampRow(Row, frozen=True, tag=1):
@@ -343,7 +335,7 @@ class OutboxState(NamedTuple):
     """Their sequences, 64 bits each."""
 
 
-class State(Struct, frozen=True, array_like=True, tag=13):
+class State(Struct, frozen=True, array_like=True, tag=14):
     """A projection's state, excluding its history.
 
     Increase the tag when a field, a row, its keys or the encoding of rows changes, so that the
@@ -367,6 +359,7 @@ class State(Struct, frozen=True, array_like=True, tag=13):
     assets: Mapping[str, Asset] = {}
     transactions: Sequence[TransactionState] = ()
     """The unfinished transactions that this partition drives, oldest first."""
+    lineage: Lineage = Lineage()
     holds: Sequence[bytes] = ()
     """The open holds: see `OpenHolds.packed`. They and the accounts have chunks of their own."""
     account_memos: Sequence[tuple[int, str]] = ()

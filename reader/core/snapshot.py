@@ -30,6 +30,7 @@ def dump_state(projection: Projection) -> Iterator[bytes]:
         transactions=[*projection.transactions.unfinished.values()],
         active_ms=projection.active_ms,
         recorded_totals=[*map(encode_totals, projection.recorded_totals)],
+        lineage=projection.lineage,
     )
     holds = projection.transactions.holds.packed()
     parts = chain([state], _chunks_of(holds), _chunks_of([*projection.directory.memos.items()]))

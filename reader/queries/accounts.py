@@ -208,7 +208,9 @@ class AccountQueryHandler:
 
         return rewound({})
 
-    def _totals(self, at_ms: int, tip: int) -> Lookup:
+    def _totals(self, at_ms: int, tip: int) -> TotalsResponse | Lookup:
+        if (fork := self._projection.lineage.fork) and at_ms < fork.tip.at_ms:
+            return TotalsResponse({})
         currencies = [*self._accounts.currencies]
 
         def lookup() -> TotalsResponse:

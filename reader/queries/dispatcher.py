@@ -48,7 +48,7 @@ from infra.storage.checked_file import CorruptFileError
 from reader.core.projection import Projection
 from reader.queries.accounts import AccountQueryHandler
 from reader.queries.changes import changed_accounts
-from reader.queries.feed import FeedQueryHandler, empty_page, publisher_of
+from reader.queries.feed import FeedQueryHandler, empty_page, position_at, publisher_of
 from reader.queries.history import History
 from reader.queries.holds import HoldQueryHandler
 from reader.queries.journal_cache import JournalCache
@@ -105,7 +105,7 @@ class QueryDispatcher:
         self._account_handler = AccountQueryHandler(partition, projection, history)
         self._hold_handler = HoldQueryHandler(partition, projection, history)
         self.transfers = TransferQueryHandler(partition, projection, history)
-        publisher = publisher_of(projection.directory, self.transfers, self._hold_handler, history)
+        publisher = publisher_of(projection.directory, self.transfers, history)
         self._feed = FeedQueryHandler(partition, journal, publisher)
         self._projected = projected
         self._catch_up = catch_up
@@ -259,8 +259,7 @@ class QueryDispatcher:
             case HoldQuery() | HoldsQuery():
                 return self._hold_handler.respond(query)
             case FeedQuery():
-                empty = empty_page(query, self._projection.cursor)
-                return empty or Scan(lambda: self._respond_feed(query))
+                return self._respond_feed(query)
             case CallerQuery():
                 start = self.transfers.start((query.account_id, query.transaction_id))
                 if start is None:
@@ -269,9 +268,20 @@ class QueryDispatcher:
             case _:
                 assert_never(query)
 
-    async def _respond_feed(self, query: FeedQuery) -> Response:
-        found = await self._feed.respond(query, self._projection.cursor)
-        return self.not_found(found) if isinstance(found, Missing) else found
+    def _respond_feed(self, query: FeedQuery) -> Response | Scan:
+        """Read from this partition's own events, up to the split that the cursor hasn't passed."""
+        projection, after = self._projection, query.after
+        end, fork = projection.lineage.end_of(query.partition_count), projection.lineage.fork
+        if after and end and after.sequence > end.tip.sequence:
+            return self.not_found(Missing.HISTORY)
+        if after and fork and not after.sequence:
+            query = structs.replace(query, after=position_at(fork))
+
+        async def scan() -> Response:
+            found = await self._feed.respond(query, end or projection.cursor)
+            return self.not_found(found) if isinstance(found, Missing) else found
+
+        return empty_page(query, end or projection.cursor) or Scan(scan)
 
     async def _respond_caller(self, query: CallerQuery, start: EventCursor) -> Response:
         found = await self._feed.caller(query.transaction_id, start, self._projection.cursor)

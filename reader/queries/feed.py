@@ -35,8 +35,6 @@ from contracts.messages.frames import (
     frame_hash,
 )
 from contracts.messages.queries import (
-    HoldQuery,
-    HoldResponse,
     Missing,
     TransactionRecord,
     TransferQuery,
@@ -48,9 +46,8 @@ from infra.broker.verifier import ChainVerifier, Link
 from infra.storage.integrity import Fault, count_fault
 from reader.core.directory import Directory
 from reader.core.feed import Publisher
-from reader.core.rows import Cursor
+from reader.core.lineage import Cursor
 from reader.queries.history import History
-from reader.queries.holds import HoldQueryHandler
 from reader.queries.journal_cache import JournalCache
 from reader.queries.transfers import TransferQueryHandler
 
@@ -74,7 +71,7 @@ _T = TypeVar("_T")
 
 
 def publisher_of(
-    directory: Directory, transfers: TransferQueryHandler, holds: HoldQueryHandler, history: History
+    directory: Directory, transfers: TransferQueryHandler, history: History
 ) -> Publisher:
     """Return the publisher for events that a partition has already projected."""
 
@@ -86,9 +83,7 @@ def publisher_of(
         return isinstance(transfers.transfer(TransferQuery(*key)), TransferResponse)
 
     def currency_of(account_id: str) -> str:
-        account = directory.account(account_id)
-        assert account is not None, "only an open account changes"
-        return account.currency
+        return directory.known_account(account_id).currency
 
     def transfer_of(key: IdempotencyKey) -> TransferResponse:
         found = transfers.transfer(TransferQuery(*key))
@@ -101,13 +96,13 @@ def publisher_of(
         return transaction
 
     def memo_of(account_id: str, hold_id: str) -> str:
-        found = holds.respond(HoldQuery(account_id, hold_id))
-        assert isinstance(found, HoldResponse), "only a placed hold is released"
-        return found.memo
+        row = history.ended_hold(account_id, hold_id)
+        assert row is not None, "only a placed hold is released"
+        assert row.hold is not None
+        return row.hold.memo
 
     def account_memo_at(account_id: str, sequence: int) -> str:
-        account = directory.account(account_id)
-        assert account is not None, "only an open account changes"
+        account = directory.known_account(account_id)
         if account.settings.sequence > sequence and account.number in directory.memos:
             return history.memo_at(account.number, sequence)
         return account.memo
@@ -115,9 +110,14 @@ def publisher_of(
     return Publisher(drives, currency_of, transfer_of, transaction_of, memo_of, account_memo_at)
 
 
+def position_at(cursor: Cursor) -> Position:
+    """Return the position after a whole frame."""
+    return _position(cursor.tip.sequence, cursor.tip, cursor.stream_sequence)
+
+
 def empty_page(query: FeedQuery, end: Cursor) -> FeedResponse | None:
     """Return the response to a query that starts at the projection's `end`; None for any other."""
-    newest = _position(end.tip.sequence, end.tip, end.stream_sequence)
+    newest = position_at(end)
     return FeedResponse([], newest, has_more=False) if query.after in (None, newest) else None
 
 

@@ -259,13 +259,14 @@ class TransferQueryHandler:
 
     def _range(self, query: TransfersQuery, tip: int, tip_ms: int) -> tuple[int, int]:
         """Return the sequences between which a query's transfers are. Both are excluded."""
-        after, before = 0, tip + 1
+        fork = self._projection.lineage.fork
+        after, before = fork.tip.sequence if fork else 0, tip + 1
         if query.before is not None:
             before = self._until(query.before, tip, tip_ms)
         if query.until_ms is not None:
             before = min(before, self._history.sequence_at(query.until_ms, tip) + 1)
         if query.from_ms is not None:
-            after = self._history.sequence_at(query.from_ms - 1, tip)
+            after = max(after, self._history.sequence_at(query.from_ms - 1, tip))
         return after, before
 
     def _until(self, rank: Rank, tip: int, tip_ms: int) -> int:

@@ -21,8 +21,9 @@ from infra.storage.checked_file import CorruptFileError
 from infra.storage.integrity import Fault, count_fault
 from infra.storage.partition_store import PartitionStore
 from infra.storage.snapshotter import Snapshotter, restored
+from reader.core.lineage import Cursor
 from reader.core.projection import COLUMNS_MIN, Projection
-from reader.core.rows import Cursor, State
+from reader.core.rows import State
 from reader.core.snapshot import dump_state, state_in
 from reader.queries.history import store
 

@@ -13,14 +13,14 @@ from contracts.messages.status import ReaderPartition
 from contracts.subjects import READER_QUEUE, journal_stream, query_all_subject, query_subject
 from infra.broker.high_water_mark import HighWaterMark, HighWaterMarkFile
 from infra.broker.port import Broker, Consumer, StoredMessage, SubjectSubscription
-from infra.broker.verifier import ChainVerifier, Link
+from infra.broker.verifier import ChainVerifier, Link, foreign_journal_error
 from infra.runtime.coalescer import Coalescer
 from infra.runtime.journal_check import check_journal, journal_end
 from infra.runtime.process import retry_until_success
 from infra.runtime.waits import PROGRESS_S, Progress, first_of, progress_bar
+from reader.core.lineage import Cursor
 from reader.core.memtable import Memtable
 from reader.core.projection import Projection
-from reader.core.rows import Cursor
 from reader.queries.dispatcher import QueryDispatcher
 from reader.queries.history import History
 from reader.queries.journal_cache import JournalCache
@@ -86,7 +86,7 @@ class Partition:
         mark = self._high_water_mark.newest
         end = await self._end_now(mark)
         after = await self._check(mark)
-        tip = self._projection.cursor.tip
+        tip = self._projection.cursor.tip if after else None
         chain = ChainVerifier(self.number, tip, end=end, mark=mark, on_skip=self._skip)
         # A new reader skips the results up to here, because no proxy is waiting for them.
         quiet_until = end if mark is None else 0
@@ -96,6 +96,8 @@ class Partition:
                 tasks.create_task(self._read_index.run())
                 tasks.create_task(self._consume(chain, after, quiet_until))
                 await self._reach(end)
+                if not self._projection.lineage.leads_to(self.number):
+                    raise foreign_journal_error(self.number, self._projected.reached)
                 await self._serve_queries()
                 await self._end_now(mark)  # a round trip: NATS now has all subscriptions
                 ready()
@@ -114,7 +116,7 @@ class Partition:
             sequence=tip.sequence,
             stored_sequence=self.flusher.stored_sequence,
             lag_frames=0 if self._consumer is None else self._consumer.backlog,
-            accounts=len(accounts),
+            accounts=len(accounts.numbers),
             tip_hash=tip.hash.hex(),
             unchained_frames=self._unchained,
             in_transit_minor=in_transit_minor,

@@ -42,7 +42,7 @@ class World:
         self.settings = JournalSettings(
             nats_url="", partition_count=partition_count, data_dir=folder
         )
-        (folder / "high-water-marks").mkdir(exist_ok=True)
+        (folder / "high-water-marks").mkdir(parents=True, exist_ok=True)
         self.proxy_connection = self.server.connect()
         self._passed_ns = passed_ns or _loop_ns
         self.outbox_capacity = OUTBOX_TRANSFERS_MAX

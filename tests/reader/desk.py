@@ -6,9 +6,10 @@ from pathlib import Path
 from contracts.chain import Chained, verify_frame
 from contracts.messages.changes import Change
 from contracts.messages.results import BatchResult, Result
+from reader.core.lineage import Cursor
 from reader.core.memtable import Memtable
 from reader.core.projection import Projection
-from reader.core.rows import AnyRow, Cursor, row_of
+from reader.core.rows import AnyRow, row_of
 from reader.core.snapshot import dump_state
 from reader.queries.history import History, store
 from reader.service.flusher import opened

@@ -18,7 +18,8 @@ from contracts.messages.events import (
 )
 from contracts.rejections import KEY_NOT_CONSUMED
 from infra.storage import partition_store
-from reader.core.rows import Cursor, State, TimestampRow
+from reader.core.lineage import Cursor
+from reader.core.rows import State, TimestampRow
 from tests.reader.desk import Desk, stored_rows
 from tests.reader.histories import busy_writer, written, written_frames
 from tests.reader.journal_writer import Writer

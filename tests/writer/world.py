@@ -23,6 +23,7 @@ from contracts.messages.commands import (
 from contracts.messages.events import (
     Event,
     OutboxSettled,
+    PartitionSplit,
     TransferCompleted,
     TransferDeferred,
     TransferFinished,
@@ -36,6 +37,7 @@ from contracts.partitions import COORDINATOR, all_partitions
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
+from ewallet.backup.split import split_frame
 from tests.transfer_batches import queued
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.accounts.keys import key_of
@@ -86,6 +88,21 @@ class World:
     def restart(self, partition: int) -> None:
         """Forget a machine and replay its journal."""
         self._lead(partition, self._replayed(partition))
+
+    def split(self, partition_count: int) -> None:
+        """Finish what is in flight, fork the journals, and start the wallet again."""
+        self.settle()
+        self.now_ms = max(self.now_ms, *(each.tip.at_ms + 1 for each in self.machines.values()))
+        self.partition_count = partition_count
+        self.slots = SlotMap(partition_count, self.slots.partition_counts)
+        for partition in reversed(range(partition_count)):
+            event = PartitionSplit(partition, self.slots.partition_counts)
+            frame = split_frame(event, self.machines[event.parent].tip, self.now_ms)
+            self.journals[partition] = [*self.journals[event.parent]]
+            self.stored[partition] = {}
+            self._written(partition, Decision(frame.data, frame.tip, []))
+        for partition in all_partitions(partition_count):
+            self.restart(partition)
 
     def command(self, *commands: Command) -> list[Event]:
         """Send commands of one partition in a frame. Return the events that they cause at once."""

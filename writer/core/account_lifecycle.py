@@ -138,8 +138,8 @@ class AccountLifecycle:
         self._outcomes.put(fingerprint, sequence, self._outcomes.content_of(memo), None)
 
     def restore(self) -> None:
-        """Derive what `open` does from the accounts of a snapshot."""
+        """Derive what `open` does from the accounts of a snapshot or a split."""
         self._layer.reservations.add_accounts()
         if self._owner_counts.limit:
-            for number in range(len(self._accounts)):
+            for number in self._accounts.numbers.values():
                 self._owner_counts.add(self._accounts.current_owner(number), +1)

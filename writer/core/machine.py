@@ -162,13 +162,19 @@ class Machine:
         outbox_capacity: int = OUTBOX_TRANSFERS_MAX,
         owner_limits: OwnerLimits = NO_OWNER_LIMITS,
     ) -> None:
-        """Create the machine of a partition with an empty journal."""
-        self.rules = (
-            Coordinator(slots)
-            if partition == COORDINATOR
-            else Partition(partition, slots, outbox_capacity, owner_limits)
-        )
-        self.tip = genesis(partition)
+        """Create the machine of a partition with an empty journal.
+
+        It starts as the wallet did: before any split, and as its ancestor if it is a fork.
+        """
+        self._identity = partition, slots
+        self.rules: Coordinator | Partition
+        if partition == COORDINATOR:
+            self.rules, self.tip = Coordinator(slots), genesis(partition)
+        else:
+            first = SlotMap(slots.partition_counts[0])
+            ancestor = partition % first.partition_count
+            self.rules = Partition(ancestor, first, outbox_capacity, owner_limits)
+            self.tip = genesis(ancestor)
         self.position = Position(sequence=0, sender_id="", first_number=0)
         self.fences = Fences()
         self.waits = Waits()
@@ -185,6 +191,12 @@ class Machine:
     def timestamp(self, now_ms: int = 0) -> int:
         """Read the hybrid logical clock, Unix ms. New events and outgoing steps carry this time."""
         return max(now_ms, self.tip.at_ms, self._observed_ms)
+
+    @property
+    def has_all_splits(self) -> bool:
+        """Whether the journal has recorded the splits of the slot map, and no others."""
+        rules = self.rules
+        return not isinstance(rules, Partition) or (rules.number, rules.slots) == self._identity
 
     @property
     def needs_ticks(self) -> bool:

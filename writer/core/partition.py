@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, assert_never, get_args
 
+import numpy as np
 from msgspec import Struct, msgpack
 
 from contracts.assets import Asset, Assets
@@ -47,6 +48,7 @@ from contracts.messages.events import (
     HoldVoided,
     HoldVoidRejected,
     OutboxSettled,
+    PartitionSplit,
     SharePosted,
     ShareReleased,
     ShareReserved,
@@ -129,8 +131,8 @@ class Partition:
         outbox_capacity: int = OUTBOX_TRANSFERS_MAX,
         owner_limits: OwnerLimits = NO_OWNER_LIMITS,
     ) -> None:
-        self.number = number
-        self.slots = slots
+        self._outbox_capacity = outbox_capacity
+        self._owner_limits = owner_limits
         self.layer = layer = AccountLayer(number, slots, owner_limits)
         self.accounts = layer.accounts
         self.outcomes = layer.outcomes
@@ -139,14 +141,22 @@ class Partition:
         self.assets: Assets = {}
         self.account_table = FingerprintTable()
         """Vectorised lookup of account numbers for batches. It may lack the newest accounts."""
-        self.lifecycle = AccountLifecycle(layer, owner_limits.accounts)
-        self.outboxes = Outboxes(layer, outbox_capacity)
+        self._shortfalls = layer.reservations.shortfalls
+        self._start_engines(number, slots)
+
+    def _start_engines(self, number: int, slots: SlotMap) -> None:
+        """Become this partition of this slot map, with engines that have nothing in flight."""
+        layer = self.layer
+        self.number = layer.owners.partition = number
+        self.slots = layer.owners.slots = slots
+        layer.reservations.outbox_debits.clear()
+        self.lifecycle = AccountLifecycle(layer, self._owner_limits.accounts)
+        self.outboxes = Outboxes(layer, self._outbox_capacity)
         self.inboxes = Inboxes(layer)
         self.branches = Branches(layer)
         self.holds = Holds(layer)
         self.transactions = Transactions(layer, self.holds)
         self.transfers = Transfers(layer, self.outboxes, self.branches)
-        self._shortfalls = layer.reservations.shortfalls
         self._handlers = self._handlers_by_type()
 
     def _handlers_by_type(self) -> dict[type, _Handler]:
@@ -298,6 +308,8 @@ class Partition:
                 self.assets[event.code] = Asset(event.decimals, sequence, at_ms)
             case EpochOpened():
                 self.outcomes.set_key(event.fingerprint_key)
+            case PartitionSplit():
+                self._split(event)
             case (
                 TransferDeduplicated()
                 | TransferAwaited()
@@ -317,6 +329,29 @@ class Partition:
                 raise AssertionError("a coordinator's event in an account partition's journal")
             case _:
                 assert_never(event)
+
+    def _split(self, event: PartitionSplit) -> None:
+        """Keep only the accounts that stay. The others' idempotency records are never asked for."""
+        is_busy = self.unfinished_count or self.branches.payees or self.transactions.shares.reserved
+        assert not is_busy, "nothing is in flight during a split"
+        self._start_engines(event.partition, SlotMap.of(event.partition_counts))
+        holds = self.layer.holds
+        for key in [key for key in holds.open if not self.layer.owners.is_here(key[0])]:
+            holds.remove(key, is_captured=False)
+        self.accounts.split(event)
+        self._index_accounts()
+
+    def _index_accounts(self) -> None:
+        """Rebuild what is derived from the accounts, after a split or from a snapshot."""
+        self.lifecycle.restore()
+        self.account_table = FingerprintTable()
+        if departed := self.accounts.departed:
+            assert self.outcomes.fingerprints is not None, "a journal begins with an epoch"
+            fingerprints = self.outcomes.fingerprints.accounts(self.accounts.account_ids).copy()
+            # They keep their numbers, under fingerprints that no id has. Otherwise a batch would
+            # credit the stale copy of an account that has left.
+            fingerprints[[*departed.values()]] ^= ~np.uint64(0)
+            self.account_table.add(fingerprints)
 
     def after(self, message: Message | None, event: Event | None) -> Iterable[Outgoing]:
         """Return the messages to send once an evolved event is durable.
@@ -354,6 +389,7 @@ class Partition:
         """
         self.check()
         small = [
+            msgpack.encode((self.number, self.slots)),
             self.outcomes.dump_state(),
             self.layer.owners.dump_state(),
             msgpack.encode(self.assets),
@@ -370,6 +406,7 @@ class Partition:
 
     def load_state(self, chunks: Iterator[bytes]) -> None:
         """Restore the output of `dump_state` into a fresh partition. Discard it if this fails."""
+        self._start_engines(*msgpack.decode(next(chunks), type=tuple[int, SlotMap]))
         self.outcomes.load_state(next(chunks))
         self.layer.owners.load_state(next(chunks))
         self.assets = msgpack.decode(next(chunks), type=Assets)
@@ -377,7 +414,7 @@ class Partition:
         self.outboxes.load_state(chunks)
         branches, transactions, holds = next(chunks), next(chunks), OpenHolds.take_chunks(chunks)
         self.accounts.load_state(chunks)
-        self.lifecycle.restore()
+        self._index_accounts()
         self.outboxes.restore_reservations()
         self.branches.load_state(branches)
         self.layer.holds.load_state(holds)

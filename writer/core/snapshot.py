@@ -15,7 +15,7 @@ from writer.core.machine import Machine, Position
 from writer.core.partition import Partition
 
 
-class Head(Struct, frozen=True, array_like=True, tag=12):
+class Head(Struct, frozen=True, array_like=True, tag=13):
     """The first chunk: the snapshot's position in its journal.
 
     Increase the tag when any chunk changes, so that older snapshots are skipped.

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Callable, Iterable, MutableMapping
 from typing import Final
 
-from contracts.chain import UnsupportedFormatError, genesis, tip_after
+from contracts.chain import UnsupportedFormatError, tip_after
 from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
 from infra.broker.archive import PART_BYTES, Archive, in_archive_thread
@@ -159,7 +159,7 @@ class Archiver:
         `end` is the journal's last stream sequence. Raise FatalBrokerError if the hash chain is
         broken.
         """
-        tip = genesis(partition) if before is None else tip_after(before.data)
+        tip = None if before is None else tip_after(before.data)
         chain, part_bytes = ChainVerifier(partition, tip, end=end), self._archive.part_bytes
         part, sizes = list[StoredMessage](), [0]  # sizes[n]: bytes of the first n messages
         consumer = await self._broker.consume(stream, after=before)

@@ -13,7 +13,7 @@ from typing import Any, Final
 from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
 from infra.broker.port import BrokerError, Consumer, StoredMessage
-from infra.broker.verifier import ChainVerifier
+from infra.broker.verifier import ChainVerifier, foreign_journal_error
 from infra.runtime.journal_check import check_journal, journal_end
 from infra.runtime.waits import Progress, first_of, progress_bar
 from writer.core.machine import Machine
@@ -63,6 +63,8 @@ class Standby:
         replaying = asyncio.create_task(self._replay_all(machine, chain, consumer))
         try:
             await self._reach(end, replaying)
+            if not machine.has_all_splits:
+                raise foreign_journal_error(self._partition, machine.tip.sequence)
             machine.rules.check()
             self._leadership.note(is_ready=True, is_new=True)
             await _unless_ended(replaying, self._leadership.granted.wait(), timeout_s=_NEW_S)

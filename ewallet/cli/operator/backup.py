@@ -197,7 +197,8 @@ async def _restore(
     started_s = time.monotonic()
     async with AsyncExitStack() as stack:
         if servers["nats_url"] is None:
-            alone = server_on(servers["data_dir"], found.header.partitions, nats_server)
+            partition_count = found.slots_at(until_ms).partition_count
+            alone = server_on(servers["data_dir"], partition_count, nats_server)
             await stack.enter_async_context(alone)
         connecting = connected(
             "restore", servers, replicas=replicas, append_timeout_s=APPEND_TIMEOUT_S

@@ -35,6 +35,7 @@ from contracts.messages.events import (
     TransferRejected,
     TransferSent,
 )
+from contracts.slot_map import SlotMap
 from ewallet.audit.verifier import verify
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.history import Frame, History, Progress
@@ -340,6 +341,9 @@ class Readings(History):
 
     def __init__(self, *readings: list[Line]) -> None:
         self.left: list[Frames] = [rechained(story(each)) for each in readings]
+
+    async def first_slots(self) -> SlotMap:
+        return SlotMap(2)
 
     async def _read(self, _progress: Progress) -> AsyncIterator[Frame]:
         for frame in chained(self.left.pop(0)):

@@ -29,7 +29,7 @@ from contracts.subjects import journal_stream, journal_subject
 from infra.broker.archive import Archive
 from infra.broker.archive_locations import Folder
 from reader.core.feed import Publisher
-from reader.core.rows import Cursor
+from reader.core.lineage import Cursor
 from reader.queries.feed import SLICES_MAX, FeedQueryHandler
 from reader.queries.journal_cache import JournalCache
 from simulation.broker.broker import MemoryServer

@@ -1,0 +1,230 @@
+"""A wallet of real services on the in-memory broker is split twice, and its clients can't tell."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace as replace_settings
+from itertools import count, pairwise, permutations
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from contracts.coordination import Coordination
+from contracts.messages.commands import (
+    ChangeAccount,
+    OpenAccount,
+    PlaceHold,
+    Transfer,
+    VoidHold,
+)
+from contracts.messages.queries import (
+    AccountsQuery,
+    EntriesQuery,
+    EntriesResponse,
+    TransfersQuery,
+)
+from contracts.slot_map import SlotMap
+from contracts.subjects import journal_stream
+from ewallet.backup.backup import take_backup
+from ewallet.backup.cut import WalletHistory
+from ewallet.backup.file import Backup, BackupWriter, Header
+from ewallet.backup.history import DamagedHistoryError, History
+from ewallet.backup.restore import restore_into
+from ewallet.backup.split import PaymentsInFlightError, SplitHistory
+from infra.broker.slot_map import read_slot_map
+from infra.broker.verifier import BrokenChainError
+from proxy.gateway.gateway import Gateway
+from proxy.requests.feed_cursor import FeedCursor
+from proxy.responses.events import PartitionRecord
+from reader.bootstrap import serve_on
+from simulation.broker.broker import MemoryServer
+from tests.ewallet.backup import backup_world
+from tests.ewallet.backup.backup_world import HEADER, frames_of, store
+from tests.proxy.world import World, submit
+from tests.writer.world import COORDINATED, opened, transfer
+
+IDS = [SlotMap(8, (1, 2)).any_account_of(partition) for partition in range(8)]
+
+
+@asynccontextmanager
+async def started(world: World) -> AsyncIterator[Gateway]:
+    async with world.gateway() as gateway, world.writer(), world.reader():
+        yield gateway
+
+
+def stopped(world: World) -> WalletHistory:
+    return WalletHistory(world.server.connect(), world.slots.partition_count, close_timeout_s=None)
+
+
+async def backed_up(history: History, path: Path) -> Backup:
+    with path.open("wb") as file:
+        await take_backup(
+            history, BackupWriter(file, Header(HEADER.begun_at, history.partition_count))
+        )
+    return Backup(path)
+
+
+async def restored(backup: Backup, folder: Path, until_ms: int | None = None) -> World:
+    world = World(folder, backup.slots_at(until_ms).partition_count)
+    await restore_into(world.server.connect(), backup, until_ms)
+    world.slots = await read_slot_map(world.server.connect())
+    return world
+
+
+async def split(world: World, partition_count: int, tmp_path: Path) -> World:
+    slots = SlotMap(partition_count, world.slots.partition_counts)
+    history = SplitHistory(stopped(world), slots, world.now_ms)
+    backup = await backed_up(history, tmp_path / f"{partition_count}.backup")
+    return await restored(backup, tmp_path / str(partition_count))
+
+
+async def trade(gateway: Gateway, name: str) -> list[Transfer]:
+    """Pay between all accounts, and change each and void a hold on it. Return the transfers."""
+    pairs = permutations(IDS, 2)
+    sent = [Transfer(*pair, n, "USD", f"{name}-{n}", memo=name) for n, pair in enumerate(pairs, 1)]
+    results = await submit(gateway, *sent)
+    accounts = await gateway.accounts(AccountsQuery(100))
+    for id_, account in accounts.items():
+        change = ChangeAccount(id_, account.settings_sequence, name, None, None)
+        results += await submit(gateway, change, PlaceHold(id_, name, 1, memo=name))
+        results += await submit(gateway, VoidHold(id_, name))
+    assert all(result and result.rejection is None for result in results)
+    return sent
+
+
+async def feed_after(
+    gateway: Gateway, cursor: FeedCursor
+) -> tuple[list[PartitionRecord], FeedCursor]:
+    records: list[PartitionRecord] = []
+    while True:
+        page = await gateway.feed.page(cursor, limit=25, wait_ms=0)
+        records, cursor = records + page.records, page.cursor
+        if not page.has_more:
+            return records, cursor
+
+
+async def past(gateway: Gateway, at_ms: int) -> object:
+    """Return all that queries say about a timestamp, except where accounts are now."""
+    accounts = await gateway.accounts(AccountsQuery(100, at_ms=at_ms))
+    pages = [await gateway.query(EntriesQuery(id_, 500, at_ms=at_ms)) for id_ in IDS]
+    return (
+        await gateway.totals(at_ms),
+        {id_: replace(each, partition=0) for id_, each in accounts.items()},
+        [page.entries for page in pages if isinstance(page, EntriesResponse)],
+        await gateway.transfers(TransfersQuery(500, until_ms=at_ms)),
+        await gateway.transfers(TransfersQuery(500, memo="first", until_ms=at_ms)),
+    )
+
+
+async def test_clients_notice_nothing_of_two_splits(tmp_path: Path) -> None:
+    world = World(tmp_path)
+    async with started(world) as gateway:
+        await submit(gateway, *(OpenAccount(each, "USD", 10_000) for each in IDS))
+        cursor = gateway.feed.start()
+    sent: list[Transfer] = []
+    pasts: dict[int, object] = {}
+    feed: list[PartitionRecord] = []
+    for name, partition_count in (("first", 2), ("second", 8), ("third", 0)):
+        async with started(world) as gateway:
+            replays = await submit(gateway, *sent)
+            assert all(each and each.duplicate and not each.rejection for each in replays)
+            sent += await trade(gateway, name)
+            assert {at_ms: await past(gateway, at_ms) for at_ms in pasts} == pasts
+            at_ms, totals = await gateway.totals()
+            assert sum(totals["USD"]) == totals["USD"][2] == 0
+            pasts[at_ms] = await past(gateway, at_ms)
+            listed, _ = await gateway.transfers(TransfersQuery(500))
+            assert sorted(each.transaction_id for each in listed) == sorted(
+                each.transaction_id for each in sent
+            )
+            records, cursor = await feed_after(gateway, cursor)
+            whole, _ = await feed_after(gateway, gateway.feed.start())
+            assert len({(each.partition, each.record.sequence) for each in whole}) == len(whole)
+            assert sorted(whole[: len(feed)], key=_place) == sorted(feed, key=_place)
+            assert sorted(whole[len(feed) :], key=_place) == sorted(records, key=_place)
+            feed += records
+        if partition_count:
+            world = await split(world, partition_count, tmp_path)
+    assert world.slots == SlotMap(8, (1, 2))
+
+
+def _place(each: PartitionRecord) -> tuple[int, int]:
+    return each.partition, each.record.sequence
+
+
+async def twice_split(tmp_path: Path) -> tuple[backup_world.History, Backup]:
+    world, numbers = backup_world.History(2), count()
+    ids = [SlotMap(8, (2, 4)).any_account_of(partition) for partition in range(8)]
+    for each in ids:
+        world.command(OpenAccount(each, "USD", 100))
+    for partition_count in (4, 8, 0):
+        for payer, payee in pairwise(ids):
+            world.pass_time(10)
+            world.command(transfer(payer, payee, 1, f"t{next(numbers)}"))
+        world.settle()
+        if partition_count:
+            world.split(partition_count)
+    broker = MemoryServer(count().__next__).connect()
+    await broker.ensure_streams(8)
+    await store(broker, [(n, data) for n, frames in world.journals.items() for data in frames])
+    history = WalletHistory(broker, 8, close_timeout_s=None)
+    assert await history.first_slots() == SlotMap(2)
+    return world, await backed_up(history, tmp_path / "backup")
+
+
+async def test_a_backup_has_the_shared_past_once_and_restores_every_copy(tmp_path: Path) -> None:
+    world, backup = await twice_split(tmp_path)
+    assert sorted(await frames_of(backup)) == sorted(world.written)
+    assert await backup.first_slots() == SlotMap(2)
+    streams = (await restored(backup, tmp_path / "new")).server.streams
+    assert {
+        partition: [each.data for each in streams[journal_stream(partition)].messages]
+        for partition in world.journals
+    } == world.journals
+
+
+@pytest.mark.parametrize(("until_ms", "slots"), [(1_050, SlotMap(2)), (1_100, SlotMap(4, (2,)))])
+async def test_a_restore_to_a_time_has_the_partitions_of_that_time(
+    tmp_path: Path, until_ms: int, slots: SlotMap
+) -> None:
+    world, backup = await twice_split(tmp_path)
+    earlier = await restored(backup, tmp_path / "new", until_ms)
+    assert earlier.slots == slots
+    assert sorted(await frames_of(stopped(earlier))) == sorted(
+        backup_world.until(world.written, until_ms)
+    )
+
+
+async def test_nothing_reads_a_fork_that_lacks_its_split(tmp_path: Path) -> None:
+    old = backup_world.History(1)
+    opened(old, ann=0)
+    world = World(tmp_path, 2)
+    broker = world.server.connect()
+    await broker.ensure_streams(2)
+    await store(broker, [(n, data) for n in (0, 1) for data in old.journals[0]])
+    with pytest.raises(DamagedHistoryError, match="another partition's journal"):
+        await frames_of(stopped(world))
+    settings = replace_settings(world.settings, serves=frozenset({1}))
+    for _ in range(2):  # its first attempt leaves a high-water mark
+        with pytest.raises(ExceptionGroup) as raised:
+            await serve_on(broker, settings, asyncio.Event(), pytest.fail)
+        assert raised.group_contains(BrokenChainError, match="another partition's journal")
+
+
+@pytest.mark.parametrize("protocol", [Coordination.CHOREOGRAPHY, *COORDINATED])
+async def test_a_wallet_is_split_only_when_nothing_is_in_flight(protocol: Coordination) -> None:
+    world = backup_world.History(2)
+    ids = opened(world, ann=0, bob=1)
+    world.command(transfer(ids["ann"], ids["bob"], 5, protocol=protocol))
+    while True:
+        broker = MemoryServer(count().__next__).connect()
+        await broker.ensure_streams(2)
+        await store(broker, world.written)
+        history = SplitHistory(WalletHistory(broker, 2, close_timeout_s=None), SlotMap(4, (2,)))
+        if world.is_settled():
+            assert len(await frames_of(history)) == len(world.written) + 4
+            return
+        with pytest.raises(PaymentsInFlightError):
+            await frames_of(history)
+        world.deliver()
