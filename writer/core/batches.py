@@ -46,7 +46,7 @@ from contracts.postings import OUTBOX_MOVES, batch_postings, net_changes
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from writer.core.accounts.fingerprints import Words
 from writer.core.accounts.idempotency import Records
-from writer.core.accounts.reservations import Kind
+from writer.core.accounts.reservations import ReservationKind
 from writer.core.accounts.shortfalls import debit_of
 from writer.core.outbox.outbox import Range
 from writer.core.partition import Partition
@@ -263,7 +263,7 @@ class _OneByOne:
         if self._is_full[index] or (is_uncertain and not self._is_invalid(command, leaves=leaves)):
             return self._defer(payer, payee)
         if leaves:
-            verdict = layer.checks.debit(debit_of(command), Kind.POSTED_DEBIT)
+            verdict = layer.checks.debit(debit_of(command), ReservationKind.POSTED_DEBIT)
         else:
             verdict = layer.checks.transfer(command)
         if verdict is not None:

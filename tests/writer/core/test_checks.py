@@ -13,7 +13,7 @@ from contracts.slot_map import SlotMap
 from tests.writer.transactions.market import Market
 from writer.core.accounts.layer import AccountLayer
 from writer.core.accounts.ownership import NO_OWNER_LIMITS
-from writer.core.accounts.reservations import Kind
+from writer.core.accounts.reservations import ReservationKind
 from writer.core.accounts.shortfalls import Debit
 
 amounts = st.integers(0, 3) | st.integers(MAX - 3, MAX)
@@ -32,7 +32,9 @@ def layers(draw: st.DrawFn) -> AccountLayer:
     layer.accounts.post((Posting("a", "USD", posted, held, incoming),))
     status = draw(st.sampled_from([AccountStatus.OPEN, *AccountStatus]))
     layer.accounts.change(AccountChanged("a", "", limit_minor, status, draw(limits)), 2)
-    if vote := draw(st.sampled_from([None, None, Kind.DEBIT_VOTE, Kind.CREDIT_VOTE])):
+    if vote := draw(
+        st.sampled_from([None, None, ReservationKind.DEBIT_VOTE, ReservationKind.CREDIT_VOTE])
+    ):
         layer.reservations.add(vote, 0, 1, ("a", "vote"), 3)
     return layer
 
@@ -50,7 +52,7 @@ def test_an_account_is_certainly_fine_exactly_if_it_passes_the_scalar_checks(
         numbers, currency, np.array([paid]), np.array([received]), may_send=may_send
     )
     debit = checks.debit(
-        Debit("a", currency, paid, paid, "t"), Kind.POSTED_DEBIT if may_send else None
+        Debit("a", currency, paid, paid, "t"), ReservationKind.POSTED_DEBIT if may_send else None
     )
     assert is_fine == (debit is None and checks.credit("a", currency, received) is None)
 

@@ -20,7 +20,7 @@ from contracts.messages.batches import Mask, Numbers
 from contracts.messages.commands import AccountStatus, Transfer
 from contracts.rejections import Rejection
 from writer.core.accounts.open_holds import OpenHolds
-from writer.core.accounts.reservations import HELD_KINDS, VOTES, Kind, Reservations
+from writer.core.accounts.reservations import HELD_KINDS, VOTES, ReservationKind, Reservations
 from writer.core.accounts.shortfalls import Debit, debit_of
 from writer.core.rules import Awaits, Blocked
 
@@ -55,7 +55,11 @@ class Checks:
         self._holds = holds
 
     def debit(
-        self, debit: Debit, reserves: Kind | None, *, waits_for: Collection[Kind] = VOTES
+        self,
+        debit: Debit,
+        reserves: ReservationKind | None,
+        *,
+        waits_for: Collection[ReservationKind] = VOTES,
     ) -> Verdict:
         """Check a debit. One that must wait for funds takes its place among its payer's others.
 
@@ -67,7 +71,7 @@ class Checks:
         return self._await_funds(debit, reason) or reason
 
     def forced_debit(
-        self, debit: Debit, *, waits_for: Collection[Kind]
+        self, debit: Debit, *, waits_for: Collection[ReservationKind]
     ) -> Rejection | Blocked | None:
         """Check a debit that needs neither funds nor allowance, after `payer`."""
         if blocked := self._reservations.blocked(debit.account_id, waits_for):
@@ -76,12 +80,12 @@ class Checks:
         number = accounts.numbers[debit.account_id]
         posted, held = accounts.posted_minor[number], accounts.held_minor[number]
         fits = _has_funds(posted, held, AMOUNT_MINOR_MAX, amount_minor)  # the widest overdraft
-        if fits and self._fits(number, amount_minor, Kind.HELD_DEBIT):
+        if fits and self._fits(number, amount_minor, ReservationKind.HELD_DEBIT):
             return None
         return Rejection.BALANCE_LIMIT_EXCEEDED
 
     def affordable(
-        self, debit: Debit, *, waits_for: Collection[Kind]
+        self, debit: Debit, *, waits_for: Collection[ReservationKind]
     ) -> Debit | Rejection | Blocked | Awaits:
         """Return the largest part of a debit that its payer can pay, after `payer`.
 
@@ -109,7 +113,7 @@ class Checks:
         account_id: str,
         currency: str,
         amount_minor: int,
-        reserves: Kind | None = None,
+        reserves: ReservationKind | None = None,
         *,
         exempt_minor: int = 0,
     ) -> Rejection | None:
@@ -130,7 +134,7 @@ class Checks:
             return Rejection.MAX_BALANCE_EXCEEDED
         needed_minor = amount_minor
         if self._reservations.locks:
-            needed_minor += self._reservations.reserved_minor(Kind.CREDIT_VOTE, number)
+            needed_minor += self._reservations.reserved_minor(ReservationKind.CREDIT_VOTE, number)
         posted, incoming = accounts.posted_minor[number], accounts.incoming_minor[number]
         if not _has_headroom(posted, incoming, needed_minor):
             return Rejection.BALANCE_LIMIT_EXCEEDED
@@ -224,7 +228,7 @@ class Checks:
             return None
         return self._holds.overdue(accounts.account_ids[number]) or Rejection.ACCOUNT_IN_USE
 
-    def _reject_debit(self, debit: Debit, reserves: Kind | None) -> Rejection | None:
+    def _reject_debit(self, debit: Debit, reserves: ReservationKind | None) -> Rejection | None:
         if reason := self.payer(debit.account_id, debit.currency):
             return reason
         accounts, amount_minor = self._accounts, debit.amount_minor
@@ -264,7 +268,7 @@ class Checks:
         if allowance is None or spending_minor <= 0:
             return 0
         # A vote may abort. Only a transfer's start gets past its lock, and is checked again later.
-        voted_minor = self._reservations.reserved_minor(Kind.DEBIT_VOTE, number)
+        voted_minor = self._reservations.reserved_minor(ReservationKind.DEBIT_VOTE, number)
         return max(spending_minor - allowance - voted_minor, 0)
 
     def _has_room(self, number: int, gain_minor: int) -> bool:
@@ -276,10 +280,12 @@ class Checks:
         if max_minor is None or gain_minor <= 0:
             return True
         reserved = self._reservations.reserved_minor
-        reserved_minor = reserved(Kind.CREDIT, number) + reserved(Kind.CREDIT_VOTE, number)
+        reserved_minor = reserved(ReservationKind.CREDIT, number) + reserved(
+            ReservationKind.CREDIT_VOTE, number
+        )
         return self._accounts.posted_minor[number] + reserved_minor + gain_minor <= max_minor
 
-    def _fits(self, number: int, amount_minor: int, kind: Kind) -> bool:
+    def _fits(self, number: int, amount_minor: int, kind: ReservationKind) -> bool:
         """Return whether the column of a new reservation still fits in 64 bits.
 
         Funds and headroom don't guarantee this: they can be almost twice as large.

@@ -16,7 +16,7 @@ from contracts.accounts import Accounts
 from contracts.limits import ACCOUNT_HOLDS_MAX, PARTITION_HOLDS_MAX
 from contracts.messages.events import HoldPlaced
 from writer.core.accounts.ownership import OwnerCount
-from writer.core.accounts.reservations import Kind, Reservations
+from writer.core.accounts.reservations import ReservationKind, Reservations
 from writer.core.rules import Awaits, AwaitsExpiries, AwaitsHold
 
 HoldKey = tuple[str, str]
@@ -109,7 +109,9 @@ class OpenHolds:
         assert key not in self.open, "a hold is placed once"
         self.open[key] = hold
         number = self._count(placed, +1)
-        self._reservations.add(Kind.HOLD, number, placed.amount_minor, key, hold.sequence)
+        self._reservations.add(
+            ReservationKind.HOLD, number, placed.amount_minor, key, hold.sequence
+        )
         self._schedule(key)
 
     def remove(self, key: HoldKey, *, is_captured: bool) -> Hold:
@@ -118,7 +120,9 @@ class OpenHolds:
         if key in self.capturing:
             self._end_capture(key)
         number, amount_minor = self._count(hold.placed, -1), hold.placed.amount_minor
-        self._reservations.remove(Kind.HOLD, number, amount_minor, key, is_undone=not is_captured)
+        self._reservations.remove(
+            ReservationKind.HOLD, number, amount_minor, key, is_undone=not is_captured
+        )
         self._wake(AwaitsHold(*key))
         return hold
 

@@ -28,7 +28,7 @@ from writer.core.accounts.shortfalls import Shortfalls
 from writer.core.rules import Awaits, Blocked
 
 
-class Kind(IntEnum):
+class ReservationKind(IntEnum):
     """Why an amount is set aside: see the table above."""
 
     HOLD = auto()
@@ -40,10 +40,12 @@ class Kind(IntEnum):
     CREDIT_VOTE = auto()
 
 
-HELD_KINDS: Final = frozenset({Kind.HOLD, Kind.HELD_DEBIT})
-_INCOMING_KINDS: Final = frozenset({Kind.POSTED_DEBIT, Kind.CREDIT, Kind.PASSING_CREDIT})
-_RETURNABLE: Final = frozenset({Kind.HELD_DEBIT, Kind.POSTED_DEBIT})
-VOTES: Final = frozenset({Kind.DEBIT_VOTE, Kind.CREDIT_VOTE})
+HELD_KINDS: Final = frozenset({ReservationKind.HOLD, ReservationKind.HELD_DEBIT})
+_INCOMING_KINDS: Final = frozenset(
+    {ReservationKind.POSTED_DEBIT, ReservationKind.CREDIT, ReservationKind.PASSING_CREDIT}
+)
+_RETURNABLE: Final = frozenset({ReservationKind.HELD_DEBIT, ReservationKind.POSTED_DEBIT})
+VOTES: Final = frozenset({ReservationKind.DEBIT_VOTE, ReservationKind.CREDIT_VOTE})
 
 
 class OutboxDebits(Protocol):
@@ -58,19 +60,21 @@ class Reservations:
 
     def __init__(self, accounts: Accounts, woken: list[Awaits]) -> None:
         self._accounts = accounts
-        self._sums: dict[Kind, dict[int, int]] = {kind: {} for kind in Kind}
+        self._sums: dict[ReservationKind, dict[int, int]] = {kind: {} for kind in ReservationKind}
         self._sequences: dict[int, dict[IdempotencyKey, int]] = {}
         """The sequences of the debits that may come back, oldest first."""
         self.sent_minor = array("q")
         """A column of the posted debits that are in outboxes. They are too many for the above."""
         self.outbox_debits: list[OutboxDebits] = []
-        self.locks: dict[int, Kind] = {}
+        self.locks: dict[int, ReservationKind] = {}
         """The locked accounts, each with its vote."""
         self.unlocked: list[int] = []
         """The accounts that were unlocked. The machine removes them from the list."""
         self.shortfalls = Shortfalls(self._has_debit, woken.append)
 
-    def blocked(self, account_id: str, votes: Collection[Kind] = VOTES) -> Blocked | None:
+    def blocked(
+        self, account_id: str, votes: Collection[ReservationKind] = VOTES
+    ) -> Blocked | None:
         """Return the wait for an account's lock, if one of these votes has it."""
         if self.locks:
             number = self._accounts.numbers.get(account_id)
@@ -78,7 +82,7 @@ class Reservations:
                 return Blocked(number)
         return None
 
-    def reserved_minor(self, kind: Kind, account: int) -> int:
+    def reserved_minor(self, kind: ReservationKind, account: int) -> int:
         """Return the sum of an account's reservations of one kind, except those in outboxes."""
         return self._sums[kind].get(account, 0)
 
@@ -101,7 +105,12 @@ class Reservations:
         self.sent_minor.frombytes(bytes(count * self.sent_minor.itemsize))
 
     def add(
-        self, kind: Kind, account: int, amount_minor: int, key: IdempotencyKey, sequence: int
+        self,
+        kind: ReservationKind,
+        account: int,
+        amount_minor: int,
+        key: IdempotencyKey,
+        sequence: int,
     ) -> None:
         """Record what an event at this sequence set aside for the request with this key."""
         sums = self._sums[kind]
@@ -113,7 +122,13 @@ class Reservations:
             self.locks[account] = kind
 
     def remove(
-        self, kind: Kind, account: int, amount_minor: int, key: IdempotencyKey, *, is_undone: bool
+        self,
+        kind: ReservationKind,
+        account: int,
+        amount_minor: int,
+        key: IdempotencyKey,
+        *,
+        is_undone: bool,
     ) -> None:
         """End a reservation. `is_undone` means that its request moved no money."""
         sums = self._sums[kind]

@@ -32,16 +32,19 @@ from contracts.rejections import Rejection
 from writer.core.accounts.checks import Verdict
 from writer.core.accounts.keys import content_of, key_of
 from writer.core.accounts.layer import AccountLayer
-from writer.core.accounts.reservations import Kind
+from writer.core.accounts.reservations import ReservationKind
 from writer.core.accounts.shortfalls import debit_of
 from writer.core.rules import Awaits, Blocked, Outgoing, Wait
 
 _PAYER_RESERVES: Final = {
-    BranchState.DEBITED: Kind.POSTED_DEBIT,
-    BranchState.HELD: Kind.HELD_DEBIT,
-    BranchState.LOCKED: Kind.DEBIT_VOTE,
+    BranchState.DEBITED: ReservationKind.POSTED_DEBIT,
+    BranchState.HELD: ReservationKind.HELD_DEBIT,
+    BranchState.LOCKED: ReservationKind.DEBIT_VOTE,
 }
-_PAYEE_RESERVES: Final = {BranchState.RESERVED: Kind.CREDIT, BranchState.LOCKED: Kind.CREDIT_VOTE}
+_PAYEE_RESERVES: Final = {
+    BranchState.RESERVED: ReservationKind.CREDIT,
+    BranchState.LOCKED: ReservationKind.CREDIT_VOTE,
+}
 """What each branch sets aside on its account, by its state."""
 
 Destination = tuple[int, bool]
@@ -152,7 +155,9 @@ class Branches:
         if not move.receives:
             return checks.debit(debit_of(request), _PAYER_RESERVES[move.to])
         reserves = _PAYEE_RESERVES.get(move.to)
-        if reserves is Kind.CREDIT_VOTE and (blocked := self._layer.reservations.blocked(payee_id)):
+        if reserves is ReservationKind.CREDIT_VOTE and (
+            blocked := self._layer.reservations.blocked(payee_id)
+        ):
             return blocked  # an account has one vote at a time
         return checks.credit(payee_id, request.currency, request.amount_minor, reserves)
 
@@ -268,7 +273,9 @@ class Branches:
         if reservation := self._reservation(branch):
             self._layer.reservations.add(*reservation, sequence)
 
-    def _reservation(self, branch: Branch) -> tuple[Kind, int, int, IdempotencyKey] | None:
+    def _reservation(
+        self, branch: Branch
+    ) -> tuple[ReservationKind, int, int, IdempotencyKey] | None:
         """Return the kind, account, amount and key of what a branch sets aside, if anything."""
         is_payers = isinstance(branch, PayerBranch)
         kind = (_PAYER_RESERVES if is_payers else _PAYEE_RESERVES).get(branch.state)

@@ -30,7 +30,7 @@ from contracts.rejections import Rejection
 from writer.core.accounts.idempotency import Records, records_in
 from writer.core.accounts.keys import InFlight, content_of, key_of
 from writer.core.accounts.layer import AccountLayer
-from writer.core.accounts.reservations import Kind
+from writer.core.accounts.reservations import ReservationKind
 from writer.core.accounts.shortfalls import debit_of
 from writer.core.resends import count_tick
 from writer.core.rules import Awaits, AwaitsCapacity, AwaitsOutcome, Blocked, Outgoing
@@ -235,9 +235,9 @@ class Outboxes:
         """Decide a new transfer to a payee in another partition."""
         if self.capacity(receiver) <= 0:
             return AwaitsCapacity(receiver)
-        return self._layer.checks.debit(debit_of(command), Kind.POSTED_DEBIT) or TransferSent(
-            *content_of(command), receiver, self.next_offset(receiver), command.memo
-        )
+        return self._layer.checks.debit(
+            debit_of(command), ReservationKind.POSTED_DEBIT
+        ) or TransferSent(*content_of(command), receiver, self.next_offset(receiver), command.memo)
 
     def decide_settlement(self, ack: Acknowledgement) -> list[Event]:
         """Return the events that settle an acknowledged range; none if it is stale or early."""

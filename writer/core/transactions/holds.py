@@ -29,11 +29,11 @@ from contracts.rejections import HOLD_ID_NOT_CONSUMED, Rejection
 from writer.core.accounts.idempotency import IdempotencyRecord
 from writer.core.accounts.layer import AccountLayer
 from writer.core.accounts.open_holds import Hold, HoldKey
-from writer.core.accounts.reservations import Kind
+from writer.core.accounts.reservations import ReservationKind
 from writer.core.accounts.shortfalls import Debit, Namespace
 from writer.core.rules import Awaits, AwaitsExpiries, AwaitsHold, Blocked
 
-RESERVATIONS_WAIT_FOR: Final = (Kind.DEBIT_VOTE,)
+RESERVATIONS_WAIT_FOR: Final = (ReservationKind.DEBIT_VOTE,)
 """The lock that a hold or a transaction's debit waits for. A payee's vote relies only on headroom,
 and its transfer may be waiting for funds that the same transaction has reserved elsewhere.
 """
@@ -127,7 +127,9 @@ class Holds:
         if isinstance(old, Rejection | AwaitsHold):
             return _rejected(command, old) if isinstance(old, Rejection) else old
         debit = self._debit(command, currency, old)
-        if verdict := self._checks.debit(debit, Kind.HOLD, waits_for=RESERVATIONS_WAIT_FOR):
+        if verdict := self._checks.debit(
+            debit, ReservationKind.HOLD, waits_for=RESERVATIONS_WAIT_FOR
+        ):
             return _rejected(command, verdict) if isinstance(verdict, Rejection) else verdict
         if 0 < command.expires_at_ms <= holds.due_ms:
             return _rejected(command, Rejection.EXPIRY_IN_PAST)

@@ -25,7 +25,7 @@ from contracts.messages.events import Capture, HoldPlaced, Reservation
 from contracts.messages.steps import ReserveShare
 from contracts.rejections import Rejection
 from writer.core.accounts.layer import AccountLayer
-from writer.core.accounts.reservations import Kind
+from writer.core.accounts.reservations import ReservationKind
 from writer.core.accounts.shortfalls import Debit
 from writer.core.rules import Awaits, Blocked
 from writer.core.transactions.holds import RESERVATIONS_WAIT_FOR, Holds
@@ -180,7 +180,9 @@ class ShareChecks:
             found = (
                 checks.forced_debit(debit, waits_for=RESERVATIONS_WAIT_FOR)
                 if type(terms) is Force
-                else checks.debit(debit, Kind.HELD_DEBIT, waits_for=RESERVATIONS_WAIT_FOR)
+                else checks.debit(
+                    debit, ReservationKind.HELD_DEBIT, waits_for=RESERVATIONS_WAIT_FOR
+                )
             )
             if found is Rejection.INSUFFICIENT_FUNDS:
                 available_minor = accounts.available_minor(accounts.numbers[payer_id])
@@ -209,7 +211,7 @@ class ShareChecks:
             passing_minor = min(_paid_minor(transfers, payee_id), sum_minor)
             exempt_minor = sum_minor if type(terms) is Refund else passing_minor
             if reason := self._layer.checks.credit(
-                payee_id, currency, sum_minor, Kind.CREDIT, exempt_minor=exempt_minor
+                payee_id, currency, sum_minor, ReservationKind.CREDIT, exempt_minor=exempt_minor
             ):
                 return Failure(reason, index)
             found[payee_id] = Reservation(payee_id, currency, 0, sum_minor, passing_minor)

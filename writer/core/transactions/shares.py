@@ -33,7 +33,7 @@ from contracts.messages.steps import (
 from writer.core.accounts.idempotency import Tombstone
 from writer.core.accounts.keys import key_of
 from writer.core.accounts.layer import AccountLayer
-from writer.core.accounts.reservations import Kind
+from writer.core.accounts.reservations import ReservationKind
 from writer.core.rules import Awaits, Blocked
 from writer.core.transactions.refunds import Refunds
 from writer.core.transactions.share_checks import Failure, Passed, ShareChecks, merged
@@ -186,16 +186,18 @@ class Shares:
             if payer_id != key[0]:
                 self._outcomes.consume((payer_id, key[1]), sequence)
 
-    def _set_aside(self, reservations: tuple[Reservation, ...]) -> Iterator[tuple[Kind, int, int]]:
+    def _set_aside(
+        self, reservations: tuple[Reservation, ...]
+    ) -> Iterator[tuple[ReservationKind, int, int]]:
         """Yield the kind, account and amount of all that a share sets aside."""
         for each in reservations:
             number = self._accounts.numbers[each.account_id]
             if each.held_minor:
-                yield Kind.HELD_DEBIT, number, each.held_minor
+                yield ReservationKind.HELD_DEBIT, number, each.held_minor
             if gain_minor := each.incoming_minor - each.passing_minor:
-                yield Kind.CREDIT, number, gain_minor
+                yield ReservationKind.CREDIT, number, gain_minor
             if each.passing_minor:
-                yield Kind.PASSING_CREDIT, number, each.passing_minor
+                yield ReservationKind.PASSING_CREDIT, number, each.passing_minor
 
 
 def _debits_refund(share: Share | ReserveShare | TransactionBegun | ShareReserved) -> Refund | None:
