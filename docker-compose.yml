@@ -35,6 +35,7 @@ x-ready: &ready
   start_period: 60s
 
 x-settings: &settings
+  # Set 1 for a new wallet: it is the cheapest. Later, only a split changes it (docs/operate/split.md).
   EWALLET_PARTITIONS: ${EWALLET_PARTITIONS:-4}
   EWALLET_NATS_URL: nats://nats-1:4222,nats://nats-2:4222,nats://nats-3:4222
   EWALLET_NATS_PASSWORD_FILE: /run/secrets/nats-password

@@ -155,7 +155,8 @@ def _check_groups(settings: UpSettings, partitions: int) -> None:
     if settings.groups > partitions:
         raise FatalError(
             f"Each group needs a partition, so --groups must be at most {partitions}, not"
-            f" {settings.groups}. A new wallet gets more partitions with --partitions."
+            f" {settings.groups}. A new wallet gets more partitions with --partitions, and an"
+            " existing one with `ewallet split`."
         )
 
 

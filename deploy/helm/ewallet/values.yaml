@@ -13,7 +13,8 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Fixed at the first installation. It limits the number of groups, so choose it with growth in mind.
+# Set 1 for a new wallet: it is the cheapest. After the installation, only a split changes the number
+# (docs/operate/split.md). Each group needs a partition.
 partitions: 4
 
 # Each group has its own writers and readers. `serves` lists its partitions, such as "0-3" or

@@ -34,7 +34,7 @@ WRITERS_MAX = 16
 @setting(
     "--partitions",
     type=click.IntRange(1, PARTITION_COUNT_MAX),
-    help="Number of partitions (1 if unset). It is fixed when the data folder is created.",
+    help="Number of partitions of a new wallet (1 if unset). `ewallet split` adds more later.",
 )
 @setting(
     "--groups",
