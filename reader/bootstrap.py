@@ -83,6 +83,7 @@ async def serve_on(
         QueryScheduler(broker, Lookups(ThreadPoolExecutor(1, "past"), small_rows)),
         min(settings.snapshot_events, _MEMTABLE_EVENTS_MAX // len(numbers)),
         JournalCache(broker),
+        settings.partition_count,
     )
     with ExitStack() as files:
         factories: dict[int, Callable[[], Partition]] = {}

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from ewallet.embedded.child import Child
-from ewallet.embedded.data_folder import lock_folder, open_data_folder
+from ewallet.embedded.data_folder import DataFolder, lock_folder, open_data_folder
 from ewallet.nats.binary import check_version, find_nats_server
 from ewallet.nats.server import nats_program
 from infra.runtime.settings import ServerSettings, read_settings
@@ -22,8 +22,19 @@ async def server_on(
     check_version(binary)
     folder = open_data_folder(data_dir)
     lock = await lock_folder(folder)  # held until this process ends
+    async with locked_server(binary, folder, lock, partitions):
+        yield
+
+
+@asynccontextmanager
+async def locked_server(
+    binary: Path, folder: DataFolder, lock: int, partitions: int, *, is_durable: bool = True
+) -> AsyncIterator[None]:
+    """Like `server_on`, for a caller that holds the `lock`. See `NatsSettings.is_durable`."""
     may_truncate = bool(read_settings(ServerSettings, os.environ).archive)
-    program, _ = nats_program(binary, folder, lock, partitions, may_truncate=may_truncate)
+    program, _ = nats_program(
+        binary, folder, lock, partitions, may_truncate=may_truncate, is_durable=is_durable
+    )
     server = Child(program)
     running = asyncio.create_task(server.run())
     ready = asyncio.create_task(server.ready.wait())

@@ -34,6 +34,7 @@ COMMANDS: Final = {
     "keys": "ewallet.cli.operator.keys",
     "backup": "ewallet.cli.operator.backup",
     "restore": "ewallet.cli.operator.backup",
+    "split": "ewallet.cli.operator.split",
     "verify": "ewallet.cli.operator.audit",
     "checkpoint": "ewallet.cli.operator.audit",
     "replay": "ewallet.cli.operator.audit",

@@ -7,19 +7,22 @@
 - high-water-marks/: each journal's high-water mark (its newest durable frame), to detect data loss
 - sql.duckdb, sql.duckdb.parquet/: the tables that `ewallet sql` queries; rebuilt if missing
 - logs/: one file for each child process
+- split.draft/, split.committed/: the new wallet of `ewallet split`, until it is in place
+- before-split-<partitions>/: the data folder as it was before a split, for a rollback
 """
 
 import asyncio
 import fcntl
 import os
-from collections.abc import Iterator
+import shutil
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
 from contracts.subjects import JOURNAL_STREAM_PREFIX
 from infra.runtime.process import FatalError
-from infra.storage.checked_file import make_folder, new_file
+from infra.storage.checked_file import make_folder, new_file, sync_folder
 
 LOG_BYTES_MAX = 10 * 1024 * 1024
 PREDECESSOR_GRACE_S = 5.0
@@ -37,15 +40,26 @@ class DataFolder:
         self.lock = root / "lock"
         self.store = root / "nats"
         self.nats_configuration = root / "nats-server.conf"
+        self.history = root / "history"
+        self.split_draft = root / "split.draft"
+        self.committed_split = root / "split.committed"
 
     @property
     def partitions(self) -> int:
         """The number of partitions of the wallet in this folder, 0 if there is none yet."""
-        return len(list(self.store.glob(f"jetstream/*/streams/{JOURNAL_STREAM_PREFIX}[0-9]*")))
+        return _journal_count(DataFolder(self.committed_split).store) or _journal_count(self.store)
+
+    def before_split(self, partitions: int) -> Path:
+        """The folder that keeps the wallet as it was with this number of partitions."""
+        return self.root / f"before-split-{partitions}"
 
     def log(self, name: str) -> Path:
         """The log file of the child process `name`."""
         return self.root / "logs" / f"{name}.log"
+
+
+def _journal_count(store: Path) -> int:
+    return len(list(store.glob(f"jetstream/*/streams/{JOURNAL_STREAM_PREFIX}[0-9]*")))
 
 
 def open_data_folder(path: Path) -> DataFolder:
@@ -66,6 +80,8 @@ async def lock_folder(folder: DataFolder) -> int:
 
     nats-server inherits the descriptor, so the folder stays locked if this process is killed and
     the server survives. The kernel releases the lock when both have exited.
+
+    A split that was interrupted is finished if it was committed, and deleted if not.
     """
     descriptor = os.open(folder.lock, os.O_RDWR | os.O_CREAT, PRIVATE_FILE)
     try:
@@ -82,7 +98,35 @@ async def lock_folder(folder: DataFolder) -> int:
         ) from None
     os.ftruncate(descriptor, 0)
     os.write(descriptor, f"{os.getpid()}\n".encode("ascii"))
+    finish_split(folder)
     return descriptor
+
+
+def finish_split(folder: DataFolder) -> None:
+    """Put a committed split in place, and delete a draft. The folder must be locked.
+
+    After a crash, calling it again continues. Each store moves last, so while it is there, the
+    files beside it belong to it.
+    """
+    new = DataFolder(folder.committed_split)
+    if new.store.exists():
+        sync_folder(folder.root)  # the commit
+        if folder.store.exists():
+            rollback = folder.before_split(_journal_count(folder.store))
+            make_folder(rollback, PRIVATE_FOLDER)
+            derived = [folder.root / "high-water-marks", *folder.root.glob("sql.duckdb*")]
+            _move([*derived, folder.history, folder.store], rollback)
+        _move([new.history, new.store], folder.root)
+    for leftover in filter(Path.exists, [folder.committed_split, folder.split_draft]):
+        shutil.rmtree(leftover)
+
+
+def _move(paths: Iterable[Path], target: Path) -> None:
+    """Move the paths that exist into a folder. Each move is durable before the next."""
+    for path in filter(Path.exists, paths):
+        path.rename(target / path.name)
+        sync_folder(target)
+        sync_folder(path.parent)
 
 
 def is_locked(folder: DataFolder) -> bool:

@@ -32,6 +32,8 @@ class NatsSettings:
     monitor_port: int
     store: Path
     passwords: Mapping[Role, str]
+    is_durable: bool = True
+    """Whether every append is fsynced. Writers refuse to use any other server."""
 
     @property
     def monitor_url(self) -> str:
@@ -60,7 +62,9 @@ def render(settings: NatsSettings, permissions: Mapping[Role, Permissions]) -> s
             "server_name": settings.server_name,
             "listen": f"{HOST}:{settings.port}",
             "http": f"{HOST}:{settings.monitor_port}",
-            **_shared(settings.store, settings.passwords, permissions),
+            **_shared(
+                settings.store, settings.passwords, permissions, is_durable=settings.is_durable
+            ),
         }
     )
 
@@ -111,7 +115,11 @@ def render_cluster(
 
 
 def _shared(
-    store: Path, passwords: Mapping[Role, str], permissions: Mapping[Role, Permissions]
+    store: Path,
+    passwords: Mapping[Role, str],
+    permissions: Mapping[Role, Permissions],
+    *,
+    is_durable: bool = True,
 ) -> dict[str, Any]:
     """Return the settings of every server: limits, durability and users."""
     return {
@@ -123,7 +131,7 @@ def _shared(
         # `always`: an acknowledged frame is on disk, not in the page cache.
         "jetstream": {
             "store_dir": str(store),
-            "sync_interval": "always",
+            "sync_interval": "always" if is_durable else "2m",
             "max_memory_store": _QUEUES_BYTES_MAX,
         },
         "accounts": accounts(

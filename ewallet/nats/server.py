@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import secrets
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -29,13 +30,19 @@ def new_nats_settings(folder: DataFolder) -> NatsSettings:
 
 
 def nats_program(
-    binary: Path, folder: DataFolder, lock: int, partitions: int, *, may_truncate: bool
+    binary: Path,
+    folder: DataFolder,
+    lock: int,
+    partitions: int,
+    *,
+    may_truncate: bool,
+    is_durable: bool = True,
 ) -> tuple[Program, NatsSettings]:
     """Write a new configuration, and return the program with its settings.
 
     The server inherits `lock`, the descriptor that `lock_folder` returned.
     """
-    settings = new_nats_settings(folder)
+    settings = replace(new_nats_settings(folder), is_durable=is_durable)
     permissions = permissions_of_roles(partitions, may_truncate=may_truncate)
     write_private(folder.nats_configuration, render(settings, permissions))
 

@@ -16,7 +16,7 @@ from infra.broker.port import Broker, Consumer, StoredMessage, SubjectSubscripti
 from infra.broker.verifier import ChainVerifier, Link, foreign_journal_error
 from infra.runtime.coalescer import Coalescer
 from infra.runtime.journal_check import check_journal, journal_end
-from infra.runtime.process import retry_until_success
+from infra.runtime.process import FatalError, retry_until_success
 from infra.runtime.waits import PROGRESS_S, Progress, first_of, progress_bar
 from reader.core.lineage import Cursor
 from reader.core.memtable import Memtable
@@ -45,6 +45,8 @@ class Shared(Struct, frozen=True):
     due_events: int
     """Number of new events after which a partition flushes its memtable."""
     journal: JournalCache
+    partition_count: int
+    """The reader's EWALLET_PARTITIONS."""
 
 
 class Partition:
@@ -96,8 +98,7 @@ class Partition:
                 tasks.create_task(self._read_index.run())
                 tasks.create_task(self._consume(chain, after, quiet_until))
                 await self._reach(end)
-                if not self._projection.lineage.leads_to(self.number):
-                    raise foreign_journal_error(self.number, self._projected.reached)
+                self._check_lineage()
                 await self._serve_queries()
                 await self._end_now(mark)  # a round trip: NATS now has all subscriptions
                 ready()
@@ -135,6 +136,17 @@ class Partition:
         tip, stream_sequence = self._projection.cursor
         stored = HighWaterMark(tip.sequence, tip.hash, stream_sequence)
         return await check_journal(broker, number, stored, f"its history in {self._folder}")
+
+    def _check_lineage(self) -> None:
+        """Raise unless the journal is this partition's, and the reader knows of its last split."""
+        lineage, configured = self._projection.lineage, self._shared.partition_count
+        if not lineage.leads_to(self.number):
+            raise foreign_journal_error(self.number, self._projected.reached)
+        if lineage.splits and (count := lineage.splits[-1][0].partition_counts[-1]) != configured:
+            raise FatalError(
+                f"The wallet was split into {count} partitions, but this reader is configured for"
+                f" {configured}. Set EWALLET_PARTITIONS={count}."
+            )
 
     async def _reach(self, end: int) -> None:
         """Wait until stream sequence `end` is reached, logging progress."""

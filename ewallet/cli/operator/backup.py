@@ -4,7 +4,7 @@ import secrets
 import sys
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, AsyncExitStack, contextmanager, nullcontext
+from contextlib import AbstractContextManager, AsyncExitStack, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, BinaryIO, Final
@@ -98,22 +98,30 @@ def restore(
 
 async def _back_up(target: Path | S3Path, servers: Mapping[str, Any]) -> None:
     started_s = time.monotonic()
-    is_stdout = str(target) == "-"
-    path = target if is_stdout else _target_path(target)
-    opened: AbstractContextManager[BinaryIO]
-    if isinstance(path, S3Path):
-        opened = path.upload()
-    else:
-        opened = nullcontext(sys.stdout.buffer) if is_stdout else new_backup(path)
+    where, opened = opened_target(target)
     async with opened_history("backup", servers) as history:
         begun_at = datetime.now(UTC).isoformat(timespec="seconds")
         with opened as file, shown_progress("backing up") as progress:
             sink = BackupWriter(file, Header(begun_at, history.partition_count))
             end = await take_backup(history, sink, progress)
-            if is_stdout:
-                sync_output(file)
     elapsed_s = time.monotonic() - started_s
-    _print_summary("stdout" if is_stdout else str(path), end, sink.byte_count, elapsed_s)
+    _print_summary(str(where), end, sink.byte_count, elapsed_s)
+
+
+def opened_target(
+    target: Path | S3Path,
+) -> tuple[Path | S3Path | str, AbstractContextManager[BinaryIO]]:
+    """Return where a backup goes, and a context that opens it. Raise FatalError or S3Error."""
+    if str(target) == "-":
+        return "stdout", _synced_stdout()
+    path = _target_path(target)
+    return path, path.upload() if isinstance(path, S3Path) else new_backup(path)
+
+
+@contextmanager
+def _synced_stdout() -> Iterator[BinaryIO]:
+    yield sys.stdout.buffer
+    sync_output(sys.stdout.buffer)
 
 
 def _target_path(target: Path | S3Path) -> Path | S3Path:

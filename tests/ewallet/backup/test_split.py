@@ -34,6 +34,7 @@ from ewallet.backup.restore import restore_into
 from ewallet.backup.split import PaymentsInFlightError, SplitHistory
 from infra.broker.slot_map import read_slot_map
 from infra.broker.verifier import BrokenChainError
+from infra.runtime.process import FatalError
 from proxy.gateway.gateway import Gateway
 from proxy.requests.feed_cursor import FeedCursor
 from proxy.responses.events import PartitionRecord
@@ -210,6 +211,14 @@ async def test_nothing_reads_a_fork_that_lacks_its_split(tmp_path: Path) -> None
         with pytest.raises(ExceptionGroup) as raised:
             await serve_on(broker, settings, asyncio.Event(), pytest.fail)
         assert raised.group_contains(BrokenChainError, match="another partition's journal")
+
+
+async def test_a_reader_that_was_not_told_of_a_split_refuses_to_run(tmp_path: Path) -> None:
+    world = await restored((await twice_split(tmp_path))[1], tmp_path / "new")
+    stale = replace_settings(world.settings, partition_count=4)
+    with pytest.raises(ExceptionGroup) as raised:
+        await serve_on(world.server.connect(), stale, asyncio.Event(), pytest.fail)
+    assert raised.group_contains(FatalError, match="Set EWALLET_PARTITIONS=8")
 
 
 @pytest.mark.parametrize("protocol", [Coordination.CHOREOGRAPHY, *COORDINATED])

@@ -1,0 +1,103 @@
+"""`ewallet split` grows a stopped wallet, whose clients notice only the pause."""
+
+import os
+import resource
+import subprocess
+import sys
+import time
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from contracts.slot_map import SlotMap
+from ewallet.embedded.data_folder import DataFolder
+from ewallet.nats.permissions import Role
+from ewallet_client import WalletClient
+from ewallet_client.types import RefundOf
+from proxy.access.identity import Scope
+from tests.system.commands import COMMAND_S_MAX, environment, ewallet, run
+from tests.system.embedded_stack import Stack
+
+pytestmark = [pytest.mark.server, pytest.mark.faults]
+
+BANK, ANN, BOB = map(SlotMap(4, (1, 2)).any_account_of, (0, 3, 2))
+PAYMENTS = 100
+MEMO = "x" * 140
+FULL_AT_BYTES = 20_000
+"""More than nats-server's configuration, and less than the backup of these payments."""
+
+
+def test_a_wallet_is_split_twice_despite_a_full_disk_and_a_kill(
+    stack: Stack, tmp_path: Path
+) -> None:
+    folder, on_wallet = DataFolder(stack.data), ("--data-dir", stack.data)
+    stack.configure(EWALLET_AUTH="1", EWALLET_SNAPSHOT_EVENTS="100").start()
+    scopes = [f"--scope={each}" for each in Scope]
+    key = ewallet("keys", "create", "shop", *scopes, *on_wallet).strip()
+    with _client(stack, key) as client:
+        for account_id in (BANK, ANN, BOB):
+            client.open_account(account_id, "USD", "1000.00")
+        for number in range(PAYMENTS):
+            paid = client.transfer(BANK, ANN, "5.00", "USD", f"t{number}", reference=MEMO)
+        client.place_hold(ANN, "order", "7.00")
+        cursor = client.events("now")["cursor"]
+        client.transfer(ANN, BOB, "1.00", "USD", "before")
+    estimate = run("split", "--partitions", 2, "--dry-run", *on_wallet)
+    assert (estimate.returncode, folder.partitions) == (0, 1)
+    assert "50% of those between random accounts will cross" in estimate.stderr
+    as_cluster = ("--nats-url", stack.nats_url(Role.WRITER), "--output", tmp_path / "file")
+    assert "A writer is running" in run("split", "--partitions", 2, *as_cluster).stderr
+    stack.stop()
+
+    _fail_to_split(folder)
+    ewallet("split", "--partitions", 2, *on_wallet, EWALLET_PARTITIONS="1")
+    ewallet("split", "--partitions", 4, *on_wallet)
+    assert [DataFolder(folder.before_split(each)).partitions for each in (1, 2)] == [1, 2]
+
+    with _client(stack.start(), key) as client:
+        assert "Partition 3: snapshot at sequence" in folder.log("writer").read_text()
+        again = client.transfer(BANK, ANN, "5.00", "USD", paid["transaction_id"], reference=MEMO)
+        assert (again["sequence"], again["balance"]) == (paid["sequence"], paid["balance"])
+        client.transfer(ANN, BOB, "7.00", "USD", "capture", hold_id="order")
+        original = RefundOf(from_account_id=BANK, transaction_id="t0")
+        client.transfer(ANN, BANK, "2.00", "USD", "refund", refund_of=original)
+        accounts = [client.account(each) for each in (BANK, ANN, BOB)]
+        assert [(each["partition"], each["balance"]) for each in accounts] == [
+            (0, "-498.00"),
+            (3, "490.00"),
+            (2, "8.00"),
+        ]
+        assert _paid_after(client, cursor) == ["before", "capture", "refund"]
+
+
+def _client(stack: Stack, key: str) -> WalletClient:
+    return WalletClient(stack.url, key=key, timeout_s=COMMAND_S_MAX)
+
+
+def _fail_to_split(folder: DataFolder) -> None:
+    """Run out of space, and be killed while the new journals are written."""
+    command = [sys.executable, "-m", "ewallet", "split", "--partitions=2"]
+    settings = environment(EWALLET_DATA_DIR=str(folder.root))
+    limit = partial(resource.setrlimit, resource.RLIMIT_FSIZE, (FULL_AT_BYTES, FULL_AT_BYTES))
+    folder.log("nats-server").unlink()  # or it might be over the limit
+    full = subprocess.run(
+        command, env=settings, preexec_fn=limit, capture_output=True, text=True, check=False
+    )
+    assert full.returncode == os.EX_CONFIG, full.stderr
+    assert "room" in full.stderr.partition("The split failed, and the wallet is unchanged")[0]
+    assert not folder.split_draft.exists()
+    with subprocess.Popen(command, env=settings, stderr=subprocess.DEVNULL) as process:
+        while not DataFolder(folder.split_draft).partitions:
+            assert process.poll() is None
+            time.sleep(0.002)
+        process.kill()
+    assert folder.partitions in {1, 2}  # on a stalled machine the kill may come late
+
+
+def _paid_after(client: WalletClient, cursor: str) -> list[str]:
+    paid = []
+    while (page := client.events(cursor))["events"] or page["has_more"]:
+        cursor = page["cursor"]
+        paid += [e["transaction_id"] for e in page["events"] if e["type"] == "transfer_completed"]
+    return sorted(paid)
