@@ -1,8 +1,12 @@
-"""The accounts of one partition as a journal's postings leave them, in columns by number."""
+"""The accounts of one partition as a journal's postings leave them, in columns by number.
+
+Books have only the accounts that are in their partition now. A split deals them out to new books,
+so no rule can post to an account that has left.
+"""
 
 from array import array
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -35,6 +39,7 @@ from contracts.postings import (
     transaction_postings,
     transfer_postings,
 )
+from contracts.slot_map import SlotMap
 from ewallet.audit.findings import ViolationError
 
 _ID: Final = np.dtype(f"S{ID_LENGTH_MAX}")
@@ -76,6 +81,10 @@ class Books:
         self.prepared_minor: dict[int, int] = {}
         """By account number, the debit for which a payer has voted in a two-phase commit."""
         self._ids = bytearray()
+        self._journal_numbers = array("i")
+        """The numbers by which the journal knows the accounts. Those that left leave gaps."""
+        self._opened_count = 0
+        """Of the whole journal, with its inherited past."""
         self._branches: dict[IdempotencyKey, OpenBranch] = {}
 
     def accounts(self) -> Iterator[Account]:
@@ -105,7 +114,8 @@ class Books:
         """Return the number of an account that must exist."""
         number = self.numbers.get(account_id)
         if number is None:
-            raise ViolationError("account", f"{account_id} was never opened in this partition")
+            detail = f"{account_id} was never opened in this partition, or has left it"
+            raise ViolationError("account", detail)
         return number
 
     def available_minor(self, number: int) -> int:
@@ -184,13 +194,56 @@ class Books:
         # Early journals have ids that no batch can name.
         name = account_id.encode() if is_identifier(account_id) else b""
         self._ids += name.ljust(_ID.itemsize, b"\0")
+        self._journal_numbers.append(self._opened_count)
+        self._opened_count += 1
+
+    # --- splits ---
+
+    def split(self, slots: SlotMap) -> list["Books"]:
+        """Return the books of this partition and of its forks after the split that led to `slots`.
+
+        Raise ViolationError if an account is in neither.
+        """
+        homes: dict[int, list[str]] = {
+            partition: []
+            for partition in range(self.partition, slots.partition_count, slots.former_counts[-1])
+        }
+        for account_id in self.numbers:
+            if (partition := slots.partition_of(account_id)) not in homes:
+                raise ViolationError("account", f"{account_id} belongs to another partition")
+            homes[partition].append(account_id)
+        return [self._part(*each) for each in homes.items()]
+
+    def _part(self, partition: int, account_ids: list[str]) -> "Books":
+        """Return books with only some accounts, which are in the order of their numbers."""
+        part, currencies = Books(partition), [*self.currencies]
+        part.currencies, part._opened_count = {**self.currencies}, self._opened_count
+        for account_id in account_ids:
+            number = self.numbers[account_id]
+            if number in self.limits:
+                part.limits[len(part.numbers)] = self.limits[number]
+            part.numbers[account_id] = len(part.numbers)
+            part.posted_minor.append(self.posted_minor[number])
+            part.held_minor.append(self.held_minor[number])
+            part.limit_minor.append(self.limit_minor[number])
+            part.statuses.append(self.statuses[number])
+            part.owners.append(self.owners[number])
+            part.currency_numbers.append(self.currency_numbers[number])
+            part._ids += self._ids[number * _ID.itemsize : (number + 1) * _ID.itemsize]
+            part._journal_numbers.append(self._journal_numbers[number])
+            # The clearing account is the other side of all that a partition's accounts have.
+            currency = currencies[self.currency_numbers[number]]
+            part.in_transit_minor[currency] -= self.posted_minor[number]
+        return part
 
     # --- batches ---
 
     def numbers_in(self, transfers: TransferBatch, ids: Texts, outcomes: Outcomes) -> Numbers:
-        """Return the numbers that a batch stores for its accounts, after checking them."""
+        """Return the numbers of a batch's accounts, after checking those that it stores."""
         numbers = numbers_of(transfers, self.numbers, outcomes)
         known = np.flatnonzero(numbers >= 0)
+        if outcomes.accounts and len(self.numbers) < self._opened_count:
+            numbers[known] = self._renumbered(numbers[known])
         if len(numbers) == len(ids) and numbers.max() < len(self.numbers):
             found = np.frombuffer(self._ids, _ID).take(numbers[known]).view(np.uint32)
             found = found.reshape(len(known), _ID.itemsize // 4)
@@ -199,3 +252,19 @@ class Books:
             if (found[:, :width] == expected).all() and not found[:, width : width + 1].any():
                 return numbers
         raise ViolationError("encoding", "a batch's account numbers don't belong to its ids")
+
+    def _renumbered(self, stored: Numbers) -> Numbers:
+        """Return the numbers in these books for those in the journal."""
+        present = np.frombuffer(self._journal_numbers, np.int32)
+        numbers = np.searchsorted(present, stored.astype(np.int32))
+        if (numbers == len(present)).any() or (present[numbers] != stored).any():
+            detail = "a batch has the number of an account that has left, or was never opened"
+            raise ViolationError("account", detail)
+        return numbers
+
+
+def split_books(all_books: Iterable[Books], slots: SlotMap) -> list[Books]:
+    """Return the books of all partitions, in order, after the split that led to `slots`."""
+    parents = (each for each in all_books if each.partition < slots.former_counts[-1])
+    parts = (part for parent in parents for part in parent.split(slots))
+    return sorted(parts, key=lambda part: part.partition)

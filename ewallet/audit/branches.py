@@ -92,6 +92,12 @@ class Transfer(Struct):
         return self.coordination is not Coordination.CHOREOGRAPHY
 
     @property
+    def is_in_flight(self) -> bool:
+        """Whether anyone awaits a step. A payee that has never heard of the transfer doesn't."""
+        is_payee_open = bool(self.payee_steps) and not self.is_payee_done
+        return not self.is_payer_done or is_payee_open or bool(self.phase and self.phase.awaited)
+
+    @property
     def is_debited(self) -> bool:
         """Whether the amount has left the payer, who has not learned the outcome."""
         return not self.is_payer_done and (
@@ -119,6 +125,10 @@ class Branches:
             units = 0 if each.is_payer_done else each.is_debited - each.is_paid
             sums[each.content.currency] += units * each.content.amount_minor
         return sums
+
+    def in_flight_count(self) -> int:
+        """Return the number of transfers that a branch or the coordinator has yet to finish."""
+        return sum(each.is_in_flight for each in self._transfers.values())
 
     def start(self, at: Context, event: TransferStarted) -> None:
         """Begin a transfer."""

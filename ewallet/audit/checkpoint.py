@@ -13,7 +13,8 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from contracts.chain import Tip, genesis
-from contracts.partitions import all_partitions, parse_partition_name, partition_name
+from contracts.partitions import COORDINATOR, all_partitions, parse_partition_name, partition_name
+from contracts.slot_map import SlotMap
 from ewallet.audit.findings import Finding
 
 _TITLE: Final = "ewallet checkpoint 1"
@@ -60,25 +61,37 @@ def parse_checkpoint(text: str) -> Checkpoint:
 
 
 class Extension:
-    """Proves that journals extend a checkpoint: each must pass through its committed tip."""
+    """Proves that journals extend a checkpoint: each must pass through its committed tip.
 
-    def __init__(self, checkpoint: Checkpoint) -> None:
+    They must do so while the wallet has the checkpoint's partitions. A later split continues them.
+    """
+
+    def __init__(self, checkpoint: Checkpoint, first_slots: SlotMap) -> None:
         self._checkpoint = checkpoint
+        self._partition_count = len(checkpoint) - 1
         self.passed: dict[int, Tip] = {}
         """The committed tips that the journals have reached."""
         for partition in checkpoint:
-            self.advance(partition, genesis(partition))
+            self.advance(partition, genesis(partition), first_slots)
 
-    def advance(self, partition: int, tip: Tip) -> None:
-        """Take a journal's next tip."""
-        if self._checkpoint.get(partition) == (tip.sequence, tip.hash):
+    def advance(self, partition: int, tip: Tip, slots: SlotMap) -> None:
+        """Take a journal's next tip, and the slot map that is in force there."""
+        is_in_time = partition == COORDINATOR or slots.partition_count == self._partition_count
+        if is_in_time and self._checkpoint.get(partition) == (tip.sequence, tip.hash):
             self.passed[partition] = tip
 
-    def findings(self, tips: Mapping[int, Tip]) -> list[Finding]:
-        """Return a finding for each journal that does not extend it, given their last tips."""
-        if odd := tips.keys() ^ self._checkpoint.keys():
-            detail = "the checkpoint is of another wallet: only one of them has this partition"
-            return [Finding(min(odd), 0, "checkpoint", detail)]
+    def precedes(self, partition: int, sequence: int) -> bool:
+        """Return whether an event is later than the checkpoint, as are all of a later fork."""
+        return partition not in self._checkpoint or sequence > self._checkpoint[partition].sequence
+
+    def findings(self, tips: Mapping[int, Tip], slots: SlotMap) -> list[Finding]:
+        """Return a finding for each journal that does not extend it, given how they end."""
+        if self._partition_count not in slots.partition_counts:
+            detail = (
+                f"this history never had the checkpoint's number of partitions,"
+                f" {self._partition_count}: it is older than a split, or is another wallet's"
+            )
+            return [Finding(min(tips.keys() ^ self._checkpoint.keys()), 0, "checkpoint", detail)]
         return [
             _finding(partition, committed.sequence, tips[partition].sequence)
             for partition, committed in self._checkpoint.items()

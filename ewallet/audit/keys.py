@@ -4,6 +4,8 @@ Memory holds only a 64-bit fingerprint of each key; the keys themselves go to a 
 Equal fingerprints only select the keys to compare, so a collision never becomes a finding. The
 fingerprint is a multilinear hash with random coefficients, for which nobody can prepare collisions
 (Lemire and Kaser, "Strongly Universal String Hashing Is Fast", 2014).
+
+Keys are compared across partitions, because an account takes its keys along in a split.
 """
 
 from array import array
@@ -85,20 +87,15 @@ class ConsumedKeys:
 
     def _compare(self, suspects: Words) -> Finding | None:
         """Compare the keys that have one of these fingerprints."""
-        seen: dict[tuple[int, bytes, bytes], int] = {}
+        seen: dict[tuple[bytes, bytes], tuple[int, int]] = {}
         for chunk in self._chunks():
             rows = np.isin(self.fingerprints(chunk.account_ids, chunk.names), suspects)
             partition, columns = chunk.partition.item(), (each[rows].tolist() for each in chunk[1:])
             for account_id, name, sequence in zip(*columns, strict=True):
-                key = (partition, account_id, name)
+                key, use = (account_id, name), (sequence, partition)
                 if key in seen:
-                    first, second = sorted((seen[key], sequence))
-                    detail = (
-                        f"{account_id.decode()} already used the id {name.decode()} at sequence"
-                        f" {first}"
-                    )
-                    return Finding(partition, second, "idempotency", detail)
-                seen[key] = sequence
+                    return _reuse(account_id.decode(), name.decode(), *sorted((seen[key], use)))
+                seen[key] = use
         return None
 
     def _flush(self) -> None:
@@ -120,6 +117,14 @@ class ConsumedKeys:
             words = texts.view(np.uint32).reshape(len(texts), texts.itemsize // 4)
             sums += words @ np.resize(row, words.shape[1])
         return sums
+
+
+def _reuse(account_id: str, name: str, first: tuple[int, int], second: tuple[int, int]) -> Finding:
+    """Return the finding for two uses of a key, each a sequence and a partition."""
+    (first_sequence, first_partition), (sequence, partition) = first, second
+    where = "" if first_partition == partition else f" of partition {first_partition}"
+    detail = f"{account_id} already used the id {name} at sequence {first_sequence}{where}"
+    return Finding(partition, sequence, "idempotency", detail)
 
 
 def texts_of(ids: tuple[str, ...]) -> Texts:

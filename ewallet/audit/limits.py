@@ -64,6 +64,14 @@ class AccountLimits:
         self._holds: dict[tuple[str, str], _Window] = {}
         """The window in which each open hold counts."""
 
+    def inherited_by(self, books: Books, transactions: Transactions) -> "AccountLimits":
+        """Return the limits of the accounts in some books after a split, with what they spent."""
+        part, numbers = AccountLimits(books, transactions), books.numbers
+        kept = (each for each in self._accounts.values() if each.account_id in numbers)
+        part._accounts = {numbers[each.account_id]: each for each in kept}
+        part._holds = {key: window for key, window in self._holds.items() if key[0] in numbers}
+        return part
+
     def change(self, account_id: str, limits: Limits) -> None:
         """Set an open account's limits. What is spent is kept if the period stays the same."""
         number = self._books.numbers[account_id]

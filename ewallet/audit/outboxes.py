@@ -1,4 +1,4 @@
-"""Matches each credit with its debit in the sender's outbox, and each refund with its rejection.
+"""Matches each credit with its debit in the sender's outbox, and each return with its rejection.
 
 Events are checked in causal order, so only the transfers in flight are kept.
 """
@@ -88,7 +88,7 @@ class _Outbox:
         self.debit_times, self.credit_times = _Times(), _Times()
         self.uncredited: deque[Debit | Debits] = deque()
         self.rejected: dict[int, tuple[Debit, Rejection]] = {}
-        """By offset, ascending: the transfers whose refund is due."""
+        """By offset, ascending: the transfers whose return is due."""
 
     def unpaid(self) -> Iterator[tuple[str, int]]:
         """Yield the currencies and amounts that neither a payee nor a payer has."""
@@ -107,12 +107,16 @@ class Outboxes:
         """By sender and receiver."""
 
     def in_transit_minor(self) -> Counter[str]:
-        """Return, by currency, what was debited and neither credited nor refunded."""
+        """Return, by currency, what was debited and neither credited nor returned."""
         sums = Counter[str]()
         for outbox in self._outboxes.values():
             for currency, amount_minor in outbox.unpaid():
                 sums[currency] += amount_minor
         return sums
+
+    def in_flight_count(self) -> int:
+        """Return the number of transfers that their senders have not settled."""
+        return sum(each.sent - each.settled for each in self._outboxes.values())
 
     def next_offset(self, sender: int, receiver: int) -> int:
         """Return the offset that the next debit must have."""
@@ -179,25 +183,25 @@ class Outboxes:
         outbox.credit_times.extend(outbox.received, at.frame_ms)
         return True
 
-    def refund(self, at: Context, refund: TransferReturned) -> None:
-        """Match a refund with a rejected credit."""
-        outbox, content = self._outboxes[at.partition, refund.receiver], content_of(refund)
-        detail = f"the refund of {describe(content)} matches no rejected credit"
-        if refund.offset >= outbox.received:
-            raise MissingCauseError(refund.receiver, "refund", detail)
-        expected = Debit(content, refund.debit_sequence), refund.reason
-        if outbox.rejected.pop(refund.offset, None) != expected:
+    def take_back(self, at: Context, event: TransferReturned) -> None:
+        """Match a return with a rejected credit. Its rule keeps the name that it had in 1.0."""
+        outbox, content = self._outboxes[at.partition, event.receiver], content_of(event)
+        detail = f"the return of {describe(content)} matches no rejected credit"
+        if event.offset >= outbox.received:
+            raise MissingCauseError(event.receiver, "refund", detail)
+        expected = Debit(content, event.debit_sequence), event.reason
+        if outbox.rejected.pop(event.offset, None) != expected:
             raise ViolationError("refund", detail)
-        at.check_after(outbox.credit_times.skip_to(refund.offset), refund.receiver)
+        at.check_after(outbox.credit_times.skip_to(event.offset), event.receiver)
 
     def settle(self, at: Context, settled: OutboxSettled) -> None:
-        """Check that each transfer of a range was credited or refunded."""
+        """Check that each transfer of a range was credited or returned."""
         outbox, end = self._outboxes[at.partition, settled.receiver], settled.end_offset
         what = f"the transfers to partition {settled.receiver} are settled up to offset {end}"
         if end > outbox.received:
             detail = f"{what}, but only {outbox.received} arrived there"
             raise MissingCauseError(settled.receiver, "outbox", detail)
         if end <= outbox.settled or next(iter(outbox.rejected), end) < end:
-            raise ViolationError("outbox", f"{what} twice, or without a refund that is due")
+            raise ViolationError("outbox", f"{what} twice, or without a return that is due")
         at.check_after(outbox.credit_times.skip_to(end - 1), settled.receiver)
         outbox.settled = end

@@ -78,6 +78,8 @@ class Privileges:
     """The overdrafts, forced debits and callers in a history, or in its part after a checkpoint."""
 
     def __init__(self) -> None:
+        self.event_count = 0
+        """Inherited events count once."""
         self.debit_count = 0
         """Of all callers."""
         self.anonymous = Usage()

@@ -26,7 +26,6 @@ from contracts.messages.queries import (
     encode_query,
 )
 from contracts.partitions import partition_title
-from contracts.slot_map import SlotMap
 from contracts.subjects import AUDIT_INBOX, query_subject, response_subject
 from contracts.totals import Totals, decode_totals
 from ewallet.audit.books import Account, Books
@@ -111,10 +110,10 @@ async def compare_totals(
     the cut, and no later event may share it. Raise FatalError if no reader responds.
     """
     findings: list[Finding] = []
-    skipped, slots = [], SlotMap(len(verified.books))
+    skipped = []
     for books in verified.books:
         tip = verified.tips[books.partition]
-        await close_timestamp(broker, slots, books.partition, tip.at_ms + 1)
+        await close_timestamp(broker, verified.slots, books.partition, tip.at_ms + 1)
     deadline = asyncio.get_running_loop().time() + close_timeout_s
     for books in verified.books:
         partition, tip = books.partition, verified.tips[books.partition]

@@ -5,7 +5,8 @@ citations. The original can be of any age, so a second pass, which only a histor
 needs, checks the citations against the originals. Both keep their state in a temporary database.
 
 A refund's first payer was a payee of the original. So the journal in which the refund begins has an
-earlier event that credits the original, and names all of its transfers.
+earlier event that credits the original, and names all of its transfers. After a split, that
+event may be in the past that the journal has inherited.
 """
 
 import sqlite3
@@ -59,7 +60,7 @@ class Refunds:
         self._database = database
         self._keys = keys
         self.journals: set[int] = set()
-        """The partitions in which the second pass must look for originals."""
+        """The partitions in which refunds have cited an original."""
 
     # --- the first pass ---
 
@@ -125,13 +126,17 @@ class Refunds:
 
     # --- the second pass ---
 
-    def find_originals(self, partition: int, frame: JournalFrame) -> None:
-        """Note what the cited payments in a verified frame paid."""
+    def find_originals(self, partition: int, partition_count: int, frame: JournalFrame) -> None:
+        """Note what the cited payments in a verified frame paid.
+
+        `partition_count` is that of the frame's time. It tells which later forks inherit the frame.
+        """
+        is_citing = f"{_OF_PAIR} AND journal % {partition_count} = {partition} AND sequence > ?"
         payments = _credited(frame) if isinstance(frame, EventFrame) else self._maybe_cited(frame)
         self._database.executemany(
-            f"UPDATE citations SET paid = ? WHERE {_OF_PAIR} AND journal = ? AND sequence > ?",  # noqa: S608
+            f"UPDATE citations SET paid = ? WHERE {is_citing}",  # noqa: S608
             (
-                (min(paid_minor, AMOUNT_MINOR_MAX), *key, payee, payer, partition, sequence)
+                (min(paid_minor, AMOUNT_MINOR_MAX), *key, payee, payer, sequence)
                 for sequence, key, sums in payments
                 for (payer, payee), paid_minor in sums.items()
             ),

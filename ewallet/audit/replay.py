@@ -2,25 +2,33 @@
 
 from collections.abc import Iterable
 
+from contracts.chain import split_in
 from contracts.messages.events import Event
 from contracts.messages.frames import EventFrame, JournalFrame
 from contracts.partitions import COORDINATOR
+from contracts.slot_map import SlotMap
 from contracts.totals import Totals, sum_totals
 from ewallet.audit import batches
-from ewallet.audit.books import Books
+from ewallet.audit.books import Books, split_books
 from ewallet.audit.findings import ViolationError
 
 
 class Replay:
-    """The books of all partitions."""
+    """The books of all partitions. Those of a fork are empty before its split."""
 
     def __init__(self, partition_count: int) -> None:
         self.books = [Books(partition) for partition in range(partition_count)]
 
     def add(self, partition: int, frame: JournalFrame) -> None:
-        """Book a journal's next frame. Raise FindingError if that is impossible."""
+        """Book the next of `History.frames`. Raise FindingError if that is impossible."""
         if partition == COORDINATOR:
             return
+        if (split := split_in(frame)) and partition == 0:  # the last frame of a split
+            try:
+                parts = split_books(self.books, SlotMap.of(split.partition_counts))
+            except ViolationError as violation:
+                raise violation.at(partition, frame.first_sequence) from None
+            self.books[: len(parts)] = parts
         books = self.books[partition]
         if isinstance(frame, EventFrame):
             _apply(books, frame.events, frame.first_sequence)

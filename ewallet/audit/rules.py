@@ -1,7 +1,7 @@
 """The rules that every event must satisfy, given all events before it in causal order."""
 
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 import numpy as np
@@ -18,7 +18,7 @@ from contracts.postings import IN_TRANSIT, Postings
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
 from ewallet.audit import batches
-from ewallet.audit.books import Books
+from ewallet.audit.books import Books, split_books
 from ewallet.audit.branches import FIRST_DEBITS, Branches
 from ewallet.audit.content import content_of
 from ewallet.audit.context import Context, check_amount
@@ -81,15 +81,21 @@ class Rules:
     """Checks and books events. Methods raise ViolationError, or MissingCauseError to wait."""
 
     def __init__(self, slots: SlotMap, refunds: Refunds) -> None:
-        self._slots = slots
         self._currencies: dict[str, str] = {}
         """By code."""
         self._assets: set[str] = set()
-        self._outboxes, self._branches, holds = Outboxes(), Branches(slots), Holds()
-        self._transactions = transactions = Transactions(slots, holds, refunds)
+        self._holds, self._refunds = Holds(), refunds
         self._limits: dict[int, AccountLimits] = {}
         """Only for the partitions in which an account has had a limit."""
+        self._start_under(slots)
+
+    def _start_under(self, slots: SlotMap) -> None:
+        """Put a slot map in force, with nothing in flight and all offsets at 0."""
+        self._slots, holds = slots, self._holds
+        self._outboxes, self._branches = Outboxes(), Branches(slots)
+        self._transactions = transactions = Transactions(slots, holds, self._refunds)
         self.checks: Mapping[type, Callable[[Context, Any], None]] = {
+            events.PartitionSplit: _reject_split,
             events.AccountOpened: self._open,
             events.AccountChanged: self._change,
             events.AssetDefined: self._define,
@@ -98,7 +104,7 @@ class Rules:
             events.TransferSent: self._send,
             events.CreditApplied: self._receive,
             events.CreditRejected: self._receive,
-            events.TransferReturned: self._outboxes.refund,
+            events.TransferReturned: self._outboxes.take_back,
             events.OutboxSettled: self._outboxes.settle,
             events.TransferStarted: self._start,
             events.StepTaken: self._step,
@@ -149,6 +155,20 @@ class Rules:
             _count(at, at.caller, others=1)
             if isinstance(event, events.AccountOpened | events.AccountChanged):
                 self._set_limits(at, event)
+
+    def split(self, all_books: Iterable[Books], slots: SlotMap) -> list[Books]:
+        """Check the split that leads to `slots`, and return the books after it."""
+        parts = self._outboxes, self._branches, self._transactions
+        if count := sum(part.in_flight_count() for part in parts):
+            raise ViolationError("split", f"the wallet is split with payments in flight ({count})")
+        self._start_under(slots)
+        after = split_books(all_books, slots)
+        self._limits = {
+            books.partition: limits.inherited_by(books, self._transactions)
+            for books in after
+            if (limits := self._limits.get(books.partition % slots.former_counts[-1]))
+        }
+        return after
 
     # --- accounts and assets ---
 
@@ -295,6 +315,11 @@ class Rules:
             and bool((homes[sent.rows] == sent.receiver).all())
             and sent.first_offset == self._outboxes.next_offset(sender, sent.receiver)
         )
+
+
+def _reject_split(_at: Context, _event: events.PartitionSplit) -> None:
+    """A split that has a frame of its own goes to `Rules.split` instead."""
+    raise ViolationError("split", "a split shares its frame with other events")
 
 
 def _count(at: Context, caller: Caller | None, *, debits: int = 0, others: int = 0) -> None:

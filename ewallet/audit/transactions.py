@@ -79,6 +79,10 @@ class Transactions:
                 sums[each.currency] += units * each.amount_minor
         return sums
 
+    def in_flight_count(self) -> int:
+        """Return the number of transactions that have not finished."""
+        return len(self._transactions)
+
     def begun(self, key: IdempotencyKey) -> TransactionBegun:
         """Return the first event of a transaction in flight."""
         return self._transactions[key].begun

@@ -4,6 +4,10 @@ Frames may arrive in any interleaving. An event whose cause is in another journa
 cause has been checked, and the frames behind it wait in a temporary file. An event that still waits
 at the end has no cause. This also exposes credits that fund each other's debits.
 
+A split is a barrier. Its frames are consecutive, in descending order of partitions, and every other
+frame comes on the side of it on which it was written, as in `History.frames`. A fork's frames begin
+with its split.
+
 A history with refunds is read a second time, to find their originals.
 """
 
@@ -12,13 +16,14 @@ from array import array
 from collections import defaultdict
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from contextlib import closing, contextmanager
+from functools import cached_property
 from itertools import chain, repeat
 from tempfile import TemporaryFile
 from typing import IO, NamedTuple, TypeVar
 
 from msgspec import Struct, field
 
-from contracts.chain import Tip, genesis
+from contracts.chain import Tip, genesis, split_in
 from contracts.limits import TIMESTAMP_MS_MAX
 from contracts.messages.commands import Caller
 from contracts.messages.events import EpochOpened, Event
@@ -36,7 +41,14 @@ from ewallet.audit.privileges import Privileges
 from ewallet.audit.refunds import Refunds
 from ewallet.audit.replay import totals_of
 from ewallet.audit.rules import Rules
-from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, no_progress
+from ewallet.backup.history import (
+    DamagedHistoryError,
+    Frame,
+    History,
+    Lineage,
+    Progress,
+    no_progress,
+)
 from infra.runtime.process import FatalError
 
 _T = TypeVar("_T")
@@ -46,6 +58,8 @@ class Verification(Struct):
     """The result of verifying a history. Only `findings` is meaningful if there are any."""
 
     findings: list[Finding]
+    slots: SlotMap = SlotMap(1)
+    """The slot map after all splits."""
     tips: dict[int, Tip] = {}
     books: list[Books] = []
     totals: dict[str, Totals] = {}
@@ -61,29 +75,37 @@ async def verify(
     history: History, checkpoint: Checkpoint | None = None, progress: Progress = no_progress
 ) -> Verification:
     """Verify a history. Raise the errors of `History.frames` if it can't be read."""
-    with _opened(history.partition_count, checkpoint) as verifier:
+    with _opened(await history.first_slots(), history.partition_count, checkpoint) as verifier:
         try:
             async for frame in history.frames(progress=progress):
                 verifier.add(frame)
             if verifier.needs_originals:
                 async for frame in history.frames(progress=progress):
                     verifier.add_again(frame)
+            return verifier.end()
         except DamagedHistoryError as damage:
             return Verification([finding_of(damage)])
-        return verifier.end()
 
 
 def verify_frames(
     partition_count: int, frames: Collection[Frame], checkpoint: Checkpoint | None = None
 ) -> Verification:
-    """Verify the chained frames of a consistent cut, in any interleaving."""
-    with _opened(partition_count, checkpoint) as verifier:
-        for frame in frames:
-            verifier.add(frame)
-        if verifier.needs_originals:
+    """Verify the chained frames of a consistent cut, in any interleaving between splits.
+
+    `partition_count` is the final one. The module's docstring has the order that splits need.
+    """
+    counts = (split.partition_counts for each in frames if (split := split_in(each.content)))
+    first_count = next(chain.from_iterable(counts), partition_count)
+    with _opened(SlotMap(first_count), partition_count, checkpoint) as verifier:
+        try:
             for frame in frames:
-                verifier.add_again(frame)
-        return verifier.end()
+                verifier.add(frame)
+            if verifier.needs_originals:
+                for frame in frames:
+                    verifier.add_again(frame)
+            return verifier.end()
+        except DamagedHistoryError as damage:
+            return Verification([finding_of(damage)])
 
 
 def finding_of(damage: DamagedHistoryError) -> Finding:
@@ -92,7 +114,9 @@ def finding_of(damage: DamagedHistoryError) -> Finding:
 
 
 @contextmanager
-def _opened(partition_count: int, checkpoint: Checkpoint | None) -> Iterator["_Verifier"]:
+def _opened(
+    first_slots: SlotMap, partition_count: int, checkpoint: Checkpoint | None
+) -> Iterator["_Verifier"]:
     with (
         TemporaryFile() as key_file,
         TemporaryFile() as backlog,
@@ -100,7 +124,12 @@ def _opened(partition_count: int, checkpoint: Checkpoint | None) -> Iterator["_V
     ):
         keys = ConsumedKeys(key_file)
         yield _Verifier(
-            partition_count, checkpoint, keys, Refunds(database, keys), _Backlog(backlog)
+            first_slots,
+            partition_count,
+            checkpoint,
+            keys=keys,
+            refunds=Refunds(database, keys),
+            backlog=_Backlog(backlog),
         )
 
 
@@ -139,24 +168,31 @@ class _Backlog:
 
 
 class _Verifier:
-    """Takes frames until the first finding, because the state after it has no meaning."""
+    """Takes frames until the first finding, because the state after it has no meaning.
+
+    `add` and `end` raise DamagedHistoryError if the frames of a split don't fit together.
+    """
 
     def __init__(
         self,
+        first_slots: SlotMap,
         partition_count: int,
         checkpoint: Checkpoint | None,
+        *,
         keys: ConsumedKeys,
         refunds: Refunds,
         backlog: _Backlog,
     ) -> None:
         self._tips = {each: genesis(each) for each in all_partitions(partition_count)}
         self._books = {each: Books(each) for each in self._tips}
-        self._rules = Rules(SlotMap(partition_count), refunds)
+        self._lineage = Lineage(partition_count)
+        self._slots = first_slots
+        """The slot map in force."""
+        self._rules = Rules(first_slots, refunds)
         self._keys, self._refunds, self._backlog = keys, refunds, backlog
         self._read_again: set[int] = set()
         """The journals whose tips the second pass has reached."""
-        self._extension = None if checkpoint is None else Extension(checkpoint)
-        self._checkpoint = checkpoint or {}
+        self._extension = None if checkpoint is None else Extension(checkpoint, first_slots)
         self._privileges, self._since_checkpoint = Privileges(), Privileges()
         self._hybrid: set[int] = set()
         """The journals that have recorded a format. No later epoch takes that back."""
@@ -165,11 +201,17 @@ class _Verifier:
         self._findings: list[Finding] = []
 
     def add(self, frame: Frame) -> None:
-        partition = frame.partition
+        partition, split = frame.partition, split_in(frame.content)
+        self._lineage.add(frame)
+        if split and split.partition_counts != self._slots.partition_counts:  # its first frame
+            self._slots = SlotMap.of(split.partition_counts)
+            self._findings = self._findings or self._without_cause() or self._split(frame)
         self._tips[partition] = frame.tip
         if self._extension is not None:
-            self._extension.advance(partition, frame.tip)
-        if self._findings:
+            self._extension.advance(partition, frame.tip, self._slots)
+        for privileges in self._privileges_of(partition, frame.content):
+            privileges.event_count += frame.content.count
+        if self._findings or split:
             return
         if partition in self._waiting:
             self._backlog.push(partition, frame.data)
@@ -180,6 +222,21 @@ class _Verifier:
         except FindingError as error:
             self._findings.append(error.finding)
 
+    def _split(self, frame: Frame) -> list[Finding]:
+        """Split all partitions at once, now that nothing waits. Return a finding if that fails."""
+        place, slots = (frame.partition, frame.tip.sequence), self._slots
+        if not max(tip.at_ms for tip in self._tips.values()) < frame.tip.at_ms <= TIMESTAMP_MS_MAX:
+            detail = "the split is not dated after all earlier events, at a valid time"
+            return [Finding(*place, "clock", detail)]
+        try:
+            after = self._rules.split(self._books.values(), slots)
+        except ViolationError as violation:
+            return [violation.at(*place).finding]
+        self._books |= {books.partition: books for books in after}
+        parent_count, partitions = slots.former_counts[-1], range(slots.partition_count)
+        self._hybrid |= {each for each in partitions if each % parent_count in self._hybrid}
+        return []
+
     @property
     def needs_originals(self) -> bool:
         """Whether all frames must go to `add_again`, now that they have gone to `add`."""
@@ -188,10 +245,18 @@ class _Verifier:
     def add_again(self, frame: Frame) -> None:
         """Take a frame of the second pass. A running wallet has more of them by now."""
         partition, tip = frame.partition, self._tips[frame.partition]
-        if partition in self._refunds.journals and frame.tip.sequence <= tip.sequence:
-            self._refunds.find_originals(partition, frame.content)
+        if partition in self._with_originals and frame.tip.sequence <= tip.sequence:
+            split_count = sum(at_ms <= frame.tip.at_ms for at_ms, _ in self._lineage.splits)
+            partition_count = self._slots.partition_counts[split_count]
+            self._refunds.find_originals(partition, partition_count, frame.content)
             if frame.tip == tip:
                 self._read_again.add(partition)
+
+    @cached_property
+    def _with_originals(self) -> set[int]:
+        """After the first pass, the journals that have refunds, and those they were forked from."""
+        counts = self._slots.partition_counts
+        return {partition % count for partition in self._refunds.journals for count in counts}
 
     def _run(self, partition: int, check: Iterator[_Wait]) -> None:
         """Check as far as possible, and then resume the partitions that wait for what moved."""
@@ -230,11 +295,13 @@ class _Verifier:
         first = frame.events[0] if isinstance(frame, EventFrame) else None
         if isinstance(first, EpochOpened) and first.journal_format:
             self._hybrid.add(partition)
-        privileges: tuple[Privileges, ...] = (self._privileges,)
-        if partition in self._checkpoint and sequence > self._checkpoint[partition].sequence:
-            privileges += (self._since_checkpoint,)
-        is_hybrid = partition in self._hybrid
+        privileges, is_hybrid = self._privileges_of(partition, frame), partition in self._hybrid
         return Context(books, self._keys, privileges, sequence, times[0], times[-1], is_hybrid)
+
+    def _privileges_of(self, partition: int, frame: JournalFrame) -> tuple[Privileges, ...]:
+        if self._extension and self._extension.precedes(partition, frame.first_sequence):
+            return self._privileges, self._since_checkpoint
+        return (self._privileges,)
 
     def _check_events(
         self, at: Context, events: Iterable[Event], callers: Iterable[Caller | None]
@@ -245,6 +312,7 @@ class _Verifier:
             at.sequence += 1
 
     def end(self) -> Verification:
+        self._lineage.end()
         books = [each for each in self._books.values() if each.partition != COORDINATOR]
         totals = totals_of(books)
         findings = self._findings or self._without_cause() or self._unbalanced(totals)
@@ -252,9 +320,9 @@ class _Verifier:
         reused = self._keys.reused()
         if reused is not None and not any(each.rule == reused.rule for each in findings):
             findings.append(reused)
-        result = Verification(findings, self._tips, books, totals, self._privileges)
+        result = Verification(findings, self._slots, self._tips, books, totals, self._privileges)
         if self._extension is not None:
-            result.findings += self._extension.findings(self._tips)
+            result.findings += self._extension.findings(self._tips, self._slots)
             result.checkpoint_tips = self._extension.passed
             result.since_checkpoint = self._since_checkpoint
         return result
@@ -266,7 +334,7 @@ class _Verifier:
         return [wait.finding for wait in first or waits]
 
     def _without_original(self) -> list[Finding]:
-        if self._read_again != self._refunds.journals:
+        if self._read_again != self._with_originals:
             raise FatalError("The history was replaced while it was being read. Verify it again.")
         finding = self._refunds.unsupported()
         return [finding] if finding else []

@@ -163,6 +163,8 @@ class History(ABC):
     """
     tips: Mapping[int, Tip]
     """Where the journals end. For a running wallet they are known only after the last frame."""
+    event_count: int
+    """Known only after the last frame. Inherited events count once."""
 
     async def frames(
         self, until_ms: int | None = None, progress: Progress = no_progress
@@ -183,11 +185,13 @@ class History(ABC):
         """
         self.check_covers(until_ms)
         tips = {each: genesis(each) for each in all_partitions(self.partition_count)}
+        event_count = 0
         async for frame in self._read(progress):
             tips[frame.partition] = frame.tip
+            event_count += frame.content.count
             if until_ms is None or frame.tip.at_ms <= until_ms:
                 yield frame
-        self.tips = tips
+        self.tips, self.event_count = tips, event_count
         self.check_covers(until_ms)
         progress(1)
 

@@ -241,7 +241,8 @@ class World:
                 ):
                     found.append((key_of(event), (sequence, getattr(event, "reason", None))))
         found = [(key, outcome) for key, outcome in found if outcome[1] not in KEY_NOT_CONSUMED]
-        assert len(dict(found)) == len(found), "each transfer has one outcome"
+        # A fork has copies of its parent's outcomes.
+        assert len(dict(found)) == len(set(found)), "each transfer has one outcome"
         return dict(found)
 
     def check_money(self) -> None:

@@ -105,7 +105,7 @@ async def _back_up(target: Path | S3Path, servers: Mapping[str, Any]) -> None:
             sink = BackupWriter(file, Header(begun_at, history.partition_count))
             end = await take_backup(history, sink, progress)
     elapsed_s = time.monotonic() - started_s
-    _print_summary(str(where), end, sink.byte_count, elapsed_s)
+    _print_summary(str(where), end, history.event_count, sink.byte_count, elapsed_s)
 
 
 def opened_target(
@@ -149,12 +149,11 @@ def new_backup(path: Path) -> Iterator[BinaryIO]:
     sync_folder(path.parent)
 
 
-def _print_summary(where: str, end: End, byte_count: int, elapsed_s: float) -> None:
+def _print_summary(where: str, end: End, events: int, byte_count: int, elapsed_s: float) -> None:
     """Print a summary to stderr, because the backup itself may go to stdout."""
     for name, reached in end.journals.items():
         title = f"coordinator {name}" if name.startswith("c") else f"partition {name}"
         click.echo(f"{title:<15} up to sequence {reached.sequence}", err=True)
-    events = sum(reached.sequence for reached in end.journals.values())
     click.echo(
         f"{where}: {counted(events, 'event')}, complete through"
         f" {format_timestamp(end.complete_ms or 0)}, {byte_count / _MIB:.1f} MiB in"

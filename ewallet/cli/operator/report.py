@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from msgspec import to_builtins
 
-from contracts.chain import Tip
 from contracts.money import currency_code, format_amount
 from contracts.partitions import partition_name
 from contracts.totals import Totals
@@ -54,13 +53,13 @@ def report_of(result: Verification, *, has_readers: bool) -> Document:
     if result.findings:
         return {"verified": False, "findings": to_builtins(result.findings)}
     tips, committed = result.tips, result.checkpoint_tips
-    since = {"events": _events(tips) - _events(committed), **_privileges(result.since_checkpoint)}
+    since = {"events": result.since_checkpoint.event_count, **_privileges(result.since_checkpoint)}
     return {
         "verified": True,
         "findings": [],
         "complete_through": format_timestamp(proven_ms(committed or tips)),
         "journals_complete_through": format_timestamp(proven_ms(tips)),
-        "events": _events(tips),
+        "events": result.privileges.event_count,
         "accounts": sum(len(books.numbers) for books in result.books),
         **_privileges(result.privileges),
         "journals": [
@@ -82,10 +81,6 @@ def total_rows(totals: Mapping[str, Totals]) -> list[dict[str, str]]:
         amounts = (format_amount(each, currency) for each in (*parts, sum(parts)))
         rows.append(dict(zip(TOTAL_FIELDS, (currency_code(currency), *amounts), strict=True)))
     return rows
-
-
-def _events(tips: Mapping[int, Tip]) -> int:
-    return sum(tip.sequence for tip in tips.values())
 
 
 def _privileges(found: Privileges) -> Document:

@@ -1,5 +1,7 @@
 """Random histories of a consumer wallet: refunds, forced debits, limits and holds that change."""
 
+from collections.abc import Sequence
+from dataclasses import dataclass
 from random import Random
 
 from msgspec.structs import replace
@@ -19,6 +21,7 @@ from contracts.messages.commands import (
 )
 from contracts.messages.events import TransactionCompleted, TransactionFinished
 from contracts.protocols import PROTOCOLS
+from tests.ewallet.backup.backup_world import History
 from tests.writer.transactions.market import Market
 from tests.writer.world import changed
 
@@ -40,11 +43,23 @@ def refund_of(original: Transaction, transfers: tuple[LinkedTransfer, ...]) -> R
     return Refund(original.from_account_id, original.transaction_id, paid_minor)
 
 
-def consumer_history(seed: int, requests: int = 120) -> Market:
-    """Send requests while messages are reordered, writers crash and days pass."""
-    rng, market = Random(seed), Market([4, 1, 2, 4][seed % 4])
+@dataclass
+class RecordedMarket(Market, History):
+    """A market that records the order of its frames."""
+
+
+def consumer_history(seed: int, requests: int = 120, counts: Sequence[int] = ()) -> RecordedMarket:
+    """Send requests while messages are reordered, writers crash and days pass.
+
+    With `counts`, the wallet has each of these numbers of partitions in turn.
+    """
+    first, *later = counts or [[4, 1, 2, 4][seed % 4]]
+    splits = {requests * n // len(counts): count for n, count in enumerate(later, 1)}
+    rng, market = Random(seed), RecordedMarket(first)
     payments: list[Transaction] = []
     for number in range(requests):
+        if number in splits:
+            market.split(splits[number])
         if rng.random() < 0.15 and not any(p.layer.reservations.locks for p in market.partitions()):
             payer = rng.choice(_NAMES)
             batch = [market.transfer(_leg(rng, payer), f"b{number}-{n}") for n in range(3)]

@@ -1,13 +1,14 @@
 """Honest and forged histories, and what verifying them finds."""
 
 from collections.abc import Iterable, Iterator
+from itertools import groupby
 from pathlib import Path
 from typing import Any
 
 from click.testing import CliRunner, Result
 from msgspec.structs import replace
 
-from contracts.chain import Chained, advance_tip, genesis, verify_frame
+from contracts.chain import Chained, Tip, advance_tip, genesis, split_in, verify_frame
 from contracts.messages.commands import Caller
 from contracts.messages.events import Event
 from contracts.messages.frames import (
@@ -48,11 +49,17 @@ def encoded(frame: JournalFrame) -> bytes:
     return data
 
 
+def _tip_before(partition: int, frame: JournalFrame, tips: dict[int, Tip]) -> Tip:
+    if partition not in tips and (split := split_in(frame)):
+        partition = split.parent
+    return tips.get(partition) or genesis(partition)
+
+
 def rechained(contents: Iterable[tuple[int, JournalFrame]]) -> Frames:
     """Return frames with valid hashes and sequences, as someone who controls the servers would."""
     tips, frames = {}, []  # type: ignore[var-annotated]
     for partition, content in contents:
-        tip = tips.get(partition) or genesis(partition)
+        tip = _tip_before(partition, content, tips)
         frame = replace(content, prev_hash=tip.hash, first_sequence=tip.sequence + 1)
         frames.append((partition, encoded(frame)))
         tips[partition] = advance_tip(tip, frame, frames[-1][1])
@@ -69,7 +76,7 @@ def frame_of(*events: Event, caller: Caller | None = None, at_ms: int = 1_000) -
 def linked(frames: Frames) -> Iterator[Frame]:
     tips = {}  # type: ignore[var-annotated]
     for partition, data in frames:
-        link = verify_frame(tips.get(partition) or genesis(partition), data)
+        link = verify_frame(_tip_before(partition, decode_events(data), tips), data)
         assert isinstance(link, Chained), link
         tips[partition] = link.tip
         yield Frame(partition, link.tip, link.content, data)
@@ -85,9 +92,12 @@ def places(frames: Frames, partitions: int) -> list[Place]:
 
 
 def journal_by_journal(frames: Frames, partitions: int, *, reverse: bool = False) -> Frames:
-    """Return the interleaving in which effects come earliest."""
+    """Return the interleaving in which effects come earliest. Splits stay where they are."""
     order = sorted(all_partitions(partitions), reverse=reverse)
-    return [frame for partition in order for frame in frames if frame[0] == partition]
+    interleaved: Frames = []
+    for split, run_ in groupby(frames, lambda frame: bool(split_in(decode_events(frame[1])))):
+        interleaved += sorted(run_, key=lambda frame: 0 if split else order.index(frame[0]))
+    return interleaved
 
 
 def header_of(partitions: int) -> Header:

@@ -55,11 +55,12 @@ def balances(frames: Frames, partitions: int) -> dict[str, tuple[int, int]]:
 
 def check(world: World) -> None:
     count = world.partition_count
-    ids = [each for partition in world.partitions() for each in partition.accounts.account_ids]
+    ids = [each for partition in world.partitions() for each in partition.accounts.numbers]
     expected = {each: world.columns(each)[:2] for each in ids}
     written = [(partition, data) for partition, each in world.journals.items() for data in each]
     if isinstance(world, History):
-        assert balances(world.written, count) == expected
+        written = world.written
+        assert balances(written, count) == expected
     for reverse in (False, True):
         assert balances(journal_by_journal(written, count, reverse=reverse), count) == expected
 
@@ -150,6 +151,22 @@ def test_refunds_forced_debits_limits_and_replaced_holds_are_verified(seed: int)
     check(market)
     market.settle()
     check(market)
+
+
+@pytest.mark.parametrize("seed", seeds(2))
+@pytest.mark.parametrize("counts", [(1, 4), (1, 2, 4), (2, 4, 12)], ids=str)
+def test_a_wallet_that_is_split_is_verified(seed: int, counts: tuple[int, ...]) -> None:
+    check(consumer_history(seed, counts=counts))
+
+
+@pytest.mark.parametrize("seed", seeds(4))
+def test_no_protocol_leaves_anything_in_flight_at_a_split(seed: int) -> None:
+    world = history(seed)
+    world.split(2 * PARTITIONS)
+    for command in world.transfers:
+        world.command(command, replace(command, transaction_id=f"new-{command.transaction_id}"))
+    world.settle()
+    check(world)
 
 
 def test_a_restored_wallet_finishes_its_refunds_and_forced_debits() -> None:
