@@ -31,7 +31,7 @@ body. These integers are big-endian.
 
 | kind | body |
 |---|---|
-| 1, first | JSON: `begun_at` and the number of `partitions` |
+| 1, first | JSON: `begun_at`, and the number of `partitions` after all splits |
 | 2 | a partition's number (2 bytes; {COORDINATOR} is the coordinator), then one frame of its journal |
 | 3, last | JSON: `journals` has each journal's last `sequence`, `hash`, `epoch` and number of `frames`, by name; `complete_ms` is the time through which the backup claims to have every event, which the frames [may not prove](../guide/audit.md#complete-through) |
 
@@ -44,6 +44,18 @@ A frame is one byte for its encoding, followed by a MessagePack array: 1 is an `
 the previous frame's hash as `prev_hash`. The first has the hash of the text `ewallet journal NAME`,
 where the name is the partition's number, or `c0` for the coordinator. Sequences count events from 1
 without gaps, times never decrease, and only a frame that begins with `EpochOpened` raises the epoch.
+
+## Splits
+
+A split adds a frame with one `PartitionSplit` to the journal of every partition but the coordinator.
+A new partition's journal is a copy of its parent's up to that frame. The parent's number is the new
+one's modulo the former number of partitions. A backup has that shared past only once, so the new
+partition's frames begin with its split, whose `prev_hash` is the hash of the parent's last frame
+before the split. The frames of a split are consecutive, in descending order of their partitions.
+
+A split changes no balance and no hold. Accounts keep the numbers by which batches refer to them, and
+a new partition numbers further accounts after those that it inherited. The offsets of outboxes
+restart at 0.
 
 ## Balances
 

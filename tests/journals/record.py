@@ -1,5 +1,6 @@
 """Record the current journal format: python -m tests.journals.record NAME.
 
+NAME is `format-N`, or `split-N` for a wallet that is split, where N is the format's number.
 A recording is never replaced. When the format changes, add a new one; the current code must still
 understand the old ones.
 """
@@ -19,7 +20,7 @@ from contracts.messages.frames import (
 from contracts.messages.results import Result
 from contracts.partitions import COORDINATOR
 from tests.journals.recorded import FOLDER, Account, Message, describe
-from tests.journals.scenario import play_scenario
+from tests.journals.scenario import play_scenario, play_splits
 from tests.reader.desk import Desk
 from tests.writer.world import World
 
@@ -47,5 +48,6 @@ def results_of(desk: Desk, journal: list[bytes]) -> list[Result]:
 
 
 if __name__ == "__main__":
+    play = play_splits if sys.argv[1].startswith("split") else play_scenario
     with (FOLDER / f"{sys.argv[1]}.jsonl").open("xb") as file:
-        file.write(msgspec.json.Encoder().encode_lines(lines_of(play_scenario())))
+        file.write(msgspec.json.Encoder().encode_lines(lines_of(play())))

@@ -11,7 +11,9 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from contracts.messages.frames import DECIDED_BATCH, EVENT_FRAME, RECEIVED_BATCH
+from contracts.chain import split_in
+from contracts.messages.frames import DECIDED_BATCH, EVENT_FRAME, RECEIVED_BATCH, decode_events
+from contracts.slot_map import SlotMap
 
 FOLDER: Final = Path(__file__).parent
 CODECS: Final[dict[str, Any]] = {
@@ -52,8 +54,14 @@ class Recording(Struct, frozen=True):
         """The frames of all journals."""
         return self._of(*CODECS)
 
+    @property
+    def slots(self) -> SlotMap:
+        """The slot map at the end."""
+        splits = [*filter(None, (split_in(decode_events(data)) for data in self.journal(0)))]
+        return SlotMap.of(splits[-1].partition_counts) if splits else SlotMap(2)
+
     def journal(self, partition: int) -> list[bytes]:
-        """Return a partition's event frames, in order."""
+        """Return a partition's event frames in order, including those that it inherited."""
         return [each.data for each in self.stored if each.partition == partition]
 
     def responses(self, partition: int) -> list[dict[str, Any]]:

@@ -1,4 +1,4 @@
-"""The scenario of a recorded wallet. It covers every kind of event, step and rejection."""
+"""The scenarios of recorded wallets. They cover every kind of event, step and rejection."""
 
 from typing import Final
 
@@ -38,6 +38,7 @@ from contracts.money import asset_currency
 from contracts.partitions import COORDINATOR
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
+from contracts.slot_map import SlotMap
 from tests.writer.world import COORDINATED, World, changed, transfer
 
 ANN: Final = Caller("ann", may_debit_any=False)
@@ -72,6 +73,23 @@ def play_scenario() -> World:
         world.restart(partition)
     world.deliver_all()
     _leave_open(world, ids)
+    return world
+
+
+def play_splits() -> World:
+    """Split a wallet from 1 to 2 to 4 partitions, with payments and holds before and after each."""
+    world = World(1)
+    ids = [SlotMap(4, (1, 2)).any_account_of(partition) for partition in range(4)]
+    world.command(*(OpenAccount(each, "USD", 100) for each in ids))
+    for stage in range(3):
+        if stage:
+            world.split(2**stage)
+        for number, payer in enumerate(ids):
+            payee = ids[(number + 1) % len(ids)]
+            world.transfer_batch(transfer(payer, payee, 1 + number, f"paid-{stage}"))
+        _run(world, PlaceHold(ids[3], f"hold-{stage}", 9))
+    _run(world, _transaction("capture", (ids[3], ids[0], 7), hold_id="hold-0"))
+    _run(world, VoidHold(ids[3], "hold-1"), VoidHold(ids[3], "hold-2"))
     return world
 
 

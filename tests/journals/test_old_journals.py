@@ -38,7 +38,7 @@ from tests.journals.recorded import CODECS, FOLDER, Recording, describe, read
 from tests.reader.desk import Desk
 from tests.writer.world import World
 
-RECORDINGS = {path.stem: read(path) for path in sorted(FOLDER.glob("format-*.jsonl"))}
+RECORDINGS = {path.stem: read(path) for path in sorted(FOLDER.glob("*.jsonl"))}
 _NEVER_STORED = (Rejection.CANCELLED, Coordination.NONE, Coordination.CHOREOGRAPHY)
 """A choreography has events of its own, which name no protocol."""
 _RENAMED = {"reference": "memo", "references": "memos"}
@@ -67,7 +67,7 @@ def test_writers_replay_the_same_balances_and_finish_what_was_open(recording: Re
 
 @of_every_format
 def test_readers_report_the_same_balances_and_results(recording: Recording, tmp_path: Path) -> None:
-    for partition in (0, 1):
+    for partition in range(recording.slots.partition_count):
         desk = Desk(tmp_path / str(partition), partition)
         results, expected = (
             results_of(desk, recording.journal(partition)),
@@ -86,13 +86,15 @@ def test_readers_report_the_same_balances_and_results(recording: Recording, tmp_
 def test_a_retry_of_a_recorded_transfer_gets_its_original_outcome(recording: Recording) -> None:
     world = _replayed(recording)
     world.settle()
-    decided = world.decided()
-    for event in [*world.events(0), *world.events(1)]:
+    partitions = range(world.partition_count)
+    decided = [world.decided(partition) for partition in partitions]
+    for event in [event for partition in partitions for event in world.events(partition)]:
         if (
             isinstance(event, _FirstEvent)
             and getattr(event, "reason", None) not in KEY_NOT_CONSUMED
         ):
-            sequence, _ = decided[event.from_account_id, event.transaction_id]
+            home = world.slots.partition_of(event.from_account_id)
+            sequence, _ = decided[home][event.from_account_id, event.transaction_id]
             assert _retry(world, event) == sequence
 
 
@@ -131,11 +133,11 @@ def _of_transfer(journal: list[bytes], transaction_id: str) -> list[Event]:
     ]
 
 
-def test_the_newest_recording_matches_the_current_format() -> None:
+def test_the_newest_recordings_match_the_current_format() -> None:
     """If this fails, record the new format. Otherwise no test would notice a later change of it."""
-    *_, newest = RECORDINGS.values()
+    newest = {name.partition("-")[0]: recording for name, recording in RECORDINGS.items()}
     frames = []
-    for message in newest.stored:
+    for message in newest["format"].stored + newest["split"].stored:
         codec = CODECS[message.says["is"]]
         frames.append(codec.decode(message.data))
         assert codec.encode(frames[-1]) == message.data
@@ -159,8 +161,10 @@ def test_a_malformed_batch_is_not_taken_for_a_legacy_one(fields: object) -> None
 
 def _replayed(recording: Recording) -> World:
     """Recover the current writers from a recording."""
-    world = World(2, now_ms=1_000_000, _numbers=1_000_000)  # a proxy uses each number once
-    for partition in (0, 1, COORDINATOR):
+    count = recording.slots.partition_count
+    world = World(count, now_ms=1_000_000, _numbers=1_000_000)  # a proxy uses each number once
+    world.slots = recording.slots
+    for partition in all_partitions(count):
         world.journals[partition] = recording.journal(partition)
         world.restart(partition)
     return world

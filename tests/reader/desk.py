@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from contracts.chain import Chained, verify_frame
+from contracts.chain import Chained, genesis_before, verify_frame
 from contracts.messages.changes import Change
 from contracts.messages.results import BatchResult, Result
 from reader.core.lineage import Cursor
@@ -22,6 +22,7 @@ class Desk:
     """
 
     def __init__(self, folder: Path, partition: int = 0, *, expands: bool = False) -> None:
+        self._partition = partition
         self._expands = expands
         self.files, self.state = opened(folder, partition)
         self.memtable = Memtable()
@@ -34,7 +35,8 @@ class Desk:
 
     def take(self, data: bytes, changes: list[Change] | None = None) -> dict[str, list[Result]]:
         self._stream_sequence += 1
-        step = verify_frame(self.projection.cursor.tip, data)
+        tip = self.projection.cursor.tip
+        step = verify_frame(tip if tip.sequence else genesis_before(self._partition, data), data)
         assert isinstance(step, Chained), step
         content = step.frame if self._expands else step.content
         results = self.projection.apply(content, Cursor(step.tip, self._stream_sequence), changes)
