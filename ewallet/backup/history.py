@@ -90,6 +90,7 @@ class Lineage:
         self.splits: list[tuple[int, SlotMap]] = []
         """The time of each split, Unix ms, and the slot map after it."""
         self._partition_count = partition_count
+        self._is_resumed = bool(tips)
         self._due = 0
         """The partitions below this number have yet to record the latest split."""
 
@@ -129,7 +130,10 @@ class Lineage:
             raise self._damaged(last - 1, "the journal lacks the record of a split")
 
     def _begin_split(self, frame: Frame, counts: tuple[int, ...]) -> None:
-        before = self.splits[-1][1].partition_counts if self.splits else counts[:1]
+        if self.splits:
+            before = self.splits[-1][1].partition_counts
+        else:  # a reading that resumes may have passed earlier splits
+            before = counts[:-1] if self._is_resumed else counts[:1]
         if len(counts) > 1 and counts[:-1] == before and counts[-1] <= self._partition_count:
             forks = range(before[-1], self._partition_count)
             with suppress(ValueError):

@@ -157,8 +157,8 @@ class _Store:
             if message is None or frame_hash(message.data) != hash_:
                 raise self._unusable(
                     f"Partition {partition} was read up to sequence {sequence}, but its journal"
-                    " lacks that event. This is another wallet, or one that was restored from an"
-                    " older backup."
+                    " lacks that event. This is another wallet, or one that was split, or"
+                    " restored from an older backup."
                 )
             found[partition] = Link(tip_after(message.data), decode_events(message.data), message)
         return found

@@ -260,7 +260,7 @@ def finished(kind: type[Row], raw: pa.RecordBatch, currencies: Sequence[str]) ->
     # As in `format_amount`, amounts in a forged currency stay in minor units.
     decimals = [decimals_of(each) if is_currency(each) else 0 for each in currencies]
     factors = 10 ** (ASSET_DECIMALS_MAX - np.array(decimals, np.int64))
-    references, metadata = _split(raw["memo"]) if "memo" in _columns(kind) else (None, None)
+    references, metadata = _decoded(raw["memo"]) if "memo" in _columns(kind) else (None, None)
     arrays = []
     for column, array in zip(_columns(kind).values(), raw.columns, strict=True):
         if column is _AMOUNT and array.null_count == len(array):
@@ -282,7 +282,7 @@ def finished(kind: type[Row], raw: pa.RecordBatch, currencies: Sequence[str]) ->
     return pa.RecordBatch.from_arrays(arrays, schema=final_schema(kind))
 
 
-def _split(memos: pa.Array) -> tuple[pa.Array, pa.Array]:
+def _decoded(memos: pa.Array) -> tuple[pa.Array, pa.Array]:
     """Return the references and the metadata of memos. Equal memos are decoded once."""
     if PAIR_SEPARATOR.encode() not in memos.buffers()[2].to_pybytes():
         offsets, nothing = np.zeros(len(memos) + 1, np.int32), pa.array([], pa.string())

@@ -1,7 +1,7 @@
 """What the tables remember between frames, and the rows that they have yet to write."""
 
 from array import array
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
@@ -11,7 +11,9 @@ from msgspec import Struct, structs
 
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.batches import Numbers
+from contracts.messages.events import PartitionSplit
 from contracts.postings import OpenBranch
+from contracts.slot_map import SlotMap
 from ewallet.export.outbox import Outbox
 from ewallet.export.rows import (
     AccountRow,
@@ -34,16 +36,17 @@ Sink = Callable[[type[Row], pa.RecordBatch], None]
 """Takes finished rows of a table."""
 
 Key = tuple[int, str, str]
-"""A partition, an account id, and a transaction id or hold id."""
+"""A partition, an account id and a transaction id."""
 
 
-class Snapshot(Struct, array_like=True, tag=5):
+class Snapshot(Struct, array_like=True, tag=6):
     """A `State` between two runs of `ewallet sql`. Increase the tag when it or a row changes."""
 
     currencies: list[str] = []
     assets: list[AssetRow] = []
     accounts: list[AccountRow] = []
-    holds: dict[Key, HoldRow] = {}
+    indexes_by_number: dict[int, list[int]] = {}
+    holds: dict[tuple[str, str], HoldRow] = {}
     started: dict[Key, list[TransferRow]] = {}
     branches: dict[Key, OpenBranch] = {}
     outboxes: dict[tuple[int, int], tuple[int, list[TransferRow]]] = {}
@@ -58,17 +61,17 @@ class State:
         self._chunk_rows = chunk_rows
         self._currencies = {each: index for index, each in enumerate(snapshot.currencies)}
         self.assets = snapshot.assets
-        self.accounts: list[AccountRow] = []
+        self.accounts = snapshot.accounts
         """In the order of their opening. Their balances are in `_balances`."""
-        self.indexes: dict[str, int] = {}
+        self.indexes = {each.account_id: index for index, each in enumerate(self.accounts)}
         """Account id → index in `accounts`."""
         self.indexes_by_number = defaultdict[int, "array[int]"](lambda: array("q"))
         """For each partition, the indexes of its accounts by the numbers that batches store."""
-        self._balances = array("q")
-        for account in snapshot.accounts:
-            self.open(account)
+        for partition, indexes in snapshot.indexes_by_number.items():
+            self.indexes_by_number[partition].extend(indexes)
+        self._balances = array("q", (each.balance for each in self.accounts))
         self.holds = snapshot.holds
-        """The open holds."""
+        """The open holds, by account id and hold id."""
         self.started = snapshot.started
         """The rows of unfinished transactions, and of unfinished transfers that take steps."""
         self.branches = snapshot.branches
@@ -92,6 +95,29 @@ class State:
         self.indexes_by_number[account.partition].append(len(self.accounts))
         self.accounts.append(account)
         self._balances.append(account.balance)
+
+    def split(self, split: PartitionSplit, at_ms: int) -> None:
+        """Apply one partition's record of a split. A parent's comes after those of its forks."""
+        indexes = self.indexes_by_number[split.parent]
+        if split.is_fork:
+            self.indexes_by_number[split.partition] = indexes[:]
+            return
+        for (sender, _), outbox in self.outboxes.items():
+            if sender == split.partition:
+                outbox.first_offset = 0
+        self.flush(is_last=True)  # brings the balances up to date
+        partition_of = SlotMap.of(split.partition_counts).partition_of
+        moved_minor = Counter[tuple[int, int]]()
+        for index in indexes:
+            account = self.accounts[index]
+            home = partition_of(account.account_id)
+            if account.partition == split.partition != home:
+                account.partition = home
+                moved_minor[home, account.currency] += self._balances[index]
+        currencies = list(self._currencies)
+        for (fork, currency), amount_minor in sorted(moved_minor.items()):
+            self.post_clearing(amount_minor, currencies[currency], at_ms, split.partition)
+            self.post_clearing(-amount_minor, currencies[currency], at_ms, fork)
 
     def post_clearing(self, amount_minor: int, currency: str, at_ms: int, partition: int) -> None:
         """Record a posting to IN_TRANSIT. A batch's sum takes several rows if it is too large."""
@@ -133,6 +159,7 @@ class State:
             currencies,
             self.assets,
             self.accounts,
+            {partition: each.tolist() for partition, each in self.indexes_by_number.items()},
             self.holds,
             self.started,
             self.branches,

@@ -181,6 +181,10 @@ def _set_limits(account: AccountRow, limits: Limits) -> None:
     account.spending_limit_per = spending.per if spending else None
 
 
+def _partition_split(state: State, event: events.PartitionSplit, at: _Context) -> None:
+    state.split(event, at.at_ms)
+
+
 def _asset_defined(state: State, event: events.AssetDefined, at: _Context) -> None:
     state.assets.append(AssetRow(event.code, event.decimals, at.at_ms))
 
@@ -414,7 +418,7 @@ def _hold_placed(state: State, event: events.HoldPlaced, at: _Context) -> None:
     if event.replaced is not None:
         old = _close_hold(state, event.account_id, event.replaced.hold_id, HoldStatus.VOIDED, at)
         old.replaced_by = event.hold_id
-    state.holds[at.partition, event.account_id, event.hold_id] = HoldRow(
+    state.holds[event.account_id, event.hold_id] = HoldRow(
         account_id=event.account_id,
         hold_id=event.hold_id,
         amount=event.amount_minor,
@@ -440,8 +444,9 @@ def _hold_released(
 def _close_hold(
     state: State, account_id: str, hold_id: str, status: HoldStatus, at: _Context
 ) -> HoldRow:
-    hold = state.holds.pop((at.partition, account_id, hold_id))
-    hold.status, hold.closed_at, hold.sequence = status, at.at_ms, at.sequence
+    hold = state.holds.pop((account_id, hold_id))
+    hold.status, hold.closed_at = status, at.at_ms
+    hold.partition, hold.sequence = at.partition, at.sequence
     state.closed_holds.rows.append(hold)
     return hold
 
@@ -449,6 +454,7 @@ def _close_hold(
 HANDLERS: Final[Mapping[type, Callable[[State, Any, _Context], None]]] = {
     events.AccountOpened: _account_opened,
     events.AccountChanged: _account_changed,
+    events.PartitionSplit: _partition_split,
     events.AssetDefined: _asset_defined,
     events.TransferCompleted: _transfer_completed,
     events.TransferRejected: _transfer_rejected,
