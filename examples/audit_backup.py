@@ -21,6 +21,7 @@ MAGIC = b"ewallet backup 1\n"
 FRAME, END, COORDINATOR = 2, 3, 1_024
 EVENTS, DECIDED = 1, 2
 COMPLETED, SENT = 0, 254
+PARTITION_SPLIT = 70
 
 
 def digest(data: bytes) -> bytes:
@@ -41,7 +42,12 @@ def frames(file: bytes) -> Iterator[tuple[int, list[Any]]]:
             partition, data = int.from_bytes(body[:2]), body[2:]
             name = "c0" if partition == COORDINATOR else str(partition)
             fields = msgpack.decode(data[1:])
-            if fields[2] != tips.get(name, digest(f"ewallet journal {name}".encode())):
+            if name not in tips:
+                tips[name] = digest(f"ewallet journal {name}".encode())
+                match fields[5]:
+                    case [[tag, _, [*_, former_count, _]]] if tag == PARTITION_SPLIT:
+                        tips[name] = tips.get(str(partition % former_count), b"")  # its parent's
+            if fields[2] != tips[name]:
                 sys.exit(f"The chain of partition {name} is broken before sequence {fields[1]}.")
             tips[name] = digest(data)
             yield data[0], fields

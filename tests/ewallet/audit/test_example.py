@@ -9,6 +9,7 @@ import pytest
 from examples import audit_backup
 from tests.ewallet.audit.forgery import header_of, saved
 from tests.ewallet.backup.backup_world import end_of, history, sealed
+from tests.ewallet.backup.test_split import twice_split
 from tests.journals.recorded import FOLDER, read
 
 
@@ -21,6 +22,13 @@ def test_it_recomputes_the_balances_of_every_format(name: str, tmp_path: Path) -
     output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     expected = [f"{each.account_id} {each.posted_minor}" for each in recording.accounts]
     assert sorted(output.splitlines()) == sorted(expected)
+
+
+async def test_it_follows_splits(tmp_path: Path) -> None:
+    world, _ = await twice_split(tmp_path)
+    balances = audit_backup.balances((tmp_path / "backup").read_bytes())
+    assert len(balances) == 8
+    assert dict(balances) == {each: world.columns(each)[0] for each in balances}
 
 
 def test_it_imports_nothing_of_the_wallet() -> None:
