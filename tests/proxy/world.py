@@ -16,10 +16,11 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import (
     queue_stream,
 )
+from infra.broker.archive import Archive
 from infra.runtime.settings import JournalSettings
 from proxy.gateway.gateway import Gateway
 from reader.bootstrap import serve_on
-from simulation.broker.broker import MemoryServer
+from simulation.broker.broker import MemoryBroker, MemoryServer
 from writer.bootstrap import make_writers, serve_status
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.service.clock import Clock
@@ -48,6 +49,13 @@ class World:
         self.outbox_capacity = OUTBOX_TRANSFERS_MAX
         self.clock_off_s = 0.0
         """Error of the clock on the machine that runs NATS and the writers."""
+        self.archive: Archive | None = None
+
+    def connect(self) -> MemoryBroker:
+        """Return a new connection, which reads truncated journals from the `archive`."""
+        connection = self.server.connect()
+        connection.archive = self.archive
+        return connection
 
     def now_ms(self) -> int:
         """Return the true time in Unix ms, which advances with the event loop's clock."""
@@ -70,7 +78,7 @@ class World:
     async def writer(self, *absent: int, name: str = "w", skew_s: float = 0) -> AsyncIterator[None]:
         """Run a writer of all partitions but the absent ones. Its clock is `skew_s` ahead."""
         async with AsyncExitStack() as works:
-            connection = self.server.connect()
+            connection = self.connect()
             writers = make_writers(
                 connection,
                 self.settings,
@@ -94,7 +102,7 @@ class World:
         """Run a reader. A second one needs a `folder` of its own."""
         settings = replace(self.settings, data_dir=folder or self.settings.data_dir)
         stop, ready = asyncio.Event(), asyncio.Event()
-        connection = self.server.connect()
+        connection = self.connect()
         task = asyncio.create_task(serve_on(connection, settings, stop, ready.set))
         await ready.wait()
         yield

@@ -55,7 +55,7 @@ async def started(world: World) -> AsyncIterator[Gateway]:
 
 
 def stopped(world: World) -> WalletHistory:
-    return WalletHistory(world.server.connect(), world.slots.partition_count, close_timeout_s=None)
+    return WalletHistory(world.connect(), world.slots.partition_count, close_timeout_s=None)
 
 
 async def backed_up(history: History, path: Path) -> Backup:
