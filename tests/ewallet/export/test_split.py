@@ -72,9 +72,8 @@ async def exported(history: Source, folder: Path, until_ms: int | None = None) -
     return {name: pq.read_table(folder / f"{name}.parquet").to_pylist() for name in TABLES}
 
 
-def minor(row: dict[str, Any], name: str) -> Decimal:
-    amount: Decimal = row[name]
-    return amount * (100 if row["currency"] == "USD" else 1)
+def minor(row: dict[str, Any], name: str) -> int:
+    return int(row[name] * (100 if row["currency"] == "USD" else 1))
 
 
 def check_books(wallet: Wallet, tables: Tables) -> None:
@@ -94,7 +93,7 @@ def check_books(wallet: Wallet, tables: Tables) -> None:
     )
     clearing, moved = Counter[tuple[int, str]](), Counter[str]()
     for row in tables["clearing"]:
-        clearing[row["partition"], row["currency"]] += int(minor(row, "amount"))
+        clearing[row["partition"], row["currency"]] += minor(row, "amount")
     assert clearing == Counter(
         {
             (number, currency): amount_minor
