@@ -113,7 +113,7 @@ async def compare_totals(
     skipped = []
     for books in verified.books:
         tip = verified.tips[books.partition]
-        await close_timestamp(broker, verified.slots, books.partition, tip.at_ms + 1)
+        await close_timestamp(broker, books.partition, tip.at_ms + 1)
     deadline = asyncio.get_running_loop().time() + close_timeout_s
     for books in verified.books:
         partition, tip = books.partition, verified.tips[books.partition]

@@ -131,12 +131,12 @@ class Refunds:
 
         `partition_count` is that of the frame's time. It tells which later forks inherit the frame.
         """
-        is_citing = f"{_OF_PAIR} AND journal % {partition_count} = {partition} AND sequence > ?"
+        journals = partition_count, partition
         payments = _credited(frame) if isinstance(frame, EventFrame) else self._maybe_cited(frame)
         self._database.executemany(
-            f"UPDATE citations SET paid = ? WHERE {is_citing}",  # noqa: S608
+            f"UPDATE citations SET paid = ? WHERE {_OF_PAIR} AND journal % ? = ? AND sequence > ?",  # noqa: S608
             (
-                (min(paid_minor, AMOUNT_MINOR_MAX), *key, payee, payer, sequence)
+                (min(paid_minor, AMOUNT_MINOR_MAX), *key, payee, payer, *journals, sequence)
                 for sequence, key, sums in payments
                 for (payer, payee), paid_minor in sums.items()
             ),

@@ -4,9 +4,9 @@ Frames may arrive in any interleaving. An event whose cause is in another journa
 cause has been checked, and the frames behind it wait in a temporary file. An event that still waits
 at the end has no cause. This also exposes credits that fund each other's debits.
 
-A split is a barrier. Its frames are consecutive, in descending order of partitions, and every other
-frame comes on the side of it on which it was written, as in `History.frames`. A fork's frames begin
-with its split.
+A split is a barrier: all frames that were written before it, the coordinator's too, come before it,
+and all others after it. Its own frames are consecutive, in descending order of partitions, and a
+fork's frames begin with its split. `History.frames` has this order.
 
 A history with refunds is read a second time, to find their originals.
 """
@@ -58,8 +58,6 @@ class Verification(Struct):
     """The result of verifying a history. Only `findings` is meaningful if there are any."""
 
     findings: list[Finding]
-    slots: SlotMap = SlotMap(1)
-    """The slot map after all splits."""
     tips: dict[int, Tip] = {}
     books: list[Books] = []
     totals: dict[str, Totals] = {}
@@ -320,7 +318,7 @@ class _Verifier:
         reused = self._keys.reused()
         if reused is not None and not any(each.rule == reused.rule for each in findings):
             findings.append(reused)
-        result = Verification(findings, self._slots, self._tips, books, totals, self._privileges)
+        result = Verification(findings, self._tips, books, totals, self._privileges)
         if self._extension is not None:
             result.findings += self._extension.findings(self._tips, self._slots)
             result.checkpoint_tips = self._extension.passed

@@ -169,9 +169,8 @@ class WalletHistory(History):
     async def _close(self, partitions: Collection[int], earliest_ms: int) -> None:
         if self._close_timeout_s is None:
             return
-        slots = SlotMap(self.partition_count)
         for partition in set(partitions) - {COORDINATOR}:
-            await close_timestamp(self._broker, slots, partition, earliest_ms)
+            await close_timestamp(self._broker, partition, earliest_ms)
 
     async def _checked_mark(self, partition: int) -> HighWaterMark | None:
         try:
@@ -184,9 +183,9 @@ class WalletHistory(History):
         return await self._broker.last_sequence(journal_stream(partition))
 
 
-async def close_timestamp(broker: Broker, slots: SlotMap, partition: int, earliest_ms: int) -> None:
+async def close_timestamp(broker: Broker, partition: int, earliest_ms: int) -> None:
     """Ask a partition's leader to journal its present time, or `earliest_ms` if that is later."""
-    command = CloseTimestamp(slots.any_account_of(partition), earliest_ms)
+    command = CloseTimestamp("any", earliest_ms)  # the subject routes it, not the account id
     frame = COMMAND_FRAME.encode(CommandFrame(f"cut-{secrets.token_hex(8)}", 1, [command]))
     await broker.publish(command_subject(partition), frame)
 

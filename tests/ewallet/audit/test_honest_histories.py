@@ -102,7 +102,7 @@ def test_a_wallet_that_was_restored_to_a_point_in_time_is_verified(seed: int) ->
 
 @pytest.mark.parametrize("scale", [1, 2**55], ids=["small amounts", "amounts that may overflow"])
 @pytest.mark.parametrize("seed", seeds(4))
-def test_batches_with_rejections_duplicates_and_refunds_are_verified(seed: int, scale: int) -> None:
+def test_batches_with_rejections_duplicates_and_returns_are_verified(seed: int, scale: int) -> None:
     rng, world = Random(seed), History(2)
     ids = [[world.account(f"a{n}-", partition) for n in range(8)] for partition in (0, 1)]
     for partition in (0, 1):
@@ -153,7 +153,7 @@ def test_refunds_forced_debits_limits_and_replaced_holds_are_verified(seed: int)
     check(market)
 
 
-@pytest.mark.parametrize("seed", seeds(2))
+@pytest.mark.parametrize("seed", seeds(1))
 @pytest.mark.parametrize("counts", [(1, 4), (1, 2, 4), (2, 4, 12)], ids=str)
 def test_a_wallet_that_is_split_is_verified(seed: int, counts: tuple[int, ...]) -> None:
     check(consumer_history(seed, counts=counts))

@@ -6,7 +6,7 @@ from io import BytesIO
 from itertools import count
 from random import Random
 
-from contracts.chain import Chained, genesis, verify_frame
+from contracts.chain import Chained, Tip, genesis, verify_frame
 from contracts.messages.commands import (
     LinkedTransfer,
     OpenAccount,
@@ -20,7 +20,7 @@ from contracts.messages.events import (
     SharePosted,
     TransferDeduplicated,
 )
-from contracts.messages.frames import decode_events
+from contracts.messages.frames import decode_events, peek_prev_hash
 from contracts.partitions import all_partitions, partition_name
 from contracts.postings import transaction_entries
 from contracts.protocols import PROTOCOLS
@@ -191,11 +191,13 @@ def _posted(world: World) -> Counter[str]:
 def end_of(frames: Frames, partitions: int = PARTITIONS) -> End:
     """Return the end record for a backup of these frames, complete through the newest."""
     journals, complete_ms = {}, 0
+    tips: dict[bytes | None, Tip] = {}  # by hash: a fork begins at one of its parent's
     for partition, journal in by_partition(frames, partitions).items():
-        tip = genesis(partition)
+        tip = tips.get(peek_prev_hash(journal[0]) if journal else None, genesis(partition))
         for data in journal:
             link = verify_frame(tip, data)
             tip = link.tip if isinstance(link, Chained) else tip
+            tips[tip.hash] = tip
         journals[partition_name(partition)] = JournalEnd.of(tip, len(journal))
         complete_ms = max(complete_ms, tip.at_ms)
     return End(journals, complete_ms)

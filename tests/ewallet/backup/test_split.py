@@ -26,6 +26,8 @@ from contracts.messages.queries import (
 )
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
+from ewallet.audit.readers import compare_totals, compare_with_readers
+from ewallet.audit.verifier import verify
 from ewallet.backup.backup import take_backup
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup, BackupWriter, Header
@@ -40,6 +42,7 @@ from proxy.requests.feed_cursor import FeedCursor
 from proxy.responses.events import PartitionRecord
 from reader.bootstrap import serve_on
 from simulation.broker.broker import MemoryServer
+from tests.ewallet.audit.forgery import decoded
 from tests.ewallet.backup import backup_world
 from tests.ewallet.backup.backup_world import HEADER, frames_of, store
 from tests.proxy.world import World, submit
@@ -118,6 +121,15 @@ async def past(gateway: Gateway, at_ms: int) -> object:
     )
 
 
+async def check_audit(world: World) -> None:
+    """Verify a running wallet, and compare it with its readers."""
+    broker = world.server.connect()
+    result = await verify(WalletHistory(broker, world.slots.partition_count))
+    assert result.findings == []
+    assert await compare_with_readers(broker, result) == []
+    assert await compare_totals(broker, result) == ([], [])
+
+
 async def test_clients_notice_nothing_of_two_splits(tmp_path: Path) -> None:
     world = World(tmp_path)
     async with started(world) as gateway:
@@ -145,6 +157,7 @@ async def test_clients_notice_nothing_of_two_splits(tmp_path: Path) -> None:
             assert sorted(whole[: len(feed)], key=_place) == sorted(feed, key=_place)
             assert sorted(whole[len(feed) :], key=_place) == sorted(records, key=_place)
             feed += records
+            await check_audit(world)
         if partition_count:
             world = await split(world, partition_count, tmp_path)
     assert world.slots == SlotMap(8, (1, 2))
@@ -177,6 +190,7 @@ async def twice_split(tmp_path: Path) -> tuple[backup_world.History, Backup]:
 async def test_a_backup_has_the_shared_past_once_and_restores_every_copy(tmp_path: Path) -> None:
     world, backup = await twice_split(tmp_path)
     assert sorted(await frames_of(backup)) == sorted(world.written)
+    assert backup.event_count == sum(frame.count for _, frame in decoded(world.written))
     assert await backup.first_slots() == SlotMap(2)
     streams = (await restored(backup, tmp_path / "new")).server.streams
     assert {
