@@ -3,17 +3,18 @@
 The real writer, reader and proxy code (everything but the HTTP edge) runs on an event loop in
 virtual time, against an in-memory JetStream whose network drops, duplicates, delays and reorders
 messages. Processes are crashed, paused, isolated and replaced, the broker crashes, and clocks are
-skewed and jump.
+skewed and jump. About two runs in three also split the wallet, some of them twice.
 All randomness derives from one seed, and the same seed produces byte-identical journals.
 
     loop            virtual time; a hang is an error
     broker/         the in-memory broker; the tests use it too, so this module imports nothing
     network_model   message delay and loss
     fault_schedule  injected faults
+    splits          which partitions a wallet has in turn, and the operator who splits it
     threads         background file work, with crash points
     world           the broker, the processes and their supervisor
     processes       writers, readers and proxies
-    clients/        send transfers, batches, transactions and holds, and watch live balances
+    clients/        send transfers, batches, transactions and holds; follow balances and the feed
     audit/          a naive model that checks every event, and keeps its own books
     checks/         compare responses, queries, searches, live changes and processes with the books
     cases           hard cases that must be covered

@@ -62,6 +62,19 @@ UP_TO_LIMIT: Final = "up-to transfer reduced to the allowance"
 UP_TO_RETRIED: Final = "reduced up-to transfer retried"
 HOLD_REPLACED: Final = "hold placed with the funds of the one that it replaces"
 
+SPLIT: Final = "split"
+SPLIT_TWICE: Final = "split twice"
+SPLIT_REJECTED: Final = "split rejected with payments in flight"
+HISTORY_COPIED: Final = "fork started from its parent's files"
+CAPTURED_AFTER_SPLIT: Final = "hold captured after its account left"
+EXPIRED_AFTER_SPLIT: Final = "hold expired after its account left"
+REFUNDED_AFTER_SPLIT: Final = "refund of a payment from before a split"
+DUPLICATE_AFTER_SPLIT: Final = "duplicate from before its payer left"
+BATCH_PAYS_DEPARTED: Final = "batch pays an account that has left"
+SPENT_BEFORE_SPLIT: Final = "limit spent before its account left"
+OPENED_IN_FORK: Final = "account opened in a fork"
+FEED_CROSSED_SPLIT: Final = "feed cursor from before a split"
+
 LIMITS: Final = (Rejection.SPENDING_LIMIT_EXCEEDED, Rejection.MAX_BALANCE_EXCEEDED)
 OF_REFUNDS: Final = (Rejection.ORIGINAL_NOT_FOUND, Rejection.REFUND_EXCEEDED)
 HOLD_CLOSED: Final = (Rejection.HOLD_CAPTURED, Rejection.HOLD_VOIDED, Rejection.HOLD_EXPIRED)
@@ -157,6 +170,18 @@ REQUIRED: Final = (
     UP_TO_LIMIT,
     UP_TO_RETRIED,
     HOLD_REPLACED,
+    SPLIT,
+    SPLIT_TWICE,
+    SPLIT_REJECTED,
+    HISTORY_COPIED,
+    CAPTURED_AFTER_SPLIT,
+    EXPIRED_AFTER_SPLIT,
+    REFUNDED_AFTER_SPLIT,
+    DUPLICATE_AFTER_SPLIT,
+    BATCH_PAYS_DEPARTED,
+    SPENT_BEFORE_SPLIT,
+    OPENED_IN_FORK,
+    FEED_CROSSED_SPLIT,
     *map(in_flight_across, Period),
     *(rejected("transfer", reason) for reason in LIMITS),
     *(rejected("transaction", reason) for reason in (*LIMITS, *OF_REFUNDS)),

@@ -3,26 +3,32 @@
 Some faults are injected at random times and others right after a message is stored, so a process
 can crash between any two steps of a transfer. The stages of a commit protocol are too short to hit
 by chance, so the coordinator also crashes as soon as a transfer is in one of some chosen stages.
+Calm runs delay one try until the coordinator has timed out and the payee has cancelled it.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final
 
+from contracts.coordination import Coordination
 from contracts.limits import RESERVATION_MS, STEP_RESPONSE_TICKS_MAX, TICK_MS
+from contracts.messages.events import CoordinationBegun, Event, StepTaken
+from contracts.messages.frames import EventFrame, decode_events
 from contracts.partitions import COORDINATOR, all_partitions
-from contracts.subjects import journal_stream
+from contracts.protocols import ABORTING_STEPS
+from contracts.subjects import JOURNAL_STREAM_PREFIX, journal_stream, queue_stream
 from simulation.cases import DEATHS
-from simulation.processes import PARTITION_COUNT, Process, WriterProcess
+from simulation.processes import Process, WriterProcess
 from simulation.world import Appended, World, deaths_of
 
-_SPLIT_S: Final = (0.05, 0.5, 3.0, 9.0)
+_OUTAGE_S: Final = (0.05, 0.5, 3.0, 9.0)
 _BLIP_S: Final = 0.1
 _BEYOND_TIMEOUT_S: Final = 1.5 * STEP_RESPONSE_TICKS_MAX * TICK_MS / 1_000
 _PAUSE_S: Final = (0.3, 2.0, 6.0, 9.0)
 _BEYOND_RESERVATION_S: Final = 1.2 * RESERVATION_MS / 1_000
 _JUMP_S: Final = (-3_600.0, -20.0, -0.5, 0.5, 4.0, 40.0)
+_WITH_TRIES: Final = (Coordination.TCC, Coordination.TWO_PHASE_COMMIT)
 
 
 class FaultSchedule:
@@ -39,7 +45,7 @@ class FaultSchedule:
             (6, self._crash_writer),
             (2, self._crash_reader),
             (2, self._crash_proxy),
-            (3, self._split),
+            (3, self._isolate),
             (2, self._pause),
             (4, self._depose),
             (2, self._crash_server),
@@ -51,6 +57,8 @@ class FaultSchedule:
         ]
         self._deaths = set(rng.sample(DEATHS, len(DEATHS) // 2) if self._per_s else ())
         """The stages in which the coordinator is to die, once each."""
+        self._wants_timeout = not self._per_s
+        """In a calm run, the coordinator lives long enough to time out."""
         self._is_over = False
         world.listeners.append(self._after_message)
 
@@ -58,10 +66,7 @@ class FaultSchedule:
         """Inject faults for `for_s`. Afterwards all processes recover and stay up."""
         loop = asyncio.get_running_loop()
         end_s = loop.time() + for_s
-        if not self._per_s:  # a calm run, so the coordinator lives long enough to time out
-            partition = self._rng.randrange(PARTITION_COUNT)
-            await asyncio.sleep(self._rng.random())
-            self._world.lose_queue_leader(partition, _BEYOND_TIMEOUT_S)
+        self._is_over = self._world.network_model.is_over = False
         while self._per_s and loop.time() < end_s:
             await asyncio.sleep(self._rng.expovariate(self._per_s))
             self._inject_fault()
@@ -81,8 +86,30 @@ class FaultSchedule:
             if any(not self._world.cases[case] for case in deaths_of(writer) & self._deaths):
                 self._world.crash(writer)
 
+    def _delay_try(self, appended: Appended) -> None:
+        """Keep back the first try that has to pass through a queue."""
+        for event in _events(appended):
+            if isinstance(event, CoordinationBegun) and event.coordination in _WITH_TRIES:
+                partition = self._world.slots.partition_of(event.to_account_id)
+                led = (writer.all_partitions for writer in self._world.writers)
+                if self._wants_timeout and not any({partition, COORDINATOR} <= at for at in led):
+                    self._wants_timeout = False
+                    self._world.delay_steps(partition, _BEYOND_TIMEOUT_S)
+
+    def _release_try(self, appended: Appended) -> None:
+        """Let a delayed try arrive after its cancel."""
+        for event in _events(appended):
+            if isinstance(event, StepTaken) and event.step in ABORTING_STEPS:
+                partition = self._world.slots.partition_of(event.to_account_id)
+                if queue_stream(partition) not in self._world.server.leaderless:
+                    asyncio.get_running_loop().call_soon(self._world.release_steps, partition)
+
     def _after_message(self, appended: Appended) -> None:
+        if self._world.server.first_lost and appended.stream.startswith(JOURNAL_STREAM_PREFIX):
+            self._release_try(appended)
         if not self._is_over and appended.stream == journal_stream(COORDINATOR):
+            if self._wants_timeout:
+                self._delay_try(appended)
             asyncio.get_running_loop().call_soon(self._crash_coordinator)
         if self._is_over or self._rng.random() >= self._per_message:
             return
@@ -94,10 +121,12 @@ class FaultSchedule:
             self._depose(self._busiest_writer())
             return
         if kind < 0.45:  # just long enough to lose a few credits, but not the ones after them
-            self._world.lose_queue_leader(self._rng.randrange(PARTITION_COUNT), _BLIP_S)
+            self._world.lose_queue_leader(
+                self._rng.randrange(self._world.slots.partition_count), _BLIP_S
+            )
             return
         process: Process = self._writer()
-        if not appended.stream.startswith("EVT_") or self._rng.random() < 0.3:
+        if not appended.stream.startswith(JOURNAL_STREAM_PREFIX) or self._rng.random() < 0.3:
             process = self._rng.choice(self._world.processes)
         # Let the broker finish first. Sometimes the process still receives the acknowledgement.
         later_s = self._rng.choice((0.0, 0.0, 0.001, 0.02))
@@ -118,11 +147,11 @@ class FaultSchedule:
         self._world.crash_server(self._rng.choice((0.1, 1.0, 4.0)))
 
     def _lose_queue_leader(self) -> None:
-        partition = self._rng.choice(all_partitions(PARTITION_COUNT))
-        self._world.lose_queue_leader(partition, self._length_s(_SPLIT_S))
+        partition = self._rng.choice(all_partitions(self._world.slots.partition_count))
+        self._world.lose_queue_leader(partition, self._length_s(_OUTAGE_S))
 
-    def _split(self) -> None:
-        self._world.split(self._rng.choice(self._world.processes), self._length_s(_SPLIT_S))
+    def _isolate(self) -> None:
+        self._world.isolate(self._rng.choice(self._world.processes), self._length_s(_OUTAGE_S))
 
     def _pause(self) -> None:
         self._world.pause(self._rng.choice(self._world.processes), self._length_s(_PAUSE_S))
@@ -134,7 +163,7 @@ class FaultSchedule:
         if self._rng.random() < 0.8:
             self._world.pause(writer, outage_s)
         else:
-            self._world.split(writer, outage_s)
+            self._world.isolate(writer, outage_s)
         loop = asyncio.get_running_loop()
         loop.call_later(self._rng.random() * outage_s, self._world.start_rival, writer)
 
@@ -152,14 +181,22 @@ class FaultSchedule:
         self._world.jump_clock(self._rng.choice(_JUMP_S))
 
     def _duplicate_frame(self) -> None:
-        partition = self._rng.choice(all_partitions(PARTITION_COUNT))
+        partition = self._rng.choice(all_partitions(self._world.slots.partition_count))
         self._world.duplicate_frame(partition, self._rng)
 
     def _duplicate_steps(self) -> None:
-        self._world.duplicate_steps(self._rng.randrange(PARTITION_COUNT), self._rng)
+        self._world.duplicate_steps(
+            self._rng.randrange(self._world.slots.partition_count), self._rng
+        )
 
     def _damage_file(self) -> None:
         self._world.damage_file(self._rng)
 
     def _length_s(self, lengths: tuple[float, ...]) -> float:
         return self._rng.choice(lengths) * (0.5 + self._rng.random())
+
+
+def _events(appended: Appended) -> Sequence[Event]:
+    """Return the events of a journal's message, unless it is a batch."""
+    frame = decode_events(appended.message.data)
+    return frame.events if isinstance(frame, EventFrame) else ()

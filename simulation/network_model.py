@@ -11,10 +11,9 @@ from typing import Final
 
 from contracts.subjects import is_response_subject, query_subject
 from simulation.cases import frame_fault
-from simulation.processes import PARTITION_COUNT
 
 _CALM_COPY: Final = (0.0,)
-_QUERY_SUBJECTS: Final = tuple(map(query_subject, range(PARTITION_COUNT)))
+_QUERY_PREFIX: Final = query_subject(0).removesuffix("0")
 
 
 class SeededNetworkModel:
@@ -91,7 +90,7 @@ class SeededNetworkModel:
 
     def _count(self, subject: str, fault: str) -> None:
         self._faults[f"push {fault}"] += 1
-        if subject.startswith(_QUERY_SUBJECTS):
+        if subject.startswith(_QUERY_PREFIX):
             self._cases[frame_fault("query", fault)] += 1
         elif is_response_subject(subject):
             self._cases[frame_fault("response", fault)] += 1

@@ -32,9 +32,6 @@ from writer.service.clock import Clock
 from writer.service.leader import Leader
 from writer.service.partition_writer import PartitionWriter
 
-PARTITION_COUNT: Final = 4
-SLOTS: Final = SlotMap(PARTITION_COUNT)
-
 _T = TypeVar("_T")
 
 
@@ -50,6 +47,7 @@ class Process(ABC):
         folder: Path,
         rng: Random,
         *,
+        partition_count: int,
         archive: Archive | None,
         snapshot_events: int = SNAPSHOT_EVENTS_DEFAULT,
         serves: frozenset[int] | None = None,
@@ -62,7 +60,7 @@ class Process(ABC):
         self.connection: MemoryBroker | None = None
         self.on_end: Callable[[Process, Exception | None], None] = lambda _process, _error: None
         self.settings = JournalSettings(
-            partition_count=PARTITION_COUNT,
+            partition_count=partition_count,
             serves=serves,
             data_dir=folder / name,
             snapshot_events=snapshot_events,
@@ -71,7 +69,7 @@ class Process(ABC):
         self.rng = rng
         self._server = server
         self._life: asyncio.Task[None] | None = None
-        self._split_count = 0
+        self._isolations = 0
 
     @property
     def is_alive(self) -> bool:
@@ -82,6 +80,10 @@ class Process(ABC):
     def is_connected(self) -> bool:
         """Return whether the process can reach the server."""
         return self.connection is not None and self.connection.is_connected
+
+    def has(self, partition: int) -> bool:
+        """Return whether the process keeps files of a partition."""
+        return partition in (self.settings.serves or ())
 
     def start(self) -> None:
         """Start the process. Raise InvariantError if its previous incarnation is still running."""
@@ -104,19 +106,19 @@ class Process(ABC):
         self._life.cancel()
         self.gone.set()
 
-    def split(self, arriving: int | None = None) -> None:
+    def isolate(self, arriving: int | None = None) -> None:
         """Disconnect until `heal`. `arriving` messages are still delivered; None means random."""
         assert self.connection is not None
-        self._split_count += 1
-        if self._split_count == 1:
+        self._isolations += 1
+        if self._isolations == 1:
             waiting = len(self.connection.session.up)
             self.connection.cut(self.rng.randint(0, waiting) if arriving is None else arriving)
 
     def heal(self, connection: MemoryBroker) -> None:
         """Restore the connection, unless the process has a new one by now."""
         if connection is self.connection and self.is_alive:
-            self._split_count -= 1
-            if self._split_count == 0:
+            self._isolations -= 1
+            if self._isolations == 0:
                 connection.reconnect()
 
     async def _live(self, connection: MemoryBroker) -> None:
@@ -133,7 +135,7 @@ class Process(ABC):
 
     def forget(self) -> None:
         """Drop the previous incarnation's state immediately, because the checks inspect it."""
-        self._split_count = 0
+        self._isolations = 0
 
     @abstractmethod
     async def serve(self, connection: MemoryBroker) -> None:
@@ -164,6 +166,10 @@ class WriterProcess(Process):
         """Return the partitions' leaders in this process."""
         return [each.leader for each in self.led if each.leader is not None]
 
+    def has(self, partition: int) -> bool:
+        """See Process."""
+        return partition in self.all_partitions
+
     def forget(self) -> None:
         """See Process."""
         super().forget()
@@ -173,12 +179,12 @@ class WriterProcess(Process):
         """Run as writer/bootstrap.py does."""
         writer_id = f"writer-{self.name}-{self.starts}"
         with ExitStack() as stack:
-            await connection.ensure_streams(PARTITION_COUNT)
-            await ensure_slot_map(connection, SLOTS)
+            await connection.ensure_streams(self.settings.partition_count)
+            slots = await ensure_slot_map(connection, SlotMap(self.settings.partition_count))
             writers = make_writers(
                 connection,
                 self.settings,
-                SLOTS,
+                slots,
                 writer_id,
                 stack,
                 led=self.all_partitions,

@@ -5,7 +5,7 @@ import gc
 import logging
 import tempfile
 import traceback
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from hashlib import blake2b
 from pathlib import Path
 from random import Random
@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 from msgspec import Struct
 
 from contracts.partitions import all_partitions
+from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
 from infra.broker.port import BrokerError
 from simulation.audit.auditor import Auditor
@@ -25,11 +26,12 @@ from simulation.checks.responses import Responses
 from simulation.checks.verification import check_verified
 from simulation.clients.batches import BatchClient
 from simulation.clients.commands import Clients
+from simulation.clients.feed import FeedConsumer
 from simulation.clients.watcher import Watcher
 from simulation.clients.workload import Workload
 from simulation.fault_schedule import FaultSchedule
 from simulation.loop import DeadlockError, TimeLimitError, VirtualLoop
-from simulation.processes import PARTITION_COUNT, SLOTS
+from simulation.splits import LINEAGES, Splitter
 from simulation.trace import TraceHandler
 from simulation.world import Appended, World
 
@@ -55,12 +57,18 @@ class Outcome(Struct):
     """Hash of all journals."""
 
 
-def run_seed(seed: int, listener: Callable[[Appended], None] | None = None) -> Outcome:
-    """Run one seed through its final checks. `listener` receives every stored message in order."""
+def run_seed(
+    seed: int, listener: Callable[[Appended], None] | None = None, lineage: Sequence[int] = ()
+) -> Outcome:
+    """Run one seed through its final checks. `listener` receives every stored message in order.
+
+    `lineage` has the wallet's successive numbers of partitions. By default the seed chooses them.
+    """
+    lineage = lineage or Random(f"{seed} lineage").choices([*LINEAGES], [*LINEAGES.values()])[0]
     gc.disable()  # the timing of collections is not deterministic
     try:
         with tempfile.TemporaryDirectory(prefix="ewallet-sim-", dir=_memory_folder()) as folder:
-            return _run(seed, Path(folder), listener)
+            return _run(seed, SlotMap.of(lineage), Path(folder), listener)
     finally:
         gc.enable()
         gc.collect()
@@ -72,11 +80,13 @@ def _memory_folder() -> str | None:
     return str(shm) if shm.is_dir() else None
 
 
-def _run(seed: int, folder: Path, listener: Callable[[Appended], None] | None) -> Outcome:
+def _run(
+    seed: int, slots: SlotMap, folder: Path, listener: Callable[[Appended], None] | None
+) -> Outcome:
     pauses = Random(f"{seed} threads")
     loop = VirtualLoop(_TIME_MAX_S, lambda: pauses.random() * 0.01)
     asyncio.set_event_loop(loop)
-    run = _Run(seed, folder, loop)
+    run = _Run(seed, slots, folder, loop)
     if listener is not None:
         run.listen(listener)
     failure = None
@@ -96,19 +106,24 @@ def _run(seed: int, folder: Path, listener: Callable[[Appended], None] | None) -
 class _Run:
     """The parts of one run."""
 
-    def __init__(self, seed: int, folder: Path, loop: VirtualLoop) -> None:
+    def __init__(self, seed: int, slots: SlotMap, folder: Path, loop: VirtualLoop) -> None:
+        """`slots` is the slot map after the last split."""
         self._seed = seed
+        self._slots = slots
         self._loop = loop
-        self._world = world = World(seed, folder, loop)
+        self._world = world = World(seed, folder, loop, SlotMap(slots.partition_counts[0]))
         self._rng = Random(f"{seed} run")
-        self._workload = workload = Workload(Random(f"{seed} workload"), SLOTS, world.now_ms)
+        self._workload = workload = Workload(Random(f"{seed} workload"), slots, world.now_ms)
         self._fault_schedule = FaultSchedule(world, Random(f"{seed} trouble"))
-        self._auditor = Auditor(SLOTS, world.cases, world.outbox_capacity)
+        self._auditor = Auditor(world.slots, world.cases, world.outbox_capacity)
         self._responses = Responses(self._auditor)
         self._queries = Queries(self._auditor, Random(f"{seed} queries"))
         self._clients = Clients(
             world, workload, self._auditor.books, self._queries, Random(f"{seed} clients")
         )
+        self._splitter = Splitter(world, self._auditor.books, Random(f"{seed} splits"))
+        self._work: list[asyncio.Task[None]] = []
+        """The clients' tasks."""
         self._violated: asyncio.Future[None] = loop.create_future()
         self._handler = TraceHandler(world.trace)
         logging.getLogger().addHandler(self._handler)
@@ -133,27 +148,71 @@ class _Run:
 
     async def _play(self) -> None:
         self._world.start()
-        batches = BatchClient(self._world, self._auditor.books, Random(f"{self._seed} batches"))
+        batches = BatchClient(
+            self._world, self._auditor.books, Random(f"{self._seed} batches"), self._slots
+        )
         changes = Changes(self._auditor.books)
         watcher = Watcher(self._world, changes, Random(f"{self._seed} watcher"))
         count = self._rng.choice((4, 12))
-        working = asyncio.create_task(self._clients.run(count, batches, watcher))
-        await self._fault_schedule.run(self._rng.choice((5.0, 15.0, 40.0)))
-        try:
-            async with asyncio.timeout(_SETTLING_S_MAX):
-                await working
-        except TimeoutError:
-            raise InvariantError(
-                f"{self._clients.waiting} commands or a batch have no outcome {_SETTLING_S_MAX} s "
-                "after the faults"
-            ) from None
+        self._work.append(asyncio.create_task(self._clients.run(count, batches, watcher)))
+        feed = FeedConsumer(self._world, self._auditor.books, Random(f"{self._seed} feed"))
+        counts = self._slots.partition_counts
+        faults_s = max(5.0, self._rng.choice((5.0, 15.0, 40.0)) / len(counts))
+        for done, partition_count in enumerate(counts[1:]):
+            following = self._start(feed.follow())
+            faults = self._start(self._fault_schedule.run(faults_s))
+            share = self._rng.uniform(0.3, 1.3) / (len(counts) - done)
+            splitting = self._start(self._split_after(share, partition_count))
+            await asyncio.wait({faults, splitting}, return_when=asyncio.FIRST_COMPLETED)
+            await self._settle(splitting)
+            faults.cancel()
+            following.cancel()
+        await self._fault_schedule.run(faults_s)
+        await self._settle(asyncio.gather(*self._work))
         await self._reach_cases()
         finish = FinalChecks(
             self._world, self._auditor, self._queries, Random(f"{self._seed} finish")
         )
         await finish.check(changes)
-        check_verified(self._world)
+        if self._slots.former_counts:
+            await feed.finish()
+        await check_verified(self._world)
         self._responses.check_rejected(self._clients.only_rejected)
+
+    async def _settle(self, work: Awaitable[object]) -> None:
+        """Await work that must end soon, because the faults are over."""
+        try:
+            async with asyncio.timeout(_SETTLING_S_MAX):
+                await work
+        except TimeoutError:
+            raise InvariantError(
+                f"{self._clients.waiting} commands, a batch or a split have no outcome "
+                f"{_SETTLING_S_MAX} s after the faults"
+            ) from None
+
+    async def _split_after(self, share: float, partition_count: int) -> None:
+        """Split the wallet once the clients have taken a share of the commands that are left."""
+        left = self._workload.left
+        await self._until_left(left * (1 - share / 2))
+        self._work.append(self._start(self._clients.before_split()))
+        await self._until_left(left * (1 - share))
+        await self._splitter.split(partition_count)
+        self._work.append(self._start(self._clients.after_split()))
+
+    async def _until_left(self, left: float) -> None:
+        while self._workload.left > left:  # noqa: ASYNC110  # so the moment is a random one
+            await asyncio.sleep(0.05 * self._rng.random())
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a task whose failure ends the run."""
+
+        def note_end(task: asyncio.Task[None]) -> None:
+            if not task.cancelled() and (error := task.exception()):
+                self._violate(InvariantError("".join(traceback.format_exception(error))))
+
+        task = asyncio.create_task(work)
+        task.add_done_callback(note_end)
+        return task
 
     async def _reach_cases(self) -> None:
         """Extend the workload until the run has reached every mandatory case."""
@@ -208,7 +267,7 @@ class _Run:
 
     def _journals_hash(self) -> bytes:
         digest = blake2b(digest_size=16)
-        for partition in all_partitions(PARTITION_COUNT):
+        for partition in all_partitions(self._world.slots.partition_count):
             stream = self._world.server.streams.get(journal_stream(partition))
             for message in stream.messages if stream is not None else ():
                 digest.update(b"%d %d %d " % (partition, message.at_ns, len(message.data)))

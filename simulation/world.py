@@ -14,6 +14,7 @@ from typing import Final
 
 from contracts.limits import OUTBOX_TRANSFERS_MAX
 from contracts.partitions import COORDINATOR, all_partitions, with_coordinator
+from contracts.slot_map import SlotMap
 from contracts.subjects import (
     LEASES_STREAM,
     journal_stream,
@@ -33,7 +34,6 @@ from simulation.checks.history import damage
 from simulation.loop import VirtualLoop
 from simulation.network_model import SeededNetworkModel
 from simulation.processes import (
-    PARTITION_COUNT,
     Process,
     ProxyProcess,
     ReaderProcess,
@@ -48,16 +48,8 @@ _MIDDAY_MS: Final = 1_699_963_200_000
 _MIDNIGHTS_MS: Final = (1_700_006_400_000, 1_704_067_200_000, 1_709_251_200_000)
 """The ends of 14 November 2023, 31 December 2023 and 29 February 2024, in UTC."""
 _MIDNIGHTS_SHARE: Final = 0.7
-_LAYOUTS: Final = (
-    ((0, 1, 2, 3, COORDINATOR),),
-    ((0, 1), (2, 3, COORDINATOR)),
-    ((0, 1, 2, 3), (COORDINATOR,)),
-    ((0,), (1,), (2,), (3,), (COORDINATOR,)),
-)
-"""Sets of partitions that share a writer process."""
-_GROUPS: Final = (((0, 1), (2, 3)), ((0, 1, 2), (2, 3)))
-"""What the groups serve in runs whose readers are divided too. They overlap during a move."""
 _GROUPS_SHARE: Final = 0.3
+"""The share of deployments whose readers are divided into groups too."""
 
 _SKEWS_MS: Final = (0, 0, 3, -40, 700, -900, 1_800)
 """How far a writer's clock is ahead of the broker's. None is far enough to keep it from leading."""
@@ -65,10 +57,7 @@ _OUTBOX_CAPACITIES: Final = (2, 24, OUTBOX_TRANSFERS_MAX, OUTBOX_TRANSFERS_MAX)
 """Single transfers fill the smallest, and a batch fills the next one."""
 _WRITERS_EVENTS: Final = (10, 20)
 _READERS_EVENTS: Final = (20, 100)
-_IN_MEMORY: Final = [
-    *(queue_stream(partition) for partition in all_partitions(PARTITION_COUNT)),
-    LEASES_STREAM,
-]
+_LATE_MAX: Final = 3
 
 
 class _WatchedArchive(Archive, frozen=True, kw_only=True):
@@ -80,6 +69,22 @@ class _WatchedArchive(Archive, frozen=True, kw_only=True):
         """See Archive."""
         self.cases[ARCHIVE_READ] += 1
         return super().messages(journal, first)
+
+
+class _Server(MemoryServer):
+    """A server that keeps what its leaderless queues lose, so that it can arrive late instead."""
+
+    def __init__(self, now_ns: Callable[[], int]) -> None:
+        super().__init__(now_ns)
+        self.first_lost: dict[str, list[bytes]] = {}
+        """For the subjects that are watched, the first few messages that no stream accepted."""
+
+    def store(self, subject: str, data: bytes) -> None:
+        """See JetStream."""
+        lost = self.first_lost.get(subject)
+        if lost is not None and len(lost) < _LATE_MAX and self._accepting_stream(subject) is None:
+            lost.append(data)
+        super().store(subject, data)
 
 
 class Appended:
@@ -96,7 +101,7 @@ class Appended:
 class World:
     """The broker and the processes of one run, with methods to inject faults."""
 
-    def __init__(self, seed: int, folder: Path, loop: VirtualLoop) -> None:
+    def __init__(self, seed: int, folder: Path, loop: VirtualLoop, slots: SlotMap) -> None:
         self.now_s: Callable[[], float] = loop.time
         self.faults = Counter[str]()
         self.cases = Counter[str]()
@@ -113,41 +118,56 @@ class World:
         """The sum of the wall clock's forward jumps."""
         # Each label seeds a random stream, so changing one changes what every seed does.
         self.network_model = SeededNetworkModel(Random(f"{seed} weather"), self.faults, self.cases)
-        self.server = MemoryServer(self._now_ns, self.network_model)
-        self.server.on_stored = self._note_stored
         self.is_server_down = False
         self.listeners: list[Callable[[Appended], None]] = []
         """Callbacks that receive every stored message."""
         self._rng = Random(f"{seed} world")
         sizes = Random(f"{seed} snapshots")
         self._snapshot_events = sizes.choice(_WRITERS_EVENTS)
-        reader_events = sizes.choice(_READERS_EVENTS)
+        self._reader_events = sizes.choice(_READERS_EVENTS)
         self.on_violation: Callable[[InvariantError], None] = lambda _violation: None
-        self._archive = self._make_archive(folder, Random(f"{seed} archive"))
-        rng = Random(f"{seed} processes")
-        layout: Sequence[Sequence[int]] = self._rng.choice(_LAYOUTS)
-        groups: Sequence[Sequence[int]] = [range(PARTITION_COUNT)]
-        if (dice := Random(f"{seed} groups")).random() < _GROUPS_SHARE:
-            groups = dice.choice(_GROUPS)
-            layout = [with_coordinator(group) for group in groups]
         self.outbox_capacity = Random(f"{seed} outboxes").choice(_OUTBOX_CAPACITIES)
         self._skews = Random(f"{seed} skews")
+        self._seed = seed
+        self.folder = folder
+        self._stopped: Sequence[Process] = ()
+        self.deploy(self.new_server(), slots)
+
+    def new_server(self) -> _Server:
+        """Return an empty server, which has no delays or faults until it is deployed."""
+        return _Server(self._now_ns)
+
+    def deploy(self, server: _Server, slots: SlotMap) -> None:
+        """Set up processes with empty folders around a server, in the place of any former ones."""
+        self.server, self.slots = server, slots
+        server.network_model, server.on_stored = self.network_model, self._note_stored
+        server.crash((), self.network_model)  # a restart, after which its disks take time
+        seed, folder, count = self._named(str(self._seed)), self.folder, slots.partition_count
+        self.archive = self._make_archive(folder, Random(f"{seed} archive"))
+        rng = Random(f"{seed} processes")
+        layout = self._rng.choice(_layouts(count))
+        groups: Sequence[Sequence[int]] = [range(count)]
+        if (dice := Random(f"{seed} groups")).random() < _GROUPS_SHARE and count > 1:
+            groups = dice.choice(_groupings(count))
+            layout = [with_coordinator(group) for group in groups]
         self._pairs = [self._pair(number, led, folder, rng) for number, led in enumerate(layout)]
         self.writers = [writer for pair in self._pairs for writer in pair]
         self.readers = [
             ReaderProcess(
-                f"r{number}",
-                self.server,
+                self._named(f"r{number}"),
+                server,
                 folder,
                 rng,
-                archive=self._archive,
-                snapshot_events=reader_events,
+                partition_count=count,
+                archive=self.archive,
+                snapshot_events=self._reader_events,
                 serves=frozenset(groups[number // 2]),
             )
             for number in range(2 * len(groups))
         ]
         self.proxies = [
-            ProxyProcess(name, self.server, folder, rng, archive=None) for name in ("p0", "p1")
+            ProxyProcess(name, server, folder, rng, partition_count=count, archive=None)
+            for name in map(self._named, ("p0", "p1"))
         ]
         self._wanted: list[Process] = [
             *(present for present, _ in self._pairs),
@@ -185,11 +205,22 @@ class World:
 
     def start(self) -> None:
         """Start every process that should be running."""
+        self._stopped = ()
+        for process in self._wanted:
+            self._start(process)
+
+    def keep_down(self, processes: Sequence[Process]) -> None:
+        """Crash these processes and keep them down until `start`. All others should run."""
+        self._stopped = processes
+        for process in processes:
+            self.crash(process)
         for process in self._wanted:
             self._start(process)
 
     def start_rival(self, old: WriterProcess) -> None:
         """Start the other writer of a pair, while `old` may still be running."""
+        if old not in self.writers:  # the wallet was split meanwhile
+            return
         rival = self._other(old)
         if not rival.is_alive:
             if rival not in self._wanted:
@@ -214,8 +245,9 @@ class World:
         self.trace.record(f"crash of the server, for {down_s:.3f} s")
         self.is_server_down = True
         for process in self.alive:
-            process.split(arriving=0)
-        self.server.crash(_IN_MEMORY, self.network_model)
+            process.isolate(arriving=0)
+        queues = map(queue_stream, all_partitions(self.slots.partition_count))
+        self.server.crash([*queues, LEASES_STREAM], self.network_model)
         asyncio.get_running_loop().call_later(down_s, self._start_server)
 
     def lose_queue_leader(self, partition: int, for_s: float) -> None:
@@ -227,13 +259,24 @@ class World:
             leaderless.add(stream)
             asyncio.get_running_loop().call_later(for_s, leaderless.discard, stream)
 
-    def split(self, process: Process, for_s: float) -> None:
+    def delay_steps(self, partition: int, for_s: float) -> None:
+        """Leave a queue without a leader, and keep its first steps back until `release_steps`."""
+        self.server.first_lost[step_subject(partition)] = []
+        self.lose_queue_leader(partition, for_s)
+
+    def release_steps(self, partition: int) -> None:
+        """Queue the steps that `delay_steps` has kept back."""
+        for data in self.server.first_lost.pop(step_subject(partition), ()):
+            self.trace.record(f"late steps in {queue_stream(partition)}")
+            self.server.publish(step_subject(partition), data)
+
+    def isolate(self, process: Process, for_s: float) -> None:
         """Isolate a process from the broker for `for_s`."""
         connection = process.connection
         if process.is_alive and connection is not None:
             self.faults[f"{process.role} isolated"] += 1
             self.trace.record(f"isolation of {process.name}, for {for_s:.3f} s")
-            process.split()
+            process.isolate()
             asyncio.get_running_loop().call_later(for_s, process.heal, connection)
 
     def pause(self, process: Process, for_s: float) -> None:
@@ -284,9 +327,13 @@ class World:
 
     # --- internals ---
 
+    def _named(self, name: str) -> str:
+        """Return a name that nothing had before the latest split."""
+        return f"{name}-of-{self.slots.partition_count}" if self.slots.former_counts else name
+
     def _make_archive(self, folder: Path, rng: Random) -> Archive:
         """Return an archive with tiny parts, so that archiving happens often."""
-        folders = folder / "archive-1", folder / "archive-2"
+        folders = folder / self._named("archive-1"), folder / self._named("archive-2")
         for copy in folders:
             copy.mkdir()
         self._archive_folder = folders[0]
@@ -307,7 +354,7 @@ class World:
             self.trace.record(f"{file.relative_to(folder.parent)} is {how}")
 
     def _start(self, process: Process) -> None:
-        if not process.is_alive and process in self._wanted:
+        if not process.is_alive and process in self._wanted and process not in self._stopped:
             self.trace.record(f"start of {process.name}")
             try:
                 process.start()
@@ -315,7 +362,7 @@ class World:
                 self.on_violation(violation)
                 return
             if self.is_server_down:
-                process.split(arriving=0)
+                process.isolate(arriving=0)
 
     def _start_later(self, process: Process) -> None:
         delay_s = 0.05 if self.network_model.is_over else self._rng.choice((0.02, 0.3, 2.0))
@@ -352,11 +399,12 @@ class World:
         """Return two processes that can lead the same partitions."""
         first, second = (
             WriterProcess(
-                f"w{number}{letter}",
+                self._named(f"w{number}{letter}"),
                 self.server,
                 folder,
                 rng,
-                archive=self._archive,
+                partition_count=self.slots.partition_count,
+                archive=self.archive,
                 snapshot_events=self._snapshot_events,
             )
             for letter in "ab"
@@ -385,13 +433,34 @@ class World:
     def _note_stored(self, stream: Stream, message: StoredMessage) -> None:
         if not stream.subjects:
             return  # keys and leases move no money
-        appended = Appended(stream.name, message, self.now_s())
         for writer in self.writers:
             for leader in writer.leaders:
                 if journal_stream(leader.partition) == stream.name:
                     _note_old_ids(leader.machine.rules.outcomes, self.cases)
+        self.announce(stream.name, message)
+
+    def announce(self, stream: str, message: StoredMessage) -> None:
+        """Pass a stored message to the listeners."""
+        appended = Appended(stream, message, self.now_s())
         for listener in self.listeners:
             listener(appended)
+
+
+def _layouts(partition_count: int) -> list[list[Sequence[int]]]:
+    """Return ways to divide the partitions among writer processes."""
+    partitions, half = range(partition_count), partition_count // 2
+    return [
+        [(*partitions, COORDINATOR)],
+        [partitions[: half or 1], (*partitions[half or 1 :], COORDINATOR)],
+        [partitions, (COORDINATOR,)],
+        [(each,) for each in all_partitions(partition_count)],
+    ]
+
+
+def _groupings(partition_count: int) -> list[list[Sequence[int]]]:
+    """Return what two groups may serve. They overlap during a move."""
+    partitions, half = range(partition_count), partition_count // 2
+    return [[partitions[:half], partitions[half:]], [partitions[: half + 1], partitions[half:]]]
 
 
 def _note_death(writer: WriterProcess, cases: Counter[str]) -> None:

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from contracts.assets import Asset
 from contracts.coordination import Coordination
+from contracts.limits import PARTITION_COUNT_MAX
 from contracts.messages.batches import TransferBatch, transfers_of
 from contracts.messages.commands import (
     Caller,
@@ -44,6 +45,7 @@ from contracts.messages.events import (
     HoldPlaced,
     HoldVoided,
     OutboxSettled,
+    PartitionSplit,
     SharePosted,
     ShareReleased,
     ShareReserved,
@@ -85,6 +87,7 @@ from simulation.audit.lifecycles import CONFIRMS
 from simulation.audit.outboxes import Outboxes
 from simulation.audit.phantoms import Phantoms
 from simulation.audit.records import Account, AccountSettings, Content, hold_name
+from simulation.audit.splits import Splits
 from simulation.audit.transactions import Transactions
 from simulation.cases import (
     COLUMNS_RECEIVED,
@@ -100,6 +103,8 @@ from simulation.cases import (
 )
 from simulation.world import Appended
 
+_BY_STREAM: Final = {journal_stream(each): each for each in all_partitions(PARTITION_COUNT_MAX)}
+_BY_QUEUE: Final = {queue_stream(each): each for each in all_partitions(PARTITION_COUNT_MAX)}
 _EFFECTS: Final = (
     TransferCompleted,
     TransferSent,
@@ -114,7 +119,7 @@ class Auditor:
     """Consumes every stored message. Raises InvariantError on a violation."""
 
     def __init__(self, slots: SlotMap, cases: Counter[str], outbox_capacity: int) -> None:
-        self.books = Books(cases)
+        self.books = Books(slots, cases)
         self.cases = cases
         self.journals = {
             partition: Journal(partition) for partition in all_partitions(slots.partition_count)
@@ -126,16 +131,14 @@ class Auditor:
         self.effective: set[Command] = set()
         """The commands that have started a transfer, moved money or changed an account."""
         self.phantoms = Phantoms(self.books, cases)
-        self._slots = slots
         coordinations = Coordinations(self.books, cases)
-        self._branches = Branches(self.books, coordinations, self.phantoms, slots, cases)
-        self._outboxes = Outboxes(self.books, self._branches, self.journals, slots, cases)
+        self._branches = Branches(self.books, coordinations, self.phantoms, cases)
+        self._outboxes = Outboxes(self.books, self._branches, self.journals, cases)
         self._outboxes.capacity = outbox_capacity
         self._commands: dict[tuple[str, int], Command] = {}
-        self._by_stream = {journal_stream(partition): partition for partition in self.journals}
-        self._by_queue = {queue_stream(partition): partition for partition in self.journals}
+        self._splits = Splits(self.books, self._outboxes, self.journals, cases)
         self._holds = Holds(self.books, self.phantoms, cases)
-        self._transactions = Transactions(self.books, self.phantoms, slots, cases)
+        self._transactions = Transactions(self.books, self.phantoms, cases)
         self._deciders: dict[type, Callable[[Any, Event, Position], None]] = {
             DefineAsset: self._definition,
             OpenAccount: self._opening,
@@ -149,6 +152,7 @@ class Auditor:
         """By the type of a command, the check of the event that it causes."""
         self._appliers: dict[type, Callable[[Any, Position], None]] = {
             EpochOpened: self._epoch_opened,
+            PartitionSplit: self._splits.recorded,
             ShareReserved: self._transactions.reserved,
             SharePosted: self._transactions.posted,
             ShareReleased: self._transactions.released,
@@ -171,11 +175,11 @@ class Auditor:
 
     def take(self, appended: Appended) -> None:
         """Check a message that a stream has stored."""
-        partition = self._by_stream.get(appended.stream)
+        partition = _BY_STREAM.get(appended.stream)
         if partition is not None:
-            self._take_frame(self.journals[partition], appended)
+            self._take_frame(self.journals.get(partition) or self._fork(partition), appended)
             return
-        partition = self._by_queue[appended.stream]
+        partition = _BY_QUEUE[appended.stream]
         if appended.message.subject == step_subject(partition):
             for step in STEP_FRAME.decode(appended.message.data).steps:
                 self._note_step(partition, step)
@@ -185,6 +189,15 @@ class Auditor:
             for number, command in enumerate(commands, frame.first_number):
                 self._commands[frame.sender_id, number] = command
                 self._note_debits(command)
+
+    def _fork(self, partition: int) -> Journal:
+        """Begin a new partition's journal as a copy of its parent's."""
+        counts = self.books.slots.partition_counts
+        parent = self.journals[partition % counts[-2 if self._splits.due else -1]]
+        for sequence in range(1, parent.sequence + 1):
+            self.stored_at_s[partition, sequence] = self.stored_at_s[parent.partition, sequence]
+        self.journals[partition] = parent.fork(partition)
+        return self.journals[partition]
 
     def _note_debits(self, command: Command) -> None:
         if isinstance(command, TransferCommand):
@@ -212,6 +225,9 @@ class Auditor:
         data = appended.message.data
         stored = decode_events(data)
         frame = stored if isinstance(stored, EventFrame) else stored.expanded()
+        if self._splits.due:
+            is_split = [*map(type, frame.events)] == [PartitionSplit] and journal.accepts(frame)
+            check(is_split, f"partitions {self._splits.due} have not recorded the split")
         if not journal.accepts(frame):
             self.cases[STALE_FRAME] += 1
             return
@@ -227,7 +243,10 @@ class Auditor:
                 position = Position(
                     journal.partition, sequence, source.at_ms, source.sender_id, number
                 )
-                self._take_event(*next(events), position)
+                event, caller = next(events)
+                self._take_event(event, caller, position)
+                if self.books.former_slots:
+                    self._splits.count_cases(event, position, is_batch=stored is not frame)
                 self.stored_at_s[journal.partition, sequence] = appended.at_s
         self._outboxes.frame_ended()
         journal.advance(frame, data)
@@ -264,7 +283,7 @@ class Auditor:
         command = self._commands.get((position.sender_id, position.number))
         if command is None:
             raise InvariantError("no command caused this event")
-        owner = self._slots.partition_of(command.routing_account_id)
+        owner = self.books.partition_of(command.routing_account_id)
         check(owner == position.partition, "the command was decided by another partition")
         self._deciders[type(command)](command, event, position)
 
@@ -391,12 +410,8 @@ class Auditor:
         for account_id in account_ids:
             self.books.check_unlocked(account_id, "decided")
 
-    def partition_of(self, account_id: str) -> int:
-        """Return the partition of an account."""
-        return self._slots.partition_of(account_id)
-
     def _is_here(self, content: Content) -> bool:
-        of = self._slots.partition_of
+        of = self.books.partition_of
         return of(content[0]) == of(content[1])
 
 

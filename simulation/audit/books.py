@@ -14,6 +14,7 @@ from contracts.messages.commands import AccountStatus, Caller, ChangeAccount
 from contracts.messages.events import Event
 from contracts.messages.queries import HoldStatus
 from contracts.rejections import Rejection
+from contracts.slot_map import SlotMap
 from simulation.audit.lifecycles import MAY_COME_BACK, PROMISED, SPENT, Effect
 from simulation.audit.records import (
     SHORTFALLS,
@@ -60,8 +61,11 @@ _WHY_CLOSED: Final = {
 class Books:
     """All accounts, transfers, transactions and holds."""
 
-    def __init__(self, cases: Counter[str]) -> None:
+    def __init__(self, slots: SlotMap, cases: Counter[str]) -> None:
         self._cases = cases
+        self.slots = slots
+        self.former_slots: list[tuple[int, SlotMap]] = []
+        """The time of each split, with the slot map before it."""
         self.accounts: dict[str, Account] = {}
         self.transfers: dict[IdempotencyKey, Transfer] = {}
         self.transactions: dict[IdempotencyKey, Transaction] = {}
@@ -76,6 +80,29 @@ class Books:
         self.posted_minor: defaultdict[str, int] = defaultdict(int)
         self.in_transit_minor: defaultdict[str, int] = defaultdict(int)
         self.outcomes = Counter[str]()
+
+    def partition_of(self, account_id: str) -> int:
+        """Return the partition of an account."""
+        return self.slots.partition_of(account_id)
+
+    def partition_at(self, account_id: str, at_ms: int) -> int:
+        """Return the partition that an account had at a timestamp."""
+        former = (slots for split_ms, slots in self.former_slots if at_ms < split_ms)
+        return next(former, self.slots).partition_of(account_id)
+
+    def has_left_since(self, account_id: str, at_ms: int) -> bool:
+        """Return whether a split after a timestamp has given an account to a fork."""
+        return self.partition_at(account_id, at_ms) != self.partition_of(account_id)
+
+    def in_flight(self) -> str | None:
+        """Describe a payment that has no outcome or an open branch, or return None."""
+        for transfer in self.transfers.values():
+            if transfer.is_open or transfer.ending is None:
+                return f"{transfer.key} is unfinished ({transfer.payer}, {transfer.payee})"
+        for transaction in self.transactions.values():
+            if transaction.ending is None:
+                return f"{transaction} is unfinished"
+        return None
 
     def move(self, account_id: str, effect: Effect, transfer: Transfer, line: Line) -> None:
         """Change an account's amounts, and keep a line if the posted balance changes."""

@@ -11,7 +11,6 @@ from typing import Any
 from contracts.coordination import COORDINATION_NAMES, CREDIT_STEPS, Coordination, Step
 from contracts.messages.events import StepRejected, StepTaken, TransferFinished
 from contracts.rejections import Rejection
-from contracts.slot_map import SlotMap
 from simulation.audit.books import Books, InvariantError, check
 from simulation.audit.coordinator import Coordinations
 from simulation.audit.journals import Position
@@ -41,13 +40,11 @@ class Branches:
         books: Books,
         coordinations: Coordinations,
         phantoms: Phantoms,
-        slots: SlotMap,
         cases: Counter[str],
     ) -> None:
         self._books = books
         self._coordinations = coordinations
         self._phantoms = phantoms
-        self._slots = slots
         self._cases = cases
 
     # --- begin and end ---
@@ -134,7 +131,7 @@ class Branches:
         """Record the end of the payer's branch, and with it of the transfer."""
         transfer = self._started_transfer(event.from_account_id, event.transaction_id, event.step)
         check(transfer.ending is None, f"{transfer.key} ends twice")
-        owner = self._slots.partition_of(transfer.content[0])
+        owner = self._books.partition_of(transfer.content[0])
         check(owner == position.partition, "it ended outside the payer's partition")
         if event.step in FIRST_STEPS:
             self._check_rejection(transfer, event.step, event.reason, position)
@@ -178,7 +175,7 @@ class Branches:
         check(transfer.content == content_of(event), "the step's content differs")
         payer_id, payee_id = transfer.content[:2]
         account_id = payee_id if event.step in CREDIT_STEPS else payer_id
-        owner = self._slots.partition_of(account_id)
+        owner = self._books.partition_of(account_id)
         check(owner == position.partition, "a step of another partition's account")
         self._coordinations.check_step(transfer, event.step)
         return transfer

@@ -149,6 +149,8 @@ class Holds:
         if hold is None:
             raise InvariantError("a hold expired that was never placed")
         check(hold.is_due(position.at_ms), f"{hold.command} expired early")
+        owner = self._books.partition_of(event.account_id)
+        check(owner == position.partition, "a hold expired where its account no longer is")
         self._release(hold, event, HoldStatus.EXPIRED, position)
 
     def _release(self, hold: Hold, event: Event, status: HoldStatus, position: Position) -> None:

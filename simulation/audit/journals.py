@@ -1,5 +1,7 @@
 """The auditor's independent implementation of the hash-chain fencing rule."""
 
+from copy import deepcopy
+
 from contracts.chain import genesis
 from contracts.messages.events import EpochOpened
 from contracts.messages.frames import EventFrame, frame_hash
@@ -32,6 +34,12 @@ class Journal:
         self.fingerprint_key: bytes | None = None
         self.hash_at: dict[int, bytes] = {0: self.hash}
         """Last sequence of a frame to the frame's hash."""
+
+    def fork(self, partition: int) -> "Journal":
+        """Return a copy for a new partition."""
+        fork = deepcopy(self)
+        fork.partition = partition
+        return fork
 
     def accepts(self, frame: EventFrame) -> bool:
         """Return whether the frame extends the chain in hash, sequence, epoch and time."""

@@ -16,7 +16,6 @@ from contracts.messages.events import (
     TransferReturned,
     TransferSent,
 )
-from contracts.slot_map import SlotMap
 from simulation.audit.books import Books, check
 from simulation.audit.branches import Branches, content_of
 from simulation.audit.journals import Journal, Position
@@ -63,13 +62,11 @@ class Outboxes:
         books: Books,
         branches: Branches,
         journals: dict[int, Journal],
-        slots: SlotMap,
         cases: Counter[str],
     ) -> None:
         self._books = books
         self._branches = branches
         self._journals = journals
-        self._slots = slots
         self._cases = cases
         self.by_route = defaultdict[tuple[int, int], Outbox](Outbox)
         """By sender and receiver."""
@@ -79,7 +76,7 @@ class Outboxes:
 
     def expected_debit(self, content: Content) -> TransferSent:
         """Return the event of a debit that passes all checks: it takes the next offset."""
-        sender, receiver = map(self._slots.partition_of, content[:2])
+        sender, receiver = map(self._books.partition_of, content[:2])
         offset = len(self.by_route[sender, receiver].sent)
         return TransferSent(*content[:5], receiver, offset, content[5])
 

@@ -31,7 +31,6 @@ from contracts.messages.events import (
 )
 from contracts.messages.queries import HoldStatus
 from contracts.rejections import Rejection
-from contracts.slot_map import SlotMap
 from simulation import cases
 from simulation.audit.books import Books, InvariantError, check, compare
 from simulation.audit.faults import Fault, payee_faults, payer_faults
@@ -55,12 +54,9 @@ from simulation.audit.refunds import check_allowance
 class Transactions:
     """Tracks every partition's share of every transaction."""
 
-    def __init__(
-        self, books: Books, phantoms: Phantoms, slots: SlotMap, reached: Counter[str]
-    ) -> None:
+    def __init__(self, books: Books, phantoms: Phantoms, reached: Counter[str]) -> None:
         self._books = books
         self._phantoms = phantoms
-        self._slots = slots
         self._cases = reached
 
     # --- the request ---
@@ -83,7 +79,7 @@ class Transactions:
             self._reduce(transaction, event, position)
         for transfer in command.transfers:
             for account_id in (transfer.from_account_id, transfer.to_account_id):
-                partition = self._slots.partition_of(account_id)
+                partition = self._books.partition_of(account_id)
                 transaction.shares.setdefault(partition, Share()).account_ids.add(account_id)
         self._books.claims[key] = Claim(transaction, position.sequence)
         match event:

@@ -18,7 +18,6 @@ from simulation.checks.changes import Changes
 from simulation.checks.history import check_history
 from simulation.checks.queries import Queries
 from simulation.checks.states import state_of
-from simulation.processes import SLOTS
 from simulation.world import World
 from writer.core.machine import Machine
 from writer.core.partition import Partition
@@ -60,7 +59,7 @@ class FinalChecks:
             for partition in sorted(writer.all_partitions):
                 folder = history_folder(writer.settings.data_dir, partition, "writer")
                 journal = self._world.server.streams[journal_stream(partition)]
-                check_history(folder, journal, partition, SLOTS)
+                check_history(folder, journal, partition, self._world.slots)
         self._check_high_water_marks()
         await self._check_readers(self._gateway())
         await self._until(changes.lagging, _READY_S_MAX)
@@ -78,12 +77,8 @@ class FinalChecks:
 
     def _in_progress(self) -> str | None:
         """Describe what is unfinished, reserved or locked. All of it resolves unaided."""
-        for transfer in self._books.transfers.values():
-            if transfer.is_open or transfer.ending is None:
-                return f"{transfer.key} is unfinished ({transfer.payer}, {transfer.payee})"
-        for transaction in self._books.transactions.values():
-            if transaction.ending is None:
-                return f"{transaction} is unfinished"
+        if payment := self._books.in_flight():
+            return payment
         held = Counter[str]()
         for (account_id, _), hold in self._books.holds.items():
             if hold.status is HoldStatus.OPEN:
@@ -152,7 +147,7 @@ class FinalChecks:
         """Check that a replay of the whole journal gives the live machine's state."""
         for leader in self._leaders():
             partition, machine = leader.partition, leader.machine
-            replayed = Machine(partition, SLOTS)
+            replayed = Machine(partition, self._world.slots)
             for message in self._world.server.streams[journal_stream(partition)].messages:
                 replayed.replay(message.data)
             check(replayed.tip == machine.tip, f"partition {partition}: the tips differ")
@@ -166,9 +161,17 @@ class FinalChecks:
     def _check_accounts(self, partition: int, rules: Partition) -> None:
         """Check that the writer's accounts match the books."""
         accounts = rules.accounts
-        of = self._auditor.partition_of
+        of = self._books.partition_of
         known = {account_id for account_id in self._books.accounts if of(account_id) == partition}
         check(known == set(accounts.numbers), f"partition {partition} has other accounts")
+        for account_id, number in accounts.departed.items():
+            left = accounts.posted_minor[number], accounts.held_minor[number]
+            check(not any(left), f"{account_id} has left {left} in partition {partition}")
+        holds = {key for key, hold in self._books.holds.items() if hold.status is HoldStatus.OPEN}
+        check(
+            set(rules.layer.holds.open) == {key for key in holds if key[0] in known},
+            f"partition {partition} has other open holds",
+        )
         for account_id, number in accounts.numbers.items():
             account = self._books.accounts[account_id]
             books = (account.posted_minor, account.held_minor)
@@ -215,7 +218,7 @@ class FinalChecks:
         """Check that the readers agree with the books once they have caught up."""
         rng, books = self._rng, self._books
         for account_id in books.accounts:
-            tip = self._auditor.journals[self._auditor.partition_of(account_id)].sequence
+            tip = self._auditor.journals[self._books.partition_of(account_id)].sequence
             now = AccountQuery(account_id)
             await self._queries.account(gateway, now)
             then = AccountQuery(account_id, at_sequence=rng.randint(1, tip))

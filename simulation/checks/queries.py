@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec.structs import astuple, replace
 
-from contracts.coordination import Coordination
+from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.messages.commands import Period, Refund
@@ -103,10 +103,11 @@ class Queries:
             self._past.append((query, response))
 
     async def past(self, gateway: Gateway) -> None:
-        """Check that earlier point-in-time queries still return the same responses."""
+        """Check that earlier point-in-time queries still return the same, except the partition."""
         for query, then in self._past:
             now = await self._query(gateway, query)
-            check(now == then, f"{query} first returned {then}, and now {now}")
+            moved = replace(then, partition=self._books.partition_of(query.account_id))
+            check(now == moved, f"{query} first returned {then}, and now {now}")
         for at_ms, totals in self._cuts:
             self._check_totals(at_ms, totals)
 
@@ -157,7 +158,7 @@ class Queries:
         """Return the sequence that the response must reflect if the query is sent now."""
         if query.at_ms is not None or query.at_sequence is not None:
             return 0
-        return self._auditor.journals[self._auditor.partition_of(query.account_id)].sequence
+        return self._auditor.journals[self._books.partition_of(query.account_id)].sequence
 
     def _check_account(self, query: AccountQuery, response: Response, committed: int) -> None:
         account_id = query.account_id
@@ -250,8 +251,9 @@ class Queries:
         response = await self._query(gateway, TransferQuery(payer_id, transaction_id))
         ending = transfer.ending
         assert ending is not None
+        partition = self._books.partition_of(payer_id)
         expected = TransferResponse(
-            partition=self._auditor.partition_of(payer_id),
+            partition=partition,
             sequence=ending.sequence,
             at_ms=ending.at_ms,
             to_account_id=payee_id,
@@ -261,7 +263,10 @@ class Queries:
             balance_minor=ending.balance_minor,
             coordination=ending.coordination,
             is_finished=True,
-            steps=_records(transfer.payer_steps),
+            steps=[  # an outbox's credit keeps the number that its receiver had then
+                _record(each, each.partition if each.step is Step.CREDIT else partition)
+                for each in transfer.payer_steps
+            ],
             memo=memo,
             from_account_id=payer_id,
             transaction_id=transaction_id,
@@ -280,7 +285,7 @@ class Queries:
         assert ending is not None
         first, terms = command.transfers[0], command.terms
         expected = TransferResponse(
-            partition=transaction.driver,
+            partition=self._books.partition_of(command.from_account_id),
             sequence=ending.sequence,
             at_ms=ending.at_ms,
             to_account_id=first.to_account_id,
@@ -372,7 +377,7 @@ class Queries:
         command = hold.command
         captor = hold.claimant if hold.status is HoldStatus.CAPTURED else None
         return HoldResponse(
-            partition=self._auditor.partition_of(command.account_id),
+            partition=self._books.partition_of(command.account_id),
             sequence=hold.sequence,
             at_ms=hold.at_ms,
             account_id=command.account_id,
@@ -395,7 +400,9 @@ class Queries:
         payer_id, payee_id, _, _, transaction_id, _ = transfer.content
         response = await self._query(gateway, CreditStepsQuery(payee_id, payer_id, transaction_id))
         assert isinstance(response, CreditStepsResponse)
-        expected = _records(transfer.payee_steps)
+        expected = [
+            _record(each, self._books.partition_of(payee_id)) for each in transfer.payee_steps
+        ]
         context = f"the payee's steps of {transfer.key} returned {response.steps}"
         check(response.steps == expected, f"{context}, not {expected}")
 
@@ -420,8 +427,5 @@ def _is_unavailable(response: Response) -> bool:
     return isinstance(response, NotFound) and response.missing is Missing.JOURNAL_END
 
 
-def _records(steps: list[AuditedStep]) -> list[StepRecord]:
-    return [
-        StepRecord(taken.step, taken.partition, taken.sequence, taken.at_ms, taken.reason)
-        for taken in steps
-    ]
+def _record(taken: AuditedStep, partition: int) -> StepRecord:
+    return StepRecord(taken.step, partition, taken.sequence, taken.at_ms, taken.reason)

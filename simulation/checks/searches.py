@@ -107,7 +107,7 @@ class Searches:
         books, payments = self._auditor.books, []
         for key, transfer in books.transfers.items():
             if ending := transfer.ending:
-                partition = self._auditor.partition_of(key[0])
+                partition = books.partition_at(key[0], ending.at_ms)
                 rank = Rank(ending.at_ms, partition, ending.sequence)
                 if transfer.coordination is Coordination.CHOREOGRAPHY:
                     rank = Rank(transfer.started_at_ms, partition, transfer.started_sequence)

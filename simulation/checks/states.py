@@ -6,7 +6,7 @@ derived from events is excluded.
 
 from array import array
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from enum import Enum
 from typing import Any, Final
@@ -33,7 +33,8 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
         "due_ms",
         "_earliest_ms",  # a lower bound
         "_overdue_captures",
-        "_transfers_max",  # a setting
+        "_transfers_max",  # settings
+        "_outbox_capacity",
         "ticks",  # time since the last progress
         "_overdue",  # what the coordinator's ticks have found
         "of_key",  # hashers and caches derived from the fingerprint key
@@ -55,6 +56,11 @@ _SHARED_PARTS: Final = frozenset(
     | {"_checks", "_refunds", "_holds", "_branches"}
 )
 """References between the parts of a partition, which are compared once."""
+
+_SPECIAL: Final[dict[str, Callable[[Any], Any]]] = {
+    "claims": sorted,  # by key: an outbox's entry would be repeated for each of its transfers
+    "departed": lambda numbers: sorted(numbers.items()),  # the order has no meaning
+}
 
 
 def state_of(obj: Any) -> Any:
@@ -80,8 +86,7 @@ def state_of(obj: Any) -> Any:
 
 def _fields_of(obj: Any) -> list[tuple[str, Any]]:
     return [
-        # Claims are compared by key: an outbox's entry would be repeated for each of its transfers.
-        (name, sorted(obj.claims) if name == "claims" else state_of(getattr(obj, name)))
+        (name, _SPECIAL.get(name, state_of)(getattr(obj, name)))
         for name in _names(obj)
         if name not in _NOT_DERIVED_FROM_EVENTS and name not in _SHARED_PARTS
     ]

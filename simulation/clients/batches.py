@@ -22,6 +22,7 @@ from contracts.messages.commands import (
     SpendingLimit,
     Transfer,
 )
+from contracts.slot_map import SlotMap
 from proxy.gateway.batch_split import BATCH_FRAME_TRANSFERS_MIN
 from proxy.requests.columns import columns_of
 from proxy.responses.outcomes import PENDING
@@ -29,7 +30,7 @@ from simulation.audit.books import Books, InvariantError, check
 from simulation.cases import BATCH_RETRIED
 from simulation.clients.memos import random_memo
 from simulation.clients.workload import id_in
-from simulation.processes import PARTITION_COUNT, SLOTS, unless_gone
+from simulation.processes import unless_gone
 from simulation.world import World
 
 _WAITS_MS: Final = (300, 1_500, 10_000)
@@ -39,16 +40,18 @@ _PAYROLL_LIMIT_MINOR: Final = 1_000_000
 class BatchClient:
     """Sends batches through any proxy, and retries each until all of its outcomes are known."""
 
-    def __init__(self, world: World, books: Books, rng: Random) -> None:
+    def __init__(self, world: World, books: Books, rng: Random, slots: SlotMap) -> None:
+        """`slots` is the wallet's last slot map."""
+        self._counts = slots.partition_counts
         self._world = world
         self._books = books
         self._rng = rng
         self._numbers = count(1)
-        home, away, third = rng.sample(range(PARTITION_COUNT), 3)
-        self._employer = id_in(SLOTS, home, "employer")
-        self._shop = id_in(SLOTS, home, "shop")
-        self._staff = [id_in(SLOTS, away, "clerk"), id_in(SLOTS, third, "driver")]
-        self._nobody = id_in(SLOTS, away, "unknown")
+        home, away, third = rng.sample(range(slots.partition_count), 3)
+        self._employer = id_in(slots, home, "employer")
+        self._shop = id_in(slots, home, "shop")
+        self._staff = [id_in(slots, away, "clerk"), id_in(slots, third, "driver")]
+        self._nobody = id_in(slots, away, "unknown")
         self._overdrafts = dict.fromkeys([self._shop, *self._staff], 0)
         self._overdrafts[self._employer] = _PAYROLL_LIMIT_MINOR
         self._limits = dict.fromkeys(self._overdrafts, NO_LIMITS)
@@ -71,10 +74,13 @@ class BatchClient:
         ]
 
     async def run(self) -> None:
-        """Send a few batches. Report a wrong outcome as a violation."""
+        """Send two batches, with a split between them. Report a wrong outcome as a violation."""
         kinds = [self._chain, self._payroll, self._spree]
+        completes: dict[Transfer, bool] = {}
         try:
             for kind in self._rng.sample(kinds, 2):
+                if completes and len(self._counts) > 1:
+                    await self._await_split(completes)
                 await asyncio.sleep(2 * self._rng.random())
                 memos = [random_memo(self._rng) for _ in range(self._rng.choice((0, 8)))]
                 lines = cycle(memos or [""])
@@ -84,9 +90,18 @@ class BatchClient:
                     )
                     for payer, payee, amount in kind()
                 ]
-                await self._settle({transfer: self._serial(transfer) for transfer in transfers})
+                completes = {transfer: self._serial(transfer) for transfer in transfers}
+                await self._settle(completes)
         except InvariantError as violation:
             self._world.on_violation(violation)
+
+    async def _await_split(self, completes: dict[Transfer, bool]) -> None:
+        """Wait for one of the splits, and sometimes send the last batch again."""
+        partition_count = self._rng.choice(self._counts[1:])
+        while self._world.slots.partition_count < partition_count:  # noqa: ASYNC110
+            await asyncio.sleep(0.5)
+        if self._rng.random() < 0.3:
+            await self._settle(completes)
 
     # --- batches, as (payer, payee, amount) ---
 

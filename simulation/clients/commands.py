@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from contracts.messages.commands import ChangeAccount, Command, Transfer
-from contracts.messages.queries import AccountQuery, AccountResponse
+from contracts.messages.queries import AccountQuery, AccountResponse, HoldStatus
 from contracts.messages.results import Result
 from contracts.rejections import KEY_NOT_CONSUMED, PROVISIONAL
 from proxy.gateway.batch_split import BATCH_FRAME_TRANSFERS_MIN
@@ -81,6 +81,20 @@ class Clients:
                 clients.create_task(self._settle(hold))
             for _ in range(count):
                 clients.create_task(self.work())
+
+    async def before_split(self) -> None:
+        """Place holds that will outlast a split."""
+        await asyncio.gather(*map(self._send, self._workload.lasting_holds()))
+
+    async def after_split(self) -> None:
+        """Retry, refund and close some of what happened before a split."""
+        books = self._books
+        holds = [each.command for each in books.holds.values() if each.status is HoldStatus.OPEN]
+        lasting = [each for each in holds if not each.expires_at_ms]
+        paid = {
+            key for key, each in books.transfers.items() if each.ending and not each.ending.reason
+        }
+        await asyncio.gather(*map(self._send, self._workload.revisits(lasting, paid)))
 
     async def work(self) -> None:
         """Send commands one at a time until the workload is exhausted."""

@@ -321,7 +321,8 @@ class Marketplace:
         return LinkedTransfer(payer, payee, amount_minor, "USD", self._rng.choice(REFERENCES))
 
     def _some_partitions(self) -> list[int]:
-        return self._rng.sample(self._partitions, self._rng.choice((1, 2, 2, 4)))
+        number = min(self._rng.choice((1, 2, 2, 4)), len(self._partitions))
+        return self._rng.sample(self._partitions, number)
 
     def _account(self, partitions: list[int]) -> str:
         return self._ids[self._rng.choice(partitions), self._rng.choice(_BUSY)]

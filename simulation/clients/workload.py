@@ -7,9 +7,11 @@ hold another currency, some amounts are at the limits, and all four commit proto
 In most runs clients are authenticated: some accounts have an owner, and other callers try to debit
 them. Some have a maximum balance or a spending limit. Occasionally an account's owner, limits,
 status or metadata change. `marketplace` adds transactions, refunds and holds on the same accounts.
+
+Accounts are placed by the wallet's last slot map, so each split separates some that have traded.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator, Sequence
 from itertools import count
 from random import Random
 from string import digits
@@ -18,6 +20,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination
+from contracts.identifiers import IdempotencyKey
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.memos import memo_of
 from contracts.messages.commands import (
@@ -123,13 +126,42 @@ class Workload:
         partitions = self._rng.sample(self._partitions, 2)
         return [self._ids[at, kind] for at in partitions for kind in ("issuer", "a", "b")]
 
+    @property
+    def left(self) -> int:
+        """The number of commands that clients have yet to take."""
+        return self._left + self._marketplace_left
+
+    def lasting_holds(self) -> list[ClientCommand]:
+        """Return two holds to place before a split. One may expire soon after it."""
+        rng = self._rng
+        holds = [
+            PlaceHold(self._ids[at, "issuer"], f"l{next(self._numbers)}", 7, expires_at_ms)
+            for expires_at_ms in (0, self._now_ms() + 6_000)
+            for at in [rng.choice(self._partitions)]
+        ]
+        self._spend(len(holds))
+        return [*map(self._signed, holds)]
+
+    def revisits(
+        self, holds: Sequence[PlaceHold], paid: Container[IdempotencyKey]
+    ) -> list[ClientCommand]:
+        """Return commands that depend on the time before a split, given its holds and payments."""
+        rng, marketplace = self._rng, self._marketplace
+        sent = [each for each in self._sent if (each.from_account_id, each.transaction_id) in paid]
+        commands: list[ClientCommand] = [*rng.sample(self._sent, min(len(self._sent), 2))]
+        commands += marketplace.closers(rng.choice(holds)) if holds else []
+        commands += marketplace.refunds(rng.choice(sent)) if sent else []
+        commands.append(OpenAccount(self._ids[rng.choice(self._partitions), "nobody"], "USD", 0))
+        self._spend(len(commands))
+        return [*map(self._signed, commands)]
+
     def add(self, transfers: int) -> None:
         """Extend the workload by `transfers` commands."""
         self._left += transfers
 
     def take(self) -> Iterator[ClientCommand]:
         """Yield commands for one client. All clients draw from the same budget."""
-        while (total := self._left + self._marketplace_left) > 0:
+        while (total := self.left) > 0:
             if self._rng.randrange(total) < self._left:
                 self._left -= 1
                 yield self._signed(self._next())

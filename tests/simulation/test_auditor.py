@@ -8,6 +8,7 @@ from typing import Any, Final
 import pytest
 from msgspec.structs import replace
 
+from contracts.chain import Tip
 from contracts.limits import OUTBOX_TRANSFERS_MAX
 from contracts.messages.commands import Force, UpTo
 from contracts.messages.events import (
@@ -18,6 +19,7 @@ from contracts.messages.events import (
     HoldRejected,
     HoldVoided,
     HoldVoidRejected,
+    PartitionSplit,
     SharePosted,
     ShareReleased,
     ShareReserved,
@@ -31,18 +33,21 @@ from contracts.messages.events import (
 from contracts.messages.frames import EVENT_FRAME, EventFrame, decode_events
 from contracts.partitions import all_partitions
 from contracts.rejections import Rejection
+from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
+from ewallet.backup.split import split_frame
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import InvariantError
 from simulation.audit.branches import content_of
-from simulation.processes import PARTITION_COUNT, SLOTS
 from simulation.run import run_seed
+from simulation.splits import UNSPLIT
 from simulation.world import Appended
 
 # One process runs them all, because they share the runs that `stored` caches.
 pytestmark = [pytest.mark.simulation, pytest.mark.xdist_group("auditor")]
 
-JOURNALS: Final = {journal_stream(each): each for each in all_partitions(PARTITION_COUNT)}
+SLOTS: Final = SlotMap.of(UNSPLIT)
+JOURNALS: Final = {journal_stream(each): each for each in all_partitions(SLOTS.partition_count)}
 SEEDS: Final = (23, 12, 16, *range(1, 12))
 """Each test uses the first that has its event, so few are ever run."""
 SHORT: Final = Rejection.INSUFFICIENT_FUNDS
@@ -211,6 +216,20 @@ def test_the_auditor_objects_to_a_wrong_event(forger: Forger, objection: str) ->
         auditor.take(forged)
 
 
+def test_the_auditor_objects_to_a_split_with_a_payment_in_flight() -> None:
+    auditor = Auditor(SLOTS, Counter(), OUTBOX_TRANSFERS_MAX)
+    for appended in stored(SEEDS[0]):
+        auditor.take(appended)
+        if auditor.books.in_flight():
+            break
+    parent = auditor.journals[3]
+    tip = Tip(parent.sequence, parent.hash, parent.epoch, parent.at_ms)
+    frame = split_frame(PartitionSplit(7, (4, 8)), tip, parent.at_ms + 60_000)
+    message = replace(appended.message, data=frame.data)
+    with pytest.raises(InvariantError, match=r"a split while .* is unfinished"):
+        auditor.take(Appended(journal_stream(7), message, appended.at_s))
+
+
 def head(
     event: TransactionBegun | TransactionRejected | SharePosted | ShareReleased,
 ) -> tuple[str, Any]:
@@ -224,7 +243,7 @@ def driver(event: ShareReserved | SharePosted | ShareReleased) -> int:
 @cache
 def stored(seed: int) -> list[Appended]:
     messages: list[Appended] = []
-    assert run_seed(seed, messages.append).failure is None
+    assert run_seed(seed, messages.append, UNSPLIT).failure is None
     return messages
 
 

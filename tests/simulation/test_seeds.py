@@ -20,8 +20,8 @@ from contracts.partitions import COORDINATOR, all_partitions
 from contracts.subjects import journal_stream
 from simulation.__main__ import run_seeds
 from simulation.cases import REQUIRED
-from simulation.processes import PARTITION_COUNT
 from simulation.run import run_seed
+from simulation.splits import UNSPLIT
 from simulation.world import Appended
 from tests.ewallet.backup.backup_world import by_partition, chained, check_recovers, restored, until
 
@@ -38,7 +38,10 @@ FOUND_BUGS: Final = {
     7_441: "a clock jump expired a fence, so a new leader paid a transfer that had been rejected",
     20_237: "a former owner could retry a hold that an earlier owner had placed",
 }
-"""Regression seeds, with the bug that each one found. Add every seed that fails."""
+"""Regression seeds, with the bug that each one found. Add every seed that fails without a split.
+
+They run on four partitions, as they did then. A seed that needs its split goes into the next list.
+"""
 
 REACH_ALL_CASES: Final = (42_049, 42_075, 42_209, 43_009, 43_021, 43_064)
 """Seeds that together reach every hard case.
@@ -48,6 +51,7 @@ reaches it: `run_seed(seed).cases` counts the cases of a seed. A few seeds take
 another course on Python 3.13 than on 3.11, so check both.
 """
 
+PARTITION_COUNT: Final = UNSPLIT[0]
 STREAMS: Final = {
     journal_stream(partition): partition for partition in all_partitions(PARTITION_COUNT)
 }
@@ -85,7 +89,7 @@ def _written(seed: int) -> list[tuple[int, bytes]]:
         if appended.stream in STREAMS:
             written.append((STREAMS[appended.stream], appended.message.data))
 
-    outcome = run_seed(seed, note)
+    outcome = run_seed(seed, note, UNSPLIT)
     assert outcome.failure is None, "\n".join(outcome.trace)
     return written
 

@@ -1,0 +1,113 @@
+"""Splits the wallet in the middle of a run, along the path that `ewallet split` takes.
+
+All processes crash, the journals and the archive are backed up together with the split, and the
+backup is restored into a new server. Clients keep their pending requests and their cursors.
+"""
+
+import asyncio
+import shutil
+from collections.abc import Sequence
+from random import Random
+from typing import Final
+
+from contracts.partitions import COORDINATOR, all_partitions
+from contracts.slot_map import SlotMap
+from contracts.subjects import journal_stream
+from ewallet.backup.backup import take_backup
+from ewallet.backup.cut import WalletHistory
+from ewallet.backup.file import Backup, BackupWriter, Header
+from ewallet.backup.restore import restore_into
+from ewallet.backup.split import PaymentsInFlightError, SplitHistory
+from infra.storage.partition_store import history_folder
+from simulation.audit.books import Books
+from simulation.cases import HISTORY_COPIED, SPLIT_REJECTED
+from simulation.processes import Process
+from simulation.world import World
+
+UNSPLIT: Final = (4,)
+LINEAGES: Final = {UNSPLIT: 35, (1, 4): 14, (2, 4): 28, (1, 2, 4): 15, (1, 3): 5, (2, 6): 3}
+"""The numbers of partitions that a wallet has in the course of a run, and their share of runs."""
+
+_ABRUPT_SHARE: Final = 0.3
+"""The share of splits that are first tried without stopping the traffic."""
+_COPIED_SHARE: Final = 0.6
+
+
+class Splitter:
+    """The operator who splits a wallet."""
+
+    def __init__(self, world: World, books: Books, rng: Random) -> None:
+        self._world = world
+        self._books = books
+        self._rng = rng
+
+    async def split(self, partition_count: int) -> None:
+        """Stop the wallet until it can be split, and start it with more partitions."""
+        world = self._world
+        slots = SlotMap(partition_count, world.slots.partition_counts)
+        if self._rng.random() >= _ABRUPT_SHARE:
+            await self._drain()
+        while (backup := await self._stop_and_back_up(slots)) is None:
+            await self._drain()
+        world.server.on_stored = None
+        lengths, former = self._lengths(), world.processes
+        server = world.new_server()
+        broker = server.connect()
+        await restore_into(broker, backup)
+        await broker.close()
+        world.trace.record(f"split into {partition_count} partitions")
+        world.deploy(server, slots)
+        if self._rng.random() < _COPIED_SHARE:
+            self._copy_histories(former, lengths)
+        for stream in map(journal_stream, reversed(range(partition_count))):
+            world.announce(stream, server.streams[stream].messages[-1])
+        world.start()
+
+    async def _drain(self) -> None:
+        """Take no more requests, and wait until all payments seem to have ended."""
+        self._world.keep_down(self._world.proxies)
+        await asyncio.sleep(self._rng.choice((0.0, 0.1, 2.0)))
+        while self._books.in_flight():  # noqa: ASYNC110  # as an operator polls the status
+            await asyncio.sleep(0.2 * self._rng.random())
+
+    async def _stop_and_back_up(self, slots: SlotMap) -> Backup | None:
+        """Return the backup of the split wallet, or None if it has to run again first."""
+        world, path = self._world, self._world.folder / "split.backup"
+        world.keep_down(world.processes)
+        await asyncio.sleep(0.1)
+        lengths, broker = self._lengths(), world.server.connect()
+        broker.archive = world.archive
+        stopped = WalletHistory(broker, world.slots.partition_count, close_timeout_s=None)
+        try:
+            with path.open("wb") as file:
+                sink = BackupWriter(file, Header("2026-01-01T00:00:00Z", slots.partition_count))
+                await take_backup(SplitHistory(stopped, slots, world.now_ms), sink)
+        except PaymentsInFlightError:
+            world.trace.record("no split: payments are in flight")
+            world.cases[SPLIT_REJECTED] += 1
+            return None
+        finally:
+            await broker.close()
+        # The last appends of a crashed writer may have been delayed.
+        return Backup(path) if lengths == self._lengths() else None
+
+    def _lengths(self) -> dict[int, int]:
+        """Return the number of messages in each journal."""
+        streams, count = self._world.server.streams, self._world.slots.partition_count
+        return {each: len(streams[journal_stream(each)].messages) for each in all_partitions(count)}
+
+    def _copy_histories(self, former: Sequence[Process], former_lengths: dict[int, int]) -> None:
+        """Give processes the files of the parents whose stream sequences are unchanged."""
+        world = self._world
+        for partition, length in self._lengths().items():
+            is_split = partition != COORDINATOR
+            parent = partition % world.slots.former_counts[-1] if is_split else partition
+            if length != former_lengths[parent] + is_split:  # the backup has left out messages
+                continue
+            for process in (each for each in world.processes if each.has(partition)):
+                role = process.role
+                folders = [history_folder(each.settings.data_dir, parent, role) for each in former]
+                if folders := [each for each in folders if each.exists()]:
+                    copy = history_folder(process.settings.data_dir, partition, role)
+                    shutil.copytree(self._rng.choice(folders), copy)
+                    world.cases[HISTORY_COPIED] += partition != parent
