@@ -76,7 +76,7 @@ def publisher_of(
     """Return the publisher for events that a partition has already projected."""
 
     def drives(key: IdempotencyKey) -> bool:
-        # Not by the slot map, which readers can't read: nothing checks their EWALLET_PARTITIONS.
+        # Not by the slot map, which readers can't read: EWALLET_PARTITIONS alone doesn't give it.
         if directory.account(key[0]) is not None:
             return True
         # Only the driver records a transaction, even one whose first payer was never opened.

@@ -70,6 +70,7 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
         "restoreFrom": "s3://bucket/backups/one",
         "podLabels": {"team": "payments"},
     },
+    "split": {"run": "nats", "split": {"partitions": 8, "url": "s3://bucket/split.backup"}},
     "one S3 secret": {
         "s3": {"existingSecret": "s3"},
         "backup": {"overdueHours": 180},
@@ -158,6 +159,8 @@ def test_every_object_matches_the_schema_of_kubernetes(tmp_path: Path) -> None:
         ({"archive": {"keep": "90d"}}, "needs archive.url"),
         ({"archive": {"url": "/mnt/a"}}, "archive"),
         ({"restoreFrom": "s3://bucket/one"}, "needs run=nats"),
+        ({"split": {"partitions": 8, "url": "s3://bucket/one"}}, "A split needs"),
+        ({"split": {"partitions": 8}, "run": "nats"}, "A split needs"),
         ({"monitoring": {"serviceMonitor": {"enabled": True}}}, "needs keySecret"),
         ({"extraEnv": [{"name": "EWALLET_AUTH", "value": "0"}]}, "which the chart sets itself"),
         ({"podLabels": {"app.kubernetes.io/component": "x"}}, "selects its pods"),

@@ -28,6 +28,12 @@ run: all
 # A backup to restore into a new, empty wallet: s3://bucket/prefix/file. It needs `run: nats`.
 restoreFrom: ""
 
+# Writes a backup of this wallet with more partitions to `url` (s3://bucket/prefix/file), from which
+# you restore a new release. It needs `run: nats`. See docs/operate/split.md.
+split:
+  partitions: 0
+  url: ""
+
 auth:
   # Require an API key or a token. Without it, every pod in the cluster can move money.
   enabled: true

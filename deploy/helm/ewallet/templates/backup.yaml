@@ -16,8 +16,17 @@ spec:
       {{- end }}
       {{- include "ewallet.job" $part | nindent 6 }}
 {{- end }}
+{{- $jobs := list }}
 {{- with .Values.restoreFrom }}
-{{- $part := dict "root" $ "component" "restore" "args" (list "restore" "--replicas" (include "ewallet.replicationFactor" $) .) }}
+{{- $jobs = append $jobs (list "restore" "--replicas" (include "ewallet.replicationFactor" $) .) }}
+{{- end }}
+{{- with .Values.split }}
+{{- if .url }}
+{{- $jobs = append $jobs (list "split" "--partitions" (toString (int .partitions)) "--output" .url) }}
+{{- end }}
+{{- end }}
+{{- range $jobs }}
+{{- $part := dict "root" $ "component" (first .) "args" . }}
 ---
 apiVersion: batch/v1
 kind: Job

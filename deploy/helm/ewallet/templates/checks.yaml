@@ -58,6 +58,11 @@
 {{- if and $values.restoreFrom (ne $values.run "nats") }}
   {{- fail "restoreFrom needs run=nats, because a restore needs empty servers. Remove both when it has finished." }}
 {{- end }}
+{{- with $values.split }}
+  {{- if and (or .partitions .url) (not (and .partitions .url (eq $values.run "nats"))) }}
+    {{- fail "A split needs split.partitions, split.url and run=nats. See docs/operate/split.md." }}
+  {{- end }}
+{{- end }}
 {{- with $values.monitoring.serviceMonitor }}
   {{- if and .enabled $values.auth.enabled (not .keySecret) }}
     {{- fail "monitoring.serviceMonitor needs keySecret, a secret with an API key that has the scope `monitor`." }}
