@@ -43,6 +43,7 @@ def test_a_wallet_is_split_twice_despite_a_full_disk_and_a_kill(
         client.place_hold(ANN, "order", "7.00")
         cursor = client.events("now")["cursor"]
         client.transfer(ANN, BOB, "1.00", "USD", "before")
+    (checkpoint := tmp_path / "checkpoint").write_text(ewallet("checkpoint", *on_wallet))
     estimate = run("split", "--partitions", 2, "--dry-run", *on_wallet)
     assert (estimate.returncode, folder.partitions) == (0, 1)
     assert "50% of those between random accounts will cross" in estimate.stderr
@@ -69,6 +70,8 @@ def test_a_wallet_is_split_twice_despite_a_full_disk_and_a_kill(
             (2, "8.00"),
         ]
         assert _paid_after(client, cursor) == ["before", "capture", "refund"]
+    verified = stack.verify("--checkpoint", checkpoint)
+    assert verified.returncode == 0, verified.stdout + verified.stderr
 
 
 def _client(stack: Stack, key: str) -> WalletClient:
