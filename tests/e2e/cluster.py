@@ -7,6 +7,7 @@ import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from copy import copy
 from itertools import chain, cycle
 from pathlib import Path
 from typing import Any, Final
@@ -51,6 +52,7 @@ COMMAND_S_MAX: Final = 60.0
 
 _READY: Final = """
 import json
+import os
 import time
 from urllib.request import ProxyHandler, build_opener
 
@@ -65,7 +67,7 @@ def is_ready():
         get(f"http://{each}:8080/readyz")
     status = get("http://127.0.0.1:8080/wallet/status")
     led = [*status["partitions"], *status["coordinators"]]
-    return len(led) == 5 and all(
+    return len(led) == int(os.environ["EWALLET_PARTITIONS"]) + 1 and all(
         each["writer"] and each["standbys"] and len(each.get("readers", "ab")) == 2 for each in led
     )
 
@@ -88,6 +90,7 @@ class Cluster:
 
     def __init__(self, project: str) -> None:
         self.project = project
+        self.partition_count = 4
         with socket.socket() as probe:
             probe.bind(("127.0.0.1", 0))
             self.port: int = probe.getsockname()[1]
@@ -342,10 +345,29 @@ class Cluster:
 
     def backup(self, file: Path) -> None:
         """Take a backup while it runs."""
-        take = ("exec", "-T", "writer-1", "ewallet", "backup", "-")
+        self._compose_into(file, "exec", "-T", "writer-1", "ewallet", "backup", "-")
+
+    def split(self, partition_count: int, file: Path) -> None:
+        """Continue as a new project with more partitions, as docs/operate/split.md describes."""
+        self._compose("stop", "entry", "proxy-1", "proxy-2")
+        self._compose("stop", "writer-1", "writer-2", "reader-1", "reader-2")
+        command = ("split", "--partitions", str(partition_count), "--output", "-")
+        self._compose_into(file, "run", "--rm", "-T", "writer-1", *command)
+        self.down()
+        old = copy(self)
+        self.project, self._helper = f"{old.project}-{partition_count}", ""
+        self.partition_count = partition_count
+        try:
+            self.up(*NATS)
+            self.restore(file)
+            self.up()
+        finally:
+            old.down(forget=True)
+
+    def _compose_into(self, file: Path, *arguments: str) -> None:
         with file.open("xb") as target:
             done = subprocess.run(
-                ["docker", "compose", *take],
+                ["docker", "compose", *arguments],
                 cwd=REPOSITORY,
                 env=os.environ | self._settings,
                 stdout=target,
@@ -375,7 +397,7 @@ class Cluster:
         return {
             "EWALLET_PORT": str(self.port),
             "EWALLET_TAG": TAG,
-            "EWALLET_PARTITIONS": "4",
+            "EWALLET_PARTITIONS": str(self.partition_count),
             "EWALLET_COORDINATION_CHOICES": "choreography,orchestration,tcc,2pc",
             "COMPOSE_FILE": ":".join(FILES),
             "COMPOSE_PROJECT_NAME": self.project,

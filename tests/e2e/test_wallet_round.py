@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.server]
 
 PROTOCOLS = ("choreography", "orchestration", "tcc", "2pc")
 PAYEES = [f"round-{number}" for number in range(8)]
-"""Accounts in four partitions, some of them with the issuer."""
+"""Accounts in four partitions, before and after a split; some of them with the treasury."""
 ENTRY_S_MAX = 60.0
 """Hang guard."""
 
@@ -31,14 +31,14 @@ async def test_money_goes_round_within_and_across_partitions(
 ) -> None:
     wallet = f"{cluster.url}/wallet"
     bank = await put(
-        session, f"{wallet}/accounts/issuer", {"currency": "USD", "overdraft_limit": "1000.00"}
+        session, f"{wallet}/accounts/treasury", {"currency": "USD", "overdraft_limit": "1000.00"}
     )
     crossed = set()
     for number, payee in enumerate(PAYEES):
         opened = await put(session, f"{wallet}/accounts/{payee}", {"currency": "USD"})
         protocol = PROTOCOLS[number % len(PROTOCOLS)]
         body = {
-            "from_account_id": "issuer",
+            "from_account_id": "treasury",
             "to_account_id": payee,
             "amount": "10.50",
             "currency": "USD",
@@ -54,12 +54,12 @@ async def test_money_goes_round_within_and_across_partitions(
         assert used == (protocol if is_across else "none")
         crossed.add(is_across)
         line = await first_entry(session, cluster.url, payee, opened["sequence"])
-        assert (line["amount"], line["counterparty_id"]) == ("10.50", "issuer")
+        assert (line["amount"], line["counterparty_id"]) == ("10.50", "treasury")
         seen = f"{wallet}/accounts/{payee}?min_sequence={line['sequence']}"
         assert (await get(session, seen))["balance"] == "10.50"
     assert crossed == {True, False}
     paid = reply["sequence"]
-    shown = await get(session, f"{wallet}/accounts/issuer?min_sequence={paid}")
+    shown = await get(session, f"{wallet}/accounts/treasury?min_sequence={paid}")
     assert shown["balance"] == f"-{10.50 * len(PAYEES):.2f}"
 
 

@@ -5,11 +5,12 @@ import random
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
 import aiohttp
 
+from contracts.slot_map import SlotMap
 from tests.e2e.clients.costs import Cost, IdempotencyKey
 from tests.e2e.clients.history import History, Interval, Outcome, Read, Transfer
 from tests.system.bank import ACCOUNTS, OUTCOME_STATUSES, RETRY_S, Bank, minor
@@ -252,6 +253,22 @@ class PacedBank(Bank):
         read = Read(account, at, shown["partition"], shown["sequence"], balance_minor, demanded)
         self.history.reads.append(read)
         self._learn(read.partition, read.sequence)
+
+    def follow_split(self, slots: SlotMap) -> None:
+        """Move all that was recorded to the accounts' new partitions, which inherit sequences."""
+        old_count = slots.former_counts[-1]
+        for name, transfer in self.history.transfers.items():
+            if transfer.reported and transfer.reported.partition >= 0:
+                partition = slots.partition_of(name[0])
+                transfer.reported = replace(transfer.reported, partition=partition)
+        for (payer, _), response in self.reported.items():
+            if "partition" in response:
+                response["partition"] = slots.partition_of(payer)
+        self.history.reads = [
+            replace(each, partition=slots.partition_of(each.account)) for each in self.history.reads
+        ]
+        self.partitions = {each: slots.partition_of(each) for each in self.partitions}
+        self.known = {n: self.known.get(n % old_count, 0) for n in range(slots.partition_count)}
 
     def _learn(self, partition: int, sequence: int) -> None:
         self.known[partition] = max(self.known.get(partition, 0), sequence)
