@@ -118,7 +118,7 @@ async def _split_embedded(
             await _show_plan(partition_count, servers, folder)
         return
     lock = await _lock_stopped(folder)  # which finishes or deletes an interrupted split
-    if not is_due:
+    if not (is_due and _is_due(folder.partitions, partition_count)):  # another split may have won
         return
     binary = find_nats_server(nats_server)
     check_version(binary)
