@@ -27,7 +27,13 @@ from ewallet.cli.operator.connection import connected, marks_folder, nats_option
 from ewallet.cli.operator.history import PathOrS3, checked_backup, shown_progress
 from ewallet.cli.options import setting
 from ewallet.cli.tables import counted
-from ewallet.embedded.data_folder import DataFolder, finish_split, is_locked, lock_folder
+from ewallet.embedded.data_folder import (
+    DataFolder,
+    finish_split,
+    is_locked,
+    lock_folder,
+    open_data_folder,
+)
 from ewallet.embedded.split_draft import new_draft, share_history
 from ewallet.nats.binary import check_version, find_nats_server
 from infra.broker.nats.broker import NatsBroker
@@ -117,6 +123,7 @@ async def _split_embedded(
         if is_due:
             await _show_plan(partition_count, servers, folder)
         return
+    open_data_folder(folder.root)  # its logs may have been deleted
     lock = await _lock_stopped(folder)  # which finishes or deletes an interrupted split
     if not (is_due and _is_due(folder.partitions, partition_count)):  # another split may have won
         return

@@ -1,0 +1,115 @@
+"""The present version takes over a data folder and a backup that release 1.0 wrote."""
+
+import json
+import re
+import tarfile
+from collections.abc import Collection, Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+
+from ewallet_client import RejectedError, WalletClient
+from ewallet_client.types import RefundOf
+from tests.system.bank import STALL_S_MAX
+from tests.system.commands import ewallet
+from tests.system.embedded_stack import Stack
+from tests.system.releases.record import FOLDER, PAIRS, Exchange, exchange
+
+pytestmark = pytest.mark.server
+
+_PRESENT_STATE: Final = re.compile(r"/accounts/\w+(/entries\?.*)?")
+"""The paths whose responses say where the journal ends, which every start moves."""
+
+
+@pytest.fixture
+def release(tmp_path: Path) -> Path:
+    """Return a folder with a copy of the recording."""
+    with tarfile.open(FOLDER / "1.0.0.tar.xz") as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
+        archive.extractall(tmp_path)  # noqa: S202
+    return tmp_path
+
+
+@pytest.fixture
+def old_wallet(release: Path) -> Iterator[Stack]:
+    stack = Stack(release / "data", EWALLET_AUTH="1")
+    yield stack
+    stack.end()
+
+
+def like(old: Any, new: Any, ignored: Collection[str] = ()) -> Any:
+    """Return `new` without the fields that `old` lacks, and with its values of the ignored ones."""
+    if isinstance(old, dict):
+        return {
+            name: each if name in ignored else like(each, new[name], ignored)
+            for name, each in old.items()
+        }
+    if isinstance(old, list) and len(old) == len(new):
+        return [like(*pair, ignored) for pair in zip(old, new, strict=True)]
+    return new
+
+
+def check_responses(url: str, recorded: dict[str, Any], ignored: Collection[str]) -> None:
+    """Repeat every payment and read. A payment that moved money again would change the reads."""
+    for old in map(Exchange._make, recorded["payments"] + recorded["reads"]):
+        new = exchange(url, recorded["key"], old.method, old.path, old.body)
+        assert new.status == old.status, new
+        if _PRESENT_STATE.fullmatch(old.path):
+            assert new.response["sequence"] > old.response.pop("sequence")
+            old.response.pop("as_of", None)
+        assert like(old.response, new.response, ignored) == old.response, old.path
+
+
+def check_new_payments(client: WalletClient, recorded: dict[str, Any]) -> None:
+    """Capture the old holds, refund the old payments, and read on from the old cursor."""
+    for payer, payee in PAIRS:
+        client.transfer(payer, payee, "5.00", "USD", "new-capture", hold_id="open")
+        assert client.account(payer)["held"] == "0.00"
+        (found,) = client.iter_transfers(reference=f"Order of {payer}")
+        original: RefundOf = {"from_account_id": payer, "transaction_id": found["transaction_id"]}
+        client.transfer(payee, payer, "10.00", "USD", "new-refund", refund_of=original)
+        with pytest.raises(RejectedError, match="refund_exceeded"):
+            client.transfer(payee, payer, "0.01", "USD", "another-refund", refund_of=original)
+    page = client.events(recorded["cursor"], limit=500)
+    events: list[Any] = page["events"]
+    while page["has_more"]:
+        page = client.events(page["cursor"], limit=500)
+        events += page["events"]
+    by_id = {each["id"]: each for each in events}
+    assert len(by_id) == len(events)
+    for old in recorded["events"]:
+        if (old["type"], old["kind"]) == ("transfer_started", "capture"):
+            old["coordination"] = "tcc"  # 1.0 left it null, contrary to its documentation
+        assert like(old, by_id.pop(old["id"])) == old
+    completed = [each for each in by_id.values() if each["type"].endswith("_completed")]
+    names = sorted(each["transaction_id"] for each in completed)
+    assert names == len(PAIRS) * ["new-capture"] + len(PAIRS) * ["new-refund"]
+
+
+def check_wallet(stack: Stack, release: Path, partitions: int, ignored: Collection[str]) -> None:
+    recorded = json.loads((release / "responses.json").read_text())
+    check_responses(stack.start().url, recorded, ignored)
+    with WalletClient(stack.url, key=recorded["key"], timeout_s=STALL_S_MAX) as client:
+        assert len({client.account(payer)["partition"] for payer, _ in PAIRS}) == partitions
+        check_new_payments(client, recorded)
+    verified = stack.verify("--checkpoint", release / "checkpoint")
+    assert verified.returncode == 0, verified.stdout
+
+
+def test_clients_of_an_upgraded_wallet_continue_where_they_were(
+    old_wallet: Stack, release: Path
+) -> None:
+    check_wallet(old_wallet, release, partitions=2, ignored=())
+
+
+def test_a_wallet_is_split_without_being_upgraded_first(old_wallet: Stack, release: Path) -> None:
+    ewallet("split", "--partitions", 4, "--data-dir", old_wallet.data)
+    naming_partitions = "partition", "to_partition", "sequences"
+    check_wallet(old_wallet, release, partitions=4, ignored=naming_partitions)
+
+
+def test_an_old_backup_is_restored_and_verified(release: Path, stack: Stack) -> None:
+    ewallet("restore", release / "backup", "--data-dir", stack.data)
+    verified = stack.verify("--checkpoint", release / "checkpoint")
+    assert verified.returncode == 0, verified.stdout
