@@ -1,4 +1,4 @@
-"""`python -m bench.document`: write the latest measurements into docs/benchmarks.md and the README.
+"""`python -m bench.document`: write the latest measurements into the documents.
 
 Only the text between the markers is replaced, and the plots are redrawn.
 """
@@ -40,6 +40,7 @@ from bench.reports.scale import (
     scale_rows,
 )
 from bench.reports.sharding import COSTS_HEAD, TARGETS_HEAD, cost_row, target_rows
+from bench.reports.split import SPLIT_HEAD, Split, split_rows
 from bench.rig.costs import Cost
 from bench.settings import BenchError, read_settings, take_no_arguments
 
@@ -47,7 +48,8 @@ DOCUMENT = Path("docs/benchmarks.md")
 README = Path("README.md")
 IMAGES = Path("docs/images")
 HEADLINE: Final = "headline"
-"""The marker in the README. All others are in DOCUMENT."""
+ELSEWHERE: Final = {HEADLINE: README, "split": Path("docs/operate/split.md")}
+"""The file of each marker that is not in DOCUMENT."""
 HEADLINE_WORKLOADS: Final = (
     *("mix", "mix-segments", "balance", "history", "hold"),
     *("transfer", "purchase", "json", "arrow"),
@@ -58,13 +60,13 @@ def main() -> int:
     """Return the exit status: 1 when there is no measurement or a marker is missing."""
     take_no_arguments(__doc__)
     try:
-        files = {path: path.read_text() for path in (DOCUMENT, README)}
+        files = {path: path.read_text() for path in (DOCUMENT, *ELSEWHERE.values())}
         measured = newest_of_each_kind(read_settings().results)
         for name, document in measured.items():
             kind = KINDS[name]
             summaries = [kind.summary(**each) for each in document["summaries"]]
             for marker, content in kind.texts(run_line(document), summaries).items():
-                path = README if marker == HEADLINE else DOCUMENT
+                path = ELSEWHERE.get(marker, DOCUMENT)
                 files[path] = replaced(files[path], marker, content)
             for picture, draw in kind.pictures.items():
                 files[IMAGES / f"{picture}.svg"] = draw(summaries)
@@ -73,7 +75,7 @@ def main() -> int:
         return 1
     for path, content in files.items():
         path.write_text(content)
-    print(f"Written: {DOCUMENT} and {README}, with {', '.join(measured)}")
+    print(f"Written: the results of {', '.join(measured)}")
     return 0
 
 
@@ -126,6 +128,10 @@ def _past(run: str, summaries: Sequence[Trial]) -> dict[str, str]:
 
 def _statements(_run: str, summaries: Sequence[Statements]) -> dict[str, str]:
     return {"statements": markdown(STATEMENTS_HEAD, map(statements_row, summaries))}
+
+
+def _split(run: str, summaries: Sequence[Split]) -> dict[str, str]:
+    return {"split": f"{run}\n\n{markdown(SPLIT_HEAD, split_rows(summaries))}"}
 
 
 class Kind(NamedTuple):
@@ -185,6 +191,7 @@ KINDS: Final = {
     "coordination": Kind(Summary, _coordination, {"coordination": protocols_plot}),
     "past": Kind(Trial, _past, {"past": past_plot}),
     "statements": Kind(Statements, _statements, {}),
+    "split": Kind(Split, _split, {}),
 }
 """The kinds of measurement, keyed by the name of their result files."""
 

@@ -19,6 +19,8 @@ ROLES = ("nats-server", "writer", "reader", "proxy", "up")
 PROGRAM = Path(sys.executable).with_name("ewallet")
 SCOPES = ("read", "transfer", "open", "issue", "monitor")
 LOG = "ewallet.log"
+READY_SECONDS_MAX = 600
+"""A start may have to replay a long history."""
 _MEMBER = re.compile(r"(?m)^(?:writer|reader)(\.\S+)? +process (\d+)")
 _MONITOR = re.compile(r"(?m)^NATS .* monitoring (http://\S+)$")
 
@@ -49,8 +51,10 @@ def wallet(
         **settings,
     }
     command: list[str | Path] = [program or PROGRAM, "up"]
-    log = folder / LOG
-    with started(command, log=log, ready=r"(?m)^ready\b", environment=environment) as pid:
+    log, ready = folder / LOG, r"(?m)^ready\b"
+    with started(
+        command, log=log, ready=ready, ready_seconds=READY_SECONDS_MAX, environment=environment
+    ) as pid:
         yield Running(
             base_url=f"http://127.0.0.1:{port}",
             root_pids=(pid,),

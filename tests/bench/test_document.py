@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from bench.document import DOCUMENT, HEADLINE, KINDS, README, markdown, replaced, run_line
+from bench.document import DOCUMENT, ELSEWHERE, HEADLINE, KINDS, markdown, replaced, run_line
 from bench.loads.workloads import WORKLOADS
 from bench.rig.machine import describe
 from bench.settings import BenchError
@@ -23,10 +23,9 @@ def test_a_missing_marker_is_an_error() -> None:
 
 
 def test_the_document_has_markers_for_every_table() -> None:
-    text = DOCUMENT.read_text()
-    for name in (*KINDS, "cpu", "targets", "capacity"):
+    for name in (*KINDS, HEADLINE, "cpu", "targets", "capacity"):
+        text = ELSEWHERE.get(name, DOCUMENT).read_text()
         assert replaced(text, name, "x") != text
-    assert replaced(README.read_text(), HEADLINE, "x") != README.read_text()
 
 
 def test_the_document_describes_every_workload() -> None:
