@@ -7,7 +7,8 @@ from simulation.world import World
 
 
 async def check_verified(world: World) -> None:
-    """Raise InvariantError if `verify` has a finding."""
+    """Stop the wallet. Raise InvariantError if `verify` has a finding."""
+    world.keep_down(world.processes)
     broker = world.server.connect()
     broker.archive = world.archive
     history = WalletHistory(broker, world.slots.partition_count, close_timeout_s=None)

@@ -64,7 +64,8 @@ class Workload:
     def __init__(self, rng: Random, slots: SlotMap, now_ms: Callable[[], int]) -> None:
         self._rng = rng
         self._is_authenticated = rng.random() < 0.7
-        self._left = rng.choice((36, 70, 140))
+        # Forks replay what they inherit, so a run with splits costs more per command.
+        self._left = rng.choice((30, 50, 100) if slots.former_counts else (36, 70, 140))
         self._marketplace_left = rng.choice((10, 25, 50))
         self._numbers = count(1)
         self._ids = dict[tuple[int, str], str]()
