@@ -18,7 +18,7 @@ from contracts.messages.frames import EventFrame, decode_events
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.protocols import ABORTING_STEPS
 from contracts.subjects import JOURNAL_STREAM_PREFIX, journal_stream, queue_stream
-from simulation.cases import DEATHS
+from simulation.cases import DEATHS, TIMED_OUT
 from simulation.processes import Process, WriterProcess
 from simulation.world import Appended, World, deaths_of
 
@@ -57,7 +57,7 @@ class FaultSchedule:
         ]
         self._deaths = set(rng.sample(DEATHS, len(DEATHS) // 2) if self._per_s else ())
         """The stages in which the coordinator is to die, once each."""
-        self._wants_timeout = not self._per_s
+        self.wants_timeout = not self._per_s
         """In a calm run, the coordinator lives long enough to time out."""
         self._is_over = False
         world.listeners.append(self._after_message)
@@ -91,9 +91,10 @@ class FaultSchedule:
         for event in _events(appended):
             if isinstance(event, CoordinationBegun) and event.coordination in _WITH_TRIES:
                 partition = self._world.slots.partition_of(event.to_account_id)
-                led = (writer.all_partitions for writer in self._world.writers)
-                if self._wants_timeout and not any({partition, COORDINATOR} <= at for at in led):
-                    self._wants_timeout = False
+                alive = (writer for writer in self._world.writers if writer.is_alive)
+                led = ({leader.partition for leader in writer.leaders} for writer in alive)
+                if self.wants_timeout and not any({partition, COORDINATOR} <= at for at in led):
+                    self.wants_timeout = False
                     self._world.delay_steps(partition, _BEYOND_TIMEOUT_S)
 
     def _release_try(self, appended: Appended) -> None:
@@ -107,11 +108,12 @@ class FaultSchedule:
     def _after_message(self, appended: Appended) -> None:
         if self._world.server.first_lost and appended.stream.startswith(JOURNAL_STREAM_PREFIX):
             self._release_try(appended)
+        if self.wants_timeout and appended.stream == journal_stream(COORDINATOR):
+            self._delay_try(appended)
         if not self._is_over and appended.stream == journal_stream(COORDINATOR):
-            if self._wants_timeout:
-                self._delay_try(appended)
             asyncio.get_running_loop().call_soon(self._crash_coordinator)
-        if self._is_over or self._rng.random() >= self._per_message:
+        is_timing_out = self._world.server.first_lost and not self._world.cases[TIMED_OUT]
+        if self._is_over or is_timing_out or self._rng.random() >= self._per_message:
             return
         kind = self._rng.random()
         if kind < 0.1:

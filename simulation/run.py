@@ -167,6 +167,7 @@ class _Run:
             await self._settle(splitting)
             faults.cancel()
             following.cancel()
+        self._work.append(self._start(self._send_tries()))
         await self._fault_schedule.run(faults_s)
         await self._settle(asyncio.gather(*self._work))
         await self._reach_cases()
@@ -194,10 +195,17 @@ class _Run:
         """Split the wallet once the clients have taken a share of the commands that are left."""
         left = self._workload.left
         await self._until_left(left * (1 - share / 2))
-        self._work.append(self._start(self._clients.before_split()))
+        self._work.append(self._start(self._clients.send_all(self._workload.lasting_holds())))
         await self._until_left(left * (1 - share))
         await self._splitter.split(partition_count)
         self._work.append(self._start(self._clients.after_split()))
+
+    async def _send_tries(self) -> None:
+        """Late in a calm run, give the fault schedule a try to delay if it has had none."""
+        if self._fault_schedule.wants_timeout:
+            await self._until_left(self._workload.left / 4)
+        if self._fault_schedule.wants_timeout:
+            await self._clients.send_all(self._workload.tries())
 
     async def _until_left(self, left: float) -> None:
         while self._workload.left > left:  # noqa: ASYNC110  # so the moment is a random one

@@ -239,7 +239,8 @@ class FinalChecks:
             await self._queries.searches.search(gateway)
         await self._queries.nothing_unfinished(gateway)
         times = [line.at_ms for account in accounts for line in account.lines]
-        for at_ms in (None, *self._rng.sample(times, min(len(times), _CUTS))):
+        splits = [at_ms - before for at_ms, _ in books.former_slots for before in (1, 0)]
+        for at_ms in (None, *splits, *self._rng.sample(times, min(len(times), _CUTS))):
             await self._queries.totals(gateway, at_ms)
         await self._queries.past(gateway)
 

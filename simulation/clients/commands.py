@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from random import Random
 from typing import Final
 
@@ -82,9 +82,9 @@ class Clients:
             for _ in range(count):
                 clients.create_task(self.work())
 
-    async def before_split(self) -> None:
-        """Place holds that will outlast a split."""
-        await asyncio.gather(*map(self._send, self._workload.lasting_holds()))
+    async def send_all(self, commands: Iterable[Command]) -> None:
+        """Send commands at the same time, and wait for their outcomes."""
+        await asyncio.gather(*map(self._send, commands))
 
     async def after_split(self) -> None:
         """Retry, refund and close some of what happened before a split."""
@@ -94,7 +94,7 @@ class Clients:
         paid = {
             key for key, each in books.transfers.items() if each.ending and not each.ending.reason
         }
-        await asyncio.gather(*map(self._send, self._workload.revisits(lasting, paid)))
+        await self.send_all(self._workload.revisits(lasting, paid))
 
     async def work(self) -> None:
         """Send commands one at a time until the workload is exhausted."""
@@ -103,7 +103,7 @@ class Clients:
             result, *_ = await asyncio.gather(*map(self._send, together))
             if sequels := self._workload.sequels(together, is_rejected=bool(result.rejection)):
                 await asyncio.sleep(self._rng.choice(_SEQUEL_DELAYS_S))
-                await asyncio.gather(*map(self._send, sequels))
+                await self.send_all(sequels)
             if self._rng.random() < 0.1:  # the same command again, from another client
                 await self._send(command)
             if self._rng.random() < 0.1 and command.routing_account_id:  # read the new balance

@@ -122,6 +122,18 @@ class Workload:
             Transfer(self._ids[payer_at, "issuer"], payee, 2, "USD", transaction_id)
         )
 
+    def tries(self) -> list[ClientCommand]:
+        """Return a TCC transfer into each partition."""
+        transfers = [
+            Transfer(
+                payer, self._ids[at, "c"], 2, "USD", f"t{next(self._numbers)}", Coordination.TCC
+            )
+            for at in self._partitions
+            for payer in [self._ids[self._partitions[at - 1], "issuer"]]
+        ]
+        self._spend(len(transfers))
+        return [*map(self._signed, transfers)]
+
     def watched(self) -> list[str]:
         """Return the busiest accounts of two partitions."""
         partitions = self._rng.sample(self._partitions, 2)
