@@ -43,7 +43,7 @@ FOUND_BUGS: Final = {
 They run on four partitions, as they did then. A seed that needs its split goes into the next list.
 """
 
-REACH_ALL_CASES: Final = (42_049, 42_075, 42_209, 43_009, 43_021, 43_064)
+REACH_ALL_CASES: Final = (42_000, 42_008, 42_015, 42_026, 42_106, 42_213)
 """Seeds that together reach every hard case.
 
 A change of behaviour can change what happens in a seed. If a case is then missing, add a seed that
