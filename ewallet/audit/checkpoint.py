@@ -81,7 +81,7 @@ class Extension:
             self.passed[partition] = tip
 
     def precedes(self, partition: int, sequence: int) -> bool:
-        """Return whether an event is later than the checkpoint, as are all of a later fork."""
+        """Return whether the checkpoint precedes an event, as it does all of a later fork's."""
         return partition not in self._checkpoint or sequence > self._checkpoint[partition].sequence
 
     def findings(self, tips: Mapping[int, Tip], slots: SlotMap) -> list[Finding]:

@@ -79,7 +79,7 @@ class Privileges:
 
     def __init__(self) -> None:
         self.event_count = 0
-        """Inherited events count once."""
+        """Of all events, privileged or not. Inherited ones count once."""
         self.debit_count = 0
         """Of all callers."""
         self.anonymous = Usage()

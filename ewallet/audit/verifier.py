@@ -45,8 +45,8 @@ from ewallet.backup.history import (
     DamagedHistoryError,
     Frame,
     History,
-    Lineage,
     Progress,
+    SplitChecker,
     no_progress,
 )
 from infra.runtime.process import FatalError
@@ -80,9 +80,9 @@ async def verify(
             if verifier.needs_originals:
                 async for frame in history.frames(progress=progress):
                     verifier.add_again(frame)
-            return verifier.end()
         except DamagedHistoryError as damage:
             return Verification([finding_of(damage)])
+        return verifier.end()
 
 
 def verify_frames(
@@ -92,18 +92,20 @@ def verify_frames(
 
     `partition_count` is the final one. The module's docstring has the order that splits need.
     """
-    counts = (split.partition_counts for each in frames if (split := split_in(each.content)))
-    first_count = next(chain.from_iterable(counts), partition_count)
-    with _opened(SlotMap(first_count), partition_count, checkpoint) as verifier:
-        try:
+    checker = SplitChecker(partition_count)  # a `History` has its own
+    try:
+        for frame in frames:
+            checker.add(frame)
+        checker.end()
+    except DamagedHistoryError as damage:
+        return Verification([finding_of(damage)])
+    with _opened(checker.slots_at(-1), partition_count, checkpoint) as verifier:
+        for frame in frames:
+            verifier.add(frame)
+        if verifier.needs_originals:
             for frame in frames:
-                verifier.add(frame)
-            if verifier.needs_originals:
-                for frame in frames:
-                    verifier.add_again(frame)
-            return verifier.end()
-        except DamagedHistoryError as damage:
-            return Verification([finding_of(damage)])
+                verifier.add_again(frame)
+        return verifier.end()
 
 
 def finding_of(damage: DamagedHistoryError) -> Finding:
@@ -166,10 +168,7 @@ class _Backlog:
 
 
 class _Verifier:
-    """Takes frames until the first finding, because the state after it has no meaning.
-
-    `add` and `end` raise DamagedHistoryError if the frames of a split don't fit together.
-    """
+    """Takes frames until the first finding, because the state after it has no meaning."""
 
     def __init__(
         self,
@@ -183,9 +182,9 @@ class _Verifier:
     ) -> None:
         self._tips = {each: genesis(each) for each in all_partitions(partition_count)}
         self._books = {each: Books(each) for each in self._tips}
-        self._lineage = Lineage(partition_count)
         self._slots = first_slots
         """The slot map in force."""
+        self._split_times: list[int] = []
         self._rules = Rules(first_slots, refunds)
         self._keys, self._refunds, self._backlog = keys, refunds, backlog
         self._read_again: set[int] = set()
@@ -200,9 +199,9 @@ class _Verifier:
 
     def add(self, frame: Frame) -> None:
         partition, split = frame.partition, split_in(frame.content)
-        self._lineage.add(frame)
         if split and split.partition_counts != self._slots.partition_counts:  # its first frame
             self._slots = SlotMap.of(split.partition_counts)
+            self._split_times.append(frame.tip.at_ms)
             self._findings = self._findings or self._without_cause() or self._split(frame)
         self._tips[partition] = frame.tip
         if self._extension is not None:
@@ -244,7 +243,7 @@ class _Verifier:
         """Take a frame of the second pass. A running wallet has more of them by now."""
         partition, tip = frame.partition, self._tips[frame.partition]
         if partition in self._with_originals and frame.tip.sequence <= tip.sequence:
-            split_count = sum(at_ms <= frame.tip.at_ms for at_ms, _ in self._lineage.splits)
+            split_count = sum(at_ms <= frame.tip.at_ms for at_ms in self._split_times)
             partition_count = self._slots.partition_counts[split_count]
             self._refunds.find_originals(partition, partition_count, frame.content)
             if frame.tip == tip:
@@ -310,7 +309,6 @@ class _Verifier:
             at.sequence += 1
 
     def end(self) -> Verification:
-        self._lineage.end()
         books = [each for each in self._books.values() if each.partition != COORDINATOR]
         totals = totals_of(books)
         findings = self._findings or self._without_cause() or self._unbalanced(totals)

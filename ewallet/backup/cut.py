@@ -32,7 +32,7 @@ from contracts.messages.frames import COMMAND_FRAME, CommandFrame
 from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, journal_stream
-from ewallet.backup.history import DamagedHistoryError, Frame, History, Lineage, Progress
+from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, SplitChecker
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import APPEND_S_MAX, Broker, Consumer, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier, Link, foreign_journal_error
@@ -105,19 +105,21 @@ class WalletHistory(History):
                 journals.append(_Journal(partition, consumer, last, end, marks[partition]))
                 journals[-1].extend(await self._end_of(partition))  # fails now if it shrank
             total, done = sum(each.unread for each in journals), 0
-            lineage = Lineage(self.partition_count, {n: at.tip for n, at in self._after.items()})
+            checker = SplitChecker(
+                self.partition_count, {n: at.tip for n, at in self._after.items()}
+            )
             async for journal in self._cut(journals):
                 link = self.last[journal.partition] = journal.take()
                 done += 1
                 progress(min(done / max(total, 1), 1))
                 if not journal.is_inherited:
                     frame = Frame(journal.partition, link.tip, link.frame, link.message.data)
-                    lineage.add(frame)
+                    checker.add(frame)
                     yield frame
         for journal in journals:
             if journal.is_inherited:
                 raise _damaged(journal.partition, foreign_journal_error(journal.partition, 0))
-        lineage.end()
+        checker.end()
         self.complete_ms = min(
             each.complete_ms(begun_ms if each.partition in leaderless else 0)
             for each in journals

@@ -30,8 +30,8 @@ from ewallet.backup.history import (
     DamagedHistoryError,
     Frame,
     History,
-    Lineage,
     Progress,
+    SplitChecker,
     no_progress,
 )
 from infra.runtime.process import FatalError
@@ -158,12 +158,7 @@ class Backup(History):
 
     def slots_at(self, at_ms: int | None) -> SlotMap:
         """Return the slot map at a timestamp, or with None at the end."""
-        for split_ms, slots in reversed(self._splits):
-            if at_ms is None or split_ms <= at_ms:
-                return slots
-        return SlotMap(
-            self._splits[0][1].former_counts[0] if self._splits else self.partition_count
-        )
+        return self._checker.slots_at(at_ms)
 
     async def _read(self, progress: Progress) -> AsyncIterator[Frame]:
         for frame in self._checked_frames(progress):
@@ -178,8 +173,8 @@ class Backup(History):
             self._check_magic(file.readline(_MAGIC_BYTES_MAX))
             kind, body = self._record(file)
             self.header = self._decoded(body if kind == _HEADER else b"", Header)
-            lineage = Lineage(self.header.partitions)
-            tips, counts = lineage.tips, Counter[int]()
+            checker = SplitChecker(self.header.partitions)
+            tips, counts = checker.tips, Counter[int]()
             while (record := self._record(file))[0] == _FRAME:
                 partition = int.from_bytes(record[1][: _PARTITION.size])
                 if partition not in tips:
@@ -192,7 +187,7 @@ class Backup(History):
                     evidence = f"the hash chain is broken: the next frame {link.reason}"
                     raise self._damaged_here(evidence)
                 frame = Frame(partition, link.tip, link.content, data)
-                lineage.add(frame)
+                checker.add(frame)
                 self._position = partition, link.tip.sequence
                 counts[partition] += 1
                 progress(file.tell() / size)
@@ -205,8 +200,8 @@ class Backup(History):
             if JournalEnd.of(tip, counts[partition]) != recorded:
                 evidence = "the hash chain does not lead to the end that the backup records"
                 raise self._damaged(partition, tip.sequence, evidence)
-        lineage.end()
-        self.tips, self._splits = tips, lineage.splits
+        checker.end()
+        self.tips, self._checker = tips, checker
 
     def _record(self, file: BinaryIO) -> tuple[int, bytes]:
         """Return the next record's kind and body."""

@@ -9,16 +9,18 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import suppress
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from contracts.chain import Tip, genesis, split_in
 from contracts.limits import TIMESTAMP_MS_MAX
+from contracts.messages.events import PartitionSplit
 from contracts.messages.frames import JournalFrame
 from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from infra.runtime.process import FatalError
 from proxy.requests.timestamps import format_timestamp
+
+_LACKS_SPLIT: Final = "the journal lacks the record of a split"
 
 Progress = Callable[[float], None]
 """Is called often, with the fraction of the work that is done: 0 to 1."""
@@ -80,40 +82,41 @@ def proven_ms(tips: Mapping[int, Tip]) -> int:
     return min(oldest_ms - 1, TIMESTAMP_MS_MAX)
 
 
-class Lineage:
+class SplitChecker:
     """Follows the journals of a history through its splits, and checks that they fit together."""
 
     def __init__(self, partition_count: int, tips: Mapping[int, Tip] | None = None) -> None:
         """`partition_count` is the final one. `tips` are those after which to resume."""
         self.tips = {each: genesis(each) for each in all_partitions(partition_count)}
         self.tips |= tips or {}
-        self.splits: list[tuple[int, SlotMap]] = []
+        self._splits: list[tuple[int, SlotMap]] = []
         """The time of each split, Unix ms, and the slot map after it."""
-        self._partition_count = partition_count
+        self._final_count = partition_count
         self._is_resumed = bool(tips)
         self._due = 0
         """The partitions below this number have yet to record the latest split."""
 
+    @property
+    def _present_count(self) -> int:
+        """The number of partitions after the latest split. Before the first, the final number."""
+        return self._splits[-1][1].partition_count if self._splits else self._final_count
+
+    def slots_at(self, at_ms: int | None) -> SlotMap:
+        """Return the slot map at a timestamp, or with None the last one. Call it after `end`."""
+        for split_ms, slots in reversed(self._splits):
+            if at_ms is None or split_ms <= at_ms:
+                return slots
+        return SlotMap(self._splits[0][1].former_counts[0] if self._splits else self._final_count)
+
     def add(self, frame: Frame) -> None:
         """Take a history's next frame. Raise DamagedHistoryError."""
         partition = parent = frame.partition
-        if (split := split_in(frame.content)) is not None:
-            if not self._due:
-                self._begin_split(frame, split.partition_counts)
-            at_ms, slots = self.splits[-1]
-            self._due -= 1
-            found = (partition, split.partition, split.partition_counts, frame.tip.at_ms)
-            if frame.content.count > 1 or found != (
-                self._due,
-                self._due,
-                slots.partition_counts,
-                at_ms,
-            ):
-                raise self._damaged(partition, "its record of a split differs from the others")
+        if split := split_in(frame.content):
+            self._add_split(frame, split)
             parent = split.parent
         elif self._due:
-            raise self._damaged(self._due - 1, "the journal lacks the record of a split")
-        elif self.splits and self.splits[-1][1].partition_count <= partition < COORDINATOR:
+            raise self._damaged(self._due - 1, _LACKS_SPLIT)
+        elif self._present_count <= partition < COORDINATOR:
             raise self._damaged(partition, "the journal has events before its partition exists")
         if frame.content.prev_hash != self.tips[parent].hash:
             raise self._damaged(
@@ -123,26 +126,40 @@ class Lineage:
 
     def end(self) -> None:
         """Raise DamagedHistoryError unless the splits have led to the final partition count."""
-        if self._due or (
-            self.splits and self.splits[-1][1].partition_count < self._partition_count
-        ):
-            last = self._due or self._partition_count
-            raise self._damaged(last - 1, "the journal lacks the record of a split")
+        if self._due:
+            raise self._damaged(self._due - 1, _LACKS_SPLIT)
+        if self._present_count < self._final_count:
+            raise self._damaged(self._final_count - 1, _LACKS_SPLIT)
 
-    def _begin_split(self, frame: Frame, counts: tuple[int, ...]) -> None:
-        if self.splits:
-            before = self.splits[-1][1].partition_counts
+    def _add_split(self, frame: Frame, split: PartitionSplit) -> None:
+        """Take one journal's record of a split. The highest partition's comes first."""
+        if not self._due:
+            if not self._may_split_to(split.partition_counts):
+                evidence = "it records a split that the wallet can't have had"
+                raise self._damaged(frame.partition, evidence)
+            self._splits.append((frame.tip.at_ms, SlotMap.of(split.partition_counts)))
+            self._due = self._present_count
+        self._due -= 1
+        at_ms, slots = self._splits[-1]
+        is_expected = split == PartitionSplit(self._due, slots.partition_counts)
+        is_in_place = frame.partition == self._due and frame.tip.at_ms == at_ms
+        if not (is_expected and is_in_place and frame.content.count == 1):
+            raise self._damaged(frame.partition, "its record of a split differs from the others")
+
+    def _may_split_to(self, counts: tuple[int, ...]) -> bool:
+        """Return whether one more split leads to this lineage, and its forks are still empty."""
+        try:
+            former = SlotMap.of(counts).former_counts
+        except (IndexError, ValueError):
+            return False
+        if not former or counts[-1] > self._final_count:
+            return False
+        if self._splits:
+            is_next = former == self._splits[-1][1].partition_counts
         else:  # a reading that resumes may have passed earlier splits
-            before = counts[:-1] if self._is_resumed else counts[:1]
-        if len(counts) > 1 and counts[:-1] == before and counts[-1] <= self._partition_count:
-            forks = range(before[-1], self._partition_count)
-            with suppress(ValueError):
-                slots = SlotMap.of(counts)
-                if not any(self.tips[each].sequence for each in forks):
-                    self.splits.append((frame.tip.at_ms, slots))
-                    self._due = slots.partition_count
-                    return
-        raise self._damaged(frame.partition, "it records a split that the wallet can't have had")
+            is_next = self._is_resumed or len(former) == 1
+        forks = range(former[-1], self._final_count)
+        return is_next and not any(self.tips[each].sequence for each in forks)
 
     def _damaged(self, partition: int, evidence: str) -> DamagedHistoryError:
         sequence = self.tips[partition].sequence
