@@ -5,7 +5,7 @@
 
 Nothing is migrated. A backup of this history, once restored, is the wallet with more partitions:
 each fork has its parent's journal byte for byte, and so its keys, statements and hash chain. Neon,
-HBase and Elasticsearch split shards the same way. `contracts.slot_map` numbers the forks.
+HBase and Elasticsearch also split by sharing the past. `contracts.slot_map` numbers the forks.
 """
 
 from collections.abc import AsyncIterator, Callable

@@ -33,9 +33,14 @@ class SplitCost(NamedTuple):
     """CPU time of a single transfer between random accounts, relative to the present."""
 
     @property
+    def store_bytes(self) -> int:
+        """Free space for the new journals. nats-server uses at most three quarters of it."""
+        return self.journal_bytes * 4 // 3
+
+    @property
     def needed_bytes(self) -> int:
-        """Free space for all of it. nats-server uses at most three quarters of what is free."""
-        return self.journal_bytes * 4 // 3 + self.file_bytes + self.history_bytes
+        """Free space for an embedded wallet's split."""
+        return self.store_bytes + self.file_bytes + self.history_bytes
 
 
 def estimate(extents: Mapping[int, Extent], partition_count: int, history_bytes: int) -> SplitCost:

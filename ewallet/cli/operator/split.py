@@ -118,14 +118,15 @@ async def _split_embedded(
             f"There is no wallet in {folder.root}. Name its data folder with --data-dir, or a"
             " cluster with --nats-url."
         )
-    is_due = _is_due(folder.partitions, partition_count)
-    if is_locked(folder) and (is_dry_run or not is_due):
-        if is_due:
+    if is_locked(folder):
+        if not _is_due(folder.partitions, partition_count):
+            return
+        if is_dry_run:
             await _show_plan(partition_count, servers, folder)
-        return
+            return
     open_data_folder(folder.root)  # its logs may have been deleted
     lock = await _lock_stopped(folder)  # which finishes or deletes an interrupted split
-    if not (is_due and _is_due(folder.partitions, partition_count)):  # another split may have won
+    if not _is_due(folder.partitions, partition_count):
         return
     binary = find_nats_server(nats_server)
     check_version(binary)
@@ -249,7 +250,8 @@ def _is_due(present: int, wanted: int) -> bool:
     """Return False, and say so, if the number is reached. Raise FatalError if it can't be."""
     if wanted == present:
         _say(f"The wallet has {counted(present, 'partition')} already.")
-    elif wanted % present:
+        return False
+    if wanted % present:
         valid = range(2 * present, PARTITION_COUNT_MAX + 1, present)
         listed = ", ".join(map(str, valid[:_LISTED_COUNTS]))
         if len(valid) > _LISTED_COUNTS:
@@ -259,7 +261,7 @@ def _is_due(present: int, wanted: int) -> bool:
             f" {PARTITION_COUNT_MAX}. "
             + (f"Choose one of {listed}." if valid else "There is none.")
         )
-    return wanted != present
+    return True
 
 
 async def _show_plan(
@@ -288,7 +290,7 @@ async def _plan(broker: NatsBroker, partition_count: int, folder: DataFolder | N
     else:
         _say(
             f"disk     {_size(cost.file_bytes)} for the backup, and {_size(cost.journal_bytes)} of"
-            f" journals on each new NATS server, which needs {_size(cost.journal_bytes * 4 // 3)}"
+            f" journals on each new NATS server, which needs {_size(cost.store_bytes)}"
             f" free; writers and readers need {partition_count // old.partition_count} times their"
             " present space"
         )
