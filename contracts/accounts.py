@@ -85,8 +85,7 @@ class Accounts:
         self.numbers: dict[str, int] = {}
         self.departed: dict[str, int] = {}
         """The numbers of the accounts that have left in a split. They are not in `numbers`."""
-        self._split: PartitionSplit | None = None
-        """The latest split."""
+        self._latest_split: PartitionSplit | None = None
         self.account_ids: list[str] = []
         """This column is append-only, as are those for currency, owner, overdraft limit, and
         opening sequence and time: they describe the account as it was opened.
@@ -152,7 +151,7 @@ class Accounts:
     def split(self, split: PartitionSplit) -> None:
         """Keep only the accounts that stay. The others' balances go to the clearing account."""
         assert not any(self.incoming_minor), "nothing is in flight during a split"
-        self._split = split
+        self._latest_split = split
         for number in self._depart(split):
             if posted_minor := self.posted_minor[number]:
                 self._add(number, -posted_minor)
@@ -412,7 +411,7 @@ class Accounts:
         in_transit = {currency: str(sent) for currency, sent in self.in_transit_minor.items()}
         chunks = self._chunks(columns, [*self.currencies], {**self.changed})
         return chain(
-            [msgpack.encode((in_transit, self._split))], self.spending.dump_state(), chunks
+            [msgpack.encode((in_transit, self._latest_split))], self.spending.dump_state(), chunks
         )
 
     def _chunks(
@@ -445,7 +444,7 @@ class Accounts:
 
     def load_state(self, chunks: Iterator[bytes]) -> None:
         """Restore the output of `dump_state` into an empty instance."""
-        in_transit, self._split = msgpack.decode(
+        in_transit, self._latest_split = msgpack.decode(
             next(chunks), type=tuple[dict[str, str], PartitionSplit | None]
         )
         for currency, sent in in_transit.items():
@@ -473,8 +472,8 @@ class Accounts:
             for number, settings in columns.changed.items():
                 self._set(number, settings)
         assert len(self.numbers) == len(self.opened_sequence), "every account has a number"
-        if self._split is not None:
-            self._depart(self._split)
+        if self._latest_split is not None:
+            self._depart(self._latest_split)
         if self._keeps_totals:
             posted = np.frombuffer(self.posted_minor, np.int64)
             currencies = np.frombuffer(self.currency_numbers, np.uint16)

@@ -65,9 +65,10 @@ def genesis(partition: int) -> Tip:
 
 
 def genesis_before(partition: int, first_frame: bytes) -> Tip:
-    """Return the tip before a journal's first frame, which a fork has inherited from an ancestor.
+    """Return the tip before a journal's first frame. For a fork, it is an ancestor's genesis.
 
-    A journal that begins as another's must reach the `PartitionSplit` that makes it its own.
+    The lineage is not known yet, so this tries every original number of partitions. The caller must
+    check that the journal reaches the `PartitionSplit` that makes it this partition's.
     """
     prev_hash = peek_prev_hash(first_frame)
     counts = () if partition == COORDINATOR else range(1, partition + 1)

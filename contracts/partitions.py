@@ -35,7 +35,7 @@ def with_coordinator(served: Collection[int]) -> list[int]:
     return sorted({*served, COORDINATOR} if 0 in served else served)
 
 
-def split_into_groups(partition_count: int, group_count: int) -> list[range]:
+def divide_into_groups(partition_count: int, group_count: int) -> list[range]:
     """Divide the partitions into consecutive ranges whose sizes differ by at most one.
 
     The first range is never the larger one, because its group also serves the coordinator.

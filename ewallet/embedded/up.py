@@ -18,7 +18,7 @@ from typing import Final
 import click
 import uvloop
 
-from contracts.partitions import format_ranges, split_into_groups
+from contracts.partitions import divide_into_groups, format_ranges
 from ewallet.embedded.child import Child, Program
 from ewallet.embedded.data_folder import DataFolder, lock_folder, open_data_folder
 from ewallet.embedded.ports import http_url, reserve_http_port
@@ -164,7 +164,7 @@ def _children(plan: Plan) -> Children:
     server = Child(plan.server)
     settings = plan.settings
     names = ["writer", *(f"writer-{number}" for number in range(2, settings.writers + 1))]
-    groups = [format_ranges(each) for each in split_into_groups(plan.partitions, settings.groups)]
+    groups = [format_ranges(each) for each in divide_into_groups(plan.partitions, settings.groups)]
     if settings.groups == 1:
         groups = [""]
     writers = [Child(_service(plan, Role.WRITER, name, each)) for each in groups for name in names]

@@ -105,7 +105,7 @@ def render_cluster(
                 **tls,
                 # Clients know all servers by name. Addresses from the servers may be stale.
                 "no_advertise": True,
-                # A dead route, as after a network split, blocks a new one until it is noticed:
+                # A dead route, as after a network fault, blocks a new one until it is noticed:
                 # after 3 s instead of a minute.
                 "ping_interval": "1s",
                 "ping_max": 2,

@@ -70,7 +70,7 @@ class ChainVerifier:
         mark: HighWaterMark | None = None,
         on_skip: Callable[[StoredMessage, str], None] = lambda _message, _why: None,
     ) -> None:
-        """Start verifying after a trusted tip, or with None at the start of what may be a fork.
+        """Start verifying after a trusted tip, or with None at the start: see `genesis_before`.
 
         `end` is the stream sequence of the journal's current last message, and `mark` is its
         high-water mark, which must not be after `end`. `on_skip` is called with each skipped
@@ -94,7 +94,8 @@ class ChainVerifier:
         Raise BrokenChainError or UnsupportedFormatError.
         """
         if self._may_be_fork:
-            self._may_be_fork, self.tip = False, genesis_before(self._partition, message.data)
+            self._may_be_fork = False
+            self.tip = genesis_before(self._partition, message.data)
         step = verify_frame(self.tip, message.data)
         is_at_end = message.sequence >= self._end
         released: list[Link] = []

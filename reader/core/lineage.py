@@ -22,7 +22,7 @@ class Cursor(NamedTuple):
 
 
 class Lineage(Struct, frozen=True, array_like=True):
-    """The ancestry of one journal."""
+    """The wallet's lineage, as far as one journal has recorded it."""
 
     genesis_hash: bytes = b""
     """The hash that its first frame follows; empty while it has none."""
@@ -34,6 +34,11 @@ class Lineage(Struct, frozen=True, array_like=True):
         if self.splits:
             return self.splits[-1][0].partition == partition
         return self.genesis_hash in {b"", genesis(partition).hash}
+
+    @property
+    def partition_count(self) -> int | None:
+        """The wallet's number of partitions since the latest split; None if it was never split."""
+        return self.splits[-1][0].partition_counts[-1] if self.splits else None
 
     @property
     def fork(self) -> Cursor | None:

@@ -116,7 +116,8 @@ class Projection:
         assert frame.first_sequence + frame.count == cursor.tip.sequence + 1, "the cursor follows"
         if not self.cursor.tip.sequence:
             self.lineage = Lineage(frame.prev_hash)
-        self.cursor, results = cursor, Results()
+        self.cursor = cursor  # before the events, because a split records it
+        results = Results()
         if isinstance(frame, EventFrame):
             self._apply_events(frame, results, changes, is_batch=False)
         elif frame.count < COLUMNS_MIN:

@@ -210,7 +210,7 @@ class AccountQueryHandler:
 
     def _totals(self, at_ms: int, tip: int) -> TotalsResponse | Lookup:
         if (fork := self._projection.lineage.fork) and at_ms < fork.tip.at_ms:
-            return TotalsResponse({})
+            return TotalsResponse({})  # the parent responds for the inherited past
         currencies = [*self._accounts.currencies]
 
         def lookup() -> TotalsResponse:
@@ -288,7 +288,7 @@ class AccountQueryHandler:
         entries: list[Entry] = []
         ids, from_ms = self._accounts.account_ids, query.from_ms or 0
         is_filtered, is_descending, examined = query.is_filtered, query.order == "desc", 0
-        split = query.before_sequence if query.remaining > 0 else None
+        resumed = query.before_sequence if query.remaining > 0 else None
         for row in self._rows(account, query, tip, FILTERED_ROWS_MAX if is_filtered else count):
             if row.at_ms < from_ms:
                 break
@@ -298,7 +298,7 @@ class AccountQueryHandler:
                 examined += size_in_rows(row)
             if is_descending:
                 added.reverse()
-            if row.sequence == split:
+            if row.sequence == resumed:
                 del added[: -query.remaining]
             entries += added
             if len(entries) >= count:
@@ -309,11 +309,11 @@ class AccountQueryHandler:
 
     def _rows(self, account: int, query: EntriesQuery, tip: int, count: int) -> Iterator[EntryRow]:
         """Yield up to `count` rows of an account in the query's order, from its cursor on."""
-        cursor, is_split = query.before_sequence, query.remaining > 0
+        cursor, is_mid_event = query.before_sequence, query.remaining > 0
         if query.order == "desc":
-            before = tip + 1 if cursor is None or cursor > tip else cursor + is_split
+            before = tip + 1 if cursor is None or cursor > tip else cursor + is_mid_event
             return self._history.entries_before(account, before, count)
-        after = 0 if cursor is None else max(cursor - is_split, 0)
+        after = 0 if cursor is None else max(cursor - is_mid_event, 0)
         if query.from_ms is not None:
             after = max(after, self._history.sequence_at(query.from_ms - 1, tip))
         return self._history.entries_after(account, after, tip, count)

@@ -271,10 +271,10 @@ class QueryDispatcher:
     def _respond_feed(self, query: FeedQuery) -> Response | Scan:
         """Read from this partition's own events, up to the split that the cursor hasn't passed."""
         projection, after = self._projection, query.after
-        end, fork = projection.lineage.end_of(query.partition_count), projection.lineage.fork
+        end = projection.lineage.end_of(query.partition_count)
         if after and end and after.sequence > end.tip.sequence:
             return self.not_found(Missing.HISTORY)
-        if after and fork and not after.sequence:
+        if after and not after.sequence and (fork := projection.lineage.fork):
             query = structs.replace(query, after=position_at(fork))
 
         async def scan() -> Response:
@@ -302,8 +302,8 @@ class QueryDispatcher:
             return ChangesResponse(self._partition, tip.sequence, tip.at_ms, accounts)
 
         afters = (gap.after_sequence for gap in query.gaps)
-        is_split = any(gap.remaining for gap in query.gaps)
-        if not is_split and all(after is None or after >= tip.sequence for after in afters):
+        is_mid_event = any(gap.remaining for gap in query.gaps)
+        if not is_mid_event and all(after is None or after >= tip.sequence for after in afters):
             return lookup(None)
         search_rows = self._history.search_rows
         del gaps[max(LOOKUP_ROWS_MAX // search_rows, 1) :]  # the proxy queries again for the rest

@@ -260,7 +260,8 @@ class TransferQueryHandler:
     def _range(self, query: TransfersQuery, tip: int, tip_ms: int) -> tuple[int, int]:
         """Return the sequences between which a query's transfers are. Both are excluded."""
         fork = self._projection.lineage.fork
-        after, before = fork.tip.sequence if fork else 0, tip + 1
+        after = fork.tip.sequence if fork else 0  # the parent lists the inherited past
+        before = tip + 1
         if query.before is not None:
             before = self._until(query.before, tip, tip_ms)
         if query.until_ms is not None:

@@ -142,7 +142,7 @@ class Partition:
         lineage, configured = self._projection.lineage, self._shared.partition_count
         if not lineage.leads_to(self.number):
             raise foreign_journal_error(self.number, self._projected.reached)
-        if lineage.splits and (count := lineage.splits[-1][0].partition_counts[-1]) != configured:
+        if (count := lineage.partition_count) not in {None, configured}:
             raise FatalError(
                 f"The wallet was split into {count} partitions, but this reader is configured for"
                 f" {configured}. Set EWALLET_PARTITIONS={count}."

@@ -7,9 +7,9 @@ from hypothesis import strategies as st
 from contracts.limits import PARTITION_COUNT_MAX
 from contracts.partitions import (
     COORDINATOR,
+    divide_into_groups,
     format_ranges,
     parse_ranges,
-    split_into_groups,
     with_coordinator,
 )
 
@@ -31,7 +31,7 @@ def test_what_the_status_shows_is_a_valid_setting(partitions: frozenset[int]) ->
 def test_groups_share_all_partitions_evenly_and_one_has_the_coordinator(
     count: int, data: st.DataObject
 ) -> None:
-    groups = split_into_groups(count, data.draw(st.integers(1, count)))
+    groups = divide_into_groups(count, data.draw(st.integers(1, count)))
     led = sorted(partition for group in groups for partition in with_coordinator(group))
     assert led == [*range(count), COORDINATOR]
     assert {len(group) - len(groups[0]) for group in groups} <= {0, 1}

@@ -18,7 +18,7 @@ from tests.e2e.cluster import SERVICES, SMALL_DISK, Cluster
 T = TypeVar("T")
 
 LASTING_S: Final = (3.0, 8.0)
-"""The range from which the duration of a pause or a network split is drawn."""
+"""The range from which the duration of a pause or an isolation is drawn."""
 LEADING: Final = " leading"
 """Added to the name of a fault if the service was chosen because it leads."""
 RUN_S_MAX: Final = 300.0

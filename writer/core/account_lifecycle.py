@@ -138,7 +138,7 @@ class AccountLifecycle:
         self._outcomes.put(fingerprint, sequence, self._outcomes.content_of(memo), None)
 
     def restore(self) -> None:
-        """Derive what `open` does from the accounts of a snapshot or a split."""
+        """Rebuild what `open` derives from the accounts, after a snapshot or a split."""
         self._layer.reservations.add_accounts()
         if self._owner_counts.limit:
             for number in self._accounts.numbers.values():

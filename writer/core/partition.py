@@ -331,7 +331,7 @@ class Partition:
                 assert_never(event)
 
     def _split(self, event: PartitionSplit) -> None:
-        """Keep only the accounts that stay. The others' idempotency records are never asked for."""
+        """Keep only the accounts that stay. The others' idempotency records remain, unused."""
         is_busy = self.unfinished_count or self.branches.payees or self.transactions.shares.reserved
         assert not is_busy, "nothing is in flight during a split"
         self._start_engines(event.partition, SlotMap.of(event.partition_counts))
@@ -348,8 +348,8 @@ class Partition:
         if departed := self.accounts.departed:
             assert self.outcomes.fingerprints is not None, "a journal begins with an epoch"
             fingerprints = self.outcomes.fingerprints.accounts(self.accounts.account_ids).copy()
-            # They keep their numbers, under fingerprints that no id has. Otherwise a batch would
-            # credit the stale copy of an account that has left.
+            # Accounts that have left keep their numbers, under fingerprints that no id has.
+            # Otherwise a batch would credit their stale copies.
             fingerprints[[*departed.values()]] ^= ~np.uint64(0)
             self.account_table.add(fingerprints)
 

@@ -280,9 +280,8 @@ class Checks:
         if max_minor is None or gain_minor <= 0:
             return True
         reserved = self._reservations.reserved_minor
-        reserved_minor = reserved(ReservationKind.CREDIT, number) + reserved(
-            ReservationKind.CREDIT_VOTE, number
-        )
+        reserved_minor = reserved(ReservationKind.CREDIT, number)
+        reserved_minor += reserved(ReservationKind.CREDIT_VOTE, number)
         return self._accounts.posted_minor[number] + reserved_minor + gain_minor <= max_minor
 
     def _fits(self, number: int, amount_minor: int, kind: ReservationKind) -> bool:

@@ -235,9 +235,11 @@ class Outboxes:
         """Decide a new transfer to a payee in another partition."""
         if self.capacity(receiver) <= 0:
             return AwaitsCapacity(receiver)
-        return self._layer.checks.debit(
-            debit_of(command), ReservationKind.POSTED_DEBIT
-        ) or TransferSent(*content_of(command), receiver, self.next_offset(receiver), command.memo)
+        if verdict := self._layer.checks.debit(debit_of(command), ReservationKind.POSTED_DEBIT):
+            return verdict
+        return TransferSent(
+            *content_of(command), receiver, self.next_offset(receiver), command.memo
+        )
 
     def decide_settlement(self, ack: Acknowledgement) -> list[Event]:
         """Return the events that settle an acknowledged range; none if it is stale or early."""
