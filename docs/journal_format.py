@@ -31,7 +31,7 @@ body. These integers are big-endian.
 
 | kind | body |
 |---|---|
-| 1, first | JSON: `begun_at`, and the number of `partitions` after all splits |
+| 1, first | JSON: `begun_at`, the number of `partitions` after all splits, and only in a file that `ewallet split` wrote, `api_keys` |
 | 2 | a partition's number (2 bytes; {COORDINATOR} is the coordinator), then one frame of its journal |
 | 3, last | JSON: `journals` has each journal's last `sequence`, `hash`, `epoch` and number of `frames`, by name; `complete_ms` is the time through which the backup claims to have every event, which the frames [may not prove](../guide/audit.md#complete-through) |
 
@@ -53,9 +53,9 @@ one's modulo the former number of partitions. A backup has that shared past only
 partition's frames begin with its split, whose `prev_hash` is the hash of the parent's last frame
 before the split. The frames of a split are consecutive, in descending order of their partitions.
 
-A split changes no balance and no hold. Accounts keep the numbers by which batches refer to them, and
-a new partition numbers further accounts after those that it inherited. The offsets of outboxes
-restart at 0.
+An account that leaves takes its balance and its holds along. Accounts keep the numbers by which
+batches refer to them, and a new partition numbers further accounts after those that it inherited.
+The offsets of outboxes restart at 0.
 
 ## Balances
 
