@@ -195,13 +195,15 @@ def _body(
     partition = partition_of(command.routing_account_id)
     body: Mapping[str, object] | None
     match command:
-        case Transfer() if result.coordination is Coordination.NONE:
-            body = transfer_completed(command, result, partition, partition, result.sequence)
-        case Transfer() if result.to_sequence:
+        case Transfer() if result.coordination is Coordination.NONE or result.to_sequence:
+            # A split may have separated the accounts of a replayed transfer that was local.
             to_partition = partition_of(command.to_account_id)
-            body = transfer_completed(command, result, partition, to_partition, result.to_sequence)
+            is_local = result.coordination is Coordination.NONE
+            to_sequence = result.sequence if is_local else result.to_sequence
+            body = transfer_completed(command, result, partition, to_partition, to_sequence)
         case Transaction() if is_transfer:
-            body = single_completed(command, result, partition)
+            to_partition = partition_of(command.transfers[0].to_account_id)
+            body = single_completed(command, result, partition, to_partition)
         case Transaction():
             body = transaction_completed(command, result, partition)
         case PlaceHold() if not result.duplicate:

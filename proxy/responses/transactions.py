@@ -191,11 +191,13 @@ def transaction_pending(command: Transaction, final_at: str) -> TransactionPendi
     return {"status": "pending", **fields, "final_at": final_at}
 
 
-def single_completed(command: Transaction, result: Result, partition: int) -> TransferCompleted:
+def single_completed(
+    command: Transaction, result: Result, partition: int, to_partition: int
+) -> TransferCompleted:
     """Describe a completed transfer that ran as a transaction. `partition` is its payer's."""
-    payee = result.sequences[0] if result.sequences else (partition, result.sequence)
+    to_sequence = result.sequences[0][1] if result.sequences else result.sequence
     transfer = _only_transfer(command, result.paid_minor)
-    completed = transfer_completed(transfer, result, partition, *payee)
+    completed = transfer_completed(transfer, result, partition, to_partition, to_sequence)
     if command.hold_id:
         completed["hold_id"] = command.hold_id
     return {**completed, **terms_fields(command.terms, transfer.currency)}

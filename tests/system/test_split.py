@@ -42,7 +42,7 @@ def test_a_wallet_is_split_twice_despite_a_full_disk_and_a_kill(
             paid = client.transfer(BANK, ANN, "5.00", "USD", f"t{number}", reference=MEMO)
         client.place_hold(ANN, "order", "7.00")
         cursor = client.events("now")["cursor"]
-        client.transfer(ANN, BOB, "1.00", "USD", "before")
+        client.transfer(ANN, BOB, "1.00", "USD", "before", up_to=True)
     (checkpoint := tmp_path / "checkpoint").write_text(ewallet("checkpoint", *on_wallet))
     estimate = run("split", "--partitions", 2, "--dry-run", *on_wallet)
     assert (estimate.returncode, folder.partitions) == (0, 1)
@@ -60,6 +60,11 @@ def test_a_wallet_is_split_twice_despite_a_full_disk_and_a_kill(
         assert "Partition 3: snapshot at sequence" in folder.log("writer").read_text()
         again = client.transfer(BANK, ANN, "5.00", "USD", paid["transaction_id"], reference=MEMO)
         assert (again["sequence"], again["balance"]) == (paid["sequence"], paid["balance"])
+        swept = client.transfer(ANN, BOB, "1.00", "USD", "before", up_to=True)
+        assert [(each["partition"], each["to_partition"]) for each in (again, swept)] == [
+            (0, 3),
+            (3, 2),
+        ]
         client.transfer(ANN, BOB, "7.00", "USD", "capture", hold_id="order")
         original = RefundOf(from_account_id=BANK, transaction_id="t0")
         client.transfer(ANN, BANK, "2.00", "USD", "refund", refund_of=original)
