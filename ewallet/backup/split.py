@@ -9,6 +9,9 @@ HBase and Elasticsearch also split by sharing the past. `contracts.slot_map` num
 """
 
 from collections.abc import AsyncIterator, Callable
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import BinaryIO
 
 from contracts.chain import Tip, advance_tip
 from contracts.identifiers import IdempotencyKey
@@ -27,8 +30,13 @@ from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
 from contracts.protocols import PROTOCOLS
 from contracts.protocols.lifecycle import Phase, Protocol
 from contracts.slot_map import SlotMap
+from contracts.subjects import API_KEYS_SUBJECT
+from ewallet.backup.backup import take_backup
+from ewallet.backup.cut import WalletHistory
+from ewallet.backup.file import BackupWriter, Header
 from ewallet.backup.history import Frame, History, Progress
 from ewallet.backup.outboxes import Outboxes
+from infra.broker.port import Broker
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
 
@@ -41,6 +49,25 @@ class PaymentsInFlightError(FatalError):
             f"The wallet was stopped with payments in flight ({count}), so nothing was changed."
             " Start it without sending it payments, and wait until `ewallet status` shows no"
             " unfinished transfers, which takes seconds. Then stop it and split it again."
+        )
+
+
+async def write_split_backup(
+    broker: Broker, slots: SlotMap, data_dir: Path | None, file: BinaryIO, progress: Progress
+) -> None:
+    """Write the backup of a stopped wallet as it is after a split into `slots`, with its API keys.
+
+    See `WalletHistory` for `data_dir`. If this raises, discard the file.
+    """
+    keys = await broker.value(API_KEYS_SUBJECT)
+    begun_at = datetime.now(UTC).isoformat(timespec="seconds")
+    header = Header(begun_at, slots.partition_count, keys.data.decode() if keys else "")
+    stopped = WalletHistory(broker, slots.former_counts[-1], data_dir, close_timeout_s=None)
+    await take_backup(SplitHistory(stopped, slots), BackupWriter(file, header), progress)
+    if await broker.value(API_KEYS_SUBJECT) != keys:  # `ewallet keys` needs no writer
+        raise FatalError(
+            "An API key was created or revoked during the split, and the new wallet would lack that"
+            " change. The wallet was not split. Run the command again."
         )
 
 

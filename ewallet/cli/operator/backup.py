@@ -179,6 +179,13 @@ def _checked(file: Path | S3Path) -> Backup:
         f" {format_timestamp(proven_ms(found.tips))}, --until accepts up to"
         f" {format_timestamp(found.complete_ms)}, {time.monotonic() - started_s:.1f} s"
     )
+    if found.header.api_keys:  # no checkpoint covers them
+        click.echo(
+            "warning: this backup has API keys, which only `ewallet split` includes. The restored"
+            " wallet accepts them, even if they were revoked since. Review them with `ewallet keys"
+            " list` before you start the proxies.",
+            err=True,
+        )
     return found
 
 

@@ -4,7 +4,6 @@ import asyncio
 import shutil
 import time
 from collections.abc import Mapping
-from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple
@@ -14,13 +13,10 @@ import click
 from contracts.limits import PARTITION_COUNT_MAX
 from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
-from contracts.subjects import API_KEYS_SUBJECT, LEASES_STREAM, journal_stream
-from ewallet.backup.backup import take_backup
-from ewallet.backup.cut import WalletHistory
+from contracts.subjects import LEASES_STREAM, journal_stream
 from ewallet.backup.embedded import locked_server
-from ewallet.backup.file import BackupWriter, Header
 from ewallet.backup.restore import APPEND_TIMEOUT_S, restore_into
-from ewallet.backup.split import SplitHistory
+from ewallet.backup.split import write_split_backup
 from ewallet.backup.split_cost import SplitCost, crossing_share, estimate
 from ewallet.cli.operator.backup import opened_target
 from ewallet.cli.operator.connection import connected, marks_folder, nats_options, run_command
@@ -327,12 +323,8 @@ def _check_room(folder: Path, needed_bytes: int) -> None:
 
 
 async def _write_backup(broker: Broker, plan: _Plan, marks: Path | None, file: BinaryIO) -> None:
-    keys = await broker.value(API_KEYS_SUBJECT)
-    begun_at = datetime.now(UTC).isoformat(timespec="seconds")
-    header = Header(begun_at, plan.slots.partition_count, keys.data.decode() if keys else "")
-    stopped = WalletHistory(broker, plan.old_count, marks, close_timeout_s=None)
     with shown_progress("reading the journals") as progress:
-        await take_backup(SplitHistory(stopped, plan.slots), BackupWriter(file, header), progress)
+        await write_split_backup(broker, plan.slots, marks, file, progress)
 
 
 def _size_of(path: Path) -> int:

@@ -4,10 +4,12 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace as replace_settings
+from io import BytesIO
 from itertools import count, pairwise, permutations
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination
@@ -25,15 +27,17 @@ from contracts.messages.queries import (
     TransfersQuery,
 )
 from contracts.slot_map import SlotMap
-from contracts.subjects import journal_stream
+from contracts.subjects import API_KEYS_SUBJECT, journal_stream
 from ewallet.audit.readers import compare_totals, compare_with_readers
 from ewallet.audit.verifier import verify
 from ewallet.backup.backup import take_backup
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup, BackupWriter, Header
-from ewallet.backup.history import DamagedHistoryError, History
+from ewallet.backup.history import DamagedHistoryError, History, no_progress
 from ewallet.backup.restore import restore_into
-from ewallet.backup.split import PaymentsInFlightError, SplitHistory
+from ewallet.backup.split import PaymentsInFlightError, SplitHistory, write_split_backup
+from ewallet.cli.main import main
+from infra.broker.port import Broker
 from infra.broker.slot_map import read_slot_map
 from infra.broker.verifier import BrokenChainError
 from infra.runtime.process import FatalError
@@ -251,3 +255,35 @@ async def test_a_wallet_is_split_only_when_nothing_is_in_flight(protocol: Coordi
         with pytest.raises(PaymentsInFlightError):
             await frames_of(history)
         world.deliver()
+
+
+async def stopped_with_keys() -> Broker:
+    world = backup_world.History(1)
+    opened(world, ann=0)
+    broker = MemoryServer(count().__next__).connect()
+    await broker.ensure_streams(1)
+    await store(broker, world.written)
+    await broker.put(API_KEYS_SUBJECT, b"[leaked]")
+    return broker
+
+
+async def test_a_split_does_not_revive_a_key_that_is_revoked_while_it_runs() -> None:
+    broker, file = await stopped_with_keys(), BytesIO()
+    writing = asyncio.create_task(
+        write_split_backup(broker, SlotMap(2, (1,)), None, file, no_progress)
+    )
+    while not file.tell():  # noqa: ASYNC110 - until the header is written
+        await asyncio.sleep(0)
+    await broker.put(API_KEYS_SUBJECT, b"[]")
+    with pytest.raises(FatalError, match="created or revoked during the split"):
+        await writing
+
+
+async def test_a_restore_warns_only_of_a_backup_that_has_api_keys(tmp_path: Path) -> None:
+    broker = await stopped_with_keys()
+    with (tmp_path / "split").open("wb") as file:
+        await write_split_backup(broker, SlotMap(2, (1,)), None, file, no_progress)
+    await backed_up(WalletHistory(broker, 1, close_timeout_s=None), tmp_path / "ordinary")
+    for name, has_keys in (("split", True), ("ordinary", False)):
+        result = CliRunner().invoke(main, ["restore", "--check", str(tmp_path / name)])
+        assert (result.exit_code, "has API keys" in result.stderr) == (0, has_keys)
