@@ -1,5 +1,6 @@
 """`ewallet split` grows a stopped wallet, whose clients notice only the pause."""
 
+import asyncio
 import os
 import resource
 import subprocess
@@ -11,7 +12,11 @@ from pathlib import Path
 import pytest
 
 from contracts.slot_map import SlotMap
-from ewallet.embedded.data_folder import DataFolder
+from contracts.subjects import journal_stream, journal_subject
+from ewallet.backup.embedded import locked_server
+from ewallet.cli.operator.connection import connected
+from ewallet.embedded.data_folder import DataFolder, lock_folder
+from ewallet.nats.binary import find_nats_server
 from ewallet.nats.permissions import Role
 from ewallet_client import WalletClient
 from ewallet_client.types import RefundOf
@@ -53,7 +58,9 @@ def test_a_wallet_is_split_twice_despite_a_full_disk_and_a_kill(
 
     _fail_to_split(folder)
     ewallet("split", "--partitions", 2, *on_wallet, EWALLET_PARTITIONS="1")
-    ewallet("split", "--partitions", 4, *on_wallet)
+    asyncio.run(_duplicate_first_frame(folder))
+    assert "fenced or duplicate frames" in run("split", "--partitions", 4, *on_wallet).stderr
+    assert {each.name for each in folder.history.glob("*-writer")} == {"1-writer", "3-writer"}
     assert [DataFolder(folder.before_split(each)).partitions for each in (1, 2)] == [1, 2]
 
     with _client(stack.start(), key) as client:
@@ -101,6 +108,19 @@ def _fail_to_split(folder: DataFolder) -> None:
             time.sleep(0.002)
         process.kill()
     assert folder.partitions in {1, 2}  # on a stalled machine the kill may come late
+
+
+async def _duplicate_first_frame(folder: DataFolder) -> None:
+    """Append to partition 0 a message that its readers skip, and that a split leaves out."""
+    lock, stream = await lock_folder(folder), journal_stream(0)
+    async with (
+        locked_server(find_nats_server(None), folder, lock, folder.partitions),
+        connected("test", {"data_dir": folder.root}) as broker,
+    ):
+        first, last = await broker.stored_message(stream, 1), await broker.last_sequence(stream)
+        assert first is not None
+        await (await broker.append(journal_subject(0), first.data, expected_last_sequence=last))
+    os.close(lock)
 
 
 def _paid_after(client: WalletClient, cursor: str) -> list[str]:
