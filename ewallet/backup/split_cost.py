@@ -8,6 +8,8 @@ from infra.broker.port import Extent
 
 FIXED_S: Final = 2.0
 """Starting and stopping two servers."""
+S_PER_PARTITION: Final = 0.03
+"""Creating the streams of a partition, and the consumer that reads its journal back."""
 S_PER_BYTE: Final = 20e-9
 S_PER_MESSAGE: Final = 150e-6
 """Both count the old journals and the new ones. See "Pause and disk use" in the guide."""
@@ -55,11 +57,12 @@ def estimate(extents: Mapping[int, Extent], partition_count: int, history_bytes:
         old_bytes += size
         new_bytes += copies * size
         messages += (1 + copies) * extent.last
+    copying_s = (old_bytes + new_bytes) * S_PER_BYTE + messages * S_PER_MESSAGE
     return SplitCost(
         journal_bytes=new_bytes,
         file_bytes=old_bytes,
         history_bytes=factor * history_bytes,
-        duration_s=FIXED_S + (old_bytes + new_bytes) * S_PER_BYTE + messages * S_PER_MESSAGE,
+        duration_s=FIXED_S + partition_count * S_PER_PARTITION + copying_s,
         cpu_factor=_transfer_cost(partition_count) / _transfer_cost(before),
     )
 
