@@ -41,6 +41,7 @@ class DataFolder:
         self.store = root / "nats"
         self.nats_configuration = root / "nats-server.conf"
         self.history = root / "history"
+        self.high_water_marks = root / "high-water-marks"
         self.split_draft = root / "split.draft"
         self.committed_split = root / "split.committed"
 
@@ -114,7 +115,7 @@ def finish_split(folder: DataFolder) -> None:
         if folder.store.exists():
             rollback = folder.before_split(_journal_count(folder.store))
             make_folder(rollback, PRIVATE_FOLDER)
-            derived = [folder.root / "high-water-marks", *folder.root.glob("sql.duckdb*")]
+            derived = [folder.high_water_marks, *folder.root.glob("sql.duckdb*")]
             _move([*derived, folder.history, folder.store], rollback)
         _move([new.history, new.store], folder.root)
     for leftover in filter(Path.exists, [folder.committed_split, folder.split_draft]):

@@ -30,6 +30,12 @@ def new_draft(folder: DataFolder) -> Iterator[DataFolder]:
             f"{rollback} exists already, and a split keeps the old wallet there. Move it away or"
             " delete it."
         )
+    for path in (folder.store, folder.history, folder.high_water_marks):
+        if path.is_symlink() or path.is_mount():  # `finish_split` must be able to move it
+            raise FatalError(
+                f"{path} is a symbolic link or a mount point, and a split replaces it. Nothing was"
+                " changed. Move its content into the data folder, which may itself be either."
+            )
     try:
         yield open_data_folder(folder.split_draft)
         _sync_tree(folder.split_draft)

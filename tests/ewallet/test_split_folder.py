@@ -117,6 +117,15 @@ def test_a_split_never_replaces_an_earlier_rollback(tmp_path: Path) -> None:
         split(folder)
 
 
+@pytest.mark.parametrize("name", ["nats", "history", "high-water-marks"])
+def test_a_wallet_with_a_part_on_another_disk_is_not_split(tmp_path: Path, name: str) -> None:
+    folder = old_wallet(tmp_path / "wallet")
+    (folder.root / name).symlink_to((folder.root / name).rename(tmp_path / name))
+    with pytest.raises(FatalError, match=f"{name} is a symbolic link or a mount point"):
+        split(folder)
+    assert folder.partitions == 2
+
+
 @pytest.mark.parametrize("has_links", [True, False])
 def test_forks_get_the_finished_history_files_of_their_parent(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, has_links: bool
