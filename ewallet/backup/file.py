@@ -21,7 +21,7 @@ from typing import Annotated, BinaryIO, Final, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
-from contracts.chain import Tip, Unchained, UnsupportedFormatError, verify_frame
+from contracts.chain import Tip, Unchained, UnsupportedFormatError, split_in, verify_frame
 from contracts.limits import FRAME_BYTES_MAX, PARTITION_COUNT_MAX, TIMESTAMP_MS_MAX
 from contracts.messages.frames import DECODE_ERRORS, peek_prev_hash
 from contracts.partitions import partition_name, partition_title
@@ -174,7 +174,7 @@ class Backup(History):
             kind, body = self._record(file)
             self.header = self._decoded(body if kind == _HEADER else b"", Header)
             checker = SplitChecker(self.header.partitions)
-            tips, counts = checker.tips, Counter[int]()
+            tips, counts, ends_with_split = checker.tips, Counter[int](), False
             while (record := self._record(file))[0] == _FRAME:
                 partition = int.from_bytes(record[1][: _PARTITION.size])
                 if partition not in tips:
@@ -190,6 +190,7 @@ class Backup(History):
                 checker.add(frame)
                 self._position = partition, link.tip.sequence
                 counts[partition] += 1
+                ends_with_split = split_in(link.content) is not None
                 progress(file.tell() / size)
                 yield frame
             self.end = self._decoded(record[1] if record[0] == _END else b"", End)
@@ -201,6 +202,8 @@ class Backup(History):
                 evidence = "the hash chain does not lead to the end that the backup records"
                 raise self._damaged(partition, tip.sequence, evidence)
         checker.end()
+        if self.header.api_keys and not ends_with_split:  # no hash chain covers the header
+            raise self._damaged(None, 0, "the file has API keys, although no split wrote it")
         self.tips, self._checker = tips, checker
 
     def _record(self, file: BinaryIO) -> tuple[int, bytes]:
@@ -244,7 +247,8 @@ class Backup(History):
     def _damaged(self, partition: int | None, sequence: int, evidence: str) -> DamagedHistoryError:
         advice = f"Use another copy of {self._path}, or another backup."
         if partition is None:
-            return DamagedHistoryError(None, None, evidence, f"{evidence.capitalize()}. {advice}")
+            message = f"{evidence[0].upper()}{evidence[1:]}. {advice}"
+            return DamagedHistoryError(None, None, evidence, message)
         message = f"{partition_title(partition)}, sequence {sequence}: {evidence}. {advice}"
         return DamagedHistoryError(partition, sequence, evidence, message)
 

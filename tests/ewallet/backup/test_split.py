@@ -287,3 +287,11 @@ async def test_a_restore_warns_only_of_a_backup_that_has_api_keys(tmp_path: Path
     for name, has_keys in (("split", True), ("ordinary", False)):
         result = CliRunner().invoke(main, ["restore", "--check", str(tmp_path / name)])
         assert (result.exit_code, "has API keys" in result.stderr) == (0, has_keys)
+
+
+async def test_api_keys_cannot_be_planted_in_an_ordinary_backup(tmp_path: Path) -> None:
+    history = WalletHistory(await stopped_with_keys(), 1, close_timeout_s=None)
+    with (tmp_path / "forged").open("wb") as file:
+        await take_backup(history, BackupWriter(file, Header(HEADER.begun_at, 1, "[]")))
+    with pytest.raises(DamagedHistoryError, match="no split wrote it"):
+        Backup(tmp_path / "forged")
