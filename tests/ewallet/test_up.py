@@ -150,7 +150,7 @@ def test_a_wallet_shuts_down_completely_and_restarts_with_its_data(
         assert wallet.balance("bank") == "-12.34"
         assert wallet.pay("t1", "12.34") == done
     assert wallet.stop(signal.SIGHUP) == 0
-    with pytest.raises(pytest.fail.Exception, match="set EWALLET_PARTITIONS=1"):
+    with pytest.raises(pytest.fail.Exception, match="Set EWALLET_PARTITIONS=1"):
         start("--partitions", "2")
 
 
