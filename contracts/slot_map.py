@@ -68,6 +68,12 @@ class SlotMap(Struct, frozen=True, omit_defaults=True, dict=True):
         except msgspec.DecodeError as error:
             raise InvalidSlotMapError(f"it is not a slot map: {error}") from error
 
+    def ancestor_of(self, partition: int) -> int:
+        """Return the original partition from which a fork descends, and any other unchanged."""
+        return (
+            partition % self.partition_counts[0] if partition < self.partition_count else partition
+        )
+
     def any_account_of(self, partition: int) -> str:
         """Return an account id of a partition, to route a command that concerns no account."""
         return next(each for each in map(str, count()) if self.partition_of(each) == partition)
@@ -105,3 +111,7 @@ class SlotMap(Struct, frozen=True, omit_defaults=True, dict=True):
         """`_partitions` as a list, which is faster for a single slot."""
         by_slot: list[int] = self._partitions.tolist()
         return by_slot
+
+
+NEVER_SPLIT: Final = SlotMap(1)
+"""Stands for any wallet without forks, where only `ancestor_of` matters."""

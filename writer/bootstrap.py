@@ -88,7 +88,7 @@ class Writers(Struct, frozen=True):
         shared = self.shared
         works = [shared.clock.run(), self.election.run(), shared.steps.run(), *contained]
         if self.archive is not None:
-            archiver = Archiver(shared.broker, self.archive, self.nats_errors)
+            archiver = Archiver(shared.broker, self.archive, self.nats_errors, shared.slots)
             works += [
                 archiver.run(
                     lambda: [each.partition for each in self.all_partitions if each.leader]

@@ -25,10 +25,11 @@ from typing import Final, TypeVar, TypeVarTuple
 import msgspec
 from msgspec import Struct
 
-from contracts.chain import tip_after
+from contracts.chain import genesis, tip_after
 from contracts.legacy_formats import name_archived_part
 from contracts.messages.frames import FrameDecodeError
 from contracts.partitions import parse_partition_name, partition_title
+from contracts.slot_map import NEVER_SPLIT, SlotMap
 from contracts.subjects import JOURNAL_STREAM_PREFIX
 from infra.broker.archive_locations import Bucket, Location
 from infra.broker.port import ArchiveUnavailableError, FatalBrokerError, StoredMessage
@@ -143,7 +144,9 @@ class Archive(Struct, frozen=True):
         """Whether any location is in object storage."""
         return any(isinstance(location, Bucket) for location in self.locations)
 
-    def check(self, journal: str, minute: int) -> StoredMessage | None:
+    def check(
+        self, journal: str, minute: int, slots: SlotMap = NEVER_SPLIT
+    ) -> StoredMessage | None:
         """Scrub the parts due in this minute: read all copies, repair them, verify the chain.
 
         If the newest part was due, return its last message. No later part vouches for that message,
@@ -161,7 +164,7 @@ class Archive(Struct, frozen=True):
             before = self._read(journal, parts[at - 1])[-1] if at else None
             expected = 1 if before is None else before.sequence + 1
             messages = self._read(journal, expected)  # raises FatalBrokerError if a part is missing
-            _verify(_partition_of(journal), before, messages)
+            _verify(_partition_of(journal), slots, before, messages)
             if first == parts[-1]:
                 newest = messages[-1]
         return newest
@@ -224,10 +227,12 @@ def _partition_of(journal: str) -> int:
     return parse_partition_name(journal.removeprefix(JOURNAL_STREAM_PREFIX).partition("-")[0])
 
 
-def _verify(partition: int, before: StoredMessage | None, part: Sequence[StoredMessage]) -> None:
+def _verify(
+    partition: int, slots: SlotMap, before: StoredMessage | None, part: Sequence[StoredMessage]
+) -> None:
     """Raise BrokenChainError unless the chain leads from the previous part to this one's end."""
     try:
-        tip = None if before is None else tip_after(before.data)
+        tip = genesis(slots.ancestor_of(partition)) if before is None else tip_after(before.data)
     except FrameDecodeError as error:
         raise FatalBrokerError(
             f"{partition_title(partition)}: the archived message at stream sequence"

@@ -21,12 +21,14 @@ async def archive_all(world: World, partition: int) -> int:
     keep_bytes = max(len(each.data) for each in messages)  # NATS keeps a part's last message
     world.archive = archive = Archive((Folder(folder),), keep_bytes, part_bytes=500)
     broker, faults = world.connect(), dict[str, str]()
-    while await Archiver(broker, archive, faults).truncate_if_due(partition):
+    while await Archiver(broker, archive, faults, world.slots).truncate_if_due(partition):
         pass
     assert not faults
     extent = await broker.extent(journal_stream(partition))
     parts = range(len([*(folder / extent.archived_as).iterdir()]))
-    *_, newest = filter(None, (archive.check(extent.archived_as, minute) for minute in parts))
+    *_, newest = filter(
+        None, (archive.check(extent.archived_as, minute, world.slots) for minute in parts)
+    )
     assert newest.sequence == extent.first
     return extent.first
 

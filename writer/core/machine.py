@@ -167,14 +167,13 @@ class Machine:
         It starts as the wallet did: before any split, and as its ancestor if it is a fork.
         """
         self._identity = partition, slots
-        self.rules: Coordinator | Partition
-        if partition == COORDINATOR:
-            self.rules, self.tip = Coordinator(slots), genesis(partition)
-        else:
-            first = SlotMap(slots.partition_counts[0])
-            ancestor = partition % first.partition_count
-            self.rules = Partition(ancestor, first, outbox_capacity, owner_limits)
-            self.tip = genesis(ancestor)
+        ancestor, first_slots = slots.ancestor_of(partition), SlotMap(slots.partition_counts[0])
+        self.rules = (
+            Coordinator(slots)
+            if partition == COORDINATOR
+            else Partition(ancestor, first_slots, outbox_capacity, owner_limits)
+        )
+        self.tip = genesis(ancestor)
         self.position = Position(sequence=0, sender_id="", first_number=0)
         self.fences = Fences()
         self.waits = Waits()

@@ -12,8 +12,9 @@ import logging
 from collections.abc import Callable, Iterable, MutableMapping
 from typing import Final
 
-from contracts.chain import UnsupportedFormatError, tip_after
+from contracts.chain import UnsupportedFormatError, genesis, tip_after
 from contracts.partitions import partition_title
+from contracts.slot_map import NEVER_SPLIT, SlotMap
 from contracts.subjects import journal_stream
 from infra.broker.archive import PART_BYTES, Archive, in_archive_thread
 from infra.broker.port import Broker, BrokerError, Extent, FatalBrokerError, StoredMessage
@@ -41,11 +42,18 @@ _MINUTE_S: Final = 60
 class Archiver:
     """Archives and truncates the journals of the partitions that this process leads."""
 
-    def __init__(self, broker: Broker, archive: Archive, faults: MutableMapping[str, str]) -> None:
+    def __init__(
+        self,
+        broker: Broker,
+        archive: Archive,
+        faults: MutableMapping[str, str],
+        slots: SlotMap = NEVER_SPLIT,
+    ) -> None:
         """Keep an error message in `faults` for each journal that can't be truncated."""
         self._broker = broker
         self._archive = archive
         self._faults = faults
+        self._slots = slots
         self._journals = dict[int, str]()
         """Partition → its journal's name in the archive, for every partition led here so far."""
 
@@ -87,7 +95,7 @@ class Archiver:
                     _log.warning("%s: skipped a check of the archive: %s", journal, error)
 
     async def _check(self, partition: int, journal: str, minute: int) -> None:
-        newest = await in_archive_thread(self._archive.check, journal, minute)
+        newest = await in_archive_thread(self._archive.check, journal, minute, self._slots)
         if newest is not None:
             in_nats = await self._broker.stored_message(journal_stream(partition), newest.sequence)
             if in_nats not in (None, newest):
@@ -159,7 +167,8 @@ class Archiver:
         `end` is the journal's last stream sequence. Raise FatalBrokerError if the hash chain is
         broken.
         """
-        tip = None if before is None else tip_after(before.data)
+        start = genesis(self._slots.ancestor_of(partition))
+        tip = start if before is None else tip_after(before.data)
         chain, part_bytes = ChainVerifier(partition, tip, end=end), self._archive.part_bytes
         part, sizes = list[StoredMessage](), [0]  # sizes[n]: bytes of the first n messages
         consumer = await self._broker.consume(stream, after=before)
