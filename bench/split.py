@@ -4,7 +4,7 @@ Splits fresh wallets from 1 to 4 and from 4 to 8 partitions: one without transfe
 for each size in BENCH_PAST (here by default 1 and 10 million), and one with BENCH_SECONDS of single
 transfers. The pause lasts from the signal that stops the old wallet until the new one has completed
 a transfer and served a statement in every partition. Exits with 0 if every balance is right
-afterwards. Needs 15 GB of disk.
+afterwards. Needs 15 GB of free disk.
 """
 
 import os

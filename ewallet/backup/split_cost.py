@@ -6,11 +6,11 @@ from typing import Final, NamedTuple
 from contracts.partitions import COORDINATOR
 from infra.broker.port import Extent
 
-FIXED_S: Final = 2.0
-"""Starting and stopping two servers."""
+FIXED_S: Final = 5.0
+"""Stopping and starting the wallet, and the command's two servers."""
 S_PER_PARTITION: Final = 0.03
 """Creating the streams of a partition, and the consumer that reads its journal back."""
-S_PER_BYTE: Final = 20e-9
+S_PER_BYTE: Final = 14e-9
 S_PER_MESSAGE: Final = 150e-6
 """Both count the old journals and the new ones. See "Pause and disk use" in the guide."""
 
