@@ -14,10 +14,10 @@ S_PER_BYTE: Final = 14e-9
 S_PER_MESSAGE: Final = 150e-6
 """Both count the old journals and the new ones. See "Pause and disk use" in the guide."""
 
-_CROSSING_COST: Final = 1.9
+_CROSSING_COST: Final = 1.8
 """The extra CPU time of a single transfer that crosses partitions, relative to one that doesn't.
 
-In docs/benchmarks.md, `transfer` takes 2.4 times as much with 4 partitions, where 3 in 4 cross.
+In docs/benchmarks.md, `transfer` takes 2.3 times as much with 4 partitions, where 3 in 4 cross.
 """
 
 
