@@ -76,8 +76,8 @@ test: lint            ## everything that needs neither Docker nor a browser; CI 
 pytest: $(PYC)        ## the same without `make lint`, or a part: make pytest TESTS="not server"
 	$(NICE) $(BIN)/pytest -m "not e2e and not external and ($(TESTS))" --ignore tests/browser --numprocesses $(WORKERS) --dist loadgroup --durations 10
 
-unit: $(DEV)          ## the inner loop: no server is started, and properties get few examples
-	$(IN_MEMORY) $(BIN)/pytest --hypothesis-profile "inner loop" -m "not server and not faults and not simulation and not e2e and not external and not browser" --ignore tests/browser --ignore tests/system -q --numprocesses auto
+unit: $(DEV)          ## the inner loop: no servers, no slow tests, and properties get few examples
+	$(IN_MEMORY) $(BIN)/pytest --hypothesis-profile "inner loop" -m "not server and not slow and not faults and not simulation and not e2e and not external and not browser" --ignore tests/browser --ignore tests/system -q --numprocesses auto
 
 fuzz: $(DEV)          ## the property tests with ten times the examples, all of them new: make fuzz PATHS=tests/writer
 	$(IN_MEMORY) $(BIN)/pytest --hypothesis-profile fuzz -m hypothesis -o faulthandler_timeout=0 --ignore tests/browser --numprocesses auto $(PATHS)

@@ -183,6 +183,7 @@ def test_fails_once(case, request):
 """
 
 
+@pytest.mark.slow
 def test_only_timeouts_are_retried_and_any_other_failure_fails_the_build(
     machine: Machine, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

@@ -91,6 +91,7 @@ async def transfer(wallet: Wallet, timeout_s: float = 10.0) -> Any:
         return await client.transfer("a", "b", "1.00", "USD", "t1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", [CUT, 202, 408, 429, 500, 502, 503, 504])
 async def test_same_transfer_is_sent_again_until_its_outcome_is_known(
     wallet: Wallet, first: int
@@ -317,6 +318,7 @@ async def test_a_rate_limited_client_waits_and_retries(wallet: Wallet) -> None:
             await client.account("a")
 
 
+@pytest.mark.slow
 async def test_a_batch_waits_for_the_rate_limit_beyond_its_timeout(wallet: Wallet) -> None:
     outcome = {"transaction_id": "t1", "status": "completed"}
     wallet.script = [(429, {"detail": "Wait.", "code": "too_many_requests"}), (200, [outcome])]
@@ -376,6 +378,7 @@ async def test_a_denial_is_a_rejection_only_if_no_earlier_attempt_can_have_paid(
     assert unknown.value.status == denial[0]
 
 
+@pytest.mark.slow
 async def test_a_write_retries_a_connection_that_hangs() -> None:
     """As when a load balancer chooses a dead machine. Here the TLS handshake gets no response."""
     accepted = asyncio.Queue[asyncio.StreamWriter]()

@@ -36,6 +36,7 @@ def _files(folder: Path, kind: str) -> list[Path]:
     return sorted(history_folder(folder, 0, "reader").glob(f"{kind}*"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["snapshot", "segment", "ids"])
 @pytest.mark.parametrize("damage", [_overwrite, _cut, Path.unlink])
 async def test_a_reader_that_finds_its_files_damaged_rebuilds_them(

@@ -228,6 +228,7 @@ def test_a_request_interrupted_by_a_disconnect_gets_no_response() -> None:
     play(work())
 
 
+@pytest.mark.slow
 async def test_waiting_for_a_dead_connection_does_not_block_the_event_loop() -> None:
     connection = MemoryServer(lambda: 0).connect()
     connection.cut()

@@ -30,6 +30,7 @@ def test_messages_that_are_not_frames_are_dropped() -> None:
     assert list(queued_frames(0, messages)) == []
 
 
+@pytest.mark.slow
 def test_no_byte_of_a_frame_can_stop_a_writer() -> None:
     """An attacker with a proxy's password may send anything."""
     transfers = [Transfer("a", "b", 1, "USD", "t1", memo="é")]

@@ -145,6 +145,7 @@ def test_transactions_and_holds_are_verified_among_conflicts_and_changes(seed: i
     check(market)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_refunds_forced_debits_limits_and_replaced_holds_are_verified(seed: int) -> None:
     market = consumer_history(seed)
@@ -153,6 +154,7 @@ def test_refunds_forced_debits_limits_and_replaced_holds_are_verified(seed: int)
     check(market)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1))
 @pytest.mark.parametrize("counts", [(1, 4), (1, 2, 4), (2, 4, 12)], ids=str)
 def test_a_wallet_that_is_split_is_verified(seed: int, counts: tuple[int, ...]) -> None:

@@ -249,6 +249,7 @@ async def test_a_wallet_recovers_from_a_restore_to_any_time(seed: int, tmp_path:
         check_recovers(restored(by_partition(kept)), world.transfers)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_stored", [False, True])
 async def test_a_restore_continues_after_an_append_that_a_lost_leader_never_acknowledged(
     memory: Connect, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_stored: bool

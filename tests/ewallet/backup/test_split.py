@@ -134,6 +134,7 @@ async def check_audit(world: World) -> None:
     assert await compare_totals(broker, result) == ([], [])
 
 
+@pytest.mark.slow
 async def test_clients_notice_nothing_of_two_splits(tmp_path: Path) -> None:
     world = World(tmp_path)
     async with started(world) as gateway:

@@ -113,6 +113,7 @@ def check_books(wallet: Wallet, tables: Tables) -> None:
     assert len(set(keys)) == len(keys)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("counts", [(1, 2, 4), (2, 6, 12)], ids=str)
 async def test_an_export_has_the_writers_books_and_the_same_past_after_each_split(
     counts: tuple[int, ...], tmp_path: Path
@@ -136,6 +137,7 @@ async def test_an_export_has_the_writers_books_and_the_same_past_after_each_spli
         assert hold["hold_id"] in repr(event)
 
 
+@pytest.mark.slow
 async def test_a_database_continues_across_splits(tmp_path: Path) -> None:
     wallet = Wallet(1)
 

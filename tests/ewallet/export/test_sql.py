@@ -77,6 +77,7 @@ def contents(file: Path) -> list[list[tuple[object, ...]]]:
     return [list(run_query(file, f"FROM {table} ORDER BY ALL")) for table in TABLES]
 
 
+@pytest.mark.slow
 async def test_interrupted_and_incremental_runs_give_the_tables_of_one_run(tmp_path: Path) -> None:
     def interrupt(fraction: float) -> None:
         if fraction > 0.5:
@@ -148,6 +149,7 @@ async def test_refunds_shows_what_each_payment_paid_and_got_back(tmp_path: Path)
     assert [*run_query(tmp_path / "copy", "SELECT amount FROM transfers WHERE force")][1:] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "frames", [(1, 1, 1), (1, 1, 1, 1), (1, 1, 1, 2), (1, 1, 1, 2, 1), (2, 1, 1, 1)], ids=str
 )
@@ -164,6 +166,7 @@ async def test_a_copy_of_another_or_a_later_wallet_is_rejected(
     assert list(run_query(file, "SELECT count(*) FROM accounts"))[1:] == [(7,)]
 
 
+@pytest.mark.slow
 async def test_sql_has_the_totals_of_readers_at_every_timestamp(tmp_path: Path) -> None:
     recording, broker = read(max(FOLDER.glob("format-*.jsonl"))), new_broker(partitions=2)
     totals_by_time: list[dict[int, dict[str, Totals]]] = [{}, {}]

@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 WEB = {"aiohttp.client", "aiohttp.web"}
 SIGNATURES = {"jwt", "cryptography"}
 
@@ -35,6 +37,7 @@ def test_aiohttp_can_be_imported_after_the_broker() -> None:
     assert _imported("import infra.broker.nats, aiohttp.web") >= WEB
 
 
+@pytest.mark.slow
 def test_a_proxy_imports_token_verification_only_if_an_issuer_is_configured() -> None:
     imported = _imported("import proxy.__main__")
     assert "proxy.bootstrap" in imported

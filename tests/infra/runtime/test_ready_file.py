@@ -7,6 +7,8 @@ import sys
 import time
 from pathlib import Path
 
+import pytest
+
 DEADLINE_S = 60.0
 SERVICE = """
 import asyncio, sys
@@ -31,6 +33,7 @@ def await_touch(ready: Path, than_ns: int) -> int:
     return ready.stat().st_mtime_ns
 
 
+@pytest.mark.slow
 def test_the_ready_file_is_touched_while_the_event_loop_runs(tmp_path: Path) -> None:
     ready = tmp_path / "ready"
     ready.touch()

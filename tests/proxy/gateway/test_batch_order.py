@@ -90,6 +90,7 @@ async def test_a_line_can_spend_earlier_credits_but_not_later_ones(
         assert await pay(gateway, lines, protocol) == expected
 
 
+@pytest.mark.slow
 @EVERY_PROTOCOL
 @pytest.mark.parametrize("seed", seeds(3))
 async def test_a_random_batch_has_the_outcomes_of_single_requests(
@@ -135,6 +136,7 @@ async def test_a_frame_that_is_lost_is_not_overtaken_by_one_that_spends_its_mone
             assert set(await paying) == {COMPLETED}
 
 
+@pytest.mark.slow
 @EVERY_PROTOCOL
 async def test_a_partition_without_a_leader_delays_only_its_transfers_and_their_dependants(
     tmp_path: Path, protocol: Coordination
@@ -195,6 +197,7 @@ async def test_deferred_lines_are_decided_although_many_before_them_stay_deferre
     assert codes == [PENDING] * 40 + [Rejection.TO_ACCOUNT_NOT_FOUND] * 4
 
 
+@pytest.mark.slow
 async def test_a_full_outbox_delays_only_the_transfers_to_its_partition(tmp_path: Path) -> None:
     world = World(tmp_path, 3)
     payer, far, down = (next(ids_in(partition, world.slots)) for partition in range(3))

@@ -101,6 +101,7 @@ async def test_fifty_concurrent_credits_and_debits_stop_at_the_limits(
         assert (after.posted_minor, after.spent_minor) == (0, 125)
 
 
+@pytest.mark.slow
 @EVERY_PROTOCOL
 @pytest.mark.parametrize("partition_count", [1, 4])
 async def test_a_random_batch_against_limits_has_the_outcomes_of_single_requests(

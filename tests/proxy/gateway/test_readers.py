@@ -216,6 +216,7 @@ async def test_a_query_over_the_limit_is_rejected_until_another_ends(world: Worl
         await asyncio.gather(*held)
 
 
+@pytest.mark.slow
 async def test_a_full_table_of_queries_leaves_room_for_payments(world: World) -> None:
     async with world.gateway() as gateway, world.writer(), world.reader():
         stuck = AccountQuery("a", min_sequence=1_000)

@@ -44,6 +44,7 @@ async def balances_at(gateway: Gateway, at_ms: int) -> dict[str, int]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS, ids=lambda protocol: protocol.name)
 async def test_totals_under_load_are_consistent_and_never_change(
     tmp_path: Path, protocol: Coordination

@@ -146,6 +146,7 @@ async def status_of(server: HttpServer, data: bytes) -> int:
     return int(response.split()[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("workload", "partitions", "hops_max"),
     [

@@ -183,6 +183,7 @@ async def cost_of(attack: Attack) -> Cost:
             )
 
 
+@pytest.mark.slow
 @given(
     combinations_of(
         Attack,
@@ -210,6 +211,7 @@ def test_the_journals_grow_by_a_small_multiple_of_any_request(attack: Attack) ->
     assert 0 < cost.journal_bytes <= allowed
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_a_batch_that_takes_a_round_for_each_line_is_not_resent_whole_each_time() -> None:
     """Resending all deferred lines would take 20,000 decisions."""

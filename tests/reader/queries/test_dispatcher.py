@@ -187,6 +187,7 @@ def test_history_matches_the_model_after_restarts(frames: list, data: st.DataObj
         asyncio.run(_check(desk, writer.books, _everything(writer)))
 
 
+@pytest.mark.slow
 def test_transactions_and_holds_match_the_model_across_flushes_and_restarts(tmp_path: Path) -> None:
     writers = [marketplace_writer(seed) for seed in range(3)]
     kinds = {type(fact.event) for writer in writers for fact in writer.facts}
@@ -203,6 +204,7 @@ def test_transactions_and_holds_match_the_model_across_flushes_and_restarts(tmp_
             asyncio.run(_check(desk, writer.books, _everything(writer)))
 
 
+@pytest.mark.slow
 def test_history_is_correct_during_flushes_and_compactions(tmp_path: Path) -> None:
     """Projection, flushes, compactions and lookups each run in their own thread."""
     writer, desk, rng = busy_writer(1_000), Desk(tmp_path), Random(1)
@@ -397,6 +399,7 @@ def _expected_transfers(
             return books.unfinished_response(query.limit, tip=tip, at_ms=tip_ms)
 
 
+@pytest.mark.slow
 async def test_pages_of_a_long_statement_join_without_a_gap(tmp_path: Path) -> None:
     """Each page begins where the last one ended, down to the first entry."""
     journals, writer = Journals(), busy_writer(300)

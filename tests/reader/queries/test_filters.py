@@ -153,6 +153,7 @@ async def test_a_former_owner_lists_only_the_closed_holds_of_its_time(tmp_path: 
             assert hidden == NotFound(0, writer.tip.sequence, Missing.ACCOUNT)
 
 
+@pytest.mark.slow
 async def test_a_closed_hold_behind_many_open_ones_takes_several_pages(tmp_path: Path) -> None:
     journals, writer = Journals(), opened_writer()
     funds = ChangeAccount("anna", AS_KNOWN_NOW, "", 10**6, AccountStatus.OPEN)

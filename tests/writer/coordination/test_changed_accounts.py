@@ -67,6 +67,7 @@ def test_a_payment_that_has_begun_ends_though_both_accounts_are_frozen(
     assert reasons == ({None} if takes_at_once else {None, Rejection.FROM_ACCOUNT_NOT_OPEN})
 
 
+@pytest.mark.slow
 @ALL_PROTOCOLS
 @pytest.mark.parametrize("salary", [0, 30])
 @pytest.mark.parametrize("payee", ["bob", "nobody"])

@@ -139,6 +139,7 @@ def test_every_step_is_idempotent(protocol: Coordination) -> None:
     world.check_settled()
 
 
+@pytest.mark.slow
 @ALL_PROTOCOLS
 @pytest.mark.parametrize("amount", [30, 101])
 @pytest.mark.parametrize("payee", ["bob", "nobody"])

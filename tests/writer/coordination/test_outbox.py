@@ -224,6 +224,7 @@ def test_a_lost_acknowledgement_is_covered_by_the_next_unless_it_had_a_rejection
     assert outcomes(world, ids["alice"])[2:] == [Rejection.TO_ACCOUNT_NOT_FOUND, None]
 
 
+@pytest.mark.slow
 def test_a_full_outbox_returns_its_oldest_credit_although_all_acknowledgements_are_lost() -> None:
     """If the inbox forgot the rejection, the payer would lose an amount that nobody received."""
     world, count = World(2), OUTBOX_TRANSFERS_MAX - 1
@@ -337,6 +338,7 @@ def check_recoverable(world: World, partition: int) -> None:
     assert unsettled == replayed.partition.layer.keys.claims == restored.partition.layer.keys.claims
 
 
+@pytest.mark.slow
 @examples(60)
 @given(st.integers(0, 2**32))
 def test_batches_have_their_serial_outcomes_under_loss_duplication_reordering_and_crashes(

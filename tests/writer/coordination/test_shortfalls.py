@@ -41,6 +41,7 @@ class Shop:
         return {key[1]: reason for key, (_, reason) in self.world.decided().items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", PROTOCOLS)
 @pytest.mark.parametrize("second", PROTOCOLS)
 @pytest.mark.parametrize("payee", ["alice", "near"])

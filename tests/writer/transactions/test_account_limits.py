@@ -203,6 +203,7 @@ def test_a_batch_spends_up_to_the_limit(
     assert (market.posted("ann"), spent(market)) == ([100 - paid], paid)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", WAYS)
 @pytest.mark.parametrize("second", WAYS)
 def test_a_debit_waits_for_allowance_that_may_come_back(first: str, second: str) -> None:
