@@ -17,7 +17,7 @@ from urllib.error import HTTPError
 from playwright.sync_api import Browser, Page, expect
 
 from tests.browser.browsing import Visit, chromium
-from tests.browser.test_transfers import expect_paid, search, send, unfold_details
+from tests.browser.views import expect_paid, search, send, unfold_details
 from tests.browser.wallet import BrowsedWallet, browsed_wallet
 
 FOLDER: Final = Path(__file__).parents[2] / "docs" / "images"

@@ -8,20 +8,12 @@ import pytest
 from playwright.sync_api import Locator, Page, Route, expect
 
 from tests.browser.browsing import WAIT_MS, Visit
-from tests.browser.test_transfers import search, send
+from tests.browser.views import expect_balance, search, send, statement
 from tests.browser.wallet import BrowsedWallet
 
 pytestmark = [pytest.mark.browser, pytest.mark.server]
 
 expect.set_options(timeout=WAIT_MS)
-
-
-def expect_balance(page: Page, text: str) -> None:
-    expect(page.get_by_role("region", name="Balance now").locator(".total")).to_have_text(text)
-
-
-def statement(page: Page) -> Locator:
-    return page.get_by_role("table", name="Statement").locator("tbody tr")
 
 
 def readout(page: Page) -> Locator:

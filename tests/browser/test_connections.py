@@ -7,8 +7,7 @@ import pytest
 from playwright.sync_api import Browser, Page, WebSocketRoute, expect
 
 from tests.browser.browsing import WAIT_MS, Visit
-from tests.browser.test_accounts import expect_balance, statement
-from tests.browser.test_transfers import expect_paid, send
+from tests.browser.views import expect_balance, expect_paid, send, statement
 from tests.browser.wallet import BrowsedWallet
 
 pytestmark = [pytest.mark.browser, pytest.mark.server]

@@ -4,20 +4,15 @@ import re
 from typing import Final
 
 import pytest
-from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-untyped]
 from playwright.sync_api import Browser, Page, expect
 
 from tests.browser.browsing import WAIT_MS, Visit
-from tests.browser.test_transfers import expect_paid, form, search
+from tests.browser.views import NARROW, WIDE, check_view, expect_paid, form, search
 from tests.browser.wallet import BrowsedWallet
 
 pytestmark = [pytest.mark.browser, pytest.mark.server]
 
 expect.set_options(timeout=WAIT_MS)
-
-WCAG: Final = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice"]
-WIDE: Final = {"width": 1280, "height": 900}
-NARROW: Final = {"width": 320, "height": 800}
 LABELS: Final = {"k" * 64: "v" * 300, "long": "yes"}
 
 
@@ -67,18 +62,6 @@ def test_every_view_is_accessible_and_never_wider_than_the_screen(
     check_view(page, size["width"], f"{scheme} {size} dialog")
     visit.check()
     visit.context.close()
-
-
-def check_view(page: Page, width: int, where: str) -> None:
-    found = Axe().run(page, options={"runOnly": WCAG, "resultTypes": ["violations"]})
-    assert found.violations_count == 0, f"{where}: {found.generate_report()}"
-    wide = page.evaluate(
-        """() => [...document.querySelectorAll("main *")].filter(each =>
-            !each.closest(".scroll, td .pair") // these scroll, or are cut off by their cell
-            && each.getBoundingClientRect().right > innerWidth).map(each => each.outerHTML)"""
-    )
-    assert wide == [], where
-    assert page.evaluate("document.documentElement.scrollWidth") <= width, where
 
 
 def test_a_transfer_is_made_with_the_keyboard_alone(visit: Visit, wallet: BrowsedWallet) -> None:

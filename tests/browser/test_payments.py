@@ -10,8 +10,7 @@ import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
 from tests.browser.browsing import WAIT_MS, Visit
-from tests.browser.test_accounts import statement
-from tests.browser.test_transfers import balance, expect_paid, form, receipt
+from tests.browser.views import balance, expect_paid, form, receipt, statement
 from tests.browser.wallet import BrowsedWallet
 
 pytestmark = [pytest.mark.browser, pytest.mark.server]

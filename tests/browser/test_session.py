@@ -11,8 +11,7 @@ from playwright.sync_api import Browser, Page, Route, expect
 
 from ewallet.embedded.ports import free_loopback_ports
 from tests.browser.browsing import Visit
-from tests.browser.test_design import NARROW, WIDE, check_view
-from tests.browser.test_transfers import search
+from tests.browser.views import NARROW, WIDE, check_view, search
 from tests.system.embedded_stack import Stack
 
 pytestmark = [pytest.mark.browser, pytest.mark.server, pytest.mark.xdist_group("guarded")]

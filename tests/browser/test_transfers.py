@@ -3,9 +3,19 @@
 import re
 
 import pytest
-from playwright.sync_api import Locator, Page, Route, expect
+from playwright.sync_api import Route, expect
 
 from tests.browser.browsing import WAIT_MS, Visit
+from tests.browser.views import (
+    balance,
+    expect_paid,
+    fill,
+    form,
+    receipt,
+    search,
+    send,
+    unfold_details,
+)
 from tests.browser.wallet import BrowsedWallet
 
 pytestmark = [pytest.mark.browser, pytest.mark.server]
@@ -13,51 +23,6 @@ pytestmark = [pytest.mark.browser, pytest.mark.server]
 expect.set_options(timeout=WAIT_MS)
 
 UNKNOWN = "The outcome is unknown."
-
-
-def form(page: Page) -> Locator:
-    return page.get_by_role("form", name="New transfer")
-
-
-def fill(page: Page, payer: str, payee: str, amount: str) -> None:
-    page.get_by_role("link", name="New transfer").first.click()
-    form(page).get_by_label("From").fill(payer)
-    form(page).get_by_label("To", exact=True).fill(payee)
-    form(page).get_by_label("Amount").fill(amount)
-
-
-def send(page: Page, payer: str, payee: str, amount: str, protocol: str = "") -> None:
-    """Fill in the form and send it."""
-    fill(page, payer, payee, amount)
-    if protocol:
-        form(page).get_by_text("More options").click()
-        form(page).get_by_label("Commit protocol").select_option(protocol)
-    form(page).get_by_role("button", name="Send").click()
-
-
-def receipt(page: Page) -> Locator:
-    return page.get_by_role("region", name="Receipt")
-
-
-def expect_paid(page: Page, amount: str) -> None:
-    expect(receipt(page).locator(".total")).to_have_text(amount)
-    expect(receipt(page)).to_contain_text("Completed")
-
-
-def search(page: Page, text: str) -> None:
-    page.get_by_role("search").get_by_label("Search").fill(text)
-    page.keyboard.press("Enter")
-    expect(page.get_by_role("heading", level=1)).to_have_text(f"Results for “{text}”")
-
-
-def unfold_details(page: Page) -> None:
-    expect(page.get_by_text("of partition")).to_be_hidden()
-    page.get_by_text("Technical details").click()
-
-
-def balance(wallet: BrowsedWallet, account_id: str) -> str:
-    text: str = wallet.account(account_id)["balance"]
-    return text
 
 
 def test_one_click_sends_one_transfer_and_shows_its_receipt(

@@ -16,7 +16,7 @@ from ewallet.cli.operator.cluster_config import write_files
 from ewallet.embedded.data_folder import open_data_folder
 from infra.broker.archive import Archive
 from infra.broker.archive_locations import Folder
-from tests.writer.test_archiver import JOURNAL, MESSAGES
+from tests.writer.archived_journal import JOURNAL, MESSAGES
 
 
 def back_up(root: Path) -> None:

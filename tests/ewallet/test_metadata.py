@@ -15,8 +15,7 @@ from contracts.limits import ARROW_BYTES_MAX, JSON_BATCH_BYTES_MAX
 from ewallet_client import AsyncWalletClient, RejectedError, WalletClient
 from ewallet_client._batch_split import split
 from ewallet_client._batches import JSON_TRANSFERS_MAX
-from tests.ewallet.test_onboarding import run
-from tests.ewallet.test_wallet_rules import output
+from tests.ewallet.command_line import output, run
 from tests.proxy.conftest import Wallet, run_wallet
 
 pytestmark = pytest.mark.server

@@ -8,10 +8,9 @@ from collections.abc import AsyncIterator
 from decimal import Decimal
 
 import pytest
-from click.testing import CliRunner, Result
 
-from ewallet.cli.main import main
 from ewallet_client import AsyncWalletClient, WalletClient
+from tests.ewallet.command_line import run
 from tests.proxy.conftest import Wallet, run_wallet
 
 pytestmark = pytest.mark.server
@@ -21,11 +20,6 @@ pytestmark = pytest.mark.server
 async def wallet() -> AsyncIterator[Wallet]:
     async with run_wallet(2) as served:
         yield served
-
-
-async def run(wallet: Wallet, line: str, stdin: str = "") -> Result:
-    words = [*line.split(), "--url", wallet.url]
-    return await asyncio.to_thread(CliRunner().invoke, main, words, input=stdin)
 
 
 async def test_points_are_defined_given_accounts_and_paid_from_files(wallet: Wallet) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ewallet_client import NO_LIMIT, AsyncWalletClient
-from tests.ewallet.test_onboarding import run
+from tests.ewallet.command_line import output, run
 from tests.proxy.conftest import Wallet, run_wallet
 
 pytestmark = pytest.mark.server
@@ -19,10 +19,6 @@ async def wallet() -> AsyncIterator[Wallet]:
     async with run_wallet(2) as served:
         await served.open("bank", overdraft="100.00")
         yield served
-
-
-async def output(wallet: Wallet, line: str, stdin: str = "") -> str:
-    return (await run(wallet, line, stdin)).output
 
 
 async def test_commands_refund_force_and_pay_what_is_available(wallet: Wallet) -> None:

@@ -26,8 +26,9 @@ from contracts.messages.queries import (
     Missing,
     NotFound,
 )
-from contracts.subjects import change_subject, journal_stream, listen_subject
+from contracts.subjects import journal_stream
 from tests.memos import LARGEST_MEMO
+from tests.reader.change_listener import Heard
 from tests.reader.changed_books import all_changes, changes
 from tests.reader.desk import Desk
 from tests.reader.histories import (
@@ -64,31 +65,6 @@ def test_a_frames_changes_match_the_model(
 
 
 # --- a whole reader ---
-
-
-class Heard:
-    """The change frames that a proxy receives from a partition."""
-
-    def __init__(self, reader: Running) -> None:
-        self.frames: list[ChangeFrame] = []
-        self._reader = reader
-        self._came = asyncio.Event()
-
-    async def start(self) -> None:
-        await self._reader.client.subscribe(change_subject(0), self._note)
-
-    async def listen(self) -> None:
-        await self._reader.client.publish(listen_subject(0), b"")
-
-    async def reach(self, sequence: int, frames: int = 1) -> None:
-        async with asyncio.timeout(60):
-            while len(self.frames) < frames or self.frames[-1].tip_sequence < sequence:
-                self._came.clear()
-                await self._came.wait()
-
-    def _note(self, data: bytes) -> None:
-        self.frames.append(CHANGE_FRAME.decode(data))
-        self._came.set()
 
 
 async def test_a_reader_pushes_nothing_until_a_proxy_listens(tmp_path: Path) -> None:

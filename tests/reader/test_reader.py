@@ -25,7 +25,7 @@ from infra.runtime.journal_check import JournalMismatchError
 from infra.runtime.settings import JournalSettings
 from infra.storage.partition_store import PartitionStore, history_folder
 from reader.bootstrap import serve_on
-from tests.infra.broker.test_verifier import with_forged_epoch
+from tests.infra.broker.forged_frames import with_forged_epoch
 from tests.reader.desk import stored_rows
 from tests.reader.histories import busy_writer, opened_writer, transfer
 from tests.reader.journal_writer import Writer

@@ -26,12 +26,12 @@ from proxy.requests.parameters import EntriesParameters, entries_query
 from proxy.requests.validation import validate
 from proxy.responses.representations import StatementEntry, statement
 from tests.proxy.world import running
+from tests.reader.change_listener import Heard
 from tests.reader.changed_books import all_changes
 from tests.reader.desk import Desk
 from tests.reader.histories import marketplace_writer, opened_writer, transfer
 from tests.reader.journal_writer import Writer
 from tests.reader.running import Journals, Running
-from tests.reader.test_changes import Heard
 from tests.reader.transaction_events import Proceed, Share
 from tests.strategies import seeds
 

@@ -18,7 +18,7 @@ from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect
 from tests.infra.broker.sample_journal import read
 from tests.s3.relay import Reply, error, relay
 from tests.s3.seaweed import SECRET, WAIT_S_MAX, Seaweed, delete, new_prefix, wait_until
-from tests.writer.test_archiver import JOURNAL, MESSAGES, changed, fill, wallet
+from tests.writer.archived_journal import JOURNAL, MESSAGES, changed, fill, wallet
 from writer.service.archiver import Archiver
 
 pytestmark = pytest.mark.external

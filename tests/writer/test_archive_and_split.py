@@ -8,7 +8,7 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
 from infra.broker.archive import Archive
 from infra.broker.archive_locations import Folder
-from tests.ewallet.backup.test_split import IDS, feed_after, split, started, stopped, trade
+from tests.ewallet.backup.split_world import IDS, feed_after, split, started, stopped, trade
 from tests.proxy.world import World, submit
 from writer.service.archiver import Archiver
 

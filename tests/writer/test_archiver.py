@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from itertools import count
 from pathlib import Path
 
@@ -10,43 +10,24 @@ import msgspec
 import pytest
 from msgspec import structs
 
-from contracts.chain import Chained, genesis, tip_after, verify_frame
-from contracts.messages.events import AccountOpened, EpochOpened, Event
-from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
-from contracts.subjects import journal_stream, journal_subject
+from contracts.chain import tip_after
 from infra.broker.archive import Archive
 from infra.broker.archive_locations import Folder
-from infra.broker.archived import ArchivedJournals
-from infra.broker.port import Broker, FatalBrokerError, JournalTruncatedError, StoredMessage
+from infra.broker.port import FatalBrokerError, JournalTruncatedError, StoredMessage
 from infra.broker.verifier import BrokenChainError
 from infra.storage.checked_file import write_file
 from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect
 from tests.infra.broker.sample_journal import append, read, take
+from tests.writer.archived_journal import (
+    FRAMES,
+    JOURNAL,
+    MESSAGES,
+    changed,
+    fill,
+    journal_of,
+    wallet,
+)
 from writer.service.archiver import Archiver
-
-
-def journal_of(sizes: Sequence[int]) -> list[bytes]:
-    """Return the frames of a journal. They have these numbers of events."""
-    tip, frames = genesis(0), list[bytes]()
-    for size in sizes:
-        names = [f"account-{tip.sequence + number}" for number in range(size)]
-        events: list[Event] = [AccountOpened(name, "EUR", 0) for name in names]
-        if not frames:
-            events[0] = EpochOpened("w", b"k")
-        sources = [Source("p", tip.sequence, tip.at_ms + 1, size)]
-        frame = EventFrame(1, tip.sequence + 1, tip.hash, tip.sequence, sources, events)
-        frames.append(EVENT_FRAME.encode(frame))
-        link = verify_frame(tip, frames[-1])
-        assert isinstance(link, Chained)
-        tip = link.tip
-    return frames
-
-
-JOURNAL = journal_stream(0)
-FRAMES = journal_of([1, 2, 3] * 10)
-LATE = FRAMES[7]
-"""A frame that a deposed leader stored again. The hash chain fences it."""
-MESSAGES = [StoredMessage(n, 5, journal_subject(0), data) for n, data in enumerate(FRAMES[:12], 1)]
 
 
 @pytest.fixture
@@ -72,25 +53,6 @@ async def connect(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
 
 def folders_of(archive: Archive) -> list[Path]:
     return [Path(str(location)) for location in archive.locations]
-
-
-async def wallet(connect: Connect, archive: Archive | None) -> Broker:
-    """Connect to a wallet whose journals may be truncated if there is an archive."""
-    broker = await connect()
-    assert isinstance(broker, ArchivedJournals)
-    broker.archive = archive
-    await broker.ensure_streams(1)
-    return broker
-
-
-async def fill(broker: Broker) -> int:
-    """Store all frames, some of them twice, and return the journal's length."""
-    length = 0
-    for number, frame in enumerate(FRAMES):
-        length = await append(broker, frame, length)
-        if number % 10 == 9:
-            length = await append(broker, LATE, length)
-    return length
 
 
 async def test_a_truncated_journal_is_read_whole_by_those_who_have_the_archive(
@@ -305,10 +267,6 @@ def test_a_part_that_is_missing_in_both_folders_is_named(archive: Archive, lost:
         (folder / JOURNAL / str(3 * lost + 1)).unlink()
     with pytest.raises(FatalBrokerError, match=f"{JOURNAL}/{3 * lost + 1} can't be read"):
         check_all(archive)
-
-
-def changed(message: StoredMessage) -> StoredMessage:
-    return structs.replace(message, data=message.data.replace(b"EUR", b"USD"))
 
 
 @pytest.mark.parametrize("at", range(1, 11))

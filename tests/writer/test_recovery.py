@@ -26,7 +26,7 @@ from infra.runtime.journal_check import JournalMismatchError
 from infra.storage import partition_store
 from infra.storage.partition_store import PartitionStore
 from simulation.checks.states import state_of
-from tests.infra.broker.test_verifier import with_forged_epoch
+from tests.infra.broker.forged_frames import with_forged_epoch
 from tests.writer.one_partition import DEADLINE_S, OPENINGS, LoneLeadership, World, transfer
 from writer.core.machine import Machine
 

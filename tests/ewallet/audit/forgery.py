@@ -1,5 +1,6 @@
 """Honest and forged histories, and what verifying them finds."""
 
+import json
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 from pathlib import Path
@@ -113,3 +114,13 @@ def saved(path: Path, frames: Frames, partitions: int) -> Path:
 def run(*arguments: object) -> Result:
     """Run a command in this process."""
     return CliRunner().invoke(main, list(map(str, arguments)), catch_exceptions=False)
+
+
+def found(file: Path, *options: object) -> list[Place]:
+    """Return what `verify --json` finds, after checking that its exit status agrees."""
+    result = run("verify", "--backup", file, "--json", *options)
+    report = json.loads(result.stdout)
+    assert (result.exit_code, report["verified"]) == (
+        (1, False) if report["findings"] else (0, True)
+    )
+    return [(each["partition"], each["sequence"], each["rule"]) for each in report["findings"]]

@@ -1,7 +1,6 @@
 """`ewallet verify`, `checkpoint` and `replay` on a backup, without any server."""
 
 import csv
-import json
 import os
 from pathlib import Path
 from typing import Any
@@ -15,9 +14,9 @@ from contracts.messages.frames import EventFrame, decode_events
 from contracts.partitions import COORDINATOR
 from proxy.requests.timestamps import format_timestamp
 from tests.ewallet.audit.forgery import (
-    Place,
     decoded,
     encoded,
+    found,
     header_of,
     rechained,
     run,
@@ -42,16 +41,6 @@ def example(partitions: int, start_ms: int = START_MS) -> History:
         world.command(transfer("A", payee, 100, f"pay-{payee}"))
         world.deliver_all()
     return world
-
-
-def found(file: Path, *options: object) -> list[Place]:
-    """Return what `verify --json` finds, after checking that its exit status agrees."""
-    result = run("verify", "--backup", file, "--json", *options)
-    report = json.loads(result.stdout)
-    assert (result.exit_code, report["verified"]) == (
-        (1, False) if report["findings"] else (0, True)
-    )
-    return [(each["partition"], each["sequence"], each["rule"]) for each in report["findings"]]
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import pytest
 from examples import audit_backup
 from tests.ewallet.audit.forgery import header_of, saved
 from tests.ewallet.backup.backup_world import end_of, history, sealed
-from tests.ewallet.backup.test_split import twice_split
+from tests.ewallet.backup.split_world import twice_split
 from tests.journals.recorded import FOLDER, read
 
 

@@ -37,7 +37,7 @@ from tests.ewallet.backup.backup_world import (
 from tests.journals.recorded import FOLDER, read
 from tests.strategies import seeds
 from tests.writer.transactions.market import ANN, BOB, Market
-from tests.writer.transactions.test_transaction_properties import NAMES, random_request
+from tests.writer.transactions.requests import NAMES, random_request
 from tests.writer.world import World, changed, shake, transfer
 
 

@@ -36,10 +36,18 @@ from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, Re
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from proxy.requests.timestamps import format_timestamp
-from tests.ewallet.audit import test_rules as rules
-from tests.ewallet.audit.forgery import Contents, frame_of, linked, places, rechained, run, saved
-from tests.ewallet.audit.test_commands import found
-from tests.ewallet.audit.test_rules import pay
+from tests.ewallet.audit import stories
+from tests.ewallet.audit.forgery import (
+    Contents,
+    found,
+    frame_of,
+    linked,
+    places,
+    rechained,
+    run,
+    saved,
+)
+from tests.ewallet.audit.stories import pay
 from tests.transfer_batches import batch_frame_of, outcomes_of
 
 _IDS = [f"a{n}" for n in range(99)]
@@ -98,7 +106,7 @@ def received(credit: CreditApplied) -> ReceivedBatch:
 def refunded(amount: int, before: int, key: str, cited: int = 5) -> TransactionCompleted:
     """Dan refunds Di's payment "t"."""
     terms = Refund(DI, "t", (cited,), (before,))
-    return TransactionCompleted(key, rules.linked((DAN, DI, amount)), None, terms)
+    return TransactionCompleted(key, stories.linked((DAN, DI, amount)), None, terms)
 
 
 def limited(account_id: str, limits: Limits) -> AccountChanged:
@@ -161,7 +169,7 @@ FORGERIES: dict[str, tuple[str, list[Any]]] = {
         "authorisation",
         [
             *(TWO, (1, paid(1, BOB, DI), Caller("owner", may_debit_any=False))),
-            (1, paid(1, BOB, DI, "u"), rules.MALLORY),
+            (1, paid(1, BOB, DI, "u"), stories.MALLORY),
         ],
     ),
     "a freeze that is forgotten": (
@@ -219,21 +227,21 @@ def test_a_forgery_after_a_split_is_located(rule: str, lines: list[Any]) -> None
     assert places(frames, count) == [(last.partition, last.tip.sequence, rule)]
 
 
-IN_FLIGHT: dict[str, list[rules.Line]] = {
-    "a debit": [rules.SENT],
-    "a credit that is not settled": [rules.SENT, rules.CREDITED],
-    "a transfer that has only started": [rules.TCC],
+IN_FLIGHT: dict[str, list[stories.Line]] = {
+    "a debit": [stories.SENT],
+    "a credit that is not settled": [stories.SENT, stories.CREDITED],
+    "a transfer that has only started": [stories.TCC],
     "a response that the coordinator awaits": [
-        *(rules.SAGA, rules.step(0, Step.DEBIT), rules.step(1, Step.CREDIT)),
-        rules.finished(Step.COMPLETE),
+        *(stories.SAGA, stories.step(0, Step.DEBIT), stories.step(1, Step.CREDIT)),
+        stories.finished(Step.COMPLETE),
     ],
-    "a transaction": [rules.BEGUN, rules.RESERVED, rules.COMMITTED, rules.POSTED],
+    "a transaction": [stories.BEGUN, stories.RESERVED, stories.COMMITTED, stories.POSTED],
 }
 
 
 @pytest.mark.parametrize("lines", IN_FLIGHT.values(), ids=IN_FLIGHT)
-def test_a_split_with_a_payment_in_flight_is_a_finding(lines: list[rules.Line]) -> None:
-    ((partition, _, rule),) = places(rechained([*rules.story(lines), *split(2, 4)]), 4)
+def test_a_split_with_a_payment_in_flight_is_a_finding(lines: list[stories.Line]) -> None:
+    ((partition, _, rule),) = places(rechained([*stories.story(lines), *split(2, 4)]), 4)
     assert (partition, rule) == (3, "split")
 
 
@@ -269,7 +277,7 @@ def test_a_misplaced_split_is_a_finding(frames: Contents, count: int, rule: str)
 
 # --- the commands ---
 
-FORCED = TransactionCompleted("f", rules.linked((DI, DAN, 3)), None, Force())
+FORCED = TransactionCompleted("f", stories.linked((DI, DAN, 3)), None, Force())
 LIFE = [(0, paid(1, ANN, BOB)), TWO, (1, paid(2, BOB, DI)), FOUR, (3, FORCED)]
 """From second 2 to second 6."""
 

@@ -40,11 +40,10 @@ from ewallet.audit.verifier import verify
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.history import Frame, History, Progress
 from infra.runtime.process import FatalError
-from tests.ewallet.audit import test_rules as rules
 from tests.ewallet.audit.consumer_history import DAY_MS
 from tests.ewallet.audit.forgery import Contents, frame_of, places, rechained
 from tests.ewallet.audit.forgery import linked as chained
-from tests.ewallet.audit.test_rules import (
+from tests.ewallet.audit.stories import (
     BOUNCED,
     CLOSED,
     CREDITED,
@@ -61,6 +60,7 @@ from tests.ewallet.audit.test_rules import (
     Line,
     X,
     Y,
+    assert_located,
     decided,
     finished,
     linked,
@@ -71,7 +71,7 @@ from tests.ewallet.audit.test_rules import (
     story,
 )
 from tests.ewallet.backup.backup_world import Frames, store
-from tests.ewallet.export.test_sql import new_broker
+from tests.ewallet.export.exported import new_broker
 
 _Leg = tuple[str, str, int]
 
@@ -274,7 +274,7 @@ FORGERIES: dict[str, tuple[str, list[Line]]] = {
 
 @pytest.mark.parametrize(("rule", "lines"), FORGERIES.values(), ids=FORGERIES)
 def test_a_forged_event_is_located(rule: str, lines: list[Line]) -> None:
-    rules.test_a_forged_event_is_located(rule, lines)
+    assert_located(rule, lines)
 
 
 def test_a_refund_before_its_original_is_located() -> None:

@@ -1,11 +1,9 @@
 """A wallet of real services on the in-memory broker is split twice, and its clients can't tell."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from dataclasses import replace as replace_settings
 from io import BytesIO
-from itertools import count, pairwise, permutations
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -14,11 +12,8 @@ from msgspec.structs import replace
 
 from contracts.coordination import Coordination
 from contracts.messages.commands import (
-    ChangeAccount,
     OpenAccount,
-    PlaceHold,
     Transfer,
-    VoidHold,
 )
 from contracts.messages.queries import (
     AccountsQuery,
@@ -33,83 +28,32 @@ from ewallet.audit.verifier import verify
 from ewallet.backup.backup import take_backup
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup, BackupWriter, Header
-from ewallet.backup.history import DamagedHistoryError, History, no_progress
-from ewallet.backup.restore import restore_into
+from ewallet.backup.history import DamagedHistoryError, no_progress
 from ewallet.backup.split import PaymentsInFlightError, SplitHistory, write_split_backup
 from ewallet.cli.main import main
 from infra.broker.port import Broker
-from infra.broker.slot_map import read_slot_map
 from infra.broker.verifier import BrokenChainError
 from infra.runtime.process import FatalError
 from proxy.gateway.gateway import Gateway
-from proxy.requests.feed_cursor import FeedCursor
 from proxy.responses.events import PartitionRecord
 from reader.bootstrap import serve_on
 from simulation.broker.broker import MemoryServer
 from tests.ewallet.audit.forgery import decoded
 from tests.ewallet.backup import backup_world
 from tests.ewallet.backup.backup_world import HEADER, frames_of, store
+from tests.ewallet.backup.split_world import (
+    IDS,
+    backed_up,
+    feed_after,
+    restored,
+    split,
+    started,
+    stopped,
+    trade,
+    twice_split,
+)
 from tests.proxy.world import World, submit
 from tests.writer.world import COORDINATED, opened, transfer
-
-IDS = [SlotMap(8, (1, 2)).any_account_of(partition) for partition in range(8)]
-
-
-@asynccontextmanager
-async def started(world: World) -> AsyncIterator[Gateway]:
-    async with world.gateway() as gateway, world.writer(), world.reader():
-        yield gateway
-
-
-def stopped(world: World) -> WalletHistory:
-    return WalletHistory(world.connect(), world.slots.partition_count, close_timeout_s=None)
-
-
-async def backed_up(history: History, path: Path) -> Backup:
-    with path.open("wb") as file:
-        await take_backup(
-            history, BackupWriter(file, Header(HEADER.begun_at, history.partition_count))
-        )
-    return Backup(path)
-
-
-async def restored(backup: Backup, folder: Path, until_ms: int | None = None) -> World:
-    world = World(folder, backup.slots_at(until_ms).partition_count)
-    await restore_into(world.server.connect(), backup, until_ms)
-    world.slots = await read_slot_map(world.server.connect())
-    return world
-
-
-async def split(world: World, partition_count: int, tmp_path: Path) -> World:
-    slots = SlotMap(partition_count, world.slots.partition_counts)
-    history = SplitHistory(stopped(world), slots, world.now_ms)
-    backup = await backed_up(history, tmp_path / f"{partition_count}.backup")
-    return await restored(backup, tmp_path / str(partition_count))
-
-
-async def trade(gateway: Gateway, name: str) -> list[Transfer]:
-    """Pay between all accounts, and change each and void a hold on it. Return the transfers."""
-    pairs = permutations(IDS, 2)
-    sent = [Transfer(*pair, n, "USD", f"{name}-{n}", memo=name) for n, pair in enumerate(pairs, 1)]
-    results = await submit(gateway, *sent)
-    accounts = await gateway.accounts(AccountsQuery(100))
-    for id_, account in accounts.items():
-        change = ChangeAccount(id_, account.settings_sequence, name, None, None)
-        results += await submit(gateway, change, PlaceHold(id_, name, 1, memo=name))
-        results += await submit(gateway, VoidHold(id_, name))
-    assert all(result and result.rejection is None for result in results)
-    return sent
-
-
-async def feed_after(
-    gateway: Gateway, cursor: FeedCursor
-) -> tuple[list[PartitionRecord], FeedCursor]:
-    records: list[PartitionRecord] = []
-    while True:
-        page = await gateway.feed.page(cursor, limit=25, wait_ms=0)
-        records, cursor = records + page.records, page.cursor
-        if not page.has_more:
-            return records, cursor
 
 
 async def past(gateway: Gateway, at_ms: int) -> object:
@@ -170,26 +114,6 @@ async def test_clients_notice_nothing_of_two_splits(tmp_path: Path) -> None:
 
 def _place(each: PartitionRecord) -> tuple[int, int]:
     return each.partition, each.record.sequence
-
-
-async def twice_split(tmp_path: Path) -> tuple[backup_world.History, Backup]:
-    world, numbers = backup_world.History(2), count()
-    ids = [SlotMap(8, (2, 4)).any_account_of(partition) for partition in range(8)]
-    for each in ids:
-        world.command(OpenAccount(each, "USD", 100))
-    for partition_count in (4, 8, 0):
-        for payer, payee in pairwise(ids):
-            world.pass_time(10)
-            world.command(transfer(payer, payee, 1, f"t{next(numbers)}"))
-        world.settle()
-        if partition_count:
-            world.split(partition_count)
-    broker = MemoryServer(count().__next__).connect()
-    await broker.ensure_streams(8)
-    await store(broker, [(n, data) for n, frames in world.journals.items() for data in frames])
-    history = WalletHistory(broker, 8, close_timeout_s=None)
-    assert await history.first_slots() == SlotMap(2)
-    return world, await backed_up(history, tmp_path / "backup")
 
 
 async def test_a_backup_has_the_shared_past_once_and_restores_every_copy(tmp_path: Path) -> None:

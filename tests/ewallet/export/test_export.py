@@ -44,12 +44,11 @@ from proxy.responses.events import TransactionEvent, TransferEvent
 from proxy.responses.holds import Hold
 from tests.ewallet.audit.consumer_history import refund_of
 from tests.ewallet.backup.backup_world import HEADER, Frames, History, history, sealed
+from tests.ewallet.export.exported import Tables, columns
 from tests.journals.recorded import FOLDER, read
 from tests.strategies import examples
 from tests.writer.transactions.market import Market
 from tests.writer.world import World, changed, opened, transfer
-
-Tables = dict[str, list[dict[str, Any]]]
 
 NAMES: Final = {kind: name for name, kind in TABLES.items()}
 
@@ -90,10 +89,6 @@ def summed(clearing: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 def frames_of(world: World) -> Frames:
     return [(number, data) for number, journal in world.journals.items() for data in journal]
-
-
-def columns(rows: list[dict[str, Any]], names: str) -> list[tuple[Any, ...]]:
-    return [tuple(row[name] for name in names.split()) for row in rows]
 
 
 @examples(15)

@@ -22,9 +22,8 @@ from infra.runtime.process import FatalError
 from simulation.broker.broker import MemoryBroker
 from tests.ewallet.audit.consumer_history import refund_of
 from tests.ewallet.backup.backup_world import History, store
-from tests.ewallet.backup.test_split import backed_up
-from tests.ewallet.export.test_export import Tables, columns
-from tests.ewallet.export.test_sql import contents, new_broker
+from tests.ewallet.backup.split_world import backed_up
+from tests.ewallet.export.exported import Tables, columns, contents, new_broker
 from tests.writer.transactions.market import Market
 from tests.writer.world import transfer
 

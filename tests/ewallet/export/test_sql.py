@@ -6,7 +6,6 @@ import re
 import subprocess
 import sys
 from decimal import Decimal
-from itertools import count
 from pathlib import Path
 from typing import Final
 
@@ -30,30 +29,22 @@ from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
 from contracts.money import ISO_DECIMALS, currency_code
 from contracts.partitions import COORDINATOR
 from contracts.rejections import Rejection
-from contracts.subjects import journal_stream, journal_subject
+from contracts.subjects import journal_subject
 from contracts.totals import Totals, sum_totals
 from ewallet.cli.main import main
 from ewallet.cli.operator.sql import show
 from ewallet.export.database import DatabaseError, asset_decimals, catch_up, run_query
-from ewallet.export.rows import TABLES
 from infra.runtime.process import FatalError
-from simulation.broker.broker import MemoryBroker, MemoryServer
+from simulation.broker.broker import MemoryBroker
 from tests.ewallet.audit.consumer_history import refund_of
 from tests.ewallet.backup.backup_world import PARTITIONS, history, store
+from tests.ewallet.export.exported import contents, new_broker
 from tests.journals.recorded import FOLDER, read
 from tests.reader.desk import Desk
 from tests.writer.transactions.market import Market
 
 GUIDE: Final = Path(__file__).parents[3] / "docs/guide/sql.md"
 HOLD: Final = "import duckdb, sys; held = duckdb.connect(sys.argv[1]); print(flush=True); input()"
-
-
-def new_broker(partitions: int = 1) -> MemoryBroker:
-    times = count(1)
-    server = MemoryServer(lambda: next(times))
-    for partition in range(partitions):
-        server.add_stream(journal_stream(partition), journal_subject(partition))
-    return server.connect()
 
 
 def next_frame(tip: Tip, *events: Event) -> tuple[Tip, bytes]:
@@ -71,10 +62,6 @@ async def wallet(*frames: int) -> MemoryBroker:
         tip, data = next_frame(tip, *opened)
         await broker.publish(journal_subject(0), data)
     return broker
-
-
-def contents(file: Path) -> list[list[tuple[object, ...]]]:
-    return [list(run_query(file, f"FROM {table} ORDER BY ALL")) for table in TABLES]
 
 
 @pytest.mark.slow

@@ -7,27 +7,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.chain import Chained, Tip, genesis, tip_after, verify_frame
-from contracts.messages.events import AccountOpened, EpochOpened
 from contracts.messages.frames import frame_hash
 from contracts.partitions import COORDINATOR
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import StoredMessage
 from infra.broker.verifier import ORPHANS_MAX, BrokenChainError, ChainVerifier
-from tests.chained_frames import next_frame
+from tests.infra.broker.forged_frames import frames_after
 from tests.journals.recorded import FOLDER, read
 
 IN_FLIGHT_MAX = 8
 """Frames that early writers had in flight."""
-
-
-def frames_after(tip: Tip, *names: str) -> list[bytes]:
-    """Return a frame for each name. A capitalised one opens an epoch, others open an account."""
-    frames = []
-    for name in names:
-        event = EpochOpened(name, b"key") if name.istitle() else AccountOpened(name, "USD", 0)
-        tip, data = next_frame(tip, event)
-        frames.append(data)
-    return frames
 
 
 def verified(
@@ -45,11 +34,6 @@ def verified(
     except BrokenChainError as error:
         return frames, str(error)
     return frames, ""
-
-
-def with_forged_epoch(journal: Sequence[bytes]) -> list[bytes]:
-    """Replace the last frame but one, so that the last one looks fenced."""
-    return [*journal[:-2], *frames_after(tip_after(journal[-3]), "Forged"), journal[-1]]
 
 
 def mark_at_end(journal: Sequence[bytes]) -> HighWaterMark:

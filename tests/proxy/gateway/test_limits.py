@@ -37,7 +37,7 @@ from contracts.subjects import queue_stream
 from proxy.gateway.gateway import Gateway
 from proxy.responses.outcomes import PENDING, code_of
 from reader.core.projection import COLUMNS_MIN
-from tests.proxy.gateway.test_batch_order import (
+from tests.proxy.gateway.batch_lines import (
     EVERY_PROTOCOL,
     PROTOCOLS,
     Line,

@@ -10,7 +10,7 @@ import pytest
 from contracts.limits import ASSETS_MAX
 from contracts.messages.commands import DefineAsset, OpenAccount
 from tests.proxy.conftest import Wallet, run_wallet
-from tests.proxy.http.test_arrow import payment, send
+from tests.proxy.http.arrow_requests import payment, send
 from tests.proxy.world import submit
 
 pytestmark = pytest.mark.server

@@ -8,7 +8,6 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
-import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -24,25 +23,16 @@ from ewallet_client import AsyncWalletClient, RejectedError, WalletClient
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
 from proxy.requests.feed_cursor import FeedCursor, parse_feed_cursor
-from proxy.responses import events as documents
 from tests.journals.recorded import FOLDER, read
 from tests.proxy.access.issuer import key_for
 from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.http.event_feed import Event, caught_up, now
 from tests.proxy.live.live_wallet import serve_live
 from tests.proxy.world import DEADLINE_S, World
 
 pytestmark = pytest.mark.server
-
-Event = dict[str, Any]
 OUTCOMES: Final = ("_completed", "_rejected")
 RECORDINGS: Final = sorted(FOLDER.glob("format-*.jsonl"))
-TYPES: Final = {
-    "account": documents.AccountEvent,
-    "asset": documents.AssetEvent,
-    "transfer": documents.TransferEvent,
-    "transaction": documents.TransactionEvent,
-    "hold": documents.HoldEvent,
-}
 
 
 @pytest.fixture
@@ -66,25 +56,6 @@ def far(wallet: Wallet, name: str = "far") -> str:
 def id_in(wallet: Wallet, partition: int, name: str) -> str:
     names = (f"{name}{number}" for number in count())
     return next(each for each in names if wallet.world.slots.partition_of(each) == partition)
-
-
-async def caught_up(url: str, cursor: str | None = None, limit: int = 500) -> list[Event]:
-    """Return the events after a cursor, and check that each has exactly its documented fields."""
-    events: list[Any] = []
-    async with AsyncWalletClient(url) as client:
-        async for page in client.follow(cursor, limit=limit):
-            assert len(page["events"]) <= limit
-            events += page["events"]
-            if not page["has_more"]:
-                break
-    for event in events:
-        assert msgspec.convert(event, TYPES[event["type"].partition("_")[0]]) == event
-    assert len({event["id"] for event in events}) == len(events)
-    return events
-
-
-async def now(wallet: Wallet) -> str:
-    return str((await wallet.get("/wallet/events?cursor=now"))["body"]["cursor"])
 
 
 def balances_of(events: list[Event]) -> dict[str, Decimal]:

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 import orjson
 import pytest
@@ -20,6 +20,7 @@ from proxy.gateway.gateway import Gateway
 from proxy.http.app import App
 from proxy.http.server import HttpServer
 from proxy.live.watches import Watches
+from tests.proxy.http.client_socket import status_of
 from tests.proxy.world import World, submit
 
 pytestmark = pytest.mark.virtual_time
@@ -52,30 +53,6 @@ class CountingNetwork:
 
     def queue_survivors(self, count: int) -> int:
         return count
-
-
-class ClientSocket(asyncio.Transport):
-    """The transport of one request, because virtual time has no sockets."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-
-    def write(self, data: Any) -> None:
-        if not self.response.done():  # a long response comes in chunks
-            self.response.set_result(data)
-
-    def is_closing(self) -> bool:
-        return False
-
-    def get_write_buffer_size(self) -> int:
-        return 0
-
-    def resume_reading(self) -> None:
-        """Reading is never paused."""
-
-    def close(self) -> None:
-        """There is nothing to release."""
 
 
 def request(method: str, path: str, body: object = None) -> bytes:
@@ -135,15 +112,6 @@ async def serving(
         await submit(gateway, *(OpenAccount(each, "USD", 10_000) for each in [*ACCOUNTS, "fees"]))
         watches = Watches(connection, world.slots, gateway.query_partition)
         yield HttpServer(App(gateway, watches, Coordination.CHOREOGRAPHY))
-
-
-async def status_of(server: HttpServer, data: bytes) -> int:
-    socket, connection = ClientSocket(), server()
-    connection.connection_made(socket)
-    connection.data_received(data)
-    response = await socket.response
-    connection.connection_lost(None)
-    return int(response.split()[1])
 
 
 @pytest.mark.slow

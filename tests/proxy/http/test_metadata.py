@@ -11,8 +11,8 @@ import pytest
 from contracts.limits import CHANGE_FRAME_CHANGES_MAX, PAGE_ENTRIES_MAX
 from tests.memos import LARGEST_METADATA, LONGEST_REFERENCE
 from tests.proxy.conftest import Wallet, run_wallet
-from tests.proxy.http.test_events import caught_up, now
-from tests.proxy.http.test_transactions import ANN, BANK, FEES, HOLD, SHOP, call, fund, leg
+from tests.proxy.http.event_feed import caught_up, now
+from tests.proxy.http.shop import ANN, BANK, FEES, HOLD, SHOP, call, fund, leg
 
 pytestmark = pytest.mark.server
 

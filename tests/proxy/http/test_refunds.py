@@ -22,7 +22,7 @@ from contracts.subjects import query_all_subject, query_subject
 from proxy.problems import UNAVAILABLE, Problem
 from reader.core.projection import COLUMNS_MIN
 from tests.proxy.conftest import Wallet, run_wallet
-from tests.proxy.http.test_transactions import (
+from tests.proxy.http.shop import (
     ANN,
     BANK,
     FEES,

@@ -30,9 +30,9 @@ from proxy.http.whole_response import ARROW, JSON
 from proxy.live.watches import Watches
 from proxy.requests.fields import COORDINATION_HEADER
 from simulation.loop import VirtualLoop
-from tests.proxy.gateway.test_batch_order import ids_in
-from tests.proxy.http.test_message_counts import status_of
-from tests.proxy.requests.test_arrow import stream
+from tests.proxy.gateway.batch_lines import ids_in
+from tests.proxy.http.client_socket import status_of
+from tests.proxy.requests.arrow_streams import stream
 from tests.proxy.world import World, submit
 from tests.strategies import combinations_of, examples
 

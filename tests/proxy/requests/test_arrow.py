@@ -14,49 +14,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.coordination import Coordination
 from contracts.limits import ARROW_TRANSFERS_MAX
 from contracts.messages.commands import Transfer
 from proxy.problems import BODY_TOO_LARGE, INVALID_ARROW, Problem
-from proxy.requests.arrow import ArrowTransfers, read_transfers
 from proxy.requests.arrow_messages import InvalidArrowError, check_messages
 from proxy.requests.schemas import parse_transfer
-
-PROTOCOL = Coordination.TCC
-ROW = {
-    "transaction_id": "t-1",
-    "from_account_id": "shop",
-    "to_account_id": "ann",
-    "amount_minor": 1050,
-    "currency": "USD",
-    "reference": "Salary May",
-}
-
-
-def stream(table: pa.Table, **options: Any) -> bytes:
-    sink = pa.BufferOutputStream()
-    with pa.ipc.new_stream(sink, table.schema, options=pa.ipc.IpcWriteOptions(**options)) as writer:
-        writer.write_table(table)
-    return bytes(sink.getvalue())
-
-
-def rows(*changes: dict[str, Any]) -> pa.Table:
-    return pa.Table.from_pylist([ROW | change for change in changes])
-
-
-def read(body: bytes) -> ArrowTransfers:
-    return read_transfers(body, PROTOCOL, None)
-
-
-def rejected(body: bytes) -> Problem:
-    with pytest.raises(Problem) as rejection:
-        read(body)
-    return rejection.value
-
-
-def commands(found: ArrowTransfers) -> list[Transfer]:
-    return [found.valid.command(index) for index in range(len(found.valid))]
-
+from tests.proxy.requests.arrow_streams import PROTOCOL, ROW, commands, read, rejected, rows, stream
 
 PLAIN = rows({}, {"transaction_id": "t-2", "currency": "KRW", "reference": ""})
 ENCODED = pa.table(

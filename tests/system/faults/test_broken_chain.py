@@ -20,8 +20,7 @@ from infra.broker.archive_locations import Folder
 from tests.system.bank import PATIENT, STALL_S_MAX
 from tests.system.commands import run
 from tests.system.embedded_stack import Stack
-from tests.system.faults.test_damage import missing
-from tests.system.faults.test_truncated_journals import REFERENCE, await_parts
+from tests.system.faults.journal_checks import REFERENCE, await_parts, missing
 
 pytestmark = [pytest.mark.server, pytest.mark.faults]
 

@@ -1,6 +1,5 @@
 """If a stopped wallet's journal is corrupted, the next start quarantines that partition."""
 
-import asyncio
 import shutil
 from pathlib import Path
 
@@ -9,8 +8,9 @@ import pytest
 
 from contracts.messages.events import TransferCompleted
 from contracts.slot_map import SlotMap
-from tests.system.bank import PATIENT, RETRY_S, some_transfers
+from tests.system.bank import PATIENT, some_transfers
 from tests.system.embedded_stack import Stack
+from tests.system.faults.journal_checks import missing
 
 pytestmark = [pytest.mark.server, pytest.mark.faults]
 
@@ -24,15 +24,6 @@ def damages(sound: bytes) -> list[bytes]:
     """Return a block with a flipped bit in the last transfer, and a truncated block."""
     at = sound.rindex(b"USD")
     return [sound[:at] + bytes([sound[at] ^ 4]) + sound[at + 1 :], sound[:-10]]
-
-
-async def missing(session: aiohttp.ClientSession) -> list[tuple[str, str]] | None:
-    """Return what a ready wallet lacks, or None if the wallet is not ready."""
-    await asyncio.sleep(RETRY_S)  # callers poll, and the wallet needs the CPU
-    async with session.get("/readyz") as response:
-        if response.status != 200:
-            return None
-        return [(each["field"], each["code"]) for each in (await response.json())["missing"]]
 
 
 async def test_a_wallet_refuses_to_start_with_a_corrupt_journal(stack: Stack) -> None:

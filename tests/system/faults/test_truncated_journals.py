@@ -3,7 +3,6 @@
 import asyncio
 import re
 import shutil
-import time
 from pathlib import Path
 from typing import Final
 
@@ -13,11 +12,9 @@ from ewallet_client import AsyncWalletClient
 from tests.system.bank import STALL_S_MAX
 from tests.system.commands import ewallet
 from tests.system.embedded_stack import Stack
+from tests.system.faults.journal_checks import REFERENCE, await_parts
 
 pytestmark = [pytest.mark.server, pytest.mark.faults]
-
-REFERENCE: Final = "\N{MONEY BAG}" * 140
-"""The longest text that is allowed, so that few transfers fill a journal."""
 TRANSFERS: Final = 34_000
 CLIENTS: Final = 4
 AT_ONCE: Final = 500
@@ -88,16 +85,6 @@ def _transfer(number: int) -> dict[str, str]:
         "currency": "USD",
         "reference": REFERENCE,
     }
-
-
-def await_parts(folder: Path, count: int) -> list[Path]:
-    """Return the parts in a folder when there are `count` of them."""
-    deadline = time.monotonic() + STALL_S_MAX
-    while len(parts := list(folder.glob("*/*[0-9]"))) < count:
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"{folder} has {len(parts)} of {count} parts")
-        time.sleep(0.01)
-    return parts
 
 
 async def _check(stack: Stack) -> None:

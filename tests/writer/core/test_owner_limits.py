@@ -5,7 +5,7 @@ import pytest
 from contracts.messages.commands import AccountStatus, Command, OpenAccount, PlaceHold, VoidHold
 from contracts.messages.frames import CommandFrame
 from contracts.rejections import Rejection
-from tests.writer.core.test_snapshot import frozen
+from tests.writer.snapshots import frozen
 from tests.writer.transactions.market import Outcome, outcome_of
 from tests.writer.world import World, changed
 from writer.core.accounts.ownership import OwnerLimits

@@ -1,6 +1,5 @@
 """A snapshot equals a replay of the journal bit for bit, or it is not used."""
 
-from collections.abc import Iterator
 from random import Random
 
 import pytest
@@ -8,7 +7,6 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec import DecodeError, msgpack
 
-from contracts.chain import Chained
 from contracts.coordination import Coordination
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import AccountStatus, DefineAsset, OpenAccount
@@ -19,30 +17,12 @@ from contracts.slot_map import SlotMap
 from infra.storage.sorted_runs import by_fingerprint
 from simulation.checks.states import state_of
 from tests.strategies import examples
+from tests.writer.snapshots import STREAM_SEQUENCE, frozen, replayed, restored
 from tests.writer.world import World, changed, opened, shake, transfer
 from writer.core.machine import Machine
 from writer.core.snapshot import dump_state, load_state
 
 PROTOCOLS = [protocol for protocol in Coordination if protocol is not Coordination.NONE]
-STREAM_SEQUENCE = 7
-
-
-def restored(chunks: list[bytes], partition: int, slots: SlotMap) -> Machine:
-    machine = Machine(partition, slots)
-    assert load_state(machine, iter(chunks)).stream_sequence == STREAM_SEQUENCE
-    machine.rules.check()
-    return machine
-
-
-def replayed(world: World, partition: int) -> Machine:
-    machine = Machine(partition, world.slots)
-    for data in world.journals[partition]:
-        assert isinstance(machine.replay(data), Chained)
-    return machine
-
-
-def frozen(world: World, partition: int) -> Iterator[bytes]:
-    return dump_state(world.machines[partition], STREAM_SEQUENCE)
 
 
 def busy_world(seed: int, rounds: int) -> World:

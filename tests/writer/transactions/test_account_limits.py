@@ -25,10 +25,9 @@ from contracts.rejections import Rejection as R  # noqa: N817  # keeps the table
 from contracts.spending import window_end_ms
 from simulation.checks.states import state_of
 from tests.strategies import examples
-from tests.writer.core.test_snapshot import frozen, replayed, restored
+from tests.writer.snapshots import frozen, replayed, restored
 from tests.writer.transactions.market import Market, Outcome, outcome_of
-from tests.writer.transactions.test_terms import forced, refund, up_to
-from tests.writer.transactions.test_transaction_protocol import lock
+from tests.writer.transactions.requests import forced, lock, refund, up_to
 from tests.writer.world import changed, shake
 
 DAY_MS = 86_400_000

@@ -9,41 +9,23 @@ from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Step
 from contracts.limits import AMOUNT_MINOR_MAX as MAX
-from contracts.messages.commands import AccountStatus, Force, Refund, Transaction, UpTo
+from contracts.messages.commands import AccountStatus, Force, Refund, UpTo
 from contracts.messages.events import TransferDeduplicated, TransferForbidden
 from contracts.messages.frames import COMMAND_FRAME, CommandFrame
 from contracts.rejections import Rejection as R  # noqa: N817  # keeps the tables readable
 from infra.broker.port import StoredMessage
 from infra.storage.sorted_runs import by_fingerprint
 from tests.strategies import examples
-from tests.writer.core.test_snapshot import frozen, restored
+from tests.writer.snapshots import frozen, restored
 from tests.writer.transactions.market import BOB, Market, Outcome, outcome_of
-from tests.writer.transactions.test_transaction_protocol import lock
+from tests.writer.transactions.requests import forced, lock, refund, up_to
 from tests.writer.world import changed, shake
 from writer.service.queue import queued_frame
-
-PAID = {("bob", "ann"): 25, ("cat", "ann"): 3, ("dan", "bank"): 1}
-"""By a refund's payer and payee, what the payment "order" paid the other way."""
 
 
 @pytest.fixture(params=[1, 4], ids=["one partition", "four partitions"])
 def market(request: pytest.FixtureRequest) -> Market:
     return Market(request.param)
-
-
-def refund(market: Market, text: str, transaction_id: str = "r", of: str = "order") -> Transaction:
-    """Return a refund with the amounts that a proxy would cite."""
-    paid = tuple(PAID.get((part.split()[0], part.split()[1]), 0) for part in text.split(","))
-    terms = Refund(market.ids["ann"], of, paid)
-    return replace(market.transaction(text, transaction_id), terms=terms)
-
-
-def forced(market: Market, text: str, transaction_id: str = "forced") -> Transaction:
-    return replace(market.transaction(text, transaction_id), terms=Force())
-
-
-def up_to(market: Market, text: str, transaction_id: str = "payout") -> Transaction:
-    return replace(market.transaction(text, transaction_id), terms=UpTo(int(text.split()[2])))
 
 
 # --- refunds ---

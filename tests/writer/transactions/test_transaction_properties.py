@@ -7,7 +7,6 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.coordination import Coordination
 from contracts.messages.commands import PlaceHold, Transaction, Transfer, VoidHold
 from contracts.messages.events import (
     HoldExpired,
@@ -21,36 +20,12 @@ from contracts.postings import transaction_entries
 from contracts.rejections import Rejection
 from simulation.checks.states import state_of
 from tests.strategies import examples
-from tests.writer.core.test_snapshot import frozen, replayed, restored
+from tests.writer.snapshots import frozen, replayed, restored
 from tests.writer.transactions.market import Market
+from tests.writer.transactions.requests import NAMES, Request, random_request
 from tests.writer.world import shake
 
-NAMES = ["ann", "bob", "cat", "dan", "amy"]
-PROTOCOLS = [protocol for protocol in Coordination if protocol]
 seeds = st.integers(0, 2**32)
-
-Request = Transaction | Transfer | PlaceHold | VoidHold
-
-
-def random_request(market: Market, rng: Random, transaction_id: str, *, expires: bool) -> Request:
-    def random_transfer() -> str:
-        payer, payee = rng.sample(NAMES, 2)
-        return f"{payer} {'nobody' if rng.random() < 0.1 else payee} {rng.choice([1, 20, 60])}"
-
-    kind, hold_id = rng.random(), rng.choice("gh")
-    holder = rng.choice(["ann", "dan"])
-    if kind < 0.15:
-        expires_at_ms = market.now_ms + rng.choice([500, 9_000]) if expires else 0
-        return market.hold(rng.choice([20, 60]), hold_id, expires_at_ms, name=holder)
-    if kind < 0.2:
-        return market.void(hold_id, name=holder)
-    if kind < 0.35:
-        return market.transfer(random_transfer(), transaction_id, rng.choice(PROTOCOLS))
-    others = [random_transfer() for _ in range(rng.randint(1, 4))]
-    if kind < 0.55:
-        capture = ", ".join([f"{holder} bob 15", *others[1:]])
-        return market.transaction(capture, transaction_id, hold_id)
-    return market.transaction(", ".join(others), transaction_id)
 
 
 @dataclass

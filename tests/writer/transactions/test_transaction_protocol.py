@@ -35,8 +35,9 @@ from contracts.messages.frames import EVENT_FRAME, STEP_FRAME, StepFrame
 from contracts.messages.steps import Ping, Pong, PostShare, ReserveShare
 from contracts.rejections import Rejection
 from tests.memos import LARGEST_MEMO, LONGEST_REFERENCE
-from tests.writer.core.test_snapshot import frozen, restored
+from tests.writer.snapshots import frozen, restored
 from tests.writer.transactions.market import ANN, BOB, Market, outcome_of
+from tests.writer.transactions.requests import lock
 from tests.writer.world import COORDINATED, World, changed
 from writer.core.accounts.keys import key_of
 from writer.core.machine import Machine
@@ -175,13 +176,6 @@ def test_a_snapshot_keeps_an_undecided_capture_and_what_may_come_back(market: Ma
 
 
 # --- two-phase commit ---
-
-
-def lock(market: Market, transfer: str, vote: Step) -> None:
-    """Start a 2PC transfer whose first vote is `vote`, and deliver only that."""
-    market.command(market.transfer(transfer, "2pc", Coordination.TWO_PHASE_COMMIT))
-    market.deliver()
-    market.deliver(vote)
 
 
 def test_transactions_and_holds_leave_the_funds_of_a_payers_vote(market: Market) -> None:

@@ -1,41 +1,18 @@
 """A server that lost messages of a journal is found, though it reports itself healthy."""
 
 import asyncio
-import subprocess
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from contracts.subjects import journal_stream
-from ewallet.nats.binary import find_nats_server
 from infra.broker.nats.monitoring import damaged_journals
 from infra.broker.port import Consumer, FatalBrokerError
 from tests.connections import DEADLINE_S, connected
-from tests.infra.broker.nats.test_sync import free_address
+from tests.infra.broker.nats.single_server import FRAMES, server
 from tests.written_journal import write_journal
 
 pytestmark = pytest.mark.server
-
-FRAMES = [b"one", b"two", b"three"]
-
-
-@contextmanager
-def server(store: Path) -> Iterator[tuple[str, str]]:
-    """Run a nats-server on a store, and yield its addresses for clients and for monitoring."""
-    listen, monitor = free_address(), free_address()
-    conf = store.parent / "again.conf"
-    conf.write_text(
-        f'listen: "{listen}"\nhttp: "{monitor}"\n'
-        f'jetstream {{ store_dir: "{store}", sync_interval: always }}\n'
-    )
-    process = subprocess.Popen([find_nats_server(None), "-c", conf], stderr=subprocess.DEVNULL)
-    try:
-        yield f"nats://{listen}", f"http://{monitor}"
-    finally:
-        process.kill()
-        process.wait(DEADLINE_S)
 
 
 async def read_on(consumer: Consumer, read: list[int]) -> None:

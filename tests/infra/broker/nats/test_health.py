@@ -12,7 +12,7 @@ from contracts.messages.status import NatsServer
 from infra.broker.nats import monitoring
 from infra.broker.nats.monitoring import watch_health
 from tests.connections import DEADLINE_S, connected
-from tests.infra.broker.nats.test_damaged_journals import FRAMES, server
+from tests.infra.broker.nats.single_server import FRAMES, server
 from tests.written_journal import write_journal
 
 pytestmark = pytest.mark.server

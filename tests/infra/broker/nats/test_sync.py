@@ -8,18 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from ewallet.embedded.ports import free_loopback_ports
 from ewallet.nats.binary import find_nats_server
 from infra.broker.nats.monitoring import check_sync_always, watch_health
 from infra.broker.port import BrokerError, FatalBrokerError
+from tests.infra.broker.nats.single_server import free_address
 
 pytestmark = pytest.mark.server
 
 DEADLINE_S = 60.0
-
-
-def free_address() -> str:
-    return f"127.0.0.1:{free_loopback_ports(1)[0]}"
 
 
 @contextmanager

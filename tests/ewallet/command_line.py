@@ -1,0 +1,19 @@
+"""Runs the command line against a wallet in the test's own process."""
+
+from __future__ import annotations
+
+import asyncio
+
+from click.testing import CliRunner, Result
+
+from ewallet.cli.main import main
+from tests.proxy.conftest import Wallet
+
+
+async def run(wallet: Wallet, line: str, stdin: str = "") -> Result:
+    words = [*line.split(), "--url", wallet.url]
+    return await asyncio.to_thread(CliRunner().invoke, main, words, input=stdin)
+
+
+async def output(wallet: Wallet, line: str, stdin: str = "") -> str:
+    return (await run(wallet, line, stdin)).output

@@ -1,0 +1,17 @@
+"""Helpers that tests share live in modules of their own."""
+
+import re
+from pathlib import Path
+from typing import Final
+
+TESTS: Final = Path(__file__).parent
+IMPORT_OF_A_TEST: Final = re.compile(r"^ *(?:from|import) tests\b.*\btest_\w+.*", re.MULTILINE)
+
+
+def test_no_module_imports_from_a_test_module() -> None:
+    found = [
+        f"{path.relative_to(TESTS)}: {line}"
+        for path in TESTS.rglob("*.py")
+        for line in IMPORT_OF_A_TEST.findall(path.read_text())
+    ]
+    assert found == []
