@@ -6,40 +6,52 @@ does not load the supervisor.
 
 import atexit
 import gc
+import sys
 from importlib import import_module
 from typing import Final
 
 import click
 
-COMMANDS: Final = {
-    "up": "ewallet.cli.operator.up",
-    "proxy": "ewallet.cli.operator.roles",
-    "writer": "ewallet.cli.operator.roles",
-    "reader": "ewallet.cli.operator.roles",
-    "accounts": "ewallet.cli.accounts",
-    "assets": "ewallet.cli.assets",
-    "transfer": "ewallet.cli.transfers",
-    "transfers": "ewallet.cli.transfers",
-    "transaction": "ewallet.cli.transfers",
-    "holds": "ewallet.cli.holds",
-    "balance": "ewallet.cli.queries",
-    "entries": "ewallet.cli.queries",
-    "statement": "ewallet.cli.queries",
-    "totals": "ewallet.cli.queries",
-    "follow": "ewallet.cli.events.follow",
-    "webhooks": "ewallet.cli.events.webhooks",
-    "sql": "ewallet.cli.operator.sql",
-    "export": "ewallet.cli.operator.export",
-    "status": "ewallet.cli.status",
-    "keys": "ewallet.cli.operator.keys",
-    "backup": "ewallet.cli.operator.backup",
-    "restore": "ewallet.cli.operator.backup",
-    "split": "ewallet.cli.operator.split",
-    "verify": "ewallet.cli.operator.audit",
-    "checkpoint": "ewallet.cli.operator.audit",
-    "replay": "ewallet.cli.operator.audit",
-    "cluster-config": "ewallet.cli.operator.cluster_config",
+SECTIONS: Final = {
+    "To get started": {
+        "up": "ewallet.cli.operator.up",
+        "status": "ewallet.cli.status",
+    },
+    "For application developers": {
+        "accounts": "ewallet.cli.accounts",
+        "assets": "ewallet.cli.assets",
+        "transfer": "ewallet.cli.transfers",
+        "transaction": "ewallet.cli.transfers",
+        "holds": "ewallet.cli.holds",
+        "balance": "ewallet.cli.queries",
+        "entries": "ewallet.cli.queries",
+        "statement": "ewallet.cli.queries",
+        "transfers": "ewallet.cli.transfers",
+        "follow": "ewallet.cli.events.follow",
+        "webhooks": "ewallet.cli.events.webhooks",
+    },
+    "For analysts and auditors": {
+        "totals": "ewallet.cli.queries",
+        "sql": "ewallet.cli.operator.sql",
+        "export": "ewallet.cli.operator.export",
+        "verify": "ewallet.cli.operator.audit",
+        "checkpoint": "ewallet.cli.operator.audit",
+        "replay": "ewallet.cli.operator.audit",
+    },
+    "For operators": {
+        "keys": "ewallet.cli.operator.keys",
+        "backup": "ewallet.cli.operator.backup",
+        "restore": "ewallet.cli.operator.backup",
+        "split": "ewallet.cli.operator.split",
+        "cluster-config": "ewallet.cli.operator.cluster_config",
+        "proxy": "ewallet.cli.operator.roles",
+        "writer": "ewallet.cli.operator.roles",
+        "reader": "ewallet.cli.operator.roles",
+    },
 }
+"""The subcommands under each heading of the help page."""
+
+COMMANDS: Final = {name: module for each in SECTIONS.values() for name, module in each.items()}
 """Each subcommand and its module. The function there has the same name, with `_` for `-`."""
 
 # Python would search all modules for reference cycles when it exits: a fifth of a short command.
@@ -57,9 +69,33 @@ class LazyGroup(click.Group):
         """Return the subcommand, or None for an unknown name."""
         if cmd_name not in COMMANDS:
             return None
-        name = cmd_name.replace("-", "_")
-        command: click.Command = getattr(import_module(COMMANDS[cmd_name]), name)
-        return command
+        return _load(cmd_name)
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Find the subcommand, or suggest similar names. click knows only those that are loaded."""
+        try:
+            return super().resolve_command(ctx, args)
+        except click.NoSuchCommand as error:
+            raise click.NoSuchCommand(error.command_name, possibilities=COMMANDS, ctx=ctx) from None
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
+        """List the subcommands by audience, each with the first sentence of its help."""
+        width = max(map(len, COMMANDS))
+        for heading, names in SECTIONS.items():
+            rows = [
+                (name.ljust(width), _load(name).get_short_help_str(limit=sys.maxsize))
+                for name in names
+            ]
+            with formatter.section(heading):
+                formatter.write_dl(rows)
+
+
+def _load(name: str) -> click.Command:
+    module = import_module(COMMANDS[name])
+    command: click.Command = getattr(module, name.replace("-", "_"))
+    return command
 
 
 @click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"]})

@@ -57,6 +57,8 @@ _SETTING: Final = re.compile(r"`(EWALLET_[A-Z_]+)`")
         ("up --proxies 0", "0 is not in the range"),
         ("up --http-port 70000", "70000 is not in the range"),
         ("nonsense", "No such command"),
+        ("balnce a", "Did you mean 'balance'?"),
+        ("accounts opne a", "Did you mean 'open'?"),
     ],
 )
 def test_a_usage_error_has_a_one_line_message(line: str, sentence: str) -> None:
@@ -72,9 +74,12 @@ def test_every_command_has_help(command: str) -> None:
     assert f"{command} [OPTIONS]" in result.output
 
 
-def test_help_names_every_command() -> None:
-    result = CliRunner().invoke(main, ["--help"])
-    assert all(command in result.output for command in COMMANDS)
+def test_help_lists_every_command_once_under_its_audience() -> None:
+    page = CliRunner().invoke(main, ["--help"]).output
+    listing = page.partition("To get started:")[2]
+    assert re.findall(r"(?m)^  (\S+)", listing) == list(COMMANDS)
+    assert "\n  backup " in listing.partition("For operators:")[2]
+    assert "..." not in listing
 
 
 def test_settings_are_variables_of_the_same_name() -> None:
