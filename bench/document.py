@@ -10,8 +10,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from bench.loads.workloads import WORKLOADS
 from bench.reports.comparison import (
+    PEER,
     SPEED_HEAD,
     Summary,
     beside_the_peer,
@@ -19,7 +19,6 @@ from bench.reports.comparison import (
     protocols_plot,
     speed_plot,
     speed_row,
-    speed_text,
 )
 from bench.reports.fairness import FAIRNESS_HEAD, Impact, fairness_row
 from bench.reports.past import (
@@ -50,10 +49,14 @@ IMAGES = Path("docs/images")
 HEADLINE: Final = "headline"
 ELSEWHERE: Final = {HEADLINE: README, "split": Path("docs/operate/split.md")}
 """The file of each marker that is not in DOCUMENT."""
-HEADLINE_WORKLOADS: Final = (
-    *("mix", "mix-segments", "balance", "history", "hold"),
-    *("transfer", "purchase", "json", "arrow"),
-)
+HEADLINE_WORKLOADS: Final = {
+    "transfer": "single transfers",
+    "json": "transfers in batches of 1,000",
+    "mix": "mixed requests, 70 % reads",
+    "history-segments": "pages of older history",
+    "mix-alone": "mixed requests, one at a time",
+}
+"""The README's rows, with titles that need no glossary."""
 
 
 def main() -> int:
@@ -90,12 +93,22 @@ def newest_of_each_kind(results: Path) -> dict[str, dict[str, Any]]:
     return measured
 
 
-def _comparison(run: str, summaries: Sequence[Summary]) -> dict[str, str]:
+def headline(summaries: Sequence[Summary]) -> str:
+    """Return the README's table: the peer beside the first wallet, which has one partition.
+
+    It has no ratios. They are medians of each round's ratio, so they would contradict the columns.
+    """
     cases = beside_the_peer(summaries)
-    head = ("per second", *(each.subject for each in cases["mix"]))
-    rows = ((WORKLOADS[name].title, *map(speed_text, cases[name])) for name in HEADLINE_WORKLOADS)
+    rows = []
+    for name, title in HEADLINE_WORKLOADS.items():
+        peer, wallet, *_ = cases[name]
+        rows.append((title, f"{wallet.per_second:,.0f}", f"{peer.per_second:,.0f}"))
+    return markdown(("per second", "this wallet", PEER), rows)
+
+
+def _comparison(run: str, summaries: Sequence[Summary]) -> dict[str, str]:
     return {
-        HEADLINE: markdown(head, rows),
+        HEADLINE: headline(summaries),
         "comparison": f"{run}\n\n{markdown(SPEED_HEAD, map(speed_row, summaries))}",
         "cpu": markdown(*cpu_cells(summaries)),
     }

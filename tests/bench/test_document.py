@@ -5,8 +5,19 @@ from typing import Any
 
 import pytest
 
-from bench.document import DOCUMENT, ELSEWHERE, HEADLINE, KINDS, markdown, replaced, run_line
+from bench.document import (
+    DOCUMENT,
+    ELSEWHERE,
+    HEADLINE,
+    KINDS,
+    README,
+    headline,
+    markdown,
+    replaced,
+    run_line,
+)
 from bench.loads.workloads import WORKLOADS
+from bench.reports.comparison import Summary
 from bench.rig.machine import describe
 from bench.settings import BenchError
 
@@ -26,6 +37,18 @@ def test_the_document_has_markers_for_every_table() -> None:
     for name in (*KINDS, HEADLINE, "cpu", "targets", "capacity"):
         text = ELSEWHERE.get(name, DOCUMENT).read_text()
         assert replaced(text, name, "x") != text
+
+
+def test_the_readme_shows_the_recorded_results() -> None:
+    table = DOCUMENT.read_text().partition("<!-- comparison -->")[2].partition("<!--")[0]
+    rows = [line.split("|")[1:-1] for line in table.splitlines() if line.startswith("|")]
+    summaries = []
+    for row in rows[2:]:
+        workload, subject, speed, *_, ratio_text = map(str.strip, row)
+        per_second = float(speed.replace(",", ""))
+        ratio = float(ratio_text) if ratio_text else None
+        summaries.append(Summary(subject, workload, per_second, 0, 0, 0, 0, 0, ratio, {}))
+    assert headline(summaries) in README.read_text()
 
 
 def test_the_document_describes_every_workload() -> None:
