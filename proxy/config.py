@@ -8,6 +8,7 @@ from importlib.util import find_spec
 from typing import Final
 
 from contracts.coordination import Coordination
+from infra.runtime.packages import install_command
 from infra.runtime.process import FatalError
 from infra.runtime.settings import (
     ServiceSettings,
@@ -228,8 +229,8 @@ def _read_trace_settings(environment: Mapping[str, str]) -> TraceSettings | None
         if find_spec("opentelemetry.exporter.otlp.proto.http"):
             return read_settings(TraceSettings, environment)
     raise FatalError(
-        "An OTLP endpoint is set, but OpenTelemetry is not installed. Install the extra `otel` with"
-        " `.venv/bin/pip install --requirement requirements/otel.txt`, or unset"
+        "An OTLP endpoint is set, but OpenTelemetry is not installed. Install it with"
+        f" `{install_command('opentelemetry-exporter-otlp-proto-http')}`, or unset"
         " OTEL_EXPORTER_OTLP_ENDPOINT and OTEL_EXPORTER_OTLP_TRACES_ENDPOINT."
     )
 

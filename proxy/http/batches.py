@@ -47,8 +47,9 @@ and readers still handle each one."""
 
 _NO_ARROW: Final = (
     "This wallet can't read Arrow streams, because pyarrow is not installed. Send JSON, or ask an"
-    " operator to run: pip install pyarrow."
+    " operator to run `pip install pyarrow` with the pip of the wallet's own environment."
 )
+"""Goes to clients, so it names no path on the server."""
 
 
 class _ParsedBatch(NamedTuple):

@@ -18,6 +18,7 @@ from ewallet.cli.operator.history import (
 )
 from ewallet.cli.tables import render_table
 from ewallet.embedded.data_folder import PRIVATE_FOLDER
+from infra.runtime.packages import install_command
 from infra.storage.checked_file import make_folder
 from proxy.requests.timestamps import format_timestamp
 
@@ -42,7 +43,7 @@ async def _export(folder: Path, until_ms: int | None, source: Mapping[str, Any])
         from ewallet.export import parquet  # noqa: PLC0415  # pyarrow is optional
     except ModuleNotFoundError as missing:
         raise click.ClickException(
-            "This command needs pyarrow. Install it with: pip install pyarrow"
+            f"This command needs pyarrow. Install it with: {install_command('pyarrow')}"
         ) from missing
     started_s = time.monotonic()
     async with opened_history("export", source) as history:

@@ -28,6 +28,7 @@ from ewallet.cli.operator.history import shown_progress
 from ewallet.cli.options import setting
 from ewallet.cli.tables import render_table
 from ewallet.embedded.data_folder import new_private_file
+from infra.runtime.packages import install_command
 
 _EXPLAIN_COLUMNS: Final = ("explain_key", "explain_value")
 
@@ -69,7 +70,8 @@ def sql(
         from ewallet.export import database as copy  # noqa: PLC0415  # optional packages
     except ModuleNotFoundError as missing:
         raise click.ClickException(
-            "This command needs DuckDB and pyarrow. Install them with: pip install duckdb pyarrow"
+            "This command needs DuckDB and pyarrow. Install them with: "
+            + install_command("duckdb", "pyarrow")
         ) from missing
     path = database or servers["data_dir"] / "sql.duckdb"
     partition_count = reader_settings(servers).partition_count

@@ -18,6 +18,7 @@ from contracts.money import CurrencyLookup, iso_currency
 from ewallet.cli.payment_file.columns import InvalidFileError, listed
 from ewallet.cli.payment_file.csv_reader import CsvReader
 from ewallet.cli.payment_file.validation import Batch, Problem, find_duplicates, validate
+from infra.runtime.packages import install_command
 
 if TYPE_CHECKING:
     from ewallet.cli.payment_file.parquet_reader import ParquetReader
@@ -97,7 +98,7 @@ def _reader(
         from ewallet.cli.payment_file import parquet_reader  # noqa: PLC0415 - needs pyarrow
     except ModuleNotFoundError as missing:
         raise InvalidFileError(
-            "Parquet files need pyarrow. Install it with: pip install pyarrow"
+            f"Parquet files need pyarrow. Install it with: {install_command('pyarrow')}"
         ) from missing
     return parquet_reader.ParquetReader(file)
 

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+import shlex
 import subprocess
 import sys
 from decimal import Decimal
@@ -34,6 +35,7 @@ from contracts.totals import Totals, sum_totals
 from ewallet.cli.main import main
 from ewallet.cli.operator.sql import show
 from ewallet.export.database import DatabaseError, asset_decimals, catch_up, run_query
+from infra.runtime.packages import install_command
 from infra.runtime.process import FatalError
 from simulation.broker.broker import MemoryBroker
 from tests.ewallet.audit.consumer_history import refund_of
@@ -229,7 +231,15 @@ def test_without_duckdb_the_command_says_how_to_get_it(monkeypatch: pytest.Monke
     monkeypatch.delattr("ewallet.export.database")
     result = CliRunner().invoke(main, ["sql", "select 1"])
     assert result.exit_code == 1
-    assert "pip install duckdb" in result.output
+    assert f"{shlex.quote(sys.executable)} -m pip install duckdb pyarrow" in result.output
+
+
+def test_without_its_own_pip_the_hint_uses_another(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setitem(sys.modules, "pip", None)
+    monkeypatch.setattr(sys, "executable", "/my wallet/python")
+    assert install_command("duckdb") == "pip --python '/my wallet/python' install duckdb"
 
 
 def test_amounts_have_the_decimals_of_their_currency(capsys: pytest.CaptureFixture[str]) -> None:

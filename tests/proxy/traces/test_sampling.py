@@ -91,5 +91,5 @@ def test_invalid_settings_stop_the_proxy(variable: str, value: str, error: str) 
 
 def test_without_the_extra_the_error_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "opentelemetry.exporter.otlp.proto.http", None)
-    with pytest.raises(FatalError, match=r"pip install .*requirements/otel\.txt"):
+    with pytest.raises(FatalError, match=r"python\S* -m pip install opentelemetry-exporter"):
         read_proxy_settings(ENDPOINT)

@@ -1,5 +1,7 @@
 """Splits any series of dicts and tables into batches."""
 
+import shlex
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from importlib.util import find_spec
@@ -41,8 +43,9 @@ def _check_terms(item: Any) -> Any:
 
 def _batches_of_tables(tables: Iterable[ArrowTable]) -> Iterator[Batch]:
     if find_spec("pyarrow") is None:
+        command = shlex.join([sys.executable, "-m", "pip", "install", "pyarrow"])
         raise ModuleNotFoundError(
-            "Tables of transfers need pyarrow. Install it with: pip install pyarrow", name="pyarrow"
+            f"Tables of transfers need pyarrow. Install it with: {command}", name="pyarrow"
         )
     from ewallet_client._tables import table_batches  # noqa: PLC0415 - pyarrow is optional
 
