@@ -87,21 +87,21 @@ class Accounts:
         """The numbers of the accounts that have left in a split. They are not in `numbers`."""
         self._latest_split: PartitionSplit | None = None
         self.account_ids: list[str] = []
-        """This column is append-only, as are those for currency, owner, overdraft limit, and
-        opening sequence and time: they describe the account as it was opened.
-        """
+        """Append-only, like `currency_numbers` and the columns that describe the opening."""
         self.currencies: list[str] = []
         """All currencies, in order of first appearance."""
         self.currency_numbers = array("H")
         """For each account an index into `currencies`."""
-        self.owner: list[str] = []
         self.posted_minor = array("q")
         """Posted balances, up to 2^63 - 1. Only a forced debit takes one below its overdraft."""
         self.held_minor = array("q")
         """Amounts on hold."""
         self.incoming_minor = array("q")
         """Amounts that may still be credited, for which headroom is reserved."""
-        self.overdraft_limit_minor = array("q")
+        self._opening_owners: list[str] = []
+        self._opening_overdraft_minor = array("q")
+        self._opening_limits: dict[int, Limits] = {}
+        """The limits of the accounts that were opened with any."""
         self.opened_sequence = array("q")
         self.opened_at_ms = array("q")
         self.changed: dict[int, AccountSettings] = {}
@@ -109,9 +109,7 @@ class Accounts:
         self.current_overdraft_minor = array("q")
         """Current overdraft limits. With `statuses`, this is `changed` as columns, for batches."""
         self.statuses = array("B")
-        self._opening_limits: dict[int, Limits] = {}
-        """The limits of the accounts that were opened with any."""
-        self.limits: dict[int, Limits] = {}
+        self.current_limits: dict[int, Limits] = {}
         """The current limits of the accounts that have any."""
         self.spending = Spending()
         """Its owner applies events to it; opening and changing an account does so by itself."""
@@ -124,20 +122,22 @@ class Accounts:
     def open(self, opened: AccountOpened, sequence: int, at_ms: int) -> None:
         """Add an account with a balance of 0."""
         assert opened.account_id not in self.numbers, "an account is opened once"
-        self.numbers[opened.account_id] = len(self)
+        number = len(self)
+        self.numbers[opened.account_id] = number
         self.account_ids.append(opened.account_id)
         self.currency_numbers.append(self._currency_number(opened.currency))
-        self.owner.append(opened.owner)
+        self._opening_owners.append(opened.owner)
         self.posted_minor.append(0)
         self.held_minor.append(0)
         self.incoming_minor.append(0)
-        self.overdraft_limit_minor.append(opened.overdraft_limit_minor)
+        self._opening_overdraft_minor.append(opened.overdraft_limit_minor)
         self.current_overdraft_minor.append(opened.overdraft_limit_minor)
         self.statuses.append(AccountStatus.OPEN)
         self.opened_sequence.append(sequence)
         self.opened_at_ms.append(at_ms)
         if opened.limits != NO_LIMITS:
-            self._opening_limits[len(self) - 1] = self.limits[len(self) - 1] = opened.limits
+            self._opening_limits[number] = opened.limits
+            self.current_limits[number] = opened.limits
             self.spending.set_limit(opened.account_id, opened.limits.spending, sequence)
 
     def change(self, changed: AccountChanged, sequence: int) -> None:
@@ -167,7 +167,7 @@ class Accounts:
         }
         for account_id, number in leaving.items():
             del self.numbers[account_id]
-            self.limits.pop(number, None)
+            self.current_limits.pop(number, None)
         self.departed |= leaving
         return leaving.values()
 
@@ -176,9 +176,9 @@ class Accounts:
         self.current_overdraft_minor[number] = settings.overdraft_limit_minor
         self.statuses[number] = settings.status
         if settings.limits == NO_LIMITS:
-            self.limits.pop(number, None)
+            self.current_limits.pop(number, None)
         else:
-            self.limits[number] = settings.limits
+            self.current_limits[number] = settings.limits
 
     def currency(self, number: int) -> str:
         """Return the currency of an account."""
@@ -197,8 +197,8 @@ class Accounts:
     def opening_settings(self, number: int) -> AccountSettings:
         """Return the settings with which an account was opened."""
         return AccountSettings(
-            self.owner[number],
-            self.overdraft_limit_minor[number],
+            self._opening_owners[number],
+            self._opening_overdraft_minor[number],
             AccountStatus.OPEN,
             self.opened_sequence[number],
             self._opening_limits.get(number, NO_LIMITS),
@@ -206,7 +206,9 @@ class Accounts:
 
     def current_owner(self, number: int) -> str:
         """Return the name of the caller who may debit an account now; empty for none."""
-        return self.changed[number].owner if number in self.changed else self.owner[number]
+        if number in self.changed:
+            return self.changed[number].owner
+        return self._opening_owners[number]
 
     def status(self, number: int) -> AccountStatus:
         """Return an account's current status."""
@@ -433,10 +435,10 @@ class Accounts:
                     posted_minor=posted[rows].tobytes(),
                     held_minor=held[rows].tobytes(),
                     incoming_minor=incoming[rows].tobytes(),
-                    overdraft_limit_minor=self.overdraft_limit_minor[rows].tobytes(),
+                    overdraft_limit_minor=self._opening_overdraft_minor[rows].tobytes(),
                     opened_sequence=self.opened_sequence[rows].tobytes(),
                     opened_at_ms=self.opened_at_ms[rows].tobytes(),
-                    owners=self.owner[rows],
+                    owners=self._opening_owners[rows],
                     changed={n: changed[n] for n in range(at, end) if n in changed},
                     opening_limits={n: limits[n] for n in range(at, end) if n in limits},
                 )
@@ -461,14 +463,14 @@ class Accounts:
             self.posted_minor.frombytes(columns.posted_minor)
             self.held_minor.frombytes(columns.held_minor)
             self.incoming_minor.frombytes(columns.incoming_minor)
-            self.overdraft_limit_minor.frombytes(columns.overdraft_limit_minor)
+            self._opening_overdraft_minor.frombytes(columns.overdraft_limit_minor)
             self.opened_sequence.frombytes(columns.opened_sequence)
             self.opened_at_ms.frombytes(columns.opened_at_ms)
-            self.owner += columns.owners
+            self._opening_owners += columns.owners
             self.current_overdraft_minor.frombytes(columns.overdraft_limit_minor)
             self.statuses.extend([AccountStatus.OPEN] * len(columns.account_ids))
             self._opening_limits |= columns.opening_limits
-            self.limits |= columns.opening_limits
+            self.current_limits |= columns.opening_limits
             for number, settings in columns.changed.items():
                 self._set(number, settings)
         assert len(self.numbers) == len(self.opened_sequence), "every account has a number"

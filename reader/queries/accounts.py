@@ -125,7 +125,7 @@ class AccountQueryHandler:
         headroom = np.full(len(ids), _MISSING_HEADROOM_MINOR, "<i8")
         available[found], headroom[found] = accounts.funds_and_headroom(numbers[found])
         allowance, is_visible[found] = np.full(len(ids), AMOUNT_MINOR_MAX, "<i8"), True
-        if accounts.limits:
+        if accounts.current_limits:
             self._apply_limits(numbers, headroom, allowance)
             allowance[~is_visible] = AMOUNT_MINOR_MAX
         return FundsResponse(
@@ -136,7 +136,7 @@ class AccountQueryHandler:
         """Lower the headroom and the allowance of those accounts that have limits."""
         accounts, at_ms = self._accounts, self._projection.at_ms
         for index, number in enumerate(numbers.tolist()):
-            if (limits := accounts.limits.get(number)) is None:
+            if (limits := accounts.current_limits.get(number)) is None:
                 continue
             if limits.max_balance_minor is not None:
                 used_minor = accounts.posted_minor[number] + accounts.incoming_minor[number]

@@ -130,7 +130,8 @@ class Checks:
             return reason
         accounts = self._accounts
         number = accounts.numbers[account_id]
-        if number in accounts.limits and not self._has_room(number, amount_minor - exempt_minor):
+        has_limits = number in accounts.current_limits
+        if has_limits and not self._has_room(number, amount_minor - exempt_minor):
             return Rejection.MAX_BALANCE_EXCEEDED
         needed_minor = amount_minor
         if self._reservations.locks:
@@ -183,12 +184,12 @@ class Checks:
             is_fine &= incoming <= AMOUNT_MINOR_MAX - paid_minor
         if contended := [*self._reservations.locks, *self._reservations.shortfalls.overtaken]:
             is_fine &= ~np.isin(numbers, contended)
-        if accounts.limits and len(numbers):
+        if accounts.current_limits and len(numbers):
             totals = zip(
                 numbers.tolist(), paid_minor.tolist(), received_minor.tolist(), strict=True
             )
             is_fine &= [
-                number not in accounts.limits
+                number not in accounts.current_limits
                 or (self._has_room(number, received) and self._lacking_allowance(number, paid) <= 0)
                 for number, paid, received in totals
             ]
@@ -234,7 +235,7 @@ class Checks:
         accounts, amount_minor = self._accounts, debit.amount_minor
         number = accounts.numbers[debit.account_id]
         posted, held = accounts.posted_minor[number], accounts.held_minor[number]
-        if number in accounts.limits or not _has_funds(
+        if number in accounts.current_limits or not _has_funds(
             posted, held, accounts.current_overdraft_minor[number], amount_minor
         ):
             lacking_minor, reason = self._shortfall(number, debit)
@@ -276,7 +277,7 @@ class Checks:
 
         It keeps no room for payments that may come back, since those always fit.
         """
-        max_minor = self._accounts.limits[number].max_balance_minor
+        max_minor = self._accounts.current_limits[number].max_balance_minor
         if max_minor is None or gain_minor <= 0:
             return True
         reserved = self._reservations.reserved_minor
