@@ -1,7 +1,7 @@
 """Finds the payments of one partition that match a query, with a bounded amount of work."""
 
 from collections.abc import Iterator
-from typing import Final, cast
+from typing import Final, NamedTuple, cast
 
 from contracts.memos import metadata_of, reference_of
 from contracts.messages.queries import TransfersQuery
@@ -19,6 +19,15 @@ _WINDOW_ROWS: Final = 4
 """The cost of that read."""
 
 
+class _Candidates(NamedTuple):
+    """The result of one step through a part's index."""
+
+    sequences: list[int]
+    """Those that have every term, newest first."""
+    complete_from: int
+    """No candidate is missing from this sequence on. It is 0 if the part has no more."""
+
+
 class Search:
     """One pass over the history, newest first, between two sequences that it excludes."""
 
@@ -32,7 +41,8 @@ class Search:
         self.is_complete = False
         """Whether no match is left before `before`."""
         self._after = after
-        self._terms = search_terms(fingerprints, query.transaction_id, query.memo) or [OUTCOMES]
+        terms = search_terms(fingerprints, query.transaction_id, query.memo)
+        self._terms = terms or [OUTCOMES]  # every payment is indexed under OUTCOMES
         self._transaction_id = query.transaction_id
         self._reference = reference_of(query.memo)
         self._pairs = metadata_of(query.memo).items()
@@ -43,47 +53,60 @@ class Search:
         The first window of each part is free, so a rare term never needs a second page. Raise
         CorruptFileError.
         """
+        oldest = self._after + 1
         for part in history.parts():
-            end = max(part.first_sequence, self._after + 1)
-            while self.before > end:
-                sequences, searched_from = self._intersect(part)
-                for row in cast("Iterator[OutcomeRow]", rows_in(part, sequences, row_of)):
+            oldest_in_part = max(part.first_sequence, oldest)
+            while self.before > oldest_in_part:
+                candidates = self._next_candidates(part)
+                rows = rows_in(part, candidates.sequences, row_of)
+                for row in cast("Iterator[OutcomeRow]", rows):
                     self.before = row.sequence
                     self.rows_left -= len(memos_of(row))
                     if self._matches(row):
                         yield row
                     if self.rows_left <= 0:
                         return
-                self.before = max(searched_from, end)
-                if self.before > end:
-                    self.rows_left -= _WINDOW_ROWS * len(self._terms)
-                    if self.rows_left <= 0:
-                        return
-            if end == self._after + 1:
+                if candidates.complete_from <= oldest_in_part:
+                    self.before = oldest_in_part
+                    break
+                self.before = candidates.complete_from
+                self.rows_left -= _WINDOW_ROWS * len(self._terms)
+                if self.rows_left <= 0:
+                    return
+            if part.first_sequence <= oldest:
                 break
         self.is_complete = True
 
-    def _intersect(self, part: Part) -> tuple[list[int], int]:
-        """Return a part's next sequences that have every term, and the last that this covers.
+    def _next_candidates(self, part: Part) -> _Candidates:
+        """Read the next window of each term from a part's index, and intersect the windows.
 
         Each term skips to the newest sequence of the previous one, as in a leapfrog join
         (Veldhuizen, 2014), so the rarest term determines the cost.
         """
-        before, covered, windows = self.before, 0, []
+        windows = []
+        skipped_to = self.before
         for term in self._terms:
-            if not (window := part.sequences(term, self._after, before, _WINDOW)):
-                return [], 0
+            window = part.sequences(term, self._after, skipped_to, _WINDOW)
+            if not window:
+                return _Candidates([], complete_from=0)
             windows.append(window)
-            before = window[0] + 1
-            if len(window) == _WINDOW:
-                covered = max(covered, window[-1])
+            skipped_to = window[0] + 1
         common = set(windows[0]).intersection(*windows[1:])
-        return sorted(common, reverse=True), min(covered, before)
+
+        # A full window says nothing about the sequences before its oldest.
+        cutoffs = [window[-1] for window in windows if len(window) == _WINDOW]
+        all_read_from = max(cutoffs, default=0)
+        # What was skipped lacks a term, so it need not be read for the others.
+        complete_from = min(all_read_from, skipped_to)
+        return _Candidates(sorted(common, reverse=True), complete_from)
 
     def _matches(self, row: OutcomeRow) -> bool:
+        """Check a candidate against the query, because different texts may share a term."""
+        if self._transaction_id and self._transaction_id != row.transaction_id:
+            return False
         memos = memos_of(row)
-        return (
-            self._transaction_id in {"", row.transaction_id}
-            and (not self._reference or self._reference in map(reference_of, memos))
-            and (not self._pairs or self._pairs <= metadata_of(memos[0]).items())
-        )
+        if self._reference and self._reference not in map(reference_of, memos):
+            return False
+        if not self._pairs:
+            return True
+        return self._pairs <= metadata_of(memos[0]).items()
