@@ -1,4 +1,9 @@
-"""Send batches wave by wave: the I/O shell around the `Planner`."""
+"""Send batches wave by wave: the I/O shell around the `Planner`.
+
+    read funds ──▶ plan a wave ──▶ send it ──▶ record outcomes ──▶ plan the next wave …
+
+A batch that fits one frame needs no plan, because its writer keeps the order.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
@@ -7,6 +12,7 @@ from typing import Final
 
 import numpy as np
 
+from contracts.identifiers import IdempotencyKey
 from contracts.limits import (
     BATCH_FRAME_TRANSFERS_MAX,
     FUNDS_QUERY_ACCOUNTS_MAX,
@@ -113,10 +119,13 @@ class _Submission:
 
     async def run(self) -> None:
         """Send all transfers. Return when each has an outcome, or cannot be sent for now."""
-        count, sent = len(self._transfers), np.empty(0, np.int64)
+        count = len(self._transfers)
+        sent = np.empty(0, np.int64)
         async with self._tasks:
-            if self._lanes.fit_one_frame and not self._delivery.admission:
-                sent, _ = self._send(Wave(np.arange(count), np.arange(count) > 0))
+            is_admission_limited = bool(self._delivery.admission)
+            if self._lanes.fit_one_frame and not is_admission_limited:
+                rows = np.arange(count)
+                sent, _ = self._send(Wave(rows, is_chained=rows > 0))
             if len(sent) < count:
                 planner = Planner(self._transfers, self._lanes)
                 planner.is_sent[sent] = True
@@ -125,52 +134,72 @@ class _Submission:
                     read.cancel()
 
     async def _send_waves(self, planner: Planner) -> None:
-        count = horizon = len(self._transfers)
-        waves = 0
+        horizon = len(self._transfers)
+        wave_count = 0
         await self._read(planner, may_look_up=False)
         while not planner.is_sent.all():
-            # Replays make the bounds of the funds too low. So does a spending window that ended
-            # while its journal was idle, which is worth a read after 1, 2, 4, … waves.
-            replays = self._record(planner)
-            may_be_stale = waves.bit_count() == 1 and planner.lacks_allowance()
-            if replays or may_be_stale or self._has_failed_read:
-                await self._read(planner, may_look_up=0 < replays < _CHEAP_REPLAYS_MIN)
-                self._record(planner)
+            await self._update(planner, wave_count)
             self._changed.clear()
-            if admission := self._delivery.admission:
-                # These stay pending and keep their locks, so their dependants stay pending too.
-                planner.is_sent[self._lanes.not_admitted(admission)] = True
-            wave = planner.next_wave(horizon)
-            if not len(wave.rows) and horizon < count:
-                wave = planner.next_wave(count)
-            sent, sending = self._send(wave)
+            sent, sending = self._send(self._next_wave(planner, horizon))
             planner.is_sent[sent] = True
-            waves += 1
+            wave_count += 1
             horizon = max(_HORIZON_MIN, 2 * len(sent))
             if sending:
                 await asyncio.wait(sending, timeout=_WAVE_WAIT_S)
             elif self._running:
-                # Outcomes may trickle in one by one, and each plan costs time for the whole batch.
-                await asyncio.wait(
-                    self._running, timeout=_WAVE_WAIT_S, return_when=asyncio.FIRST_COMPLETED
-                )
-                await self._changed.wait()
+                await self._wait_for_progress()
             else:
-                return
+                return  # nothing is under way that could release the rest
+
+    async def _update(self, planner: Planner, wave_count: int) -> None:
+        """Record new outcomes, and read the funds again if the planner's bounds may be too low."""
+        # Replays make the bounds too low. So does a spending window that ended while its journal
+        # was idle, which is worth a read after 1, 2, 4, … waves.
+        replay_count = self._record(planner)
+        is_power_of_two = wave_count.bit_count() == 1
+        may_have_new_allowance = is_power_of_two and planner.lacks_allowance()
+        if replay_count or may_have_new_allowance or self._has_failed_read:
+            has_few_replays = 0 < replay_count < _CHEAP_REPLAYS_MIN
+            await self._read(planner, may_look_up=has_few_replays)
+            self._record(planner)
+
+    def _next_wave(self, planner: Planner, horizon: int) -> Wave:
+        """Plan a wave of the next `horizon` pending transfers, or of all if those must wait."""
+        admission = self._delivery.admission
+        if admission:
+            # These stay pending and keep their locks, so their dependants stay pending too.
+            planner.is_sent[self._lanes.not_admitted(admission)] = True
+        wave = planner.next_wave(horizon)
+        count = len(self._transfers)
+        if len(wave.rows) == 0 and horizon < count:
+            return planner.next_wave(count)
+        return wave
+
+    async def _wait_for_progress(self) -> None:
+        """Wait until a task ends, or until an outcome has arrived and some time has passed.
+
+        Outcomes may trickle in one by one, and each plan costs time for the whole batch.
+        """
+        await asyncio.wait(self._running, timeout=_WAVE_WAIT_S, return_when=asyncio.FIRST_COMPLETED)
+        await self._changed.wait()
 
     def _record(self, planner: Planner) -> int:
         """Pass new outcomes to the planner, and return how many of them are replays."""
-        rows = np.flatnonzero(planner.is_pending & (self.outcomes.codes != PENDING))
+        has_outcome = self.outcomes.codes != PENDING
+        rows = np.flatnonzero(planner.is_pending & has_outcome)
         planner.record(rows, self.outcomes)
         return int(np.count_nonzero(self.outcomes.replayed[rows]))
 
     def _send(self, wave: Wave) -> tuple[Numbers, list[asyncio.Task[None]]]:
         """Start to send a wave. Return the transfers that fit, and the tasks that send them."""
-        lanes = [*self._lanes.split(wave.rows, wave.is_chained)]
+        lanes = list(self._lanes.split(wave.rows, wave.is_chained))
+        if not lanes:
+            return np.empty(0, np.int64), []
         tasks = [
             self._start(self._delivery.send(lane, self.outcomes, self._timing)) for lane in lanes
         ]
-        return np.concatenate([wave.rows[:0], *(lane.rows for lane in lanes)]), tasks
+        sent = np.concatenate([lane.rows for lane in lanes])
+        return sent, tasks
 
     def _start(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         task = self._tasks.create_task(work)
@@ -185,27 +214,40 @@ class _Submission:
     # --- reads ---
 
     async def _read(self, planner: Planner, *, may_look_up: bool) -> None:
-        """Read the funds that unsent transfers depend on, in each partition independently."""
-        transfers, is_unsent = self._transfers, ~planner.is_sent
-        is_wanted = np.zeros(len(transfers.account_ids), np.bool_)
-        is_wanted[transfers.payers[is_unsent]] = True
-        is_wanted[transfers.payees[is_unsent]] = True
-        accounts = np.flatnonzero(is_wanted & planner.is_contended)
-        reads, self._has_failed_read = [], False
-        for partition, chosen in group_by(self._lanes.partitions[accounts], accounts):
-            if partition not in self._reads or self._reads[partition].done():
-                read = self._read_partition(planner, partition, chosen, may_look_up=may_look_up)
-                self._reads[partition] = self._start(read)
-                reads.append(self._reads[partition])
-        if reads:
-            await asyncio.wait(reads, timeout=_READ_WAIT_S)
+        """Read the funds that unsent transfers depend on, in each partition independently.
+
+        With `may_look_up`, first find out which of these transfers an earlier request has decided.
+        """
+        self._has_failed_read = False
+        accounts = self._accounts_to_read(planner)
+        started = []
+        for partition, its_accounts in group_by(self._lanes.partitions[accounts], accounts):
+            previous = self._reads.get(partition)
+            if previous is not None and not previous.done():
+                continue
+            read = self._start(
+                self._read_partition(planner, partition, its_accounts, may_look_up=may_look_up)
+            )
+            self._reads[partition] = read
+            started.append(read)
+        if started:
+            await asyncio.wait(started, timeout=_READ_WAIT_S)
+
+    def _accounts_to_read(self, planner: Planner) -> Numbers:
+        """Return the contended accounts of the unsent transfers."""
+        transfers = self._transfers
+        is_unsent = ~planner.is_sent
+        is_involved = np.zeros(len(transfers.account_ids), np.bool_)
+        is_involved[transfers.payers[is_unsent]] = True
+        is_involved[transfers.payees[is_unsent]] = True
+        return np.flatnonzero(is_involved & planner.is_contended)
 
     async def _read_partition(
         self, planner: Planner, partition: int, accounts: Numbers, *, may_look_up: bool
     ) -> None:
         try:
-            while may_look_up and await self._look_up_keys(planner, partition):
-                self._changed.set()
+            if may_look_up:
+                await self._skip_decided(planner, partition)
             for at in range(0, len(accounts), FUNDS_QUERY_ACCOUNTS_MAX):
                 chunk = accounts[at : at + FUNDS_QUERY_ACCOUNTS_MAX]
                 await self._read_funds(planner, partition, chunk)
@@ -216,32 +258,47 @@ class _Submission:
         account_ids = " ".join(self._transfers.account_ids[accounts].tolist())
         read = planner.begin_read(accounts)
         response = await self._query(partition, FundsQuery(account_ids, self._transfers.owner))
-        if isinstance(response, FundsResponse):
-            columns = response.available_minor, response.headroom_minor, response.allowance_minor
-            self._is_visible[accounts] |= np.frombuffer(response.is_visible, np.bool_)
-            self._lanes.note_owned(self._is_visible)
-            planner.end_read(read, Funds(*(np.frombuffer(each, "<i8") for each in columns)))
-        else:
+        if not isinstance(response, FundsResponse):
             self._has_failed_read = True
+            return
+        self._is_visible[accounts] |= np.frombuffer(response.is_visible, np.bool_)
+        self._lanes.note_owned(self._is_visible)
+        funds = Funds(
+            available_minor=np.frombuffer(response.available_minor, "<i8"),
+            headroom_minor=np.frombuffer(response.headroom_minor, "<i8"),
+            allowance_minor=np.frombuffer(response.allowance_minor, "<i8"),
+        )
+        planner.end_read(read, funds)
 
-    async def _look_up_keys(self, planner: Planner, partition: int) -> bool:
-        """Look up the keys of a partition's next unsent transfers. Return whether any was used.
+    async def _skip_decided(self, planner: Planner, partition: int) -> None:
+        """Look up the keys of a partition's next unsent transfers, for as long as any is used.
 
         Without this, a retry of a long chain would spend its time on replaying the same waves.
         """
         transfers = self._transfers
-        is_here = self._is_visible & (self._lanes.partitions == partition)
-        is_next = is_here[transfers.payers] & ~planner.is_sent & ~self._is_looked_up
-        rows = np.flatnonzero(is_next)[:_LOOKUP_KEYS_MAX]
-        self._is_looked_up[rows] = True
-        keys, size = transfers.keys_of(rows), OUTCOMES_QUERY_KEYS_MAX
-        queries = [OutcomesQuery(keys[at : at + size]) for at in range(0, len(keys), size)]
+        while True:
+            is_visible_here = self._is_visible & (self._lanes.partitions == partition)
+            is_unknown = ~planner.is_sent & ~self._is_looked_up
+            rows = np.flatnonzero(is_visible_here[transfers.payers] & is_unknown)[:_LOOKUP_KEYS_MAX]
+            self._is_looked_up[rows] = True
+            keys = transfers.keys_of(rows)
+            used = await self._used_keys(partition, keys)
+            is_decided = np.array([key in used for key in keys], np.bool_)
+            planner.record_decided(rows[is_decided])
+            if not used:
+                return
+            self._changed.set()
+
+    async def _used_keys(self, partition: int, keys: list[IdempotencyKey]) -> set[IdempotencyKey]:
+        """Return those of a partition's idempotency keys that have an outcome."""
+        queries = [
+            OutcomesQuery(keys[at : at + OUTCOMES_QUERY_KEYS_MAX])
+            for at in range(0, len(keys), OUTCOMES_QUERY_KEYS_MAX)
+        ]
         responses = await asyncio.gather(*(self._query(partition, query) for query in queries))
-        used = {
+        return {
             (transfer.from_account_id, transfer.transaction_id)
             for response in responses
             if isinstance(response, TransfersResponse)
             for transfer in response.transfers
         }
-        planner.record_decided(rows[np.array([key in used for key in keys], np.bool_)])
-        return bool(used)
