@@ -57,7 +57,7 @@ class BatchColumns:
             len(posted),
             account_id=self._account_ids.take(own),
             amount=posted_minor.ravel()[posted],
-            balance=accounts[own],
+            account_index=accounts[own],
             counterparty_id=self._account_ids.take(sides[posted ^ 1]),
             kind=Kind.TRANSFER,
             **self._common(posted >> 1),

@@ -25,15 +25,14 @@ from ewallet.export.rows import (
     TransferRow,
     TransferStatus,
     batch_of_rows,
-    finished,
-    with_columns,
+    final_batch,
 )
 
 CHUNK_ROWS: Final = 65_536
 """Rows of one table that are converted and written together. This bounds the memory."""
 
 Sink = Callable[[type[Row], pa.RecordBatch], None]
-"""Takes finished rows of a table."""
+"""Takes a final batch of a table."""
 
 Key = tuple[int, str, str]
 """A partition, an account id and a transaction id."""
@@ -131,11 +130,14 @@ class State:
         for buffer in (self.transfers, self.entries, self.clearing, self.closed_holds):
             if len(buffer) >= (1 if is_last else self._chunk_rows):
                 raw = buffer.take()
-                if buffer is self.entries:
-                    accounts, amounts = raw["balance"].to_numpy(), raw["amount"].to_numpy()
-                    balances = np.frombuffer(self._balances, np.int64)
-                    raw = with_columns(raw, balance=_post(balances, accounts, amounts))
-                self._sink(buffer.kind, finished(buffer.kind, raw, list(self._currencies)))
+                balances_minor = self._post_entries(raw) if buffer is self.entries else None
+                final = final_batch(buffer.kind, raw, list(self._currencies), balances_minor)
+                self._sink(buffer.kind, final)
+
+    def _post_entries(self, raw: pa.RecordBatch) -> Numbers:
+        """Add a raw batch of entries to the balances, and return the balance after each."""
+        balances = np.frombuffer(self._balances, np.int64)
+        return _post(balances, raw["account_index"].to_numpy(), raw["amount"].to_numpy())
 
     def finish(self, sink: Sink) -> Snapshot:
         """Flush, pass the rows that later events may change to `sink`, and return the state."""
@@ -154,7 +156,7 @@ class State:
         for rows in (self.accounts, self.assets, list(self.holds.values()), pending):
             for chunk in self._chunks(rows):
                 kind = type(chunk[0])
-                sink(kind, finished(kind, batch_of_rows(kind, chunk), currencies))
+                sink(kind, final_batch(kind, batch_of_rows(kind, chunk), currencies))
         return Snapshot(
             currencies,
             self.assets,
