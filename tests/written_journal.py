@@ -4,22 +4,20 @@ import asyncio
 import json
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import nats
 from nats.aio.client import Client
 
 from contracts.subjects import journal_subject
 from ewallet.embedded.ports import free_loopback_ports
+from ewallet.nats.binary import find_nats_server
 from infra.broker.nats.streams import journal_config
 from tests.connections import DEADLINE_S
-
-_NATS_SERVER: Final = Path(sys.executable).parent / "nats-server"
 
 
 def write_journal(
@@ -67,7 +65,9 @@ def _server(store: Path) -> Iterator[int]:
         f'listen: "127.0.0.1:{port}"\njetstream {{ store_dir: "{store}", sync_interval: always }}\n'
     )
     with subprocess.Popen(
-        [_NATS_SERVER, "-c", settings], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+        [find_nats_server(None), "-c", settings],
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
     ) as server:
         try:
             _await_listener(port)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from ewallet.embedded.child import Child
 from ewallet.embedded.data_folder import DataFolder, lock_folder, open_data_folder
-from ewallet.nats.binary import check_version, find_nats_server
+from ewallet.nats.binary import find_nats_server
 from ewallet.nats.server import nats_program
 from infra.runtime.settings import ServerSettings, read_settings
 
@@ -18,10 +18,9 @@ async def server_on(
     data_dir: Path, partitions: int, nats_server: str | None
 ) -> AsyncIterator[None]:
     """Run nats-server for a wallet with this many partitions. Raise FatalError."""
-    binary = find_nats_server(nats_server)
-    check_version(binary)
     folder = open_data_folder(data_dir)
     lock = await lock_folder(folder)  # held until this process ends
+    binary = find_nats_server(nats_server, folder)
     async with locked_server(binary, folder, lock, partitions):
         yield
 

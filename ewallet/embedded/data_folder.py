@@ -2,6 +2,7 @@
 
 - lock: held by the `ewallet up` that runs on this folder, and by its nats-server
 - nats/: nats-server's store with the journals and the slot map
+- nats/version: the newest minor version of nats-server that has run on the store
 - nats-server.conf: written at every start, with new passwords
 - history/: files of the writers and readers, by partition; rebuilt from the journals if missing
 - high-water-marks/: each journal's high-water mark (its newest durable frame), to detect data loss
@@ -39,6 +40,7 @@ class DataFolder:
         self.root = root
         self.lock = root / "lock"
         self.store = root / "nats"
+        self.nats_version = self.store / "version"
         self.nats_configuration = root / "nats-server.conf"
         self.history = root / "history"
         self.high_water_marks = root / "high-water-marks"

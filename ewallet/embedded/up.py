@@ -23,7 +23,7 @@ from ewallet.embedded.child import Child, Program
 from ewallet.embedded.data_folder import DataFolder, lock_folder, open_data_folder
 from ewallet.embedded.ports import http_url, reserve_http_port
 from ewallet.embedded.supervisor import Children, supervise
-from ewallet.nats.binary import check_version, find_nats_server
+from ewallet.nats.binary import find_nats_server, version_of
 from ewallet.nats.configuration import NatsSettings
 from ewallet.nats.permissions import Role
 from ewallet.nats.server import nats_program
@@ -124,10 +124,10 @@ async def _preflight(settings: UpSettings) -> Plan:
     if proxy.is_insecure and not proxy.has_authentication:
         _LOG.warning("every client that reaches %s can move all money", proxy.host)
     read_certificate(proxy.tls_cert, proxy.tls_key)
-    partitions = settings.partitions or DataFolder(settings.data_dir.expanduser()).partitions or 1
+    existing = DataFolder(settings.data_dir.expanduser())
+    partitions = settings.partitions or existing.partitions or 1
     _check_groups(settings, partitions)
-    binary = find_nats_server(settings.nats_server)
-    version = check_version(binary)
+    binary = find_nats_server(settings.nats_server, existing)
     folder = open_data_folder(settings.data_dir)
     lock = await lock_folder(folder)  # held until this process ends
     http_port = reserve_http_port(proxy.host, settings.http_port)
@@ -140,7 +140,7 @@ async def _preflight(settings: UpSettings) -> Plan:
         partitions=partitions,
         http_port=http_port,
         nats_binary=binary,
-        nats_version=version,
+        nats_version=str(version_of(binary)),
         server=server,
         nats=nats,
     )

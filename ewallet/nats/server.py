@@ -11,6 +11,7 @@ from typing import Final
 from ewallet.embedded.child import Program
 from ewallet.embedded.data_folder import DataFolder, write_private
 from ewallet.embedded.ports import free_loopback_ports
+from ewallet.nats.binary import record_version
 from ewallet.nats.configuration import HOST, NatsSettings, render
 from ewallet.nats.permissions import Role, permissions_of_roles
 
@@ -42,6 +43,7 @@ def nats_program(
 
     The server inherits `lock`, the descriptor that `lock_folder` returned.
     """
+    record_version(binary, folder)
     settings = replace(new_nats_settings(folder), is_durable=is_durable)
     permissions = permissions_of_roles(partitions, may_truncate=may_truncate)
     write_private(folder.nats_configuration, render(settings, permissions))

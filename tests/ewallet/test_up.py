@@ -17,6 +17,7 @@ import pytest
 from click.testing import CliRunner
 
 from ewallet.cli.main import main
+from ewallet.nats.binary import find_nats_server
 from ewallet_client import AsyncWalletClient
 from tests.certificates import Pair, make_certificate
 from tests.system.commands import environment
@@ -181,8 +182,8 @@ def test_a_wallet_runs_in_a_shell_that_was_set_up_for_other_programs(
     )
     wallet.process.send_signal(signal.SIGHUP)
     wallet.json("accounts", "open", "anna", "--currency", "USD")
-    packaged = Path(sys.executable).parent / "nats-server"
-    assert re.search(rf"^NATS server +{re.escape(str(packaged))} ", wallet.announced, re.MULTILINE)
+    suitable = find_nats_server(None)
+    assert re.search(rf"^NATS server +{re.escape(str(suitable))} ", wallet.announced, re.MULTILINE)
     assert wallet.stop() == 0
     files = [path for path in wallet.data.rglob("*") if path.is_file()]
     assert {path.stat().st_mode & 0o677 for path in files} == {0o600}

@@ -87,3 +87,9 @@ def test_up_refuses_to_start_with_an_empty_group_or_an_unserved_partition(data: 
     check(data, "--groups must be at most 2, not 3", EWALLET_PARTITIONS="2", EWALLET_GROUPS="3")
     check(data, "unset EWALLET_SERVES. Use --groups", EWALLET_SERVES="0")
     assert not data.exists()
+
+
+def test_up_refuses_to_start_on_the_files_of_a_newer_nats_server(data: Path) -> None:
+    (data / "nats").mkdir(parents=True)
+    (data / "nats" / "version").write_text("99.1\n")
+    check(data, "version 99.1 has written the data folder")

@@ -19,6 +19,7 @@ from contracts.messages.queries import (
 )
 from contracts.subjects import journal_subject, query_subject
 from ewallet.embedded.ports import free_loopback_ports
+from ewallet.nats.binary import find_nats_server
 from infra.broker.nats.broker import NatsBroker
 from infra.storage.partition_store import history_folder
 from tests.connections import connected
@@ -111,7 +112,7 @@ async def wallet_without_journals(folder: Path) -> AsyncIterator[Wallet]:
 async def _nats_server(folder: Path) -> AsyncIterator[str]:
     (port,) = free_loopback_ports(1)
     server = await asyncio.create_subprocess_exec(
-        Path(sys.executable).parent / "nats-server",
+        find_nats_server(None),
         *("-js", "-sd", folder, "-a", "127.0.0.1", "-p", str(port)),
         stderr=subprocess.DEVNULL,
     )

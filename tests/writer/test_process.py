@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from ewallet.embedded.ports import free_loopback_ports
+from ewallet.nats.binary import find_nats_server
 from tests.nats_cluster import SERVERS, NatsCluster
 
 pytestmark = pytest.mark.server
@@ -21,7 +22,7 @@ def test_a_server_that_does_not_sync_always_is_rejected(tmp_path: Path) -> None:
     port, monitor = free_loopback_ports(2)
     server = subprocess.Popen(
         [
-            Path(sys.executable).parent / "nats-server",
+            find_nats_server(None),
             *("-js", "-sd", tmp_path / "nats", "-a", "127.0.0.1"),
             *("-p", str(port), "-m", str(monitor)),
         ],

@@ -31,7 +31,7 @@ from ewallet.embedded.data_folder import (
     open_data_folder,
 )
 from ewallet.embedded.split_draft import new_draft, share_history
-from ewallet.nats.binary import check_version, find_nats_server
+from ewallet.nats.binary import find_nats_server
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import Broker, BrokerError, Extent, FatalBrokerError, JournalLostError
 from infra.broker.slot_map import read_slot_map
@@ -124,8 +124,7 @@ async def _split_embedded(
     lock = await _lock_stopped(folder)  # which finishes or deletes an interrupted split
     if not _is_due(folder.partitions, partition_count):
         return
-    binary = find_nats_server(nats_server)
-    check_version(binary)
+    binary = find_nats_server(nats_server, folder)
     if is_dry_run:
         async with locked_server(binary, folder, lock, folder.partitions):
             await _show_plan(partition_count, servers, folder)

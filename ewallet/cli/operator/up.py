@@ -67,7 +67,7 @@ WRITERS_MAX = 16
 @setting("--tls-key", help="PEM file with the unencrypted private key for --tls-cert.")
 @setting("--log-format", type=click.Choice(LOG_FORMATS), default="text", help="Format of the logs.")
 @ARCHIVE
-@setting("--nats-server", help="Path of the nats-server program, if not the installed one.")
+@setting("--nats-server", help="The nats-server to run, instead of one on the PATH.")
 def up(**options: Any) -> None:
     """Run the whole wallet on this machine until Ctrl-C."""
     own = {each.name: options.pop(each.name) for each in fields(UpSettings) if each.name in options}

@@ -1,58 +1,92 @@
-"""Which nats-server is found, and which versions are rejected."""
+"""Which nats-server is chosen, and which versions are rejected."""
 
 import sys
 from pathlib import Path
+from typing import Final
 
 import pytest
 
-from ewallet.nats.binary import check_version, find_nats_server
+from ewallet.embedded.data_folder import DataFolder, open_data_folder
+from ewallet.nats.binary import find_nats_server
+from ewallet.nats.server import nats_program
 from infra.runtime.process import FatalError
 
+REBUILD: Final = Path(sys.executable).parent / "nats-server"
 
-def program(folder: Path, output: str) -> Path:
-    """Return a function that writes a program called nats-server, which prints one line."""
-    folder.mkdir(parents=True)
-    path = folder / "nats-server"
-    path.write_text(f"#!/bin/sh\necho '{output}'\n")
+
+def server(root: Path, version: str) -> Path:
+    """Write a program called nats-server, in a folder of its own, that reports a version."""
+    path = root / version / "nats-server"
+    path.parent.mkdir()
+    path.write_text(f"#!/bin/sh\necho 'nats-server: v{version}'\n")
     path.chmod(0o755)
     return path
 
 
-def test_named_server_wins_then_the_installed_one_then_the_path(
+def path_of(*servers: Path) -> str:
+    return ":".join(str(each.parent) for each in servers)
+
+
+def prepare_to_run(binary: Path, folder: DataFolder) -> None:
+    nats_program(binary, folder, lock=0, partitions=1, may_truncate=False)
+
+
+def test_a_server_on_the_path_is_preferred_even_in_an_activated_environment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    named = program(tmp_path / "named", "nats-server: v2.13.0")
-    on_path = program(tmp_path / "path", "nats-server: v2.14.0")
-    monkeypatch.setenv("PATH", str(on_path.parent))
+    official = server(tmp_path, "2.15.0")
+    monkeypatch.setenv("PATH", path_of(REBUILD, server(tmp_path, "2.10.7"), official))
+    assert find_nats_server(None) == official
+
+
+def test_the_rebuild_runs_if_the_path_has_nothing_suitable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(server(tmp_path, "2.15.0").parent)
+    unsuitable = path_of(server(tmp_path, "2.14.9"), server(tmp_path, "unknown"))
+    monkeypatch.setenv("PATH", f".::{unsuitable}")
+    assert find_nats_server(None) == REBUILD
+
+
+def test_a_data_folder_never_gets_an_older_minor_version_than_has_run_on_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder = open_data_folder(tmp_path / "data")
+    older = server(tmp_path, "2.99.9")
+    prepare_to_run(older, folder)
+    prepare_to_run(server(tmp_path, "2.100.3"), folder)
+
+    same_minor = server(tmp_path, "2.100.0")
+    monkeypatch.setenv("PATH", path_of(older, same_minor))
+    assert find_nats_server(None, folder) == same_minor
+
+    monkeypatch.setenv("PATH", path_of(older))
+    for named in (None, str(older)):
+        with pytest.raises(FatalError, match=r"written the data folder: install .* 2\.100\.0 or"):
+            find_nats_server(named, folder)
+
+
+@pytest.mark.parametrize("version", ["2.12.0", "3.0.0"])
+def test_a_named_server_may_have_any_supported_version(tmp_path: Path, version: str) -> None:
+    named = server(tmp_path, version)
     assert find_nats_server(str(named)) == named
-    assert find_nats_server(None) == Path(sys.executable).parent / "nats-server"
-    monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
-    assert find_nats_server(None) == on_path
+
+
+@pytest.mark.parametrize(
+    ("version", "message"),
+    [
+        ("2.11.9", r"2\.11\.9, which is too old: install .* 2\.12"),
+        ("1.99.0", "too old"),
+        ("unknown", "does not report a nats-server version"),
+    ],
+)
+def test_an_unsuitable_named_server_is_not_replaced_by_another(
+    tmp_path: Path, version: str, message: str
+) -> None:
+    with pytest.raises(FatalError, match=message):
+        find_nats_server(str(server(tmp_path, version)))
 
 
 def test_a_missing_named_server_is_rejected(tmp_path: Path) -> None:
-    """No other one is used instead."""
-    with pytest.raises(FatalError, match=r"EWALLET_NATS_SERVER names .*install nats-server"):
+    with pytest.raises(FatalError, match=r"EWALLET_NATS_SERVER names .*not an executable file"):
         find_nats_server(str(tmp_path / "nats-server"))
-
-
-@pytest.mark.server
-@pytest.mark.parametrize("version", ["2.12.0", "2.15.1", "3.0.0"])
-def test_version_that_is_new_enough_is_accepted(tmp_path: Path, version: str) -> None:
-    binary = program(tmp_path / "bin", f"nats-server: v{version}")
-    assert check_version(binary) == version
-
-
-@pytest.mark.server
-@pytest.mark.parametrize("version", ["2.11.9", "1.99.0"])
-def test_version_that_is_too_old_is_rejected(tmp_path: Path, version: str) -> None:
-    binary = program(tmp_path / "bin", f"nats-server: v{version}")
-    with pytest.raises(FatalError, match=rf"{version}, which is too old: install .* 2\.12"):
-        check_version(binary)
-
-
-@pytest.mark.server
-def test_another_program_is_rejected(tmp_path: Path) -> None:
-    binary = program(tmp_path / "bin", "hello")
-    with pytest.raises(FatalError, match="does not report a nats-server version"):
-        check_version(binary)

@@ -4,7 +4,6 @@ To add one, add a line to IMPLEMENTATIONS: a context manager that yields a funct
 """
 
 import subprocess
-import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from itertools import count
@@ -15,6 +14,7 @@ from typing import Final
 from nats.aio.client import Client
 
 from ewallet.embedded.ports import free_loopback_ports
+from ewallet.nats.binary import find_nats_server
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import Broker
 from simulation.broker.broker import MemoryServer
@@ -73,7 +73,7 @@ async def in_network_model(_folder: Path) -> AsyncIterator[Connect]:
 
 @asynccontextmanager
 async def over_nats(folder: Path) -> AsyncIterator[Connect]:
-    binary = Path(sys.executable).parent / "nats-server"
+    binary = find_nats_server(None)
     (port,) = free_loopback_ports(1)
     with subprocess.Popen(  # noqa: ASYNC220  # starts at once
         [binary, "-js", "-sd", folder, "-a", "127.0.0.1", "-p", str(port)],
