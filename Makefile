@@ -154,6 +154,10 @@ lint: $(DEV)          ## style, types, layers
 	$(NICE) $(BIN)/mypy
 	$(NICE) $(BIN)/lint-imports
 
+.PHONY: lint-macos
+lint-macos: $(DEV)    ## type-check the wallet and the client against the standard library of macOS
+	$(NICE) $(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin $(addprefix --package ,contracts ewallet ewallet_client infra proxy reader writer)
+
 workflow:             ## lint the GitHub Actions workflows
 	tests/provide-program actionlint actionlint
 	actionlint .github/workflows/*.yml

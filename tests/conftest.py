@@ -11,6 +11,7 @@ from typing import Final
 import pytest
 from hypothesis import settings
 
+from infra.runtime.process import raise_open_file_limit
 from infra.storage.integrity import fault_counts
 from simulation.loop import VirtualLoop
 from tests.steady_loop import SteadyLoop
@@ -22,6 +23,8 @@ settings.register_profile("reproducible", deadline=None, derandomize=True)
 settings.register_profile("inner loop", deadline=None, max_examples=5)
 settings.register_profile("fuzz", deadline=None, max_examples=1_000, print_blob=True)
 settings.load_profile("reproducible")
+
+raise_open_file_limit(4_096)  # macOS starts with 256
 
 gc.disable()  # until the tests are collected, nothing is garbage
 

@@ -1,17 +1,21 @@
-"""The parent-death signal (`PR_SET_PDEATHSIG` in prctl(2)), which kills orphaned children.
+"""Kills the children of a supervisor that dies, even by SIGKILL.
 
-On Linux the kernel kills the child when the supervisor dies, even by SIGKILL. Elsewhere the child
-keeps running, and an orphaned nats-server keeps the data folder locked.
+An orphaned nats-server would keep the data folder locked, and an orphaned proxy the port. Linux has
+the parent-death signal for this (`PR_SET_PDEATHSIG` in prctl(2)). Elsewhere each child gets a
+watchdog process, which waits for the end of a pipe that only the supervisor has open.
 """
 
 import ctypes
 import os
+import platform
 import signal
-import sys
-from collections.abc import Callable
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
 PR_SET_PDEATHSIG: Final = 1  # <linux/prctl.h>
+_HAS_SIGNAL: Final = platform.system() == "Linux"
 
 
 def die_with(parent: int) -> Callable[[], None] | None:
@@ -19,7 +23,7 @@ def die_with(parent: int) -> Callable[[], None] | None:
 
     Start the child from the main thread: the signal is sent when the spawning thread exits.
     """
-    if sys.platform != "linux":
+    if not _HAS_SIGNAL:
         return None
     # Loaded before the fork: after it, only the system call is left to do.
     prctl = ctypes.CDLL(None, use_errno=True).prctl
@@ -30,3 +34,20 @@ def die_with(parent: int) -> Callable[[], None] | None:
             os._exit(os.EX_UNAVAILABLE)
 
     return die_with_parent
+
+
+@contextmanager
+def watchdog(child: int) -> Iterator[None]:
+    """Where `die_with` can't, kill the process `child` unless the block ends normally."""
+    if _HAS_SIGNAL:
+        yield
+        return
+    with subprocess.Popen(
+        ["/bin/sh", "-c", f"read line; kill -KILL {child}"],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+    ) as process:
+        yield
+        process.kill()  # the child has exited, and its id may be reused

@@ -1,18 +1,25 @@
 """The ports on which the wallet listens, and its URL."""
 
 import errno
+import platform
 import socket
+from contextlib import ExitStack
+from typing import Final
 
 from infra.runtime.process import FatalError
 from infra.runtime.settings import resolve
+
+_CAN_RESERVE: Final = platform.system() == "Linux"
+"""Whether a bound socket can hold a TCP port for a server. On macOS, it would make the server's
+bind fail, or with SO_REUSEPORT, might be chosen for the server's connections."""
 
 
 def reserve_http_port(host: str, port: int) -> int:
     """Reserve and return `port` on `host`, or any free port for 0. Raise FatalError.
 
     The proxies share the port with SO_REUSEPORT. The probe binds without it, so it also fails if
-    another wallet's proxies are listening. A second socket reserves the port until this process
-    exits, so that no outgoing connection takes it while no proxy is listening. That socket
+    another wallet's proxies are listening. On Linux, a second socket reserves the port until this
+    process exits, so that no outgoing connection takes it while no proxy is listening. That socket
     must admit the proxies, and so would admit a wallet that starts at the same time. Binding the
     UDP port of the same number is the lock that keeps such a wallet out.
     """
@@ -35,24 +42,27 @@ def reserve_http_port(host: str, port: int) -> int:
                 lock.bind((address, port))
         except OSError as error:
             raise FatalError(_bind_error_message(host, port, error)) from error
-        kept.detach()  # both are open until the process ends
-        lock.detach()
+        lock.detach()  # open until the process ends
+        if _CAN_RESERVE:
+            kept.detach()
         return taken
 
 
 def free_loopback_ports(count: int) -> list[int]:
-    """Return `count` free TCP ports on 127.0.0.1, reserved until this process exits.
+    """Return `count` free TCP ports on 127.0.0.1, on Linux reserved until this process exits.
 
     The kernel won't assign them to other programs, but a server that sets SO_REUSEADDR, as
     nats-server does, can still listen on them.
     """
     ports = []
-    for _ in range(count):
-        with socket.socket() as kept:
+    with ExitStack() as sockets:
+        for _ in range(count):
+            kept = sockets.enter_context(socket.socket())
             kept.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             kept.bind(("127.0.0.1", 0))
             ports.append(int(kept.getsockname()[1]))
-            kept.detach()  # open until the process ends
+            if _CAN_RESERVE:
+                kept.detach()  # open until the process ends
     return ports
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from contracts.partitions import partition_name
 from ewallet.embedded.data_folder import DataFolder, open_data_folder
 from infra.runtime.process import FatalError
-from infra.storage.checked_file import sync_folder
+from infra.storage.checked_file import sync_file, sync_folder
 from infra.storage.partition_store import history_folder
 
 
@@ -69,5 +69,5 @@ def _sync_tree(root: Path) -> None:
             _sync_tree(path)
         else:
             with path.open("rb") as file:
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
     sync_folder(root)

@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from contracts.messages.frames import HASH_BYTES
 from contracts.partitions import partition_name
+from infra.storage.checked_file import sync_file
 
 _MAGIC: Final = b"witness\x01"
 _BODY: Final = struct.Struct(f"<8sqq{HASH_BYTES}s")  # magic, sequence, stream sequence, hash
@@ -95,7 +96,7 @@ class HighWaterMarkFile:
 
     def close(self) -> None:
         """Sync and close the file."""
-        os.fdatasync(self._fd)
+        sync_file(self._fd)
         os.close(self._fd)
 
 

@@ -45,6 +45,8 @@ _RETRY_S: Final = 0.1
 _HEARTBEAT_S: Final = 1.0
 _OTHER_FILES: Final = 100
 """Allowance for the file descriptors that every service needs, such as its NATS connection."""
+_MACOS_OPEN_MAX: Final = 10_240
+"""macOS may reject a higher limit on open files, although it reports no hard limit."""
 _GC_THRESHOLDS: Final = (20_000, 50, 1_000)
 """Reference cycles are rare here. With Python's default thresholds, a recovery spends 5 % of its
 time looking for them.
@@ -143,7 +145,10 @@ def raise_open_file_limit(count: int) -> None:
     wanted = count + _OTHER_FILES
     if soft != resource.RLIM_INFINITY and soft < wanted:
         allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
+        except ValueError:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, _MACOS_OPEN_MAX), hard))
 
 
 def signal_ready() -> None:

@@ -10,6 +10,7 @@ After a power cut, a disk may return a stale block of an older file. Checksums a
 with the file's salt, derived from its first block, so a block of another file counts as corrupt.
 """
 
+import fcntl
 import logging
 import os
 import stat
@@ -18,7 +19,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from errno import EACCES, EROFS
+from errno import EACCES, EINVAL, ENOTSUP, ENOTTY, EROFS
 from io import UnsupportedOperation
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -44,11 +45,25 @@ _NO_WAIT: Final[int] = getattr(os, "RWF_NOWAIT", 0)
 """On Linux, makes a read fail instead of waiting for the disk."""
 
 
+def sync_file(descriptor: int) -> None:
+    """Make what was written to an open file survive a power cut. Raise OSError.
+
+    On macOS, fsync(2) leaves the data in the drive's cache, and only F_FULLFSYNC flushes that.
+    """
+    os.fsync(descriptor)
+    if full_sync := getattr(fcntl, "F_FULLFSYNC", None):
+        try:
+            fcntl.fcntl(descriptor, full_sync)
+        except OSError as error:
+            if error.errno not in {EINVAL, ENOTSUP, ENOTTY}:  # some file systems lack it
+                raise
+
+
 def sync_folder(folder: Path) -> None:
     """Fsync a folder, so that its entries survive a power cut."""
     descriptor = os.open(folder, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)
 
@@ -66,7 +81,7 @@ def sync_output(output: BinaryIO) -> None:
     output.flush()
     with suppress(UnsupportedOperation):  # it has no descriptor
         if stat.S_ISREG(os.fstat(output.fileno()).st_mode):
-            os.fsync(output.fileno())
+            sync_file(output.fileno())
 
 
 class CorruptFileError(Exception):
@@ -108,7 +123,7 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
         with temporary.open("wb") as file:
             yield file
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
     except BaseException:
         temporary.unlink(missing_ok=True)  # it may have filled the disk
         raise
@@ -122,7 +137,7 @@ def write_file(path: Path, content: Iterable[bytes]) -> None:
         for stripe in stripes(content):
             file.write(stripe)
             file.flush()
-            os.fsync(file.fileno())  # per stripe, because NATS may be waiting for the same disk
+            sync_file(file.fileno())  # per stripe, because NATS may be waiting for the same disk
 
 
 def stripes(content: Iterable[bytes]) -> Iterator[memoryview]:

@@ -11,6 +11,7 @@ import socket
 import struct
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import orjson
@@ -91,7 +92,8 @@ class SendQueue:
         transport.set_write_buffer_limits(high=SEND_QUEUE_BYTES_MAX)
         if (sock := transport.get_extra_info("socket")) is not None:
             option = getattr(socket, "TCP_NOTSENT_LOWAT", _LINUX_NOTSENT_LOWAT)
-            sock.setsockopt(socket.IPPROTO_TCP, option, UNSENT_BYTES_MAX)
+            with suppress(OSError):  # macOS rejects options once the client has reset the socket
+                sock.setsockopt(socket.IPPROTO_TCP, option, UNSENT_BYTES_MAX)
 
     def deliver(self, update: Update) -> None:
         """Send an update, or queue it while writing is paused."""

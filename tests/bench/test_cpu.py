@@ -16,6 +16,7 @@ from bench.rig.cpu import (
 )
 from bench.rig.measurement import cpu_per_unit
 from bench.rig.wallet import role_of
+from tests.platforms import needs_linux
 
 STAT = "{} ({}) S {} 1 1 0 -1 4194304 7 8 9 10 11 12 13 14 20 0 1 0 500 1000 20\n"
 
@@ -36,6 +37,7 @@ def test_descendants_are_found_at_every_depth_and_no_others() -> None:
     assert descendants([10, 99], processes) == {10, 11, 12}
 
 
+@needs_linux("/proc")
 def test_a_child_that_worked_and_ended_stays_in_the_sum() -> None:
     before = group_times([os.getpid()], lambda _: "all")["all"]
     program = "import time\nwhile time.process_time() < 0.2: pass"
@@ -45,6 +47,7 @@ def test_a_child_that_worked_and_ended_stays_in_the_sum() -> None:
     assert machine_busy_us() > 0
 
 
+@needs_linux("/proc")
 def test_a_process_cpu_time_includes_all_its_threads() -> None:
     program = """
 import sys, threading, time

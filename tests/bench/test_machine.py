@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from bench.rig.machine import describe, filesystem
+from tests.platforms import needs_linux
 
 MOUNTS = """\
 /dev/vda / ext4 rw 0 0
@@ -18,6 +19,7 @@ def test_the_filesystem_is_that_of_the_deepest_mount(tmp_path: Path) -> None:
     assert filesystem(tmp_path, "/dev/vda / btrfs rw 0 0\n") == "btrfs"
 
 
+@needs_linux("/proc")
 def test_a_description_says_where_and_how_fast_the_disk_is(tmp_path: Path) -> None:
     description = describe(tmp_path)
     assert description["cpu"]

@@ -10,6 +10,7 @@ import pytest
 
 from bench.peers.postgresql import find_binaries, postgresql
 from bench.rig.wallet import wallet
+from tests.platforms import needs_linux
 
 pytestmark = pytest.mark.server
 
@@ -82,6 +83,7 @@ async def responses(base_url: str) -> list[object]:
     return seen
 
 
+@needs_linux("/proc")
 def test_the_peer_gives_the_same_responses_as_the_wallet(tmp_path: Path) -> None:
     binaries = find_binaries()
     if binaries is None:

@@ -6,6 +6,7 @@ import pytest
 
 from ewallet.embedded.ports import free_loopback_ports, http_url, reserve_http_port
 from infra.runtime.process import FatalError
+from tests.platforms import needs_linux
 
 
 def test_busy_port_is_rejected_even_when_its_owner_would_share_it() -> None:
@@ -31,6 +32,7 @@ def test_port_zero_takes_a_free_one() -> None:
     assert reserve_http_port("127.0.0.1", 0) > 0
 
 
+@needs_linux("port reservations")
 def test_a_port_that_was_taken_is_kept_for_proxies() -> None:
     port = reserve_http_port("127.0.0.1", 0)
     with socket.socket() as other, pytest.raises(OSError, match="in use"):
@@ -41,6 +43,7 @@ def test_a_port_that_was_taken_is_kept_for_proxies() -> None:
         proxy.listen()
 
 
+@needs_linux("port reservations")
 def test_loopback_ports_differ_and_are_kept_for_their_servers() -> None:
     ports = free_loopback_ports(8)
     assert len(set(ports)) == 8

@@ -17,6 +17,7 @@ from ewallet.embedded.child import Child, Program
 from ewallet.embedded.supervisor import Children, supervise
 from ewallet.embedded.up import await_ready_line
 from infra.runtime.process import FatalError
+from tests.platforms import LIKE_MACOS, is_alive
 
 pytestmark = pytest.mark.server
 
@@ -106,14 +107,6 @@ async def until(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(60):
         while not condition():  # noqa: ASYNC110 - other processes set it
             await asyncio.sleep(0.01)
-
-
-def is_alive(process_id: int) -> bool:
-    """Return whether a process runs. A zombie does not."""
-    try:
-        return Path(f"/proc/{process_id}/stat").read_text().rsplit(")", 1)[1].split()[0] != "Z"
-    except FileNotFoundError:
-        return False
 
 
 async def test_children_start_and_stop_in_order(stage: Stage) -> None:
@@ -265,11 +258,15 @@ uvloop.run(main(*sys.argv[1:]))
 """
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux ties a child to its parent")
-async def test_children_die_with_a_supervisor_that_is_killed(stage: Stage) -> None:
+@pytest.mark.parametrize("system", [{}, LIKE_MACOS], ids=["native", "like macOS"])
+async def test_children_die_with_a_supervisor_that_is_killed(
+    stage: Stage, system: dict[str, str]
+) -> None:
     """This includes a child that ignores SIGTERM, on the event loop of `ewallet up`."""
     arguments = [sys.executable, "-c", SUPERVISOR, str(stage.script), str(stage.trace_file)]
-    with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as supervisor:  # noqa: ASYNC220
+    with subprocess.Popen(  # noqa: ASYNC220
+        arguments, env=os.environ | system, stdout=subprocess.PIPE, text=True
+    ) as supervisor:
         assert supervisor.stdout is not None
         line = await asyncio.to_thread(supervisor.stdout.readline)
         process_ids = [int(word) for word in line.split()]

@@ -20,6 +20,7 @@ from ewallet.cli.main import main
 from ewallet.nats.binary import find_nats_server
 from ewallet_client import AsyncWalletClient
 from tests.certificates import Pair, make_certificate
+from tests.platforms import LIKE_MACOS, children_of, is_alive
 from tests.system.commands import environment
 
 pytestmark = pytest.mark.server
@@ -71,8 +72,7 @@ class Wallet:
 
     def children(self) -> list[int]:
         """Return the process ids of the running children."""
-        path = Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children")
-        return list(map(int, path.read_text().split()))
+        return children_of(self.process.pid)
 
     def stderr(self) -> str:
         return self.stderr_path.read_text()
@@ -124,14 +124,6 @@ def open_two_accounts(wallet: Wallet) -> None:
     wallet.json("accounts", "open", "anna", "--currency", "USD")
 
 
-def is_alive(process_id: int) -> bool:
-    try:
-        state = Path(f"/proc/{process_id}/stat").read_text().rsplit(")", 1)[1].split()[0]
-    except (FileNotFoundError, ProcessLookupError):
-        return False
-    return state != "Z"
-
-
 def test_a_wallet_shuts_down_completely_and_restarts_with_its_data(
     start: Callable[..., Wallet],
 ) -> None:
@@ -153,6 +145,24 @@ def test_a_wallet_shuts_down_completely_and_restarts_with_its_data(
     assert wallet.stop(signal.SIGHUP) == 0
     with pytest.raises(pytest.fail.Exception, match="Set EWALLET_PARTITIONS=1"):
         start("--partitions", "2")
+
+
+@pytest.mark.slow
+def test_a_wallet_survives_kill_9_without_what_only_linux_has(start: Callable[..., Wallet]) -> None:
+    wallet = start(**LIKE_MACOS)
+    open_two_accounts(wallet)
+    done = wallet.pay("t1")
+    children = wallet.children()
+    assert len(children) == 8, "four programs, each with a watchdog"
+    wallet.stop(signal.SIGKILL)
+
+    wallet = start(**LIKE_MACOS)
+    assert wallet.pay("t1") == done
+    children += wallet.children()
+    assert wallet.stop() == 0
+    assert [child for child in children if is_alive(child)] == []
+    for log in wallet.data.glob("logs/*"):
+        assert "Traceback" not in log.read_text()
 
 
 def test_a_wallet_runs_in_a_shell_that_was_set_up_for_other_programs(

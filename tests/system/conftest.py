@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.platforms import IS_LINUX
 from tests.system.bank import PROTOCOLS
 from tests.system.embedded_stack import Stack
 
@@ -21,6 +22,8 @@ def stack(tmp_path: Path) -> Iterator[Stack]:
 @pytest.fixture
 def disks(tmp_path: Path) -> Iterator[tuple[Path, Path]]:
     """Return two folders on different disks."""
+    if not IS_LINUX:
+        pytest.skip("only Linux has /dev/shm")
     with tempfile.TemporaryDirectory(dir="/dev/shm") as other:
         (tmp_path / "archive").mkdir()
         yield tmp_path / "archive", Path(other)

@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
+import psutil
 import pytest
 
 from contracts.chain import Chained, genesis, verify_frame
@@ -18,6 +19,7 @@ from contracts.subjects import journal_stream
 from ewallet.nats.configuration import read_urls
 from ewallet.nats.permissions import Role
 from tests.journal_files import Record, block_paths, records_of, stream_folders
+from tests.platforms import children_of, command_of
 from tests.system.commands import environment, run
 
 STOP_S_MAX = 60.0
@@ -109,9 +111,7 @@ class Stack:
     def pids(self, role: str) -> list[int]:
         """Return the process ids of a role: nats-server, writer, reader or proxy."""
         assert self._process is not None
-        children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children")
-        pids = map(int, children.read_text().split())
-        return [pid for pid in pids if role in _words(pid)]
+        return [pid for pid in children_of(self._process.pid) if role in command_of(pid)]
 
     def nats_url(self, role: Role) -> str:
         """Return the address of the wallet's nats-server, with the password of a role."""
@@ -161,20 +161,6 @@ class Stack:
             )
 
 
-def _holders(data: Path) -> list[str]:
+def _holders(data: Path) -> list[int]:
     """Return the processes whose command line names the data folder, such as its nats-server."""
-    lines = [path.parent for path in Path("/proc").glob("[0-9]*/cmdline")]
-    return [each.name for each in lines if str(data) in _command(int(each.name))]
-
-
-def _words(pid: int) -> list[str]:
-    """Return the words of a command line, with only the name of the program."""
-    program, *arguments = _command(pid).split("\0")
-    return [Path(program).name, *arguments]
-
-
-def _command(pid: int) -> str:
-    try:
-        return Path(f"/proc/{pid}/cmdline").read_text()
-    except (FileNotFoundError, ProcessLookupError):
-        return ""
+    return [pid for pid in psutil.pids() if str(data) in " ".join(command_of(pid))]

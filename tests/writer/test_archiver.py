@@ -18,6 +18,7 @@ from infra.broker.verifier import BrokenChainError
 from infra.storage.checked_file import write_file
 from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect
 from tests.infra.broker.sample_journal import append, read, take
+from tests.platforms import needs_linux
 from tests.writer.archived_journal import (
     FRAMES,
     JOURNAL,
@@ -142,6 +143,7 @@ async def test_a_deletion_that_a_nats_crash_interrupted_is_completed(
 
 
 @pytest.mark.parametrize("connect", ["memory"], indirect=True)
+@needs_linux("/dev/full")
 async def test_nothing_is_deleted_while_a_folder_is_missing_or_full(
     connect: Connect, archive: Archive
 ) -> None:

@@ -87,7 +87,7 @@ def waiting_writer(folder: Path) -> Iterator[tuple[subprocess.Popen[str], NatsCl
 
 @contextmanager
 def started_writer(servers: NatsCluster, folder: Path) -> Iterator[subprocess.Popen[str]]:
-    """Run a writer with a replication factor of 3, for at most DEADLINE_S."""
+    """Run a writer with a replication factor of 3."""
     settings = {
         "EWALLET_NATS_URL": ",".join(servers.nats_urls("writer")),
         "EWALLET_NATS_MONITOR_URL": ",".join(servers.monitor_urls),
@@ -96,7 +96,7 @@ def started_writer(servers: NatsCluster, folder: Path) -> Iterator[subprocess.Po
         "EWALLET_DATA_DIR": str(folder / "data"),
     }
     writer = subprocess.Popen(
-        ["timeout", "--kill-after=60", str(DEADLINE_S), sys.executable, "-m", "writer"],
+        [sys.executable, "-m", "writer"],
         env=os.environ | settings,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -106,4 +106,4 @@ def started_writer(servers: NatsCluster, folder: Path) -> Iterator[subprocess.Po
         try:
             yield writer
         finally:
-            writer.terminate()
+            writer.kill()

@@ -23,6 +23,7 @@ from tests.ewallet.audit.forgery import (
     saved,
 )
 from tests.ewallet.backup.backup_world import Frames, History, end_of, sealed
+from tests.platforms import needs_linux
 from tests.writer.world import transfer
 
 START_MS = 1_800_000_000_000
@@ -242,11 +243,15 @@ def test_what_cannot_be_read_exits_with_neither_0_nor_1(file: Path, tmp_path: Pa
     assert run("verify", "--data-dir", tmp_path).exit_code == 2
     file.write_text("something else\n")
     assert run("verify", "--backup", file).exit_code == os.EX_CONFIG
+
+
+@needs_linux("/proc")
+def test_a_read_error_is_no_finding() -> None:
     assert run("verify", "--backup", "/proc/self/mem").exit_code == os.EX_UNAVAILABLE
 
 
 def test_an_unusable_temporary_folder_is_no_finding(
     file: Path, frames: Frames, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tempfile.tempdir", "/proc")
+    monkeypatch.setattr("tempfile.tempdir", os.devnull)
     assert run("verify", "--backup", saved(file, frames, 1)).exit_code == os.EX_UNAVAILABLE

@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.platforms import needs_linux
+
 SERVICE = """
 import asyncio
 import os
@@ -57,6 +59,7 @@ def test_a_failed_lookup_without_a_waiting_task_is_not_logged() -> None:
     assert "no such name" not in run.stderr
 
 
+@needs_linux("glibc's HOSTALIASES")
 def test_hanging_lookups_do_not_block_others(tmp_path: Path) -> None:
     """For unknown names the C library reads HOSTALIASES, which never ends here."""
     os.mkfifo(tmp_path / "aliases")

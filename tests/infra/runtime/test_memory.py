@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from infra.runtime.memory import memory_percent
+from tests.platforms import needs_linux
 
 MEMINFO = "MemTotal:  1000 kB\nMemFree:  10 kB\nMemAvailable:  300 kB\nHugePages_Total:  0\n"
 
@@ -39,4 +40,8 @@ def test_in_a_container_the_memory_of_all_processes_is_measured(
 
 def test_usage_is_zero_if_the_system_does_not_report_it(tmp_path: Path) -> None:
     assert memory_percent(tmp_path) == 0
+
+
+@needs_linux("/proc")
+def test_this_machine_reports_its_usage() -> None:
     assert 0 < memory_percent() < 100

@@ -67,8 +67,8 @@ def read_archive(folders: str) -> Archive | None:
 
 
 def test_an_archive_has_two_folders_on_different_disks(tmp_path: Path) -> None:
-    here, disks = tmp_path, (Path("/dev/shm"), Path(__file__).parent)  # noqa: S108
-    there = next(each for each in disks if each.stat().st_dev != here.stat().st_dev)
+    here = tmp_path
+    there = Path("/dev")  # a file system of its own
     assert read_archive("") is None
     for pair in ((here, there), (there, Path("/not/mounted"))):
         assert read_archive("{},{}".format(*pair)) == Archive(tuple(map(Folder, pair)))
