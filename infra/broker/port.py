@@ -226,7 +226,7 @@ class Broker(Protocol):
         """Return the sequence of a stream's last message, according to the stream's leader.
 
         Return 0 if the stream never had a message. Raise JournalLostError, or another BrokerError
-        while the stream has no leader.
+        while the stream has no leader that hears from a majority of its replicas.
         """
         ...
 

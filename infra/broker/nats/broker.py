@@ -24,6 +24,7 @@ from contracts.subjects import (
 from infra.broker.archive import Archive
 from infra.broker.archived import ArchivedJournals
 from infra.broker.nats.appends import Appends
+from infra.broker.nats.leader_lease import holds_lease
 from infra.broker.nats.messages import NatsMessages
 from infra.broker.nats.monitoring import has_gap
 from infra.broker.nats.ordered_consumer import NatsConsumer
@@ -216,11 +217,10 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         return consumer
 
     async def last_sequence(self, stream: str) -> int:
-        """See the port. While a stream has no leader, each replica reports its own state."""
+        """See the port. A replica or a deposed leader would report its own, older state."""
         response = await self._stream_info(stream)
-        cluster = response.get("cluster", {})
-        if cluster.get("replicas") and not cluster.get("leader"):
-            raise NoResponseError(f"{stream} has no leader")
+        if not holds_lease(response):
+            raise NoResponseError(f"{stream} has no leader that hears from a majority")
         last: int = response["state"]["last_seq"]
         return last
 
@@ -272,10 +272,15 @@ class NatsBroker(ArchivedJournals, NatsMessages):
 
     async def _reject_lost_journal(self, stream: str, response: dict[str, Any]) -> None:
         """Raise JournalLostError if a journal is missing although the wallet has its slot map."""
-        if is_missing(response) and stream.startswith(JOURNAL_STREAM_PREFIX):
-            wallet = await self.api(f"STREAM.INFO.{WALLET_STREAM}")
-            if wallet.get("state", {}).get("messages"):
-                raise JournalLostError(stream)
+        if not is_missing(response) or not stream.startswith(JOURNAL_STREAM_PREFIX):
+            return
+        wallet = await self.api(f"STREAM.INFO.{WALLET_STREAM}")
+        if not wallet.get("state", {}).get("messages"):
+            return
+        # A writer may have created the whole wallet since `response`. Only a journal that is
+        # missing after the slot map was seen is lost.
+        if is_missing(await self.api(f"STREAM.INFO.{stream}")):
+            raise JournalLostError(stream)
 
     async def _is_replicated_journal(self, stream: str) -> bool:
         """Return whether a deposed leader may respond for this stream.

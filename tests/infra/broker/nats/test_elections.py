@@ -21,6 +21,7 @@ from contracts.subjects import (
 )
 from ewallet.cli.operator import connection as command
 from infra.broker.nats.broker import NatsBroker
+from infra.broker.nats.leader_lease import LEASE_NS
 from infra.broker.nats.streams import NO_MESSAGE
 from infra.broker.port import APPEND_S_MAX, AppendTimeoutError, BrokerError, NoResponseError
 from infra.broker.slot_map import read_slot_map
@@ -191,3 +192,24 @@ async def test_a_message_that_only_a_deposed_leader_lacks_is_not_reported_as_gon
 
     monkeypatch.setattr(broker, "api", respond)
     assert await broker.stored_message(STREAM, 1) is not None
+
+
+async def test_a_leader_that_hears_from_no_follower_reports_no_end(
+    cluster: NatsCluster, leader: int
+) -> None:
+    """NATS lets it respond for 10 s or more, while the others could have elected a successor."""
+    async with (
+        asyncio.timeout(HANG_S),
+        connected(cluster.nats_urls("reader")[leader], "reader") as reader,
+    ):
+        for number in set(range(SERVERS)) - {leader}:
+            cluster.pause(number)
+        while True:
+            with suppress(NoResponseError):
+                info = await reader.api(f"STREAM.INFO.{STREAM}")
+                followers = info.get("cluster", {}).get("replicas", [])
+                if not any(0 < each["active"] < LEASE_NS for each in followers):
+                    break
+            await asyncio.sleep(RETRY_S)
+        with pytest.raises(BrokerError):
+            await reader.last_sequence(STREAM)

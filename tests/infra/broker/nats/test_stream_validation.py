@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -91,3 +92,20 @@ async def test_streams_with_fewer_replicas_than_configured_are_rejected(
         FatalBrokerError, match="KV_LEASES has 1 replicas and EWALLET_REPLICAS is 3"
     ):
         await triple.ensure_streams(1)
+
+
+async def test_a_journal_is_not_gone_if_the_wallet_is_created_while_a_reader_looks_for_it(
+    broker: NatsBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def respond_late(verb: str) -> dict[str, Any]:
+        monkeypatch.undo()
+        response = await broker.api(verb)
+        await broker.ensure_streams(1)
+        await ensure_slot_map(broker, SlotMap(1))
+        return response
+
+    monkeypatch.setattr(broker, "api", respond_late)
+    with pytest.raises(BrokerError) as failure:
+        await broker.last_sequence(journal_stream(0))
+    assert not isinstance(failure.value, FatalBrokerError)
+    assert await broker.last_sequence(journal_stream(0)) == 0

@@ -1,0 +1,27 @@
+"""Decides whether a response to STREAM.INFO comes from the stream's current leader. Pure.
+
+NATS doesn't confirm its leadership before it responds, and a leader that is cut off keeps
+responding for up to 20 s. So a response counts only under a leader lease (Ongaro, Consensus:
+Bridging Theory and Practice, 6.4.1). docs/concepts/consistency.md states what that assumes.
+"""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+LEASE_NS: Final = 2_500_000_000
+"""Outlasts two of NATS's heartbeats (1 s), and ends before its shortest election timeout (4 s)."""
+
+
+def holds_lease(info: Mapping[str, Any]) -> bool:
+    """Return whether the server that sent `info` leads, and has just heard from a majority."""
+    replica_count: int = info["config"]["num_replicas"]
+    if replica_count == 1:
+        return True
+    cluster = info.get("cluster", {})
+    # Followers respond too, while a stream is new or has no leader. Only a leader that has applied
+    # all that its predecessors committed says since when it leads.
+    if not cluster.get("leader_since"):
+        return False
+    # `active` is the time since a follower's last message, or 0 if there was none.
+    heard = sum(0 < each["active"] < LEASE_NS for each in cluster.get("replicas", ()))
+    return 1 + heard > replica_count // 2
