@@ -4,8 +4,6 @@ import asyncio
 import json
 import re
 from collections.abc import AsyncIterator
-from decimal import Decimal
-from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
@@ -139,24 +137,6 @@ async def test_iterators_and_commands_go_on_after_an_empty_page(
         assert await asyncio.to_thread(lambda: list(entries)) == found
     printed = await output(wallet, "entries bank --counterparty-id bob --json")
     assert json.loads(printed)["entries"] == found
-
-
-async def test_the_guide_moves_in_and_its_proof_finds_a_difference() -> None:
-    guide = (Path(__file__).parents[2] / "docs" / "guide" / "moving-in.md").read_text()
-    files = dict(re.findall(r"(?s)`(\w+\.csv)`:\n\n```csv\n(.*?)```", guide))
-    (proof,) = re.findall(r"(?s)```python\n(.*?)```", guide)
-    old = {"u-1": Decimal(120), "u-2": Decimal(30), "u-3": Decimal("-12.50")}
-    async with run_wallet() as wallet:
-        for line in re.findall(r"(?m)^ewallet (.*)", guide):
-            name = next((word for word in line.split() if word in files), "-")
-            result = await run(wallet, line.replace(name, "-"), files.get(name, ""))
-            assert result.exit_code == 0, result.output
-        assert "opened_on=2019-03-14" in await output(wallet, "balance u-1")
-        with WalletClient(wallet.url) as client:
-            await asyncio.to_thread(exec, proof, {"wallet": client, "old_balances": old})
-            old["u-4"] = Decimal(0)
-            with pytest.raises(AssertionError, match="u-4"):
-                await asyncio.to_thread(exec, proof, {"wallet": client, "old_balances": old})
 
 
 async def test_many_invalid_rows_with_metadata_do_not_hide_the_outcome_of_a_paid_one(

@@ -1,0 +1,139 @@
+"""The examples of the README and of each guide work when they are pasted in order."""
+
+import asyncio
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from ewallet_client import AsyncWalletClient, WalletClient
+from tests.proxy.conftest import run_wallet
+from tests.system.embedded_stack import Stack
+from tests.system.examples import ROOT, Example, Terminal, blocks_of
+
+pytestmark = [pytest.mark.slow, pytest.mark.server]
+
+GUIDES: Final = {path.stem: path for path in (ROOT / "docs" / "guide").glob("*.md")}
+PAGES: Final = {"README": ROOT / "README.md", **GUIDES}
+
+AVAILABLE: Final = {
+    "transfers": {"alice": "23.50"},
+    "accounts": {"alice": "70.00"},
+    "transactions": {"alice": "5.00", "fees": "0.15"},
+    "holds": {"alice": "13.50"},
+    "batches": {"alice": "21.00"},
+    "assets": {"alice-points": "250"},
+    "events": {"alice": "10.50"},
+}
+"""What accounts can spend after a page's commands have run in an empty wallet."""
+
+IN_PYTHON: Final = {
+    "transfers": ("23.50", "-10.50\n5.00 of 5.00\nbonus-1 completed\n"),
+    "accounts": ("0.00", ""),
+    "transactions": ("5.00", ""),
+    "holds": ("13.50", ""),
+    "batches": ("10.50", "may-1 completed\nmay-2 rejected\n" * 2),
+    "events": ("10.50", " transfer_completed\n"),
+}
+"""What Alice can spend after a page's Python has run, and the end of what that prints."""
+
+NEED_PROCESSES: Final = ("live-balances", "audit", "sql")
+"""The wallet of `run_wallet` is cheaper, but has no subscriptions and no data folder."""
+TESTED_ELSEWHERE: Final = ("recipes", "testing")
+"""See test_recipes.py and tests/client/test_testing_guide.py."""
+
+NOT_RUN: Final = ("make ", ".venv/bin/pip install ", ".venv/bin/ewallet webhooks https://")
+"""These install the wallet, or need the reader's own server."""
+ENDLESS: Final = ("accounts watch", "wallet.subscribe")
+
+
+def examples_of(name: str) -> list[Example]:
+    return [example for block in blocks_of(PAGES[name]) for example in block]
+
+
+def paste(terminal: Terminal, examples: Iterable[Example], *, was_empty: bool = True) -> str:
+    """Run examples that must succeed, and return their output.
+
+    Pages show the output of a wallet that was empty, so only that is compared with them.
+    """
+    printed = ""
+    for example in examples:
+        if example.code.startswith(NOT_RUN):
+            continue
+        output = output_of(terminal, example)
+        if was_empty:
+            assert example.agrees_with(output), f"{example.code}printed:\n{output}"
+        printed += output
+    return printed
+
+
+def output_of(terminal: Terminal, example: Example) -> str:
+    is_endless = any(words in example.code for words in ENDLESS)
+    if example.is_python:
+        return terminal.python(example.code, until="alice" if is_endless else None)
+    if is_endless:
+        return terminal.shell_until(example.code, "alice")
+    ended = terminal.shell(example.code)
+    everything = ended.stderr + ended.stdout
+    shows_rejection = " 1 rejected" in example.shown
+    assert ended.returncode == int(shows_rejection), f"{example.code}printed:\n{everything}"
+    # On a busy machine, commands that succeed report their progress on standard error.
+    return everything if shows_rejection else ended.stdout
+
+
+async def available(url: str, account_id: str) -> str:
+    async with AsyncWalletClient(url) as client:
+        return (await client.account(account_id))["available"]
+
+
+def test_every_guide_with_examples_is_run() -> None:
+    with_examples = {name for name in PAGES if examples_of(name)}
+    assert with_examples == {"README", *AVAILABLE, *NEED_PROCESSES, *TESTED_ELSEWHERE, "moving-in"}
+
+
+@pytest.mark.parametrize("name", AVAILABLE)
+async def test_a_pages_commands_work_in_an_empty_wallet(name: str, tmp_path: Path) -> None:
+    commands = [each for each in examples_of(name) if not each.is_python]
+    async with run_wallet() as wallet:
+        await asyncio.to_thread(paste, Terminal(tmp_path, wallet.url), commands)
+        for account_id, amount in AVAILABLE[name].items():
+            assert await available(wallet.url, account_id) == amount
+
+
+@pytest.mark.parametrize("name", IN_PYTHON)
+async def test_a_pages_python_needs_only_its_first_commands(name: str, tmp_path: Path) -> None:
+    examples = next(blocks_of(PAGES[name]))
+    examples += [each for each in examples_of(name) if each.is_python]
+    amount, ending = IN_PYTHON[name]
+    async with run_wallet() as wallet:
+        printed = await asyncio.to_thread(paste, Terminal(tmp_path, wallet.url), examples)
+        assert printed.endswith(ending)
+        assert await available(wallet.url, "alice") == amount
+
+
+def test_the_pages_work_one_after_the_other_in_one_wallet(stack: Stack, tmp_path: Path) -> None:
+    terminal = Terminal(tmp_path, stack.start().url)
+    assert "alice 10.50" in " ".join(paste(terminal, examples_of("README")).split())
+    for name in AVAILABLE:
+        paste(terminal, examples_of(name), was_empty=False)
+    with WalletClient(stack.url) as client:
+        assert client.account("alice")["balance"] == "93.50"  # once, in however many languages
+
+
+@pytest.mark.parametrize("name", NEED_PROCESSES)
+def test_a_pages_examples_work_after_ewallet_up(name: str, stack: Stack, tmp_path: Path) -> None:
+    terminal = Terminal(tmp_path, stack.start().url, EWALLET_DATA_DIR=str(stack.data))
+    paste(terminal, examples_of(name))
+
+
+async def test_the_guide_moves_in_and_its_proof_finds_a_difference(tmp_path: Path) -> None:
+    examples = examples_of("moving-in")
+    proof = examples[-1]
+    async with run_wallet() as wallet, AsyncWalletClient(wallet.url) as client:
+        terminal = Terminal(tmp_path, wallet.url)
+        assert "3 accounts match" in await asyncio.to_thread(paste, terminal, examples)
+        assert (await client.account("u-1"))["metadata"] == {"opened_on": "2019-03-14"}
+        await client.open_account("u-4", "USD")
+        with pytest.raises(AssertionError, match="u-4"):
+            await asyncio.to_thread(paste, terminal, [proof])
