@@ -21,7 +21,7 @@ WALLET_SUBJECTS: Final = "$KV.WALLET.>"
 """The bucket's keys."""
 
 SLOT_MAP_SUBJECT: Final = "$KV.WALLET.slot-map"
-"""The key of the slot map. Its value holds only the present and former partition counts."""
+"""The key of the slot map. Its value holds the partition counts and the cluster version."""
 
 API_KEYS_SUBJECT: Final = "$KV.WALLET.api-keys"
 """The key of the list of API keys."""

@@ -10,6 +10,7 @@ from functools import partial
 from contracts.subjects import PROXY_ID_PREFIX, status_subject
 from infra.broker.port import Broker
 from infra.broker.slot_map import read_slot_map
+from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.connection import connect
 from infra.runtime.logs import name_process
 from infra.runtime.monitor import count_exits
@@ -77,7 +78,7 @@ async def _serve(
     """Wait for the slot map, then serve until cancelled."""
     await count_exits(broker)
     slots = await retry_until_success(broker, partial(read_slot_map, broker), "the slot map")
-    gateway = Gateway(broker, proxy_id, slots)
+    gateway = Gateway(broker, proxy_id, slots, await ClusterVersion.load(broker))
     watches = Watches(broker, slots, gateway.query_partition)
     authenticator = await _authenticator(broker, settings)
     app = App(
@@ -99,6 +100,7 @@ async def _serve(
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(gateway.run())
         tasks.create_task(gateway.monitor.probe_loop())
+        tasks.create_task(gateway.cluster_version.follow(broker))
         tasks.create_task(watches.run())
         if not authenticator.is_off:
             tasks.create_task(authenticator.run(broker, server.disconnect_unauthorized))

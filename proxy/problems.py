@@ -477,6 +477,12 @@ NOT_READY: Final = ProblemKind(
     "The wallet can't process transfers because the components in `errors` are unavailable. Retry"
     " later, or check their logs.",
 )
+UPGRADE_NOT_FINALIZED: Final = ProblemKind(
+    "upgrade_not_finalized",
+    503,
+    "The request needs a release that is installed but not turned on, so nothing was done. Retry"
+    " with the same id after the operator has run `ewallet upgrade finalize`.",
+)
 BAD_GATEWAY: Final = ProblemKind(
     "bad_gateway",
     502,

@@ -31,6 +31,7 @@ from infra.broker.nats.monitoring import check_sync_always, watch_health
 from infra.broker.nats.reader_consumers import serve_reader_consumers
 from infra.broker.port import Broker
 from infra.broker.slot_map import ensure_slot_map
+from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.connection import connect
 from infra.runtime.logs import name_process
 from infra.runtime.memory import memory_percent
@@ -108,6 +109,7 @@ async def serve(stop: asyncio.Event) -> None:
     broker, silent = await unless_stopped(stop, _connect(settings, writer_id))
     try:
         slots = await unless_stopped(stop, provide(broker, settings.partition_count))
+        cluster_version = await unless_stopped(stop, ClusterVersion.load(broker))
         with ExitStack() as stack:
             writers = make_writers(
                 broker,
@@ -123,6 +125,7 @@ async def serve(stop: asyncio.Event) -> None:
             await serve_status(broker, writers)
             works = (
                 until_closed(broker),
+                cluster_version.follow(broker),
                 watch_health(
                     settings.nats_monitor_url, writers.nats_errors, writers.nats_servers, silent
                 ),

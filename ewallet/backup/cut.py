@@ -32,9 +32,11 @@ from contracts.messages.frames import COMMAND_FRAME, CommandFrame
 from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, journal_stream
+from contracts.versions import Version
 from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, SplitChecker
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import APPEND_S_MAX, Broker, Consumer, StoredMessage
+from infra.broker.slot_map import read_cluster_version
 from infra.broker.verifier import BrokenChainError, ChainVerifier, Link, foreign_journal_error
 from infra.runtime.journal_check import JournalMismatchError, checked_mark, journal_end
 from infra.runtime.process import FatalError
@@ -80,6 +82,10 @@ class WalletHistory(History):
         self._data_dir = data_dir
         self._close_timeout_s = close_timeout_s
         self._partitions = all_partitions(partition_count) if partitions is None else partitions
+
+    async def cluster_version(self) -> Version:
+        """Return the version that the wallet has turned on. It needs the writers' password."""
+        return await read_cluster_version(self._broker)
 
     async def first_slots(self) -> SlotMap:
         """See History. The first fork's number is the original number of partitions."""

@@ -26,6 +26,7 @@ from contracts.limits import FRAME_BYTES_MAX, PARTITION_COUNT_MAX, TIMESTAMP_MS_
 from contracts.messages.frames import DECODE_ERRORS, peek_prev_hash
 from contracts.partitions import partition_name, partition_title
 from contracts.slot_map import SlotMap
+from contracts.versions import UNRECORDED, Version
 from ewallet.backup.history import (
     DamagedHistoryError,
     Frame,
@@ -66,6 +67,8 @@ class Header(Struct, frozen=True, omit_defaults=True):
     """The stored list of API keys, which has only their hashes. Only `ewallet split` includes it:
     restoring an ordinary backup must not revive the keys that were revoked since.
     """
+    cluster_version: Version = UNRECORDED
+    """The version that was turned on when the backup began. A restore keeps it."""
 
 
 class JournalEnd(Struct, frozen=True):

@@ -27,11 +27,12 @@ from contracts.messages.frames import EventFrame
 from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, SLOT_MAP_SUBJECT, journal_stream, journal_subject
+from contracts.versions import RELEASE
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup
 from ewallet.backup.history import Frame, Progress, no_progress
 from infra.broker.port import AppendRejectedError, AppendTimeoutError, Broker, DisconnectedError
-from infra.broker.slot_map import RESTORING
+from infra.broker.slot_map import RESTORING, ObsoleteReleaseError, encode_slot_map
 from infra.runtime.process import FatalError
 from proxy.requests.timestamps import format_timestamp
 
@@ -94,13 +95,18 @@ async def restore_into(
     Call `check_restorable` for the timestamp first. Raise FatalError or FatalBrokerError if the
     broker holds other data. After a BrokerError, calling again resumes.
     """
+    cluster_version = backup.header.cluster_version
+    if cluster_version > RELEASE:
+        raise ObsoleteReleaseError(cluster_version)
     slots = backup.slots_at(until_ms)
     revision = await _mark_restoring(broker, backup, until_ms)
     tips, lengths = await _append_all(broker, backup, until_ms, progress)
     await _check_stored(broker, slots.partition_count, tips, lengths)
     if backup.header.api_keys:
         await broker.put(API_KEYS_SUBJECT, backup.header.api_keys.encode())
-    await broker.put(SLOT_MAP_SUBJECT, slots.encode(), expected_revision=revision)
+    await broker.put(
+        SLOT_MAP_SUBJECT, encode_slot_map(slots, cluster_version), expected_revision=revision
+    )
 
 
 async def _mark_restoring(broker: Broker, backup: Backup, until_ms: int | None) -> int:

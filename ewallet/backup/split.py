@@ -37,6 +37,7 @@ from ewallet.backup.file import BackupWriter, Header
 from ewallet.backup.history import Frame, History, Progress
 from ewallet.backup.outboxes import Outboxes
 from infra.broker.port import Broker
+from infra.broker.slot_map import read_cluster_version
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
 
@@ -61,7 +62,8 @@ async def write_split_backup(
     """
     keys = await broker.value(API_KEYS_SUBJECT)
     begun_at = datetime.now(UTC).isoformat(timespec="seconds")
-    header = Header(begun_at, slots.partition_count, keys.data.decode() if keys else "")
+    api_keys = keys.data.decode() if keys else ""
+    header = Header(begun_at, slots.partition_count, api_keys, await read_cluster_version(broker))
     stopped = WalletHistory(broker, slots.former_counts[-1], data_dir, close_timeout_s=None)
     await take_backup(SplitHistory(stopped, slots), BackupWriter(file, header), progress)
     if await broker.value(API_KEYS_SUBJECT) != keys:  # `ewallet keys` needs no writer

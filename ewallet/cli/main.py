@@ -43,6 +43,7 @@ SECTIONS: Final = {
         "backup": "ewallet.cli.operator.backup",
         "restore": "ewallet.cli.operator.backup",
         "split": "ewallet.cli.operator.split",
+        "upgrade": "ewallet.cli.operator.upgrade",
         "cluster-config": "ewallet.cli.operator.cluster_config",
         "proxy": "ewallet.cli.operator.roles",
         "writer": "ewallet.cli.operator.roles",

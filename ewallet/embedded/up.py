@@ -11,7 +11,8 @@ import signal
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +20,7 @@ import click
 import uvloop
 
 from contracts.partitions import divide_into_groups, format_ranges
+from contracts.subjects import SLOT_MAP_SUBJECT
 from ewallet.embedded.child import Child, Program
 from ewallet.embedded.data_folder import DataFolder, lock_folder, open_data_folder
 from ewallet.embedded.ports import http_url, reserve_http_port
@@ -28,12 +30,17 @@ from ewallet.nats.configuration import NatsSettings
 from ewallet.nats.permissions import Role
 from ewallet.nats.server import nats_program
 from infra.broker.archive import Archive, in_archive_thread
+from infra.broker.nats.broker import NatsBroker
+from infra.broker.port import BrokerError, FatalBrokerError
+from infra.broker.slot_map import raise_cluster_version
 from infra.runtime.logs import report_fatal, set_up_logs
 from infra.runtime.process import FatalError
 from proxy.config import ProxySettings, read_proxy_settings
 from proxy.http.certificate import read_certificate
 
 _LOG = logging.getLogger("ewallet")
+
+_RETRY_S: Final = 1.0
 
 _OVERRIDDEN: Final = {
     "EWALLET_NATS_URL": "",
@@ -161,7 +168,7 @@ def _check_groups(settings: UpSettings, partitions: int) -> None:
 
 
 def _children(plan: Plan) -> Children:
-    server = Child(plan.server)
+    server = Child(replace(plan.server, await_ready=partial(_await_upgraded, plan)))
     settings = plan.settings
     names = ["writer", *(f"writer-{number}" for number in range(2, settings.writers + 1))]
     groups = [format_ranges(each) for each in divide_into_groups(plan.partitions, settings.groups)]
@@ -178,6 +185,31 @@ def _children(plan: Plan) -> Children:
         # Senders stop before receivers, so that in-flight requests drain.
         stop_order=[proxies, writers, readers, [server]],
     )
+
+
+async def _await_upgraded(plan: Plan, server: asyncio.subprocess.Process) -> bool:
+    """Wait until NATS is ready, and turn this release on before any service starts."""
+    await plan.server.await_ready(server)
+    while True:
+        try:
+            await _finalize_upgrade(plan.nats)
+        except FatalBrokerError:
+            return True  # the services report it
+        except BrokerError as error:
+            _LOG.warning("waiting for the cluster version: %s", error)
+            await asyncio.sleep(_RETRY_S)
+        else:
+            return True
+
+
+async def _finalize_upgrade(nats: NatsSettings) -> None:
+    """No older process can be connected, because the passwords are new at every start."""
+    broker = await NatsBroker.connect(nats.url(Role.WRITER), name="up", role=Role.WRITER.value)
+    try:
+        if await broker.value(SLOT_MAP_SUBJECT) is not None:
+            await raise_cluster_version(broker)
+    finally:
+        await broker.close()
 
 
 def _service(plan: Plan, role: Role, name: str, serves: str = "") -> Program:

@@ -8,10 +8,14 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from contracts.limits import COMMAND_QUEUE_BYTES_MAX, FRAME_BYTES_MAX, PARTITION_COUNT_MAX
+from contracts.versions import RELEASE
 from ewallet.nats.accounts import accounts
 from ewallet.nats.permissions import Permissions, Role
 
 HOST: Final = "127.0.0.1"
+
+RELEASE_TAG: Final = f"ewallet:{RELEASE}"
+"""The tag by which a server shows that it has loaded this release's permissions."""
 
 PAYLOAD_BYTES_MAX: Final = FRAME_BYTES_MAX + 64 * 1024
 """A frame and up to 64 KiB of headers: `max_payload` counts both."""
@@ -123,6 +127,7 @@ def _shared(
 ) -> dict[str, Any]:
     """Return the settings of every server: limits, durability and users."""
     return {
+        "server_tags": [RELEASE_TAG],
         "max_payload": PAYLOAD_BYTES_MAX,
         # A client that vanished, as after a power cut, gets its share of requests until it is
         # noticed: after 6 s instead of minutes.

@@ -1,5 +1,6 @@
 """Connects a process to the NATS servers in its settings."""
 
+from contracts.versions import RELEASE
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import APPEND_S_MAX
 from infra.runtime.settings import ServerSettings
@@ -16,10 +17,10 @@ async def connect(
     inbox: str | None = None,
     kind: type[NatsBroker] = NatsBroker,
 ) -> NatsBroker:
-    """See NatsBroker.connect."""
+    """See NatsBroker.connect. The name gets this release as a suffix, for `ewallet upgrade`."""
     return await kind.connect(
         settings.nats_url,
-        name=name,
+        name=f"{name}@{RELEASE}",
         role=role,
         password=settings.nats_password,
         replicas=replicas,

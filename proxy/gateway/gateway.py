@@ -55,7 +55,9 @@ from contracts.messages.status import (
 from contracts.slot_map import SlotMap
 from contracts.subjects import status_subject
 from contracts.totals import Totals, decode_totals, sum_totals
+from contracts.versions import Version
 from infra.broker.port import Broker
+from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.monitor import Monitor
 from proxy.gateway.account_currencies import AccountCurrencies
 from proxy.gateway.admission import Admission
@@ -69,7 +71,7 @@ from proxy.gateway.openings import OpeningSender
 from proxy.gateway.outages import Roster, enrol, observe
 from proxy.gateway.readers import Readers
 from proxy.gateway.refunds import Refunds
-from proxy.problems import BY_MISSING, Problem
+from proxy.problems import BY_MISSING, UPGRADE_NOT_FINALIZED, Problem
 from proxy.requests.columns import Transfers
 from proxy.responses.outcomes import PENDING, OutcomeColumns
 from proxy.responses.overview import GatewayStatus, gateway_status
@@ -109,11 +111,18 @@ OneAccountQuery = (
 class Gateway:
     """Sends commands to writers and queries to readers. There is one in each proxy process."""
 
-    def __init__(self, broker: Broker, proxy_id: str, slots: SlotMap) -> None:
+    def __init__(
+        self,
+        broker: Broker,
+        proxy_id: str,
+        slots: SlotMap,
+        cluster_version: ClusterVersion | None = None,
+    ) -> None:
         self._broker = broker
         self.proxy_id: Final = proxy_id
         self.slots: Final = slots
         """Maps each account to its partition."""
+        self.cluster_version: Final = cluster_version or ClusterVersion()
         self.metrics: Final = TransferMetrics()
         """Counters of the transfers whose outcomes this process has returned."""
         self.monitor: Final = Monitor(["push"])
@@ -144,6 +153,19 @@ class Gateway:
             tasks.create_task(self._poll_status())
             tasks.create_task(self.assets.run())
             await self._commands.run()
+
+    def require_version(self, since: Version, feature: str) -> None:
+        """Raise Problem unless the release that introduced a feature has been turned on.
+
+        The error is retryable, not a rejection: a proxy that noticed the finalization earlier may
+        have accepted a copy of the same request.
+        """
+        if self.cluster_version.active < since:
+            raise Problem(
+                UPGRADE_NOT_FINALIZED,
+                f"{feature} needs version {since}, and the upgrade to it is not finalized. Retry"
+                " with the same id after the operator has run `ewallet upgrade finalize`.",
+            )
 
     async def submit(
         self, command: Command, *, wait_ms: int, timing: Timing | None = None

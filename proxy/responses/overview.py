@@ -132,6 +132,9 @@ class Overview(TypedDict):
 class StatusResponse(Overview):
     """The status of the wallet, and its throughput."""
 
+    cluster_version: Annotated[
+        str, Meta(description="The minor release whose features are turned on, such as `1.2`.")
+    ]
     at: Annotated[Timestamp, Meta(description="Time of the response, by the proxy's clock.")]
     metrics: Annotated[
         MetricsSummary | None,

@@ -14,7 +14,10 @@ from tests.contracts.wire_format import type_facts, wire_format
 
 RELEASED: Final = set(Path(__file__).with_name("released_messages.txt").read_text().splitlines())
 
-ADDED: Final[dict[str, str]] = {}
+ADDED: Final[dict[str, str]] = {
+    "Header.cluster_version": "1.1 ignores unknown fields of a backup's header.",
+    "Version": "Only in that field.",
+}
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""
 
 

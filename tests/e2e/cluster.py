@@ -10,7 +10,7 @@ from contextlib import suppress
 from copy import copy
 from itertools import chain, cycle
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from infra.runtime.quarantine import QUARANTINED
 
@@ -85,11 +85,24 @@ else:
 """Runs in a proxy's container, which reaches all others."""
 
 
+class Checkout(NamedTuple):
+    """The files of a release, and the tag of its images."""
+
+    folder: Path
+    tag: str
+
+
+WORKING_TREE: Final = Checkout(REPOSITORY, TAG)
+
+
 class Cluster:
     """A compose project with its own name, port, volumes and networks."""
 
     def __init__(self, project: str) -> None:
         self.project = project
+        self.checkout = WORKING_TREE
+        """The release in whose folder commands run."""
+        self.files: tuple[str, ...] = FILES
         self.partition_count = 4
         with socket.socket() as probe:
             probe.bind(("127.0.0.1", 0))
@@ -102,7 +115,7 @@ class Cluster:
         self._checked_unix_s = time.time()
 
     def build(self) -> None:
-        """Build the images of the working tree."""
+        """Build the images of the checkout."""
         self._compose("build", "--quiet", timeout_s=BUILD_S_MAX)
 
     def up(self, *services: str) -> None:
@@ -184,7 +197,8 @@ class Cluster:
     def replace(self, *services: str) -> None:
         """Replace the containers of services, as the documents describe for a rolling restart."""
         self._note_quarantines()
-        self._run("deploy/rolling-restart.sh", *services, timeout_s=START_S_MAX)
+        script = REPOSITORY / "deploy" / "rolling-restart.sh"  # also for a rollback
+        self._run(str(script), *services, timeout_s=2 * START_S_MAX)
 
     def give_new_disk(self, server: str) -> None:
         """Replace a NATS server's disk, as the documents describe."""
@@ -255,6 +269,13 @@ class Cluster:
 
     # --- inspection ---
 
+    def image_and_health(self, service: str) -> str:
+        """Return, for example, "ewallet:e2e healthy", or "" while a service has no container."""
+        shown = "{{.Config.Image}} {{.State.Health.Status}}"
+        with suppress(AssertionError):
+            return self._docker("inspect", "--format", shown, self._name(service)).strip()
+        return ""
+
     def nats_leader(self) -> str:
         """Return the NATS server that leads most journals."""
         for report in self._monitored("/jsz?accounts=1&streams=1"):
@@ -271,7 +292,7 @@ class Cluster:
             each["ip"]
             for report in self._monitored("/connz?limit=1024")
             for each in report["connections"]
-            if each.get("name") == connection
+            if each.get("name", "").partition("@")[0] == connection
         }
         at = f'{{{{(index .NetworkSettings.Networks "{self.project}_core").IPAddress}}}}'
         for service in ("writer-1", "writer-2", "reader-1", "reader-2", "proxy-1", "proxy-2"):
@@ -368,7 +389,7 @@ class Cluster:
         with file.open("xb") as target:
             done = subprocess.run(
                 ["docker", "compose", *arguments],
-                cwd=REPOSITORY,
+                cwd=self.checkout.folder,
                 env=os.environ | self._settings,
                 stdout=target,
                 stderr=subprocess.PIPE,
@@ -396,10 +417,10 @@ class Cluster:
     def _settings(self) -> dict[str, str]:
         return {
             "EWALLET_PORT": str(self.port),
-            "EWALLET_TAG": TAG,
+            "EWALLET_TAG": self.checkout.tag,
             "EWALLET_PARTITIONS": str(self.partition_count),
             "EWALLET_COORDINATION_CHOICES": "choreography,orchestration,tcc,2pc",
-            "COMPOSE_FILE": ":".join(FILES),
+            "COMPOSE_FILE": ":".join(self.files),
             "COMPOSE_PROJECT_NAME": self.project,
         }
 
@@ -412,7 +433,7 @@ class Cluster:
     def _run(self, *command: str, timeout_s: float) -> str:
         done = subprocess.run(
             command,
-            cwd=REPOSITORY,
+            cwd=self.checkout.folder,
             env=os.environ | self._settings,
             capture_output=True,
             text=True,

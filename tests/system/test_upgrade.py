@@ -9,6 +9,8 @@ from typing import Any, Final
 
 import pytest
 
+from contracts.versions import RELEASE, UNRECORDED
+from ewallet.backup.file import Backup
 from ewallet_client import RejectedError, WalletClient
 from ewallet_client.types import RefundOf
 from tests.system.bank import STALL_S_MAX
@@ -90,6 +92,8 @@ def check_new_payments(client: WalletClient, recorded: dict[str, Any]) -> None:
 def check_wallet(stack: Stack, release: Path, partitions: int, ignored: Collection[str]) -> None:
     recorded = json.loads((release / "responses.json").read_text())
     check_responses(stack.start().url, recorded, ignored)
+    status = exchange(stack.url, recorded["key"], "GET", "/status").response
+    assert status["cluster_version"] == str(RELEASE), "`ewallet up` finalizes by itself"
     with WalletClient(stack.url, key=recorded["key"], timeout_s=STALL_S_MAX) as client:
         assert len({client.account(payer)["partition"] for payer, _ in PAIRS}) == partitions
         check_new_payments(client, recorded)
@@ -97,14 +101,23 @@ def check_wallet(stack: Stack, release: Path, partitions: int, ignored: Collecti
     assert verified.returncode == 0, verified.stdout
 
 
+def backed_up(stack: Stack, file: Path) -> Backup:
+    ewallet("backup", file, "--data-dir", stack.data)
+    return Backup(file)
+
+
 def test_clients_of_an_upgraded_wallet_continue_where_they_were(
     old_wallet: Stack, release: Path
 ) -> None:
     check_wallet(old_wallet, release, partitions=2, ignored=())
+    old_wallet.stop()
+    ewallet("split", "--partitions", 4, "--data-dir", old_wallet.data)
+    assert backed_up(old_wallet, release / "split.backup").header.cluster_version == RELEASE
 
 
 def test_a_wallet_is_split_without_being_upgraded_first(old_wallet: Stack, release: Path) -> None:
     ewallet("split", "--partitions", 4, "--data-dir", old_wallet.data)
+    assert backed_up(old_wallet, release / "split.backup").header.cluster_version == UNRECORDED
     naming_partitions = "partition", "to_partition", "sequences"
     check_wallet(old_wallet, release, partitions=4, ignored=naming_partitions)
 

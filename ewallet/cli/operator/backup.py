@@ -23,7 +23,7 @@ from ewallet.cli.operator.history import (
     TIMESTAMP,
     PathOrS3,
     checked_backup,
-    opened_history,
+    opened_wallet,
     shown_progress,
     warn_if_unproven,
 )
@@ -99,10 +99,12 @@ def restore(
 async def _back_up(target: Path | S3Path, servers: Mapping[str, Any]) -> None:
     started_s = time.monotonic()
     where, opened = opened_target(target)
-    async with opened_history("backup", servers) as history:
+    async with opened_wallet("backup", servers) as history:
         begun_at = datetime.now(UTC).isoformat(timespec="seconds")
+        cluster_version = await history.cluster_version()
+        header = Header(begun_at, history.partition_count, cluster_version=cluster_version)
         with opened as file, shown_progress("backing up") as progress:
-            sink = BackupWriter(file, Header(begun_at, history.partition_count))
+            sink = BackupWriter(file, header)
             end = await take_backup(history, sink, progress)
     elapsed_s = time.monotonic() - started_s
     _print_summary(str(where), end, history.event_count, sink.byte_count, elapsed_s)

@@ -79,6 +79,13 @@ async def opened_history(name: str, source: Mapping[str, Any]) -> AsyncIterator[
     if source.get("backup") is not None:
         yield checked_backup(source["backup"])
         return
+    async with opened_wallet(name, source) as history:
+        yield history
+
+
+@asynccontextmanager
+async def opened_wallet(name: str, source: Mapping[str, Any]) -> AsyncIterator[WalletHistory]:
+    """Yield the history of the wallet that `nats_options` locate. See `opened_history`."""
     async with AsyncExitStack() as stack:
         folder, is_stopped = _folder_of(source), not is_running(source)
         if is_stopped:

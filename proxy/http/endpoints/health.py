@@ -43,6 +43,7 @@ async def status(app: App, _: Request) -> WholeResponse:
     now_ms = app.now_ms()
     body: StatusResponse = {
         **_overview(app, found),
+        "cluster_version": str(app.gateway.cluster_version.active),
         "at": format_timestamp(now_ms),
         "metrics": app.meter.measure(found.proxies, now_ms),
     }

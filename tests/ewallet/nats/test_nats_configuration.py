@@ -53,6 +53,7 @@ def test_only_loopback_is_used_and_every_user_has_a_password() -> None:
     assert document["listen"] == "127.0.0.1:4222"
     assert document["http"] == "127.0.0.1:8222"
     assert set(document) == {
+        "server_tags",
         *("server_name", "listen", "http", "max_payload", "jetstream", "accounts"),
         *("ping_interval", "ping_max"),
     }

@@ -79,10 +79,8 @@
 
 {{- $proxies := lookup "apps/v1" "Deployment" .Release.Namespace (printf "%s-proxy" $name) }}
 {{- if and $proxies (eq $values.run "all") }}
-  {{- $running := get $proxies.metadata.labels "app.kubernetes.io/version" }}
-  {{- $minor := "^[0-9]+[.][0-9]+" }}
-  {{- if and $proxies.spec.replicas (ne (regexFind $minor $running) (regexFind $minor .Chart.AppVersion)) }}
-    {{- fail (printf "Version %s is running, and can't run alongside %s. Upgrade with --set run=nats --wait first, and then without it." $running .Chart.AppVersion) }}
+  {{- if $proxies.spec.replicas }}
+    {{- include "ewallet.checkRoll" (dict "running" (get $proxies.metadata.labels "app.kubernetes.io/version") "wanted" .Chart.AppVersion) }}
   {{- end }}
 {{- end }}
 

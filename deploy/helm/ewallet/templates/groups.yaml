@@ -42,7 +42,7 @@ spec:
               command: [test, -e, /run/ewallet/ready]
             periodSeconds: 2
             timeoutSeconds: 5
-            failureThreshold: 43200 # a day: rebuilding from long journals takes hours
+            failureThreshold: 1000000000 # no limit: rebuilding takes as long as the journals need
           readinessProbe:
             exec:
               command: [sh, -c, "find /run/ewallet/ready -newermt '5 seconds ago' | grep -q ."]

@@ -1,0 +1,27 @@
+"""Minor versions: the one that this code is, and those that a wallet can have turned on.
+
+A wallet's cluster version says what its processes may send and journal. It stays at the previous
+release's until the operator finalizes an upgrade, as in CockroachDB and Kafka.
+"""
+
+from typing import Final, NamedTuple
+
+
+class Version(NamedTuple):
+    """A minor release. Its patch releases have the same messages and journal format."""
+
+    major: int
+    minor: int
+
+    def __str__(self) -> str:
+        return f"{self.major}.{self.minor}"
+
+
+RELEASE: Final = Version(1, 2)
+"""The version of this code, and the cluster version of a wallet that it creates."""
+
+PREVIOUS_RELEASE: Final = Version(1, 1)
+"""The only other cluster version under which this release's services run."""
+
+UNRECORDED: Final = Version(1, 1)
+"""The cluster version of a wallet or backup that records none, because 1.0 or 1.1 created it."""

@@ -1,0 +1,90 @@
+"""`ewallet upgrade finalize` on three real NATS servers, with clients that name no release."""
+
+import asyncio
+import json
+import os
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+from click.testing import CliRunner, Result
+
+from contracts.slot_map import SlotMap
+from contracts.subjects import SLOT_MAP_SUBJECT
+from contracts.versions import RELEASE
+from ewallet.cli.main import main
+from ewallet.nats.census import take_census
+from infra.broker.nats.retrying_broker import RetryingBroker
+from tests.nats_cluster import START_S_MAX, NatsCluster, clustered
+from tests.polling import until
+
+pytestmark = [pytest.mark.server, pytest.mark.slow]
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[NatsCluster]:
+    """Return servers with a wallet as release 1.1 creates it."""
+
+    async def create(url: str) -> None:
+        broker = await RetryingBroker.connect(
+            url, name="exited", role="writer", replicas=3, reconnect_timeout_s=START_S_MAX
+        )
+        await broker.ensure_streams(1)
+        await broker.put(SLOT_MAP_SUBJECT, SlotMap(1).encode())
+        await broker.close()
+
+    with clustered(tmp_path, 1) as servers:
+        asyncio.run(create(servers.nats_urls("writer")[0]))
+        yield servers
+
+
+def upgrade(cluster: NatsCluster, *words: str) -> Result:
+    settings = {
+        "EWALLET_NATS_URL": cluster.nats_urls("writer")[0],
+        "EWALLET_NATS_MONITOR_URL": ",".join(cluster.monitor_urls),
+    }
+    return CliRunner(env=settings).invoke(main, ["upgrade", *words], catch_exceptions=False)
+
+
+def rejection(cluster: NatsCluster, *options: str) -> str:
+    ended = upgrade(cluster, "finalize", *options)
+    assert ended.exit_code == os.EX_CONFIG, ended.output
+    assert upgrade(cluster, "status").stdout.startswith("cluster version 1.1\n")
+    return ended.stderr
+
+
+def paused_client(url: str, name: str) -> socket.socket:
+    """Connect, and then respond to nothing."""
+    server = urlsplit(url)
+    greeting = {"name": name, "user": server.username, "pass": server.password, "verbose": True}
+    client = socket.create_connection((server.hostname, server.port or 0), START_S_MAX)
+    with client.makefile("rb") as lines:
+        lines.readline()
+        client.sendall(f"CONNECT {json.dumps(greeting)}\r\n".encode())
+        assert lines.readline() == b"+OK\r\n"
+    return client
+
+
+def test_an_older_process_blocks_finalization_even_while_it_is_paused(cluster: NatsCluster) -> None:
+    urls = cluster.nats_urls("reader")
+    with paused_client(urls[1], "lost"), paused_client(urls[2], "resumed"):
+        assert "lost at 127.0.0.1 runs 1.1 or older" in rejection(cluster)
+        until(
+            lambda: take_census(cluster.monitor_urls).processes,
+            lambda processes: all(each.is_silent for each in processes),
+        )
+        assert "--gone resumed" in rejection(cluster, "--gone", "lost")
+    paused_client(urls[0], "resumed").close()  # it has reconnected elsewhere, and exited
+    assert "--gone lost" in rejection(cluster)
+    assert upgrade(cluster, "finalize", "--gone", "lost").exit_code == 0
+    assert upgrade(cluster, "status").stdout.startswith(f"cluster version {RELEASE}\n")
+    assert "already" in upgrade(cluster, "finalize").stdout
+
+
+def test_finalization_needs_to_see_every_nats_server(cluster: NatsCluster) -> None:
+    first, second, _ = cluster.monitor_urls
+    option = "--nats-monitor-url"
+    assert "names 2 of 3" in rejection(cluster, option, f"{first},{second},{second}")
+    assert "is not responding" in rejection(cluster, option, f"{first},{second},http://127.0.0.1:1")
