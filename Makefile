@@ -33,7 +33,7 @@ CORES = $(shell getconf _NPROCESSORS_ONLN)
 WORKERS ?= $$((2 * $(CORES)))
 
 .PHONY: install external site workflow
-.PHONY: up test pytest unit fuzz coverage browser docs screenshots e2e chaos lint format sim bench scale requirements wheels clean
+.PHONY: up test test-slow test-all unit fuzz coverage browser docs screenshots e2e chaos lint format sim bench scale requirements wheels clean
 
 PINNED  = requirements/base.txt
 # pip would compile every module serially; Python compiles only the imported ones, on demand.
@@ -70,11 +70,22 @@ $(PYC): $(DEV)
 	$(BIN)/pytest --collect-only --quiet --ignore tests/browser >/dev/null || true
 	touch $@
 
-test: lint            ## everything that needs neither Docker nor a browser; CI runs more: see .ci/run
-	$(MAKE) --no-print-directory pytest
+# `make test` runs the quick tests, and `make test-slow` the others that need only Python.
+SLOW   = slow or faults
+PYTEST = $(NICE) $(BIN)/pytest --ignore tests/browser --dist loadgroup --durations 10
 
-pytest: $(PYC)        ## the same without `make lint`, or a part: make pytest TESTS="not server"
-	$(NICE) $(BIN)/pytest -m "not e2e and not external and ($(TESTS))" --ignore tests/browser --numprocesses $(WORKERS) --dist loadgroup --durations 10
+test: $(DEV)          ## `make lint` and the quick tests: about four minutes on two cores
+	$(MAKE) --no-print-directory --jobs 2 lint $(PYC)
+	$(PYTEST) --numprocesses $$(($(CORES) + 1)) -m "not e2e and not external and not ($(SLOW))"
+	@echo "Left out:"
+	@echo "  make test-slow  fault injection, whole wallets and more seeds; make test-all includes them"
+	@echo "  .ci/run         also the tests that need Docker, a browser or other programs"
+
+test-slow: $(PYC)     ## the slow tests, or a part of them: make test-slow TESTS="not server"
+	$(PYTEST) --numprocesses $(WORKERS) -m "not e2e and not external and ($(SLOW)) and ($(TESTS))"
+
+test-all: test        ## every test that needs only Python
+	$(MAKE) --no-print-directory test-slow
 
 unit: $(DEV)          ## the inner loop: no servers, no slow tests, and properties get few examples
 	$(IN_MEMORY) $(BIN)/pytest --hypothesis-profile "inner loop" -m "not server and not slow and not faults and not simulation and not e2e and not external and not browser" --ignore tests/browser --ignore tests/system -q --numprocesses auto
@@ -83,7 +94,7 @@ fuzz: $(DEV)          ## the property tests with ten times the examples, all of 
 	$(IN_MEMORY) $(BIN)/pytest --hypothesis-profile fuzz -m hypothesis -o faulthandler_timeout=0 --ignore tests/browser --numprocesses auto $(PATHS)
 
 # A process that is killed with SIGKILL, as in the fault tests, saves nothing.
-coverage: $(DEV)      ## branch coverage of `make pytest`, subprocesses included: make coverage PATHS=tests/writer
+coverage: $(DEV)      ## branch coverage of `make test-all`, subprocesses included: make coverage PATHS=tests/writer
 	$(BIN)/coverage erase
 	$(BIN)/coverage run -m pytest -m "not e2e and not external and ($(TESTS))" --ignore tests/browser --numprocesses auto --dist loadgroup $(PATHS)
 	$(BIN)/coverage combine --quiet

@@ -12,19 +12,23 @@ from pathlib import Path
 from typing import Final
 
 import pytest
+import yaml
+
+pytestmark = pytest.mark.slow
 
 RUN: Final = Path(__file__).parent.parent / ".ci" / "run"
 DEADLINE_S: Final = 60.0
 
 MAKE: Final = 'echo "make $*" >>$CALLS; [ "$*" != "$FAILS" ]'
 LAST: Final = (
-    "--jobs 3 --output-sync e2e pytest lint monitoring site workflow chart"
+    "--jobs 3 --output-sync e2e test-slow lint-macos monitoring site workflow chart"
     " TESTS=not server NICE=nice WORKERS=auto"
 )
 """The arguments of the call that needs a Docker engine."""
 PHASES: Final = [
     "make install",
-    "make --jobs 2 --output-sync pytest external TESTS=server",
+    "make test",
+    "make --jobs 2 --output-sync test-slow external TESTS=server",
     "make browser",
     f"make {LAST}",
 ]
@@ -67,7 +71,7 @@ class Machine:
     def replace_make(self, script: str) -> None:
         (self._folder / "bin" / "make").write_text(f"#!/bin/sh\n{script}")
 
-    def run(self, program: Path, *, fails: str = "", docker_host: str = "") -> int:
+    def run(self, program: Path, *phases: str, fails: str = "", docker_host: str = "") -> int:
         """Run `.ci/run` and return its exit code."""
         environment = os.environ | {
             "PATH": f"{self._folder}/bin:{os.environ['PATH']}",
@@ -77,7 +81,11 @@ class Machine:
             "DOCKER_SETUP": "",
         }
         return subprocess.run(
-            [program], cwd=self._folder / "clone", env=environment, timeout=DEADLINE_S, check=False
+            [program, *phases],
+            cwd=self._folder / "clone",
+            env=environment,
+            timeout=DEADLINE_S,
+            check=False,
         ).returncode
 
     def calls(self) -> list[str]:
@@ -120,11 +128,23 @@ def test_no_engine_is_started_if_one_is_reachable(machine: Machine) -> None:
     assert machine.calls() == PHASES
 
 
+def test_the_hosted_jobs_together_run_each_phase_once(machine: Machine) -> None:
+    workflow = yaml.safe_load((RUN.parents[1] / ".github/workflows/ci.yml").read_text())
+    for phase in workflow["jobs"]["linux"]["strategy"]["matrix"]["phase"]:
+        assert machine.run(RUN, phase) == 0
+    calls = [call for call in machine.calls() if call != "make install"]
+    assert calls == [*PHASES[1:-1], "setup", PHASES[-1], "teardown"]
+
+
+def test_a_misspelt_phase_fails_the_build(machine: Machine) -> None:
+    assert machine.run(RUN, "server") == 2
+
+
 @pytest.mark.parametrize(
     ("fails", "phases"),
     [
-        ("", ["install", "servers", "browser", "cluster", "total"]),
-        ("browser", ["install", "servers", "browser, FAILED", "total"]),
+        ("", ["install", "quick", "servers", "browser", "cluster", "total"]),
+        ("browser", ["install", "quick", "servers", "browser, FAILED", "total"]),
     ],
 )
 def test_a_run_ends_with_the_time_of_each_phase_even_if_one_fails(
@@ -183,7 +203,6 @@ def test_fails_once(case, request):
 """
 
 
-@pytest.mark.slow
 def test_only_timeouts_are_retried_and_any_other_failure_fails_the_build(
     machine: Machine, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

@@ -13,14 +13,15 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  test:
-    name: Python ${{ matrix.python }}
+  linux:
+    name: ${{ matrix.phase }}, Python ${{ matrix.python }}
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.13"]
+        python: ["3.11", "3.14"]
+        phase: [quick, servers, browser, cluster]
     env:
       EWALLET_PYTHON_IMAGE: python:${{ matrix.python }}-slim
     steps:
@@ -36,9 +37,23 @@ jobs:
           init-shell: none
       # Ubuntu has no package of the headless shell, so the tests get Playwright's build.
       - name: Install Chromium
+        if: matrix.phase == 'browser'
         run: |
           make install
           .venv/bin/playwright install --with-deps --only-shell chromium
           shell=$(find ~/.cache/ms-playwright -type f \( -name chrome-headless-shell -o -name headless_shell \))
           sudo ln -s "$shell" /usr/local/bin/chromium-headless-shell
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.phase }}
+
+  macos:
+    name: quick, macOS
+    runs-on: macos-15
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14"
+      - run: make test

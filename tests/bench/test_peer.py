@@ -12,7 +12,7 @@ from bench.peers.postgresql import find_binaries, postgresql
 from bench.rig.wallet import wallet
 from tests.platforms import needs_linux
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 POSITIONS = {"partition", "sequence", "sequences", "to_partition", "to_sequence", "coordination"}
 OPAQUE = {"at", "as_of", "completed_at", "placed_at", "next_page_token"}

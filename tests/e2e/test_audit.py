@@ -12,7 +12,7 @@ from tests.e2e.clients.audit import check_load, check_retry
 from tests.e2e.clients.history import Interval, Transfer
 from tests.e2e.clients.load import PacedBank, connected
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
 class LittleWallet:

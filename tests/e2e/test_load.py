@@ -9,7 +9,7 @@ from proxy.problems import ALL_KINDS
 from tests.e2e.clients.load import CLIENTS, UNDONE, connected
 from tests.system.bank import OUTCOME_STATUSES
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
 async def test_however_many_requests_are_held_the_next_one_is_sent() -> None:

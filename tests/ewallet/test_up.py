@@ -23,7 +23,7 @@ from tests.certificates import Pair, make_certificate
 from tests.platforms import LIKE_MACOS, children_of, is_alive
 from tests.system.commands import environment
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 STOP_S_MAX = 60.0
 

@@ -12,7 +12,7 @@ import pytest
 from ewallet.embedded.data_folder import lock_folder, open_data_folder
 from tests.system.commands import environment
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 EX_CONFIG = 78
 

@@ -34,7 +34,7 @@ from proxy.requests.feed_cursor import FeedCursor
 from tests.proxy.conftest import Wallet, run_wallet
 from tests.system.commands import COMMAND_S_MAX, environment
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 SECRETS: Final = [f"whsec_{b64encode(32 * letter).decode()}" for letter in (b"a", b"b")]
 TOKEN: Final = "token-in-the-url"  # noqa: S105

@@ -42,7 +42,6 @@ def test_stored_rows_are_found_again(tmp_path: Path) -> None:
         assert is_own == _has_row(fact.event)
 
 
-@pytest.mark.slow
 @settings(max_examples=30)
 @given(written_frames, st.data())
 def test_a_restart_anywhere_ends_in_the_same_history(

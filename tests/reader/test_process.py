@@ -28,7 +28,7 @@ from tests.reader.histories import ACCOUNT_IDS, busy_writer
 from tests.reader.journal_writer import Writer
 from tests.reader.query_client import response_to
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 DEADLINE_S: Final = 60.0
 """Only reached if a test hangs."""

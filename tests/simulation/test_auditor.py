@@ -44,7 +44,7 @@ from simulation.splits import UNSPLIT
 from simulation.world import Appended
 
 # One process runs them all, because they share the runs that `stored` caches.
-pytestmark = [pytest.mark.simulation, pytest.mark.xdist_group("auditor")]
+pytestmark = [pytest.mark.simulation, pytest.mark.xdist_group("auditor"), pytest.mark.slow]
 
 SLOTS: Final = SlotMap.of(UNSPLIT)
 JOURNALS: Final = {journal_stream(each): each for each in all_partitions(SLOTS.partition_count)}

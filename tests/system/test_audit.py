@@ -20,7 +20,7 @@ from tests.system.bank import ACCOUNTS, CLIENTS, PROTOCOLS, STALL_S_MAX, Bank, o
 from tests.system.commands import ewallet
 from tests.system.embedded_stack import Stack
 
-pytestmark = [pytest.mark.server, pytest.mark.xdist_group("running wallet")]
+pytestmark = [pytest.mark.server, pytest.mark.xdist_group("running wallet"), pytest.mark.slow]
 
 
 async def test_verifying_under_load_causes_no_errors_and_no_findings(

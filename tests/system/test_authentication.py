@@ -21,7 +21,7 @@ from tests.proxy.access.walk import Client, prepare, try_endpoints, with_key
 from tests.system.commands import environment
 from tests.system.embedded_stack import Stack
 
-pytestmark = [pytest.mark.server, pytest.mark.xdist_group("guarded wallet")]
+pytestmark = [pytest.mark.server, pytest.mark.xdist_group("guarded wallet"), pytest.mark.slow]
 
 DEADLINE_S = 60.0
 

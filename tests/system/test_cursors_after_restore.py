@@ -17,7 +17,7 @@ from tests.system.bank import STALL_S_MAX
 from tests.system.commands import ewallet, run
 from tests.system.embedded_stack import Stack
 
-pytestmark = [pytest.mark.server, pytest.mark.xdist_group("restored wallet")]
+pytestmark = [pytest.mark.server, pytest.mark.xdist_group("restored wallet"), pytest.mark.slow]
 
 
 class Cursors(NamedTuple):

@@ -12,7 +12,7 @@ from proxy.http.whole_response import ARROW
 from tests.system.bank import PATIENT, STALL_S_MAX
 from tests.system.embedded_stack import Stack
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
 async def test_a_hundred_thousand_transfers_are_made_with_one_request(stack: Stack) -> None:

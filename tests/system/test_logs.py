@@ -18,7 +18,7 @@ from tests.polling import until
 from tests.system.commands import ewallet
 from tests.system.embedded_stack import Stack
 
-pytestmark = [pytest.mark.server, pytest.mark.xdist_group("logging wallet")]
+pytestmark = [pytest.mark.server, pytest.mark.xdist_group("logging wallet"), pytest.mark.slow]
 
 DEADLINE_S = 120.0
 

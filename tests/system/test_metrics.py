@@ -24,7 +24,7 @@ from tests.system.bank import PATIENT, STALL_S_MAX, open_accounts
 from tests.system.commands import environment
 from tests.system.embedded_stack import Stack
 
-pytestmark = [pytest.mark.server, pytest.mark.xdist_group("running wallet")]
+pytestmark = [pytest.mark.server, pytest.mark.xdist_group("running wallet"), pytest.mark.slow]
 
 
 async def scrape(wallet: Stack, until: Callable[[Scraped], bool] = lambda _: True) -> Scraped:

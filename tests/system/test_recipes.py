@@ -45,6 +45,7 @@ SHOW_PASSING_STATES: Final = {"authorise_and_capture", "reconciliation"}
 
 
 @pytest.mark.server
+@pytest.mark.slow
 @pytest.mark.xdist_group("running wallet")
 @pytest.mark.parametrize("name", OUTPUTS)
 def test_a_recipe_moves_the_money_that_it_promises_once(

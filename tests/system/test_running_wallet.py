@@ -25,7 +25,7 @@ from tests.polling import until
 from tests.system.commands import environment
 from tests.system.embedded_stack import STOP_S_MAX, Stack
 
-pytestmark = [pytest.mark.server, pytest.mark.xdist_group("running wallet")]
+pytestmark = [pytest.mark.server, pytest.mark.xdist_group("running wallet"), pytest.mark.slow]
 
 ROOT: Final = Path(__file__).parents[2]
 RUN_S_MAX: Final = 360.0

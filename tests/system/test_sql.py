@@ -23,7 +23,7 @@ from tests.system.bank import PROTOCOLS
 from tests.system.commands import COMMAND_S_MAX, environment, ewallet
 from tests.system.embedded_stack import Stack
 
-pytestmark = [pytest.mark.server, pytest.mark.xdist_group("running wallet")]
+pytestmark = [pytest.mark.server, pytest.mark.xdist_group("running wallet"), pytest.mark.slow]
 
 Rows = list[dict[str, Any]]
 

@@ -19,7 +19,7 @@ from tests.system.bank import PATIENT, PROTOCOLS
 from tests.system.commands import run
 from tests.system.embedded_stack import Stack
 
-pytestmark = [pytest.mark.server, pytest.mark.xdist_group("traced wallet")]
+pytestmark = [pytest.mark.server, pytest.mark.xdist_group("traced wallet"), pytest.mark.slow]
 
 PARENT = "00f067aa0ba902b7"
 DIRECT = ["queue", "decide", "append", "project", "push"]

@@ -18,7 +18,7 @@ from tests.system.commands import ewallet
 from tests.system.embedded_stack import Stack
 from tests.system.releases.record import FOLDER, PAIRS, Exchange, exchange
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 _PRESENT_STATE: Final = re.compile(r"/accounts/\w+(/entries\?.*)?")
 """The paths whose responses say where the journal ends, which every start moves."""

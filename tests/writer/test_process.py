@@ -13,7 +13,7 @@ from ewallet.embedded.ports import free_loopback_ports
 from ewallet.nats.binary import find_nats_server
 from tests.nats_cluster import SERVERS, NatsCluster
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 DEADLINE_S = 60.0
 

@@ -38,7 +38,7 @@ from tests.connections import DEADLINE_S
 from tests.connections import connected as connected_to
 from tests.infra.broker.implementations import all_sent
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 PARTITIONS = 2
 JOURNAL = {"name": "EVT_0", "subjects": ["wallet.evt.0"], "storage": "file"}

@@ -71,7 +71,6 @@ def check(found: list[Segment], written: list[Part], rng: Random) -> None:
         assert few == every[-1][:3]
 
 
-@pytest.mark.slow
 @settings(max_examples=40)
 @given(st.lists(st.integers(1, 300), min_size=1, max_size=5), st.integers(0, 2**32))
 def test_segments_behave_like_a_list_of_rows(

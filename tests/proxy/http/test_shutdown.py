@@ -15,7 +15,7 @@ from tests.proxy.world import running
 if TYPE_CHECKING:
     from tests.proxy.conftest import Wallet
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 HEALTH = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"
 JSON = b"Content-Type: application/json\r\n"

@@ -11,7 +11,7 @@ from proxy.traces.otlp import SpanExporter
 from proxy.traces.sampling import Trace
 from tests.collector import Collector, attributes_of, run_collector
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 QUEUED, BATCH = 20, 5
 

@@ -338,7 +338,6 @@ def check_recoverable(world: World, partition: int) -> None:
     assert unsettled == replayed.partition.layer.keys.claims == restored.partition.layer.keys.claims
 
 
-@pytest.mark.slow
 @examples(60)
 @given(st.integers(0, 2**32))
 def test_batches_have_their_serial_outcomes_under_loss_duplication_reordering_and_crashes(

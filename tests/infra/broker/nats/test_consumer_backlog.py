@@ -6,7 +6,7 @@ from infra.broker.nats import buffer as nats_buffer
 from infra.broker.nats import ordered_consumer
 from tests.infra.broker.nats.journal_replicas import WHOLE, Replicas, read
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
 async def test_unread_messages_are_bounded_however_often_a_consumer_is_replaced(

@@ -5,7 +5,7 @@ import pytest
 from infra.broker.nats import ordered_consumer
 from tests.infra.broker.nats.journal_replicas import WHOLE, Replicas, read
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
 async def test_a_lagging_replica_is_abandoned_although_its_server_sends_heartbeats(

@@ -21,7 +21,7 @@ from infra.broker.port import BrokerError, NoResponseError, StoredMessage
 from tests.connections import DEADLINE_S
 from tests.infra.broker.implementations import over_nats
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 COMMANDS = command_subject(0)
 

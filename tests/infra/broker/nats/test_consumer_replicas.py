@@ -9,7 +9,7 @@ from infra.broker.nats.push_consumer import HEARTBEAT_S
 from infra.broker.port import FatalBrokerError
 from tests.infra.broker.nats.journal_replicas import WHOLE, Replicas, read
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
 async def test_a_replica_with_a_gap_is_abandoned_for_another(replicas: Replicas) -> None:

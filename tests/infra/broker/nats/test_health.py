@@ -15,7 +15,7 @@ from tests.connections import DEADLINE_S, connected
 from tests.infra.broker.nats.single_server import FRAMES, server
 from tests.written_journal import write_journal
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
 async def until(holds: Callable[[], bool]) -> None:

@@ -17,7 +17,7 @@ from tests.client.relay import Relay, run_relay
 from tests.connections import DEADLINE_S, connected
 from tests.infra.broker.implementations import over_nats
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 LOSSES = 8
 CONNECTIONS = 20

@@ -20,7 +20,7 @@ from infra.broker.slot_map import ensure_slot_map, read_slot_map
 from tests.connections import connected
 from tests.infra.broker.implementations import over_nats
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
 @pytest.fixture

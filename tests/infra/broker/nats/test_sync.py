@@ -13,7 +13,7 @@ from infra.broker.nats.monitoring import check_sync_always, watch_health
 from infra.broker.port import BrokerError, FatalBrokerError
 from tests.infra.broker.nats.single_server import free_address
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 DEADLINE_S = 60.0
 

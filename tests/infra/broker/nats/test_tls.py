@@ -14,7 +14,7 @@ from tests.connections import connected
 from tests.nats_cluster import SERVERS, clustered
 from writer.bootstrap import provide
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
 async def test_a_cluster_rotates_its_certificates_without_downtime(
