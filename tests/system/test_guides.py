@@ -76,6 +76,8 @@ def output_of(terminal: Terminal, example: Example) -> str:
         return terminal.shell_until(example.code, "alice")
     ended = terminal.shell(example.code)
     everything = ended.stderr + ended.stdout
+    if ended.returncode and "Check that NATS and a writer run" in ended.stderr:
+        raise TimeoutError(everything)
     shows_rejection = " 1 rejected" in example.shown
     assert ended.returncode == int(shows_rejection), f"{example.code}printed:\n{everything}"
     # On a busy machine, commands that succeed report their progress on standard error.
