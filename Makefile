@@ -1,4 +1,5 @@
-# Entry points for developers, the commit hook and CI. Needs Python >= 3.11, pip and make.
+# Entry points for developers, the commit hook and CI. Needs Python 3.11 to 3.14, pip and make.
+# macOS has GNU make 3.81 and BSD tools, so use no newer features and no GNU options.
 PYTHON ?= python3
 TESTS ?= server or not server
 PATHS ?= tests
@@ -37,12 +38,19 @@ WORKERS ?= $$((2 * $(CORES)))
 
 PINNED  = requirements/base.txt
 # pip would compile every module serially; Python compiles only the imported ones, on demand.
-PIP     = $(BIN)/pip --disable-pip-version-check --quiet install --no-compile
+# Where a wheel is missing, pip must fail instead of silently compiling NumPy.
+INSTALL = --disable-pip-version-check --quiet install --no-compile --only-binary :all:
+PIP     = $(BIN)/pip $(INSTALL)
+
+# The lock files have wheels for these versions.
+CHECK_PYTHON = import sys; (3, 11) <= sys.version_info < (3, 15) or sys.exit( \
+    "The wallet needs Python 3.11 to 3.14, but $(PYTHON) is %d.%d. " % sys.version_info[:2] + \
+    "Install one of those and name it, for example: make $(MAKECMDGOALS) PYTHON=python3.14")
 
 # The pip that comes with an old Python takes twice as long, so it first installs a newer one. Without
 # PYTHONWARNINGS, setuptools would show a long warning about editable installs.
 $(RUN): requirements/base.txt pyproject.toml clients/python/pyproject.toml
-	$(PYTHON) -c 'import sys; sys.exit("Python 3.11 or newer is needed, this is " + sys.version) if sys.version_info < (3, 11) else None'
+	@$(PYTHON) -c '$(CHECK_PYTHON)'
 	$(PYTHON) -m venv $(VENV)
 	grep -A 2 '^pip==' requirements/dev.txt | $(PIP) --require-hashes -r /dev/stdin
 	$(PIP) --require-hashes -r $(PINNED)
@@ -57,7 +65,7 @@ $(DEV): $(RUN) requirements/dev.txt
 
 $(SITE): requirements/site.txt | $(RUN)
 	$(PYTHON) -m venv --without-pip $(@D)
-	$(BIN)/pip --python $(@D)/bin/python --disable-pip-version-check --quiet install --no-compile --require-hashes -r $<
+	$(BIN)/pip --python $(@D)/bin/python $(INSTALL) --require-hashes -r $<
 	touch $@
 
 install: $(DEV)         ## only install what the tests need
@@ -103,7 +111,7 @@ coverage: $(DEV)      ## branch coverage of `make test-all`, subprocesses includ
 
 # One after the other, even with --jobs.
 external: $(DEV)      ## the tests that start servers and need other programs
-	for target in monitoring s3 typescript; do $(MAKE) --no-print-directory $$target || exit; done
+	for target in monitoring s3 typescript test-dist; do $(MAKE) --no-print-directory $$target || exit; done
 
 browser: $(DEV)       ## the console in a real browser, which is installed if missing
 	tests/browser/provide-chromium
@@ -137,6 +145,14 @@ typescript: $(DEV) $(NODE)        ## the TypeScript client: its types, its packa
 
 typescript-types: $(DEV) $(NODE)  ## generate the TypeScript client's types from the OpenAPI document
 	$(BIN)/python -m tests.typescript.generate
+
+.PHONY: dist test-dist
+dist: $(RUN) $(NODE)  ## build the wheels, the npm package and the chart into dist/, with checksums
+	tests/provide-program helm kubernetes-helm
+	deploy/build-dist.sh
+
+test-dist: $(DEV) dist  ## install those wheels outside the clone, and make the README's transfer
+	$(BIN)/pytest -m external tests/test_dist.py
 
 docs: $(DEV)          ## generate docs/reference from the code
 	$(BIN)/python -m docs.generate
@@ -204,5 +220,5 @@ wheels:                 ## for `docker compose build` without access to a packag
 	$(PYTHON) -m pip download --quiet --only-binary :all: --require-hashes --dest .wheels --requirement requirements/base.txt --requirement requirements/arrow.txt --requirement requirements/otel.txt
 
 clean:                  ## remove everything installed or cached, but never the data
-	rm -rf $(VENV) *.egg-info clients/python/src/*.egg-info clients/python/build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .coverage .wheels .tools site
+	rm -rf $(VENV) *.egg-info clients/python/src/*.egg-info clients/python/build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .coverage .wheels .tools site dist
 	rm -rf $(TS)/node_modules $(TS)/dist $(TS)/build $(TS)/test/examples

@@ -37,6 +37,7 @@ class Stack:
     def __init__(self, data: Path, **settings: str) -> None:
         self.data = data
         self.url = ""
+        self.command = [sys.executable, "-m", "ewallet"]
         self._settings = settings
         self._process: subprocess.Popen[str] | None = None
 
@@ -153,7 +154,7 @@ class Stack:
         }
         with self._stderr.open("ab") as stderr:
             return subprocess.Popen(
-                [sys.executable, "-m", "ewallet", "up"],
+                [*self.command, "up"],
                 env=environment(**settings | self._settings),
                 stdout=subprocess.PIPE,
                 stderr=stderr,
