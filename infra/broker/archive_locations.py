@@ -6,6 +6,7 @@ other. All calls block.
 
 import logging
 import os
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -105,7 +106,7 @@ class Folder:
 
     def drop_cache(self, journal: str, first: int) -> None:
         """See Location."""
-        if hasattr(os, "posix_fadvise"):
+        if sys.platform != "darwin" and hasattr(os, "posix_fadvise"):
             with (self.path / journal / str(first)).open("rb") as file:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 

@@ -14,6 +14,7 @@ import fcntl
 import logging
 import os
 import stat
+import sys
 import zlib
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
@@ -266,7 +267,7 @@ class CheckedFile(CheckedContent):
 
     def _prefetch(self, offsets: Sequence[int]) -> None:
         """Advise the kernel to read the blocks at these offsets ahead, where that is supported."""
-        if hasattr(os, "posix_fadvise"):
+        if sys.platform != "darwin" and hasattr(os, "posix_fadvise"):
             for number in dict.fromkeys(at // CONTENT_BYTES for at in offsets):
                 start = (number + number // _CONTENT_BLOCKS * _PARITY_BLOCKS) * _BLOCK_BYTES
                 os.posix_fadvise(self._descriptor, start, _BLOCK_BYTES, os.POSIX_FADV_WILLNEED)

@@ -23,5 +23,5 @@ def holds_lease(info: Mapping[str, Any]) -> bool:
     if not cluster.get("leader_since"):
         return False
     # `active` is the time since a follower's last message, or 0 if there was none.
-    heard = sum(0 < each["active"] < LEASE_NS for each in cluster.get("replicas", ()))
+    heard: int = sum(0 < each["active"] < LEASE_NS for each in cluster.get("replicas", ()))
     return 1 + heard > replica_count // 2
