@@ -128,6 +128,21 @@ async def test_a_writer_that_was_disconnected_rebuilds_and_loses_nothing(world: 
         await world.until(TransferCompleted, 2)
 
 
+@pytest.mark.parametrize("iterations", range(16))
+async def test_a_writer_that_is_cancelled_just_as_its_append_fails_stops(
+    world: World, iterations: int
+) -> None:
+    """In one of these iterations of the event loop, a TaskGroup would lose the cancellation."""
+    async with world.writer(kind=LoneLeadership) as run:
+        await world.client.publish(journal_subject(0), b"makes the next append fail")
+        await world.send(*OPENINGS)
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        run.cancel()
+        await asyncio.wait([run], timeout=DEADLINE_S)
+        assert run.cancelled()
+
+
 async def test_a_deposed_writer_leads_again_only_with_newly_granted_leadership(
     world: World,
 ) -> None:

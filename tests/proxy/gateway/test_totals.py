@@ -127,6 +127,21 @@ async def test_totals_exceed_64_bits_and_omit_what_came_later(tmp_path: Path) ->
         assert list(await balances_at(gateway, before_ms)) == sorted(ACCOUNT_IDS)
 
 
+async def test_totals_are_available_after_the_clocks_are_set_back_by_an_hour(
+    tmp_path: Path,
+) -> None:
+    world = World(tmp_path, 2)
+    async with world.gateway() as gateway, world.reader():
+        world.clock_off_s = 3_600
+        async with world.writer(1):  # partition 1 never sees the wrong time
+            await submit(gateway, opening(world.slots.any_account_of(0)))
+        world.clock_off_s = 0
+        async with world.writer():
+            at_ms, totals = await gateway.totals()
+    assert at_ms > world.now_ms() + 3_000_000
+    assert totals == {"USD": (0, 0, 0)}
+
+
 async def test_totals_that_could_still_change_are_not_returned(tmp_path: Path) -> None:
     world = World(tmp_path, 2)
     async with world.gateway() as gateway, world.reader():

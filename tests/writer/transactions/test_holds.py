@@ -339,3 +339,13 @@ def test_only_the_owner_places_and_voids_and_a_former_owner_can_retry(market: Ma
         assert isinstance(market.last_event(retry), HoldDeduplicated)
     for forbidden in (market.void("h", ANN), market.hold(1, "bobs", caller=ANN)):
         assert market.last_event(forbidden) == TransferForbidden()
+
+
+def test_a_former_owner_cannot_retry_the_hold_of_an_earlier_owner(market: Market) -> None:
+    market.run(market.hold(70, caller=ANN))
+    market.run(market.void("h", ANN))
+    market.change("ann", AccountStatus.OPEN, owner="bob")
+    market.change("ann", AccountStatus.OPEN, owner="cat")
+    assert market.last_event(market.hold(70, caller=BOB)) == TransferForbidden()
+    assert market.last_event(market.void("h", BOB)) == TransferForbidden()
+    assert isinstance(market.last_event(market.hold(70, caller=ANN)), HoldDeduplicated)
