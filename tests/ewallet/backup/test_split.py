@@ -10,17 +10,22 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
+from contracts.chain import tip_after
 from contracts.coordination import Coordination
 from contracts.messages.commands import (
+    LinkedTransfer,
     OpenAccount,
+    Transaction,
     Transfer,
 )
+from contracts.messages.events import CoordinationTimedOut
 from contracts.messages.queries import (
     AccountsQuery,
     EntriesQuery,
     EntriesResponse,
     TransfersQuery,
 )
+from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, journal_stream
 from ewallet.audit.readers import compare_totals, compare_with_readers
@@ -164,22 +169,85 @@ async def test_a_reader_that_was_not_told_of_a_split_refuses_to_run(tmp_path: Pa
     assert raised.group_contains(FatalError, match="Set EWALLET_PARTITIONS=8")
 
 
+async def split_in_four(written: backup_world.Frames, now_ms: int = 0) -> SplitHistory:
+    """Return the split of a wallet of two partitions that was stopped after these frames."""
+    broker = MemoryServer(count().__next__).connect()
+    await broker.ensure_streams(2)
+    await store(broker, written)
+    history = WalletHistory(broker, 2, close_timeout_s=None)
+    return SplitHistory(history, SlotMap(4, (2,)), lambda: now_ms)
+
+
+async def check_is_split_only_once_settled(world: backup_world.History) -> None:
+    """Try to split a wallet before each remaining message of its one payment, and after all."""
+    assert not world.is_settled()
+    while world.coordinator().running or any(each.unfinished_count for each in world.partitions()):
+        with pytest.raises(PaymentsInFlightError, match=r"in flight \(1\)"):
+            await frames_of(await split_in_four(world.written))
+        world.deliver()
+    world.lose_all()  # resent messages, which a stopped wallet forgets
+    assert world.is_settled()
+    frames = await frames_of(await split_in_four(world.written))
+    assert len(frames) == len(world.written) + 4
+
+
 @pytest.mark.parametrize("protocol", [Coordination.CHOREOGRAPHY, *COORDINATED])
-async def test_a_wallet_is_split_only_when_nothing_is_in_flight(protocol: Coordination) -> None:
+@pytest.mark.parametrize("payee", ["bob", "nobody"])
+async def test_a_wallet_is_split_only_when_nothing_is_in_flight(
+    protocol: Coordination, payee: str
+) -> None:
     world = backup_world.History(2)
     ids = opened(world, ann=0, bob=1)
-    world.command(transfer(ids["ann"], ids["bob"], 5, protocol=protocol))
-    while True:
-        broker = MemoryServer(count().__next__).connect()
-        await broker.ensure_streams(2)
-        await store(broker, world.written)
-        history = SplitHistory(WalletHistory(broker, 2, close_timeout_s=None), SlotMap(4, (2,)))
-        if world.is_settled():
-            assert len(await frames_of(history)) == len(world.written) + 4
-            return
-        with pytest.raises(PaymentsInFlightError):
-            await frames_of(history)
-        world.deliver()
+    world.command(transfer(ids["ann"], world.account(payee, 1), 5, protocol=protocol))
+    await check_is_split_only_once_settled(world)
+
+
+@pytest.mark.parametrize("payee", ["bob", "nobody"])
+async def test_a_wallet_is_not_split_during_a_transaction(payee: str) -> None:
+    world = backup_world.History(2)
+    ids = opened(world, ann=0, bob=1)
+    leg = LinkedTransfer(ids["ann"], world.account(payee, 1), 5, "USD")
+    world.command(Transaction("t", (leg, leg)))
+    await check_is_split_only_once_settled(world)
+
+
+async def test_a_wallet_is_not_split_until_a_transfer_that_timed_out_is_cancelled() -> None:
+    world = backup_world.History(2)
+    ids = opened(world, ann=0, bob=1)
+    world.command(transfer(ids["ann"], ids["bob"], 5, protocol=Coordination.TCC))
+    world.deliver()
+    while not isinstance(world.events(COORDINATOR)[-1], CoordinationTimedOut):
+        world.lose_all()
+        world.tick(COORDINATOR)
+    await check_is_split_only_once_settled(world)
+
+
+async def test_a_rejected_split_counts_the_payments_in_flight() -> None:
+    world = backup_world.History(2)
+    ids = opened(world, ann=0, bob=1)
+    for protocol in (Coordination.CHOREOGRAPHY, Coordination.TCC):
+        world.command(transfer(ids["ann"], ids["bob"], 5, protocol.name, protocol))
+    with pytest.raises(PaymentsInFlightError, match=r"in flight \(2\)"):
+        await frames_of(await split_in_four(world.written))
+
+
+async def test_a_wallet_is_not_split_if_a_partition_has_never_had_a_leader() -> None:
+    written = [(n, data) for n, data in backup_world.History(2).written if n != 1]
+    with pytest.raises(FatalError, match="never had a leader"):
+        await frames_of(await split_in_four(written))
+
+
+@pytest.mark.parametrize(("now_ms", "split_ms"), [(0, 2_002), (2_001, 2_002), (3_000, 3_000)])
+async def test_a_split_is_later_than_every_event_whatever_the_clock_says(
+    now_ms: int, split_ms: int
+) -> None:
+    world = backup_world.History(2)
+    world.now_ms = 2_001
+    opened(world, bob=1)
+    history = await split_in_four(world.written, now_ms)
+    frames = await frames_of(history)
+    assert [tip_after(data).at_ms for _, data in frames[-4:]] == [split_ms] * 4
+    assert history.complete_ms == split_ms - 1
 
 
 async def stopped_with_keys() -> Broker:

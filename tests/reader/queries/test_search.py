@@ -1,5 +1,6 @@
 """A search finds what a filter over all transfers would, and reads little else."""
 
+from itertools import combinations
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from infra.storage.integrity import fault_counts
 from reader.core.fingerprints import KeyFingerprints
 from reader.core.projection import COLUMNS_MIN
 from reader.core.search_terms import search_terms
+from reader.queries.search import SEARCH_ROWS_MAX, Search
 from reader.queries.transfers import TransferQueryHandler
 from tests.infra.storage.reads import BLOCK, counted_reads
 from tests.journals.recorded import FOLDER, read
@@ -124,3 +126,91 @@ def test_a_store_of_release_1_0_is_rebuilt_and_its_payments_are_found(tmp_path: 
     for each in payments:
         assert each in found(desk, TransfersQuery(500, transaction_id=each.transaction_id))
         assert each in found(desk, by(each.memo))
+
+
+# --- the index's windows, and the budget ---
+
+FIRST = 6
+"""The sequence of the first payment after `opened_writer`."""
+END = FIRST + 640
+PAIRS = {
+    "all": range(FIRST, END),
+    "even": range(FIRST, END, 2),
+    "odd": range(FIRST + 1, END, 2),
+    "third": range(FIRST, END, 3),
+    "old": range(FIRST, FIRST + 129),
+    "rare": range(FIRST, END, 300),
+    "single": range(FIRST + 1, FIRST + 2),
+}
+"""The sequences of the payments in `tagged` that have each key."""
+
+
+@pytest.fixture(scope="module")
+def tagged(tmp_path_factory: pytest.TempPathFactory) -> Desk:
+    """600 payments in one segment, 20 in another, and 20 in the memtable."""
+    desk = Desk(tmp_path_factory.mktemp("tagged"))
+    writer = opened_writer()
+    desk.take_all(writer.frames)
+    transfers = []
+    for sequence in range(FIRST, END):
+        memo = memo_of("", {key: "1" for key in PAIRS if sequence in PAIRS[key]})
+        transfers.append(Transfer("issuer", "anna", 1, "USD", f"t{sequence}", memo=memo))
+    for part in (transfers[:600], transfers[600:620], transfers[620:]):
+        desk.store_pending()
+        desk.take(writer.write_batch("p1", 1, part))
+    return desk
+
+
+def search_for(desk: Desk, keys: str, after: int = 0, before: int = END) -> Search:
+    query = by(**dict.fromkeys(keys.split(), "1"))
+    return Search(query, desk.memtable.fingerprints, after, before)
+
+
+@pytest.mark.parametrize(
+    "keys", ["", "all even", "even third", "all old", "old third", "all rare", "even odd"]
+)
+@pytest.mark.parametrize("budget", [7, SEARCH_ROWS_MAX])
+def test_a_search_finds_every_match_once_wherever_its_pages_end(
+    tagged: Desk, keys: str, budget: int
+) -> None:
+    expected = set(PAIRS["all"]).intersection(*(PAIRS[key] for key in keys.split()))
+    sequences = []
+    before = END
+    while True:
+        search = search_for(tagged, keys, before=before)
+        search.rows_left = budget
+        sequences += [row.sequence for row in search.rows(tagged.history)]
+        if search.is_complete:
+            break
+        assert search.before < before, "every page makes progress"
+        before = search.before
+    assert sequences == sorted(expected, reverse=True)
+
+
+def test_a_search_excludes_both_of_its_bounds_also_where_parts_meet(tagged: Desk) -> None:
+    bounds = [FIRST + part_start + step for part_start in (600, 620) for step in (-2, -1, 0, 1)]
+    for after, before in combinations(bounds, 2):
+        search = search_for(tagged, "all", after, before)
+        sequences = [row.sequence for row in search.rows(tagged.history)]
+        assert sequences == list(range(before - 1, after, -1))
+        assert search.is_complete
+
+
+@pytest.mark.parametrize(
+    ("keys", "budget", "count", "is_complete"),
+    [
+        pytest.param("all", 3, 3, False, id="each row costs one"),
+        pytest.param("rare", 4, 3, True, id="a part's first window is free"),
+        pytest.param("even odd", 15, 0, False, id="windows without a match use it up"),
+        pytest.param("even odd", 16, 0, False, id="two more windows of two terms"),
+        pytest.param("even odd", 17, 0, True, id="just enough for them"),
+        pytest.param("all single", 10, 1, True, id="a rare term skips a common one's windows"),
+    ],
+)
+def test_a_search_stops_when_its_budget_is_used_up(
+    tagged: Desk, keys: str, budget: int, count: int, *, is_complete: bool
+) -> None:
+    search = search_for(tagged, keys)
+    search.rows_left = budget
+    assert len(list(search.rows(tagged.history))) == count
+    assert search.is_complete is is_complete

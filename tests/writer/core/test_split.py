@@ -17,6 +17,7 @@ from contracts.messages.commands import (
     Refund,
     SpendingLimit,
     Transaction,
+    VoidHold,
 )
 from contracts.messages.events import (
     AccountOpenRejected,
@@ -135,6 +136,17 @@ def test_a_spending_limit_keeps_what_was_spent() -> None:
     (event,) = world.command(transfer(BOB, DI, 11, "t2"))
     assert isinstance(event, TransferRejected)
     assert event.reason is Rejection.SPENDING_LIMIT_EXCEEDED
+
+
+@pytest.mark.parametrize("payer", [ANN, BOB], ids=["stays", "moves"])
+def test_voiding_an_old_hold_returns_its_allowance(payer: str) -> None:
+    world = wallet(Limits(spending=SpendingLimit(50, Period.DAY)))
+    world.command(PlaceHold(payer, "h", 20))
+    world.split(2)
+    world.command(VoidHold(payer, "h"))
+    world.command(transfer(payer, DI, 50, "fits"), transfer(payer, DI, 1, "over"))
+    world.settle()
+    assert world.columns(payer) == (-50, 0, 0)
 
 
 def test_an_old_payment_can_be_refunded_up_to_what_is_left() -> None:

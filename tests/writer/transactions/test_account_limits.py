@@ -191,6 +191,19 @@ def test_no_payment_spends_past_the_limit_and_a_failed_one_does_not_count(
     assert market.run(WAYS[way](market, "ann bob 30", "tomorrow")) is None
 
 
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize(("at_ms", "paid"), [(DAY_MS - 1, 0), (DAY_MS, 10), (DAY_MS + 1, 10)])
+def test_the_allowance_is_renewed_once_at_exactly_midnight(
+    market: Market, way: str, at_ms: int, paid: int
+) -> None:
+    limit(market, "ann", spending=10)
+    market.run(market.transfer("ann cat 1", "earlier"))
+    market.now_ms = at_ms
+    for number in range(5):
+        market.run(WAYS[way](market, "ann bob 10", f"t{number}"))
+    assert market.posted("bob") == [100 + paid]
+
+
 @pytest.mark.parametrize("payee", ["amy", "bob"])
 @pytest.mark.parametrize(("allowance", "paid"), [(20, 18), (96, 96)])
 def test_a_batch_spends_up_to_the_limit(
