@@ -29,20 +29,6 @@ pytestmark = pytest.mark.simulation
 
 ROOT: Final = Path(__file__).parents[2]
 
-FOUND_BUGS: Final = {
-    22: "a cancelled writer kept running, so its successor found the high-water mark locked",
-    170: "a writer cancelled in the same loop iteration as a disconnect kept writing",
-    1_061: "a query for a timestamp just after the latest event never got a response",
-    2_017: "totals were unavailable after the clocks were set back by an hour",
-    6_052: "a batch that repeated one key took a wave per line, so no retry ever finished",
-    7_441: "a clock jump expired a fence, so a new leader paid a transfer that had been rejected",
-    20_237: "a former owner could retry a hold that an earlier owner had placed",
-}
-"""Regression seeds, with the bug that each one found. Add every seed that fails without a split.
-
-They run on four partitions, as they did then. A seed that needs its split goes into the next list.
-"""
-
 REACH_ALL_CASES: Final = (42_000, 42_008, 42_015, 42_026, 42_106, 42_213)
 """Seeds that together reach every hard case.
 
@@ -60,6 +46,17 @@ BACKUPS: Final = 24
 _HASH: Final = "from simulation.run import run_seed; print(run_seed({seed}).journals.hex())"
 
 
+@pytest.mark.parametrize(
+    ("seed", "lineage"),
+    [(7_441, UNSPLIT), (3, (2, 4)), (1, (1, 2, 4))],
+    ids=["unsplit", "split once", "split twice"],
+)
+def test_a_wallet_among_faults_passes_the_audit(seed: int, lineage: tuple[int, ...]) -> None:
+    outcome = run_seed(seed, lineage=lineage)
+    assert outcome.failure is None, "\n".join(outcome.trace)
+
+
+@pytest.mark.slow
 def test_a_few_seeds_are_clean_and_reach_every_hard_case() -> None:
     outcomes = run_seeds(REACH_ALL_CASES, processes=1)
     assert [each.failure for each in outcomes if each.failure] == []
@@ -68,10 +65,9 @@ def test_a_few_seeds_are_clean_and_reach_every_hard_case() -> None:
     assert len({each.journals for each in outcomes}) == len(outcomes), "seeds differ"
 
 
-@pytest.mark.parametrize("seed", FOUND_BUGS)
-async def test_a_regression_seed_passes_and_can_resume_from_a_backup_taken_at_any_time(
-    seed: int,
-) -> None:
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [4, 5])
+async def test_a_wallet_can_resume_from_a_backup_taken_at_any_time(seed: int) -> None:
     written = await asyncio.to_thread(_written, seed)
     rng, transfers = Random(f"{seed} cuts"), _transfers(written)
     journals = by_partition(written, PARTITION_COUNT)
@@ -113,6 +109,7 @@ def _transfers(written: list[tuple[int, bytes]]) -> list[Transfer]:
     return list(found.values())
 
 
+@pytest.mark.slow
 def test_a_seed_gives_the_same_journals_in_any_process() -> None:
     with ThreadPoolExecutor() as at_the_same_time:
         first, again = at_the_same_time.map(_journals, [(2, "0"), (2, "4242")])

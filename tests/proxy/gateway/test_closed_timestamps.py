@@ -116,7 +116,8 @@ async def test_a_timestamp_is_closed_while_the_journal_is_ahead_of_the_clock(wor
             assert await balance_at(gateway, last.at_ms) == 1
             await submit(gateway, transfer("t2"))
             assert await balance_at(gateway, last.at_ms) == 1
-            assert await balance_at(gateway, last.at_ms + 500) == 2
+            async with asyncio.timeout(60):  # it must not wait until the clock has caught up
+                assert await balance_at(gateway, last.at_ms + 500) == 2
     assert len(world.frames()) < 12
 
 
