@@ -11,7 +11,6 @@ from contracts.memos import memo_of
 from contracts.messages.commands import LinkedTransfer, Transaction, Transfer
 from contracts.messages.queries import TransferResponse, TransfersQuery, TransfersResponse
 from infra.storage.integrity import fault_counts
-from reader.core.fingerprints import KeyFingerprints
 from reader.core.projection import COLUMNS_MIN
 from reader.core.search_terms import search_terms
 from reader.queries.search import SEARCH_ROWS_MAX, Search
@@ -94,18 +93,32 @@ def test_a_rare_term_is_found_among_common_ones_without_reading_their_rows(
     assert sum(reads) <= 11 * BLOCK < desk.files.segments[0].head.row_bytes // 2
 
 
-def test_references_with_the_same_fingerprint_are_told_apart(tmp_path: Path) -> None:
-    fingerprints = KeyFingerprints()
-    fingerprints.use(b"k")
-    twins = "2648c0eacb", "0dd8b55540"
-    assert len({search_terms(fingerprints, "", each)[0] for each in twins}) == 1
+@pytest.mark.parametrize(
+    "twins",
+    [
+        pytest.param([by("2648c0eacb"), by("0dd8b55540")], id="references"),
+        pytest.param([by(k="3861ade92a"), by(k="d4734354b9")], id="metadata"),
+        pytest.param(
+            [replace(by(), transaction_id=each) for each in ("2d95aaab4d", "6a86969b4f")], id="ids"
+        ),
+    ],
+)
+def test_texts_with_the_same_fingerprint_are_told_apart(
+    tmp_path: Path, twins: list[TransfersQuery]
+) -> None:
     desk, writer = Desk(tmp_path), opened_writer()
-    transfers = [Transfer("issuer", "anna", 1, "USD", each, memo=each) for each in twins]
+    transfers = [
+        Transfer("issuer", "anna", 1, "USD", query.transaction_id or f"t{n}", memo=query.memo)
+        for n, query in enumerate(twins)
+    ]
     writer.write([("p1", 1, transfers)])
     desk.take_all(writer.frames)
-    assert desk.memtable.fingerprints.key == fingerprints.key
-    for each in twins:
-        assert [transfer.transaction_id for transfer in found(desk, by(each))] == [each]
+    terms = [
+        search_terms(desk.memtable.fingerprints, each.transaction_id, each.memo) for each in twins
+    ]
+    assert terms[0] == terms[1]
+    for query, transfer in zip(twins, transfers, strict=True):
+        assert [each.transaction_id for each in found(desk, query)] == [transfer.transaction_id]
 
 
 def test_a_store_of_release_1_0_is_rebuilt_and_its_payments_are_found(tmp_path: Path) -> None:
@@ -214,3 +227,21 @@ def test_a_search_stops_when_its_budget_is_used_up(
     search.rows_left = budget
     assert len(list(search.rows(tagged.history))) == count
     assert search.is_complete is is_complete
+
+
+def test_a_search_stops_when_its_caller_has_overdrawn_the_budget(tagged: Desk) -> None:
+    search = search_for(tagged, "all")
+    rows = search.rows(tagged.history)
+    next(rows)
+    search.rows_left -= SEARCH_ROWS_MAX
+    assert list(rows) == []
+    assert not search.is_complete
+
+
+def test_a_search_reads_no_segment_outside_its_bounds(
+    tagged: Desk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    search = search_for(tagged, "all", after=END - 21)
+    reads = counted_reads(monkeypatch)
+    assert len(list(search.rows(tagged.history))) == 20
+    assert reads == []

@@ -267,6 +267,38 @@ def test_only_net_debits_count_and_neither_refunds_nor_forced_ones(market: Marke
     assert (spent(market, "bob"), spent(market)) == (10, 10)
 
 
+@pytest.mark.parametrize(("holder", "other"), [("ann", "dan"), ("dan", "ann")])
+def test_a_capture_counts_once_for_its_holder_and_for_each_other_payer(
+    market: Market, holder: str, other: str
+) -> None:
+    limit(market, holder, spending=30)
+    limit(market, other, spending=30)
+    market.run(market.hold(20, name=holder))
+    capture = market.transaction(f"{holder} bob 12, {other} bob 3, {other} cat 4", hold_id="h")
+    assert market.run(capture) is None
+    assert (spent(market, holder), spent(market, other)) == (12, 7)
+    market.restart(market.slots.partition_of(market.ids[holder]))
+    assert spent(market, holder) == 12
+
+
+def test_a_replaced_hold_no_longer_counts(market: Market) -> None:
+    limit(market, "ann", spending=30)
+    market.run(market.hold(20))
+    market.run(replacing(market, 25))
+    assert spent(market) == 25
+
+
+def test_a_failed_payment_returns_its_allowance_after_a_credit_with_the_same_id() -> None:
+    market = Market(4)
+    limit(market, "ann", spending=10)
+    market.command(market.transaction("ann nobody 10", "same"))
+    market.command(market.transaction("dan ann 5", "same"))
+    market.deliver_to("dan", "ann")
+    assert (market.posted("ann"), spent(market)) == ([105], 10)
+    market.settle()
+    assert spent(market) == 0
+
+
 def test_up_to_stops_at_the_limit(market: Market) -> None:
     limit(market, "ann", spending=30)
     assert market.run(up_to(market, "ann bob 500")) is None
