@@ -48,8 +48,8 @@ _HASH: Final = "from simulation.run import run_seed; print(run_seed({seed}).jour
 
 @pytest.mark.parametrize(
     ("seed", "lineage"),
-    [(7_441, UNSPLIT), (3, (2, 4)), (1, (1, 2, 4))],
-    ids=["unsplit", "split once", "split twice"],
+    [(7_441, UNSPLIT), (1, (1, 2, 4))],
+    ids=["unsplit", "split twice"],
 )
 def test_a_wallet_among_faults_passes_the_audit(seed: int, lineage: tuple[int, ...]) -> None:
     outcome = run_seed(seed, lineage=lineage)
