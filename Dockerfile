@@ -1,7 +1,8 @@
-# Two images: `wallet` for writer, reader, proxy and cluster configuration, and `entry` for the
-# load balancer in front of the proxies. Neither has a compiler or a secret.
+# Three images: `wallet` for writer, reader, proxy and cluster configuration, `nats` for a NATS server
+# under its watchdog, and `entry` for the load balancer in front of the proxies. None has a compiler or a secret.
 ARG PYTHON=3.11
 ARG BASE=python:${PYTHON}-slim
+ARG NATS=nats:2.15-alpine
 
 FROM ${BASE} AS build
 WORKDIR /build
@@ -51,6 +52,17 @@ FROM ${BASE} AS haproxy
 RUN apt-get update -qq \
     && apt-get install -qq -y --no-install-recommends --download-only haproxy >/dev/null \
     && for deb in /var/cache/apt/archives/*.deb; do dpkg-deb --extract "$deb" /unpacked; done
+
+# For health checks: Python would take ten times the CPU.
+FROM haproxy AS busybox
+RUN apt-get download -qq busybox && dpkg-deb --extract busybox_*.deb /busybox \
+    && find /busybox -type f -path '*/bin/busybox' -exec cp {} /wget ';'
+
+FROM ${NATS} AS official-nats
+
+FROM wallet AS nats
+COPY --from=busybox /wget /usr/local/bin/wget
+COPY --from=official-nats /usr/local/bin/nats-server /usr/local/bin/nats-server
 
 FROM unprivileged AS entry
 COPY --from=haproxy /unpacked/usr /usr

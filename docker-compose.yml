@@ -45,9 +45,14 @@ x-settings: &settings
 
 x-nats: &nats
   <<: *limits
-  image: ${EWALLET_NATS_IMAGE:-nats:2.15-alpine}
-  user: "10001:10001"
-  entrypoint: [nats-server, --config, /run/secrets/nats-server.conf]
+  image: ewallet-nats:${EWALLET_TAG:-local} # the official server, and its watchdog
+  pull_policy: never # `nats-1` builds it
+  entrypoint: # the command is the server's name
+    - sh
+    - -c
+    - >-
+      exec ewallet watchdog --name "$$0" --servers nats-1,nats-2,nats-3 --
+      nats-server --name "$$0" --config /run/secrets/nats-server.conf
   stop_signal: SIGUSR2 # lame duck mode: the server hands over leadership before it exits
   environment: {GOMEMLIMIT: 1280MiB} # headroom for the queues of 4 partitions, 128 MiB each at most
   mem_limit: 1536m
@@ -148,15 +153,19 @@ services:
 
   nats-1:
     <<: *nats
-    command: [--name, nats-1]
+    build:
+      context: .
+      target: nats
+      args: {<<: *base, NATS: "${EWALLET_NATS_IMAGE:-nats:2.15-alpine}"}
+    command: [nats-1]
     volumes: ["secrets-nats:/run/secrets:ro,nocopy", "nats-1:/data:nocopy"]
   nats-2:
     <<: *nats
-    command: [--name, nats-2]
+    command: [nats-2]
     volumes: ["secrets-nats:/run/secrets:ro,nocopy", "nats-2:/data:nocopy"]
   nats-3:
     <<: *nats
-    command: [--name, nats-3]
+    command: [nats-3]
     volumes: ["secrets-nats:/run/secrets:ro,nocopy", "nats-3:/data:nocopy"]
 
   writer-1:

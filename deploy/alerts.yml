@@ -140,6 +140,18 @@ groups:
           summary: The NATS server at {{ $labels.server }} is down or unhealthy.
           runbook_url: docs/operate/runbook.md#ewalletnatsserverunhealthy
 
+      - alert: EwalletNatsServerSlow
+        # A slow server finds all its peers slow, so only one that all others find slow is named.
+        expr: |
+          min by (job, namespace, peer) (
+            max by (job, namespace, server, peer) (quantile_over_time(0.75, ewallet_nats_round_trip_seconds[2m]))
+          ) > 0.1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The NATS server {{ $labels.peer }} is slow, or its host loses packets.
+          runbook_url: docs/operate/runbook.md#ewalletnatsserverslow
+
       - alert: EwalletStandbyLost
         # Only if the partition had a leader and a standby at once. A sole writer also stands by, briefly.
         expr: |

@@ -32,6 +32,8 @@ class NatsServer(Struct, frozen=True):
     is_healthy: bool
     disk: Disk | None = None
     """JetStream's storage limit, and what is left of it."""
+    round_trips_us: dict[str, Count] = {}
+    """By the name of each other server, the latest round trip of its slowest route there."""
 
 
 class ProcessMetrics(Struct, frozen=True):

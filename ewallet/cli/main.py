@@ -45,6 +45,7 @@ SECTIONS: Final = {
         "split": "ewallet.cli.operator.split",
         "upgrade": "ewallet.cli.operator.upgrade",
         "cluster-config": "ewallet.cli.operator.cluster_config",
+        "watchdog": "ewallet.cli.operator.watchdog",
         "proxy": "ewallet.cli.operator.roles",
         "writer": "ewallet.cli.operator.roles",
         "reader": "ewallet.cli.operator.roles",

@@ -91,6 +91,7 @@ WAIT_MS_MIN: Final = 100
 _STATUS_WAIT_S: Final = 0.3
 _STATUS_EVERY_S: Final = 2.0
 """Interval between the status requests that feed admission control and the log of outages."""
+_QUORUM_WAIT_S: Final = 2.0
 
 PAYMENTS: Final = (Transfer, Transaction)
 """The commands that move money. Their outcomes are recorded under an idempotency key."""
@@ -144,6 +145,7 @@ class Gateway:
         )
         self._status_request: asyncio.Task[GatewayStatus] | None = None
         """The status request in progress."""
+        self._quorum_check: asyncio.Task[bool] | None = None
         self._roster: Roster = {}
 
     async def run(self) -> None:
@@ -373,6 +375,24 @@ class Gateway:
     async def query_partition(self, partition: int, query: Query) -> Response:
         """Query a reader of a partition. Raise Problem on timeout or overload."""
         return await self._readers.query(partition, query)
+
+    async def reaches_quorum(self) -> bool:
+        """Return whether a linearizable query of partition 0 succeeds within 2 s.
+
+        Concurrent callers share one query.
+        """
+        if self._quorum_check is None or self._quorum_check.done():
+            self._quorum_check = asyncio.create_task(self._check_quorum())
+        return await asyncio.shield(self._quorum_check)
+
+    async def _check_quorum(self) -> bool:
+        try:
+            async with asyncio.timeout(_QUORUM_WAIT_S):
+                return isinstance(await self._readers.query(0, ClockQuery()), ClockResponse)
+        except TimeoutError:
+            return False
+        except Problem:
+            return True  # shedding load or stopping, neither of which shows that it is cut off
 
     async def status(self) -> GatewayStatus:
         """Collect the status of every process, which takes about 300 ms.

@@ -245,6 +245,15 @@ _PROCESSES: Final = (
         " is its monitoring address. Absent if no writer responds.",
     ),
     Family(
+        "ewallet_nats_round_trip_seconds",
+        "gauge",
+        ("server", "peer"),
+        samples.nats_round_trips,
+        "Latest round trip from a NATS server to another, as writers find it every 5 s.",
+        "That of the slowest route. `server` is a monitoring address, and `peer` a server's name."
+        " Absent without a route.",
+    ),
+    Family(
         "ewallet_problems",
         "gauge",
         ("code",),

@@ -291,6 +291,16 @@ def nats_servers(scrape: Scrape) -> Samples:
         yield (address,), address not in unhealthy
 
 
+def nats_round_trips(scrape: Scrape) -> Samples:
+    slowest_us: dict[tuple[str, str], int] = {}
+    for writer in scrape.status.writers:
+        for address, server in writer.metrics.nats_servers.items() if writer.metrics else ():
+            for peer, round_trip_us in server.round_trips_us.items():
+                slowest_us[address, peer] = max(slowest_us.get((address, peer), 0), round_trip_us)
+    for labels, round_trip_us in slowest_us.items():
+        yield labels, round_trip_us / 1e6
+
+
 def problems(scrape: Scrape) -> Samples:
     counts = dict.fromkeys(PROBLEM_CODES, 0) | Counter(each["code"] for each in scrape.problems)
     for code, count in counts.items():

@@ -20,6 +20,7 @@ from tests.e2e.faults import (
     leading,
     leading_writer,
     together,
+    until,
 )
 from tests.e2e.journals import assert_all_whole_and_equal, damage, lacking
 
@@ -38,6 +39,9 @@ TOGETHER: Final = (
     ),
 )
 """Faults that happen at the same time, each to the service of its kind that leads."""
+STALL: Final = "mkfifo /data/pipe && ln -f /data/pipe /data/watchdog-probe"
+"""Blocks a watchdog's next write. Freezing a disk needs root: see `make availability`."""
+RESUME: Final = "exec 3<>/data/pipe && rm /data/watchdog-probe /data/pipe"
 
 
 async def test_several_faults_at_a_time_lose_nothing(
@@ -72,6 +76,23 @@ async def test_a_writer_that_was_paused_during_a_failover_is_fenced(
         await load.settle()
     await check(session, books)
     assert_all_whole_and_equal(cluster)
+
+
+async def test_a_server_whose_disk_stalls_is_taken_out_and_returns_by_itself(
+    cluster: Cluster, session: aiohttp.ClientSession, books: PacedBank
+) -> None:
+    victim = await leading("NATS server", cluster, session)
+
+    async def is_out() -> bool:
+        return "its disk has stalled" in await asyncio.to_thread(cluster.logs, victim)
+
+    async with asyncio.timeout(HANG_S), loaded(books, session, f"{victim} stalls") as load:
+        await asyncio.to_thread(cluster.run_in, victim, "sh", "-c", STALL)
+        await until(is_out)
+        await load.settle()
+        await asyncio.to_thread(cluster.run_in, victim, "sh", "-c", RESUME)
+        await asyncio.to_thread(cluster.await_ready)
+    await check(session, books)
 
 
 async def test_a_bad_disk_costs_latency_until_it_is_replaced(

@@ -311,6 +311,20 @@ FIRING: Final = [
         SERVER_LOST,
     ),
     Case(
+        "a host loses packets, so its NATS server also finds the others slow",
+        {
+            f'ewallet_nats_round_trip_seconds{{server="{server}:8222",peer="{peer}"}}': (
+                "0.001x9 0.2x14" if "b" in (server, peer) else "0.001x24"
+            )
+            for server, peer in ("ab", "ac", "ba", "bc", "ca", "cb")
+        },
+        Alert(
+            "EwalletNatsServerSlow",
+            "The NATS server b is slow, or its host loses packets.",
+            {"peer": "b"},
+        ),
+    ),
+    Case(
         "leaders keep changing",
         {EPOCH: "1x18 2+1x5"},
         Alert("EwalletLeaderFlapping", "Partition 0 changed its leader 6 times in 15 minutes.", P0),

@@ -12,6 +12,7 @@ import asyncio
 import http.client
 import json
 import logging
+import re
 import time
 import urllib.error
 import urllib.parse
@@ -30,6 +31,8 @@ _TIMEOUT_S: Final = 2.0
 _CHECK_INTERVAL_S: Final = 5.0
 """Time between two checks of a server."""
 _LOST_MESSAGES: Final = "lost messages of"
+_DURATION_PART: Final = re.compile(r"([\d.]+)([^\d.]+)")
+_UNITS_US: Final = {"ns": 1e-3, "µs": 1, "ms": 1e3, "s": 1e6, "m": 60e6, "h": 3_600e6}
 _DIRECT_OPENER: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 """Ignores `http_proxy`, which is meant for other hosts and can't reach the wallet's own servers."""
 
@@ -139,7 +142,8 @@ async def _watch(
         if problem is None:
             healthy_s = time.monotonic()
         disk = await asyncio.to_thread(_storage, url.rstrip("/"))
-        servers[address] = NatsServer(problem is None, disk)
+        round_trips = await asyncio.to_thread(_round_trips, url.rstrip("/"))
+        servers[address] = NatsServer(problem is None, disk, round_trips)
         await asyncio.sleep(_CHECK_INTERVAL_S)
 
 
@@ -177,6 +181,28 @@ def _storage(url: str) -> Disk | None:
     except (OSError, KeyError, TypeError, ValueError):
         return None
     return Disk(max(size - used, 0), size) if size > 0 else None
+
+
+def _round_trips(url: str) -> dict[str, int]:
+    try:
+        return slowest_round_trips_us(fetch(f"{url}/routez"))
+    except (OSError, KeyError, TypeError, ValueError):
+        return {}
+
+
+def slowest_round_trips_us(routez: dict[str, Any]) -> dict[str, int]:
+    """Return the longest round trip to each peer in a server's `/routez`.
+
+    A server has several routes to each peer, and times a ping on each every second. It writes
+    durations as Go does, such as "1m2.5s".
+    """
+    slowest: dict[str, int] = {}
+    for route in routez["routes"]:
+        parts = _DURATION_PART.findall(route.get("rtt", ""))
+        round_trip_us = round(sum(float(number) * _UNITS_US[unit] for number, unit in parts))
+        peer = route["remote_name"]
+        slowest[peer] = max(slowest.get(peer, 0), round_trip_us)
+    return slowest
 
 
 def damaged_journals(url: str) -> list[str]:

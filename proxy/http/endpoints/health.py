@@ -80,6 +80,21 @@ async def readiness(app: App, _: Request) -> WholeResponse:
     return json_response(200, ready)
 
 
+async def quorum(app: App, _: Request) -> WholeResponse:
+    """Check that this proxy reaches a quorum of NATS, with one linearizable read.
+
+    During an election it fails on all proxies. Take a proxy out only if it keeps failing while
+    another one passes.
+    """
+    if not await app.gateway.reaches_quorum():
+        raise Problem(
+            problems.QUERY_TIMEOUT,
+            "This proxy reaches no quorum of NATS, or no reader of partition 0. Use another proxy.",
+        )
+    healthy: Healthy = {"status": "ok"}
+    return json_response(200, healthy)
+
+
 def _overview(app: App, found: GatewayStatus) -> Overview:
     overview = wallet_overview(app.gateway.slots.partition_count, found)
     overview["missing"] += app.authenticator.missing()
@@ -122,6 +137,13 @@ HEALTH: Final = EndpointSection(
             readiness,
             replies=(Reply(200, "Ready. `missing` lists any non-blocking problems.", (Ready,)),),
             problems=(problems.NOT_READY,),
+        ),
+        Endpoint(
+            "GET",
+            "/quorumz",
+            quorum,
+            replies=(Reply(200, "Nothing shows that this proxy is cut off.", (Healthy,)),),
+            problems=(problems.QUERY_TIMEOUT,),
         ),
     ),
 )

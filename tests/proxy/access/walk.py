@@ -79,6 +79,7 @@ RULES: Final = {
     "sign_out": Rule(None, 200, 200, 200, unknown=200),
     "health": Rule(None, 200, 200, 200, unknown=200),
     "readiness": Rule(None, 200, 200, 200, unknown=200),
+    "quorum": Rule(None, 200, 200, 200, unknown=200),
 }
 """One rule per endpoint. Every new endpoint needs one."""
 

@@ -320,6 +320,13 @@ async def test_the_wallet_is_ready_only_with_all_its_components(open_wallet: Any
         assert (await wallet.get("/wallet/status"))["body"]["coordinators"] == []
 
 
+async def test_a_proxy_that_is_cut_off_tells_its_load_balancer(wallet: Wallet) -> None:
+    wallet.world.proxy_connection.cut()
+    assert (await wallet.get("/quorumz"))["status"] == 503
+    wallet.world.proxy_connection.reconnect()
+    assert (await wallet.get("/quorumz"))["status"] == 200
+
+
 async def test_the_status_shows_writers_and_readers(wallet: Wallet) -> None:
     status = (await wallet.get("/wallet/status"))["body"]
     assert status["is_connected"] is True

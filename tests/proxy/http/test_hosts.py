@@ -106,7 +106,7 @@ async def test_a_request_without_a_host_is_served_if_http_allows_it(wallet: Wall
         assert (await wallet.exchange(sent.encode())).split()[1] == status
 
 
-@pytest.mark.parametrize("path", ["/healthz", "/readyz"])
+@pytest.mark.parametrize("path", ["/healthz", "/readyz", "/quorumz"])
 async def test_health_checks_may_use_any_name(wallet: Wallet, path: str) -> None:
     assert await status_of(wallet, "pod-17.cluster.internal:8080", path) == 200
 

@@ -41,7 +41,7 @@ PROCESS: Final = ProcessMetrics(
     "1.2.3", {"push": Histogram()}, Histogram(), {"quarantine": 0}, {"data": Disk(10, 100)}
 )
 SERVERS: Final = {
-    "a:8222": NatsServer(is_healthy=True, disk=Disk(1, 4)),
+    "a:8222": NatsServer(is_healthy=True, disk=Disk(1, 4), round_trips_us={"b": 1_500}),
     "b:8222": NatsServer(is_healthy=True),
 }
 LEADER: Final = WriterStatus(

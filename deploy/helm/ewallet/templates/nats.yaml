@@ -42,10 +42,17 @@ spec:
           volumeMounts:
             - {name: passwords, mountPath: /secrets/passwords, readOnly: true}
             - {name: config, mountPath: /config}
-      containers:
-        - name: nats
+        - name: install # the official server, which runs under the watchdog of the wallet's image
           image: "{{ .Values.nats.image.repository }}:{{ .Values.nats.image.tag }}"
           imagePullPolicy: {{ .Values.nats.image.pullPolicy }}
+          command: [sh, -ec, 'cp -f "`command -v nats-server`" /program']
+          {{- include "ewallet.containerSecurity" . | nindent 10 }}
+          resources: {{ toJson .Values.nats.resources }}
+          volumeMounts:
+            - {name: program, mountPath: /program}
+      containers:
+        - name: nats
+          {{- include "ewallet.image" . | nindent 10 }}
           command:
             - sh
             - -c
@@ -59,7 +66,8 @@ spec:
                 loaded=$current
               done &
               {{- end }}
-              exec nats-server --config "/config/nats/$POD_NAME.conf"
+              exec ewallet watchdog --name "$POD_NAME" --servers {{ $servers }} -- \
+                /program/nats-server --config "/config/nats/$POD_NAME.conf"
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: GOMEMLIMIT, value: {{ .Values.nats.goMemLimit }}}
@@ -68,6 +76,7 @@ spec:
           ports:
             - {name: client, containerPort: 4222}
             - {name: route, containerPort: 6222}
+            - {name: watchdog, containerPort: 6223}
             - {name: monitor, containerPort: 8222}
           lifecycle:
             preStop: # lame duck mode: the server hands over leadership, and ignores the SIGTERM that follows
@@ -84,12 +93,15 @@ spec:
             httpGet: {path: /healthz, port: monitor}
             periodSeconds: 3
             timeoutSeconds: 5
-          livenessProbe: # needs no quorum, which a restart would not bring back
+          # Needs no quorum, which a restart would not bring back. It also fails while the watchdog
+          # keeps the server out; the next watchdog then takes it out again.
+          livenessProbe:
             httpGet: {path: "/healthz?js-enabled-only=true", port: monitor}
             periodSeconds: 20
             timeoutSeconds: 10
           volumeMounts:
             - {name: config, mountPath: /config, readOnly: true}
+            - {name: program, mountPath: /program, readOnly: true}
             - {name: data, mountPath: /data}
             {{- if $tls }}
             - {name: tls, mountPath: /secrets/tls, readOnly: true}
@@ -104,6 +116,8 @@ spec:
               - {key: reader, path: reader/nats-password}
               - {key: proxy, path: proxy/nats-password}
               - {key: route, path: nats/route-password}
+        - name: program
+          emptyDir: {sizeLimit: 128Mi}
         - name: config
           emptyDir: {medium: Memory, sizeLimit: 16Mi}
         {{- if $tls }}
@@ -128,6 +142,7 @@ spec:
   ports:
     - {name: client, port: 4222}
     - {name: route, port: 6222}
+    - {name: watchdog, port: 6223}
     - {name: monitor, port: 8222}
 {{- end }}
 {{- if .Values.nats.networkPolicy.enabled }}
@@ -150,7 +165,7 @@ spec:
         {{- range .Values.nats.networkPolicy.extraClients }}
         - {{ toJson . }}
         {{- end }}
-    - ports: [{port: 6222}]
+    - ports: [{port: 6222}, {port: 6223}]
       from:
         - podSelector:
             matchLabels:

@@ -77,3 +77,9 @@ async def test_a_server_that_lost_messages_is_unhealthy_and_counted_once(
             await asyncio.gather(watching, return_exceptions=True)
     assert not servers[monitor_url.removeprefix("http://")].is_healthy
     assert new_faults() == {"lost_messages": 1}
+
+
+def test_the_slowest_route_to_each_peer_is_reported() -> None:
+    measured = [("a", "1.5ms"), ("a", "250µs"), ("b", "1m2.5s"), ("c", "0s")]
+    routez = {"routes": [{"remote_name": peer, "rtt": rtt} for peer, rtt in measured]}
+    assert monitoring.slowest_round_trips_us(routez) == {"a": 1_500, "b": 62_500_000, "c": 0}

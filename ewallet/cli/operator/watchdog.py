@@ -1,0 +1,55 @@
+"""`ewallet watchdog`: run one NATS server of a cluster, and take it out while it is sick."""
+
+import logging
+import socket
+import sys
+from pathlib import Path
+from typing import Final
+
+import click
+
+from ewallet.nats.configuration import HOST, MONITOR_PORT
+from ewallet.watchdog.guard import Guard
+from ewallet.watchdog.probes import Probes
+
+_PORT: Final = 6223
+
+
+@click.command()
+@click.option("--name", required=True, help="This server's name, as in --servers.")
+@click.option("--servers", required=True, help="Host names of the servers, separated by commas.")
+@click.option(
+    "--store",
+    type=click.Path(path_type=Path, exists=True, file_okay=False, writable=True),
+    default=Path("/data"),
+    show_default=True,
+    help="Where this server keeps its streams.",
+)
+@click.argument("command", nargs=-1, required=True)
+def watchdog(name: str, servers: str, store: Path, command: tuple[str, ...]) -> None:
+    """Run a cluster's NATS server, except while it is sick.
+
+    COMMAND, after `--`, starts the server. It is killed if its disk stalls or one of its links is
+    cut while the others are healthy, and started again afterwards. Watchdogs reach each other on
+    port 6223.
+    """
+    names = {each.strip() for each in servers.split(",")} - {""}
+    if name not in names:
+        raise click.UsageError(f"--name must be one of --servers, and {name} is not")
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s watchdog %(message)s")
+    peers = {each: (each, _PORT) for each in names - {name}}
+    probes = Probes(name, peers, store, f"http://{HOST}:{MONITOR_PORT}")
+    try:
+        probes.start(_listen())
+        sys.exit(Guard(command, probes).run())
+    except OSError as error:
+        raise click.ClickException(
+            f"The server can't be run: {error}. Check the command, and that port {_PORT} is free."
+        ) from error
+
+
+def _listen() -> socket.socket:
+    """Listen on all addresses, as the server does."""
+    if socket.has_dualstack_ipv6():
+        return socket.create_server(("", _PORT), family=socket.AF_INET6, dualstack_ipv6=True)
+    return socket.create_server(("", _PORT))

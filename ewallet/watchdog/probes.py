@@ -1,0 +1,148 @@
+"""Gathers a watchdog's evidence from the disk, its own server and the other watchdogs.
+
+Any probe can hang, so each has a thread. An observation is dated when its probe began, on this
+machine's monotonic clock, so no delay makes it look fresh.
+"""
+
+import os
+import socket
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from math import inf
+from pathlib import Path
+from threading import Thread
+from typing import Final
+
+import msgspec
+
+from ewallet.watchdog.decision import Evidence, Health, Report
+from infra.broker.nats.monitoring import fetch
+from infra.storage.checked_file import sync_file
+
+Address = tuple[str, int]
+
+_INTERVAL_S: Final = 0.3
+_FRESH_S: Final = 1.0
+"""The greatest age of an observation that counts."""
+_HEALTH_INTERVAL_S: Final = 2.0
+_CAUGHT_UP_S: Final = 20.0
+"""How long a passed health check counts. It fails during the election that a sick peer causes."""
+_ESTABLISHED_S: Final = 10.0
+"""A younger route is not reported. A returning server connects to its peers one after the other,
+which would look like a cut link to the last one.
+"""
+_REPORT_BYTES_MAX: Final = 65_536
+_PROBE_FILE: Final = "watchdog-probe"
+
+
+class Probes:
+    """The latest observations of one watchdog."""
+
+    def __init__(
+        self, name: str, peers: Mapping[str, Address], store: Path, monitor_url: str
+    ) -> None:
+        """`peers` has the other servers' names, and the addresses of their watchdogs."""
+        self._name = name
+        self._peers = peers
+        self._store = store
+        self._monitor_url = monitor_url
+        self._syncing_since_s = inf
+        self._synced_at_s = -inf
+        self._healthy_at_s = -inf
+        self._routes = (-inf, dict[str, float]())
+        """When the routes were listed, and since when each server has had one."""
+        self._reports: dict[str, tuple[float, Report]] = {}
+
+    def start(self, listener: socket.socket) -> None:
+        """Probe, and send a report on each connection to `listener`, until the process exits."""
+        _repeat(self._sync, _INTERVAL_S)
+        _repeat(self._list_routes, _INTERVAL_S)
+        _repeat(self._check_health, _HEALTH_INTERVAL_S)
+        _repeat(partial(self._respond, listener), 0.001)
+        for peer in self._peers:
+            _repeat(partial(self._ask, peer), _INTERVAL_S)
+
+    def forget_health(self) -> None:
+        """Count the server as unsound until it passes another health check."""
+        self._healthy_at_s = -inf
+
+    def evidence(self, *, is_out: bool) -> Evidence:
+        """Return what is known now."""
+        return Evidence(
+            name=self._name,
+            others=frozenset(self._peers),
+            is_out=is_out,
+            fsync_s=max(time.monotonic() - self._syncing_since_s, 0),
+            routes=self._fresh_routes(),
+            reports=self._fresh_reports(),
+        )
+
+    def _fresh_routes(self, age_s_min: float = 0) -> frozenset[str]:
+        at_s, routes = self._routes
+        if not _is_fresh(at_s):
+            return frozenset()
+        return frozenset(name for name, since_s in routes.items() if at_s - since_s >= age_s_min)
+
+    def _fresh_reports(self) -> dict[str, Report]:
+        reports = self._reports.copy()  # other threads add to it
+        return {peer: report for peer, (at_s, report) in reports.items() if _is_fresh(at_s)}
+
+    def _sync(self) -> None:
+        began_s = self._syncing_since_s = time.monotonic()
+        try:
+            descriptor = os.open(self._store / _PROBE_FILE, os.O_WRONLY | os.O_CREAT, 0o600)
+            try:
+                os.write(descriptor, b"\n")
+                sync_file(descriptor)
+            finally:
+                os.close(descriptor)
+            self._synced_at_s = began_s
+        finally:
+            self._syncing_since_s = inf
+
+    def _list_routes(self) -> None:
+        began_s = time.monotonic()
+        routes = fetch(f"{self._monitor_url}/routez").get("routes", [])
+        names = {route["remote_name"] for route in routes}
+        _, before = self._routes
+        self._routes = began_s, {name: before.get(name, began_s) for name in names}
+
+    def _check_health(self) -> None:
+        began_s = time.monotonic()
+        fetch(f"{self._monitor_url}/healthz")
+        self._healthy_at_s = began_s
+
+    def _ask(self, peer: str) -> None:
+        began_s = time.monotonic()
+        with (
+            socket.create_connection(self._peers[peer], _FRESH_S) as connection,
+            connection.makefile("rb") as stream,
+        ):
+            report = msgspec.json.decode(stream.read(_REPORT_BYTES_MAX), type=Report)
+        self._reports[peer] = began_s, report
+
+    def _respond(self, listener: socket.socket) -> None:
+        connection, _ = listener.accept()
+        with connection:
+            has_caught_up = time.monotonic() - self._healthy_at_s < _CAUGHT_UP_S
+            is_sound = has_caught_up and _is_fresh(self._synced_at_s)
+            own = Health(is_sound, self._fresh_routes(_ESTABLISHED_S))
+            heard = {peer: report.own for peer, report in self._fresh_reports().items()}
+            connection.settimeout(_FRESH_S)
+            connection.sendall(msgspec.json.encode(Report(own, heard)))
+
+
+def _is_fresh(at_s: float) -> bool:
+    return time.monotonic() - at_s < _FRESH_S
+
+
+def _repeat(probe: Callable[[], None], pause_s: float) -> None:
+    def run() -> None:
+        while True:
+            with suppress(OSError, ValueError, msgspec.DecodeError):  # its last result just ages
+                probe()
+            time.sleep(pause_s)
+
+    Thread(target=run, daemon=True).start()
