@@ -170,6 +170,10 @@ e2e: $(DEV)           ## a whole cluster under docker compose, its containers ki
 chaos: $(DEV)         ## random fault injection on such a cluster: make chaos MINUTES=<at most> SEED=<number>
 	$(BIN)/python -m tests.e2e.chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
 
+.PHONY: availability
+availability: $(DEV)  ## bad seconds per fault on such a cluster; needs root: make availability OPTIONS="--faults isolate --trials 1"
+	$(BIN)/python -m tests.e2e.availability $(OPTIONS)
+
 .PHONY: s3
 s3: $(DEV)            ## the archive and backups against a real S3 server, which is installed if missing
 	tests/provide-program weed seaweedfs=4.18

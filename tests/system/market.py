@@ -67,8 +67,14 @@ class Market:
             if number % 2:
                 await self._hold(session, f"h-{number}", rng)
             else:
-                await self._pay(session, f"x-{number}", _chain(rng.choice(TRADERS), 3, rng))
+                await self.purchase(session, f"x-{number}", rng)
             await asyncio.sleep(PAUSE_S)
+
+    async def purchase(
+        self, session: aiohttp.ClientSession, transaction_id: str, rng: Random
+    ) -> None:
+        """Make a random transaction of three transfers."""
+        await self._pay(session, transaction_id, _chain(rng.choice(TRADERS), 3, rng))
 
     async def _hold(self, session: aiohttp.ClientSession, hold_id: str, rng: Random) -> None:
         """Place a hold, and let two captures race with a void or with its expiry."""

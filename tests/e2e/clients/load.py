@@ -66,6 +66,7 @@ class PacedBank(Bank):
 
     protocols: tuple[str, ...] = PROTOCOLS
     pause_s: float = PAUSE_S
+    abandon_probability: float = ABANDON_PROBABILITY
     sent: dict[IdempotencyKey, tuple[dict[str, Any], str]] = field(default_factory=dict)
     """The body and commit protocol of each transfer that was sent."""
     loads: int = 0
@@ -119,20 +120,26 @@ class PacedBank(Bank):
         count = 0
         while not self.is_over:
             count += 1
-            payer, payee = rng.sample(ACCOUNTS, 2)
-            body = {
-                "from_account_id": payer,
-                "to_account_id": payee,
-                "amount": f"{rng.randint(1, 9)}.00",
-                "currency": "USD",
-                "transaction_id": f"{self.prefix}-{number}-{count}",
-            }
             protocol = self.protocols[count % len(self.protocols)]
             await asyncio.sleep(self.pause_s)
-            outcome = await self._transfer(session, body, protocol, rng)
-            if outcome is not None:
-                self.reported[payer, body["transaction_id"]] = outcome
+            await self.make_transfer(session, f"{self.prefix}-{number}-{count}", protocol, rng)
             self._note_response(number)
+
+    async def make_transfer(
+        self, session: aiohttp.ClientSession, transaction_id: str, protocol: str, rng: random.Random
+    ) -> None:
+        """Make a random transfer, and record its outcome."""
+        payer, payee = rng.sample(ACCOUNTS, 2)
+        body = {
+            "from_account_id": payer,
+            "to_account_id": payee,
+            "amount": f"{rng.randint(1, 9)}.00",
+            "currency": "USD",
+            "transaction_id": transaction_id,
+        }
+        outcome = await self._transfer(session, body, protocol, rng)
+        if outcome is not None:
+            self.reported[payer, transaction_id] = outcome
 
     def _note_response(self, client: int) -> None:
         self.response_counts[client] += 1
@@ -164,7 +171,7 @@ class PacedBank(Bank):
                 self.cost.failed += 1
             else:
                 self.cost.unsure.add(transfer.name)
-            if transfer.name in self.cost.unsure and rng.random() < ABANDON_PROBABILITY:
+            if transfer.name in self.cost.unsure and rng.random() < self.abandon_probability:
                 self.left.append(transfer)
                 self._note_wait(_now_s() - transfer.at.requested_s)
                 return None
@@ -231,7 +238,8 @@ class PacedBank(Bank):
 
     async def _read(
         self, session: aiohttp.ClientSession, account: str, demanded: int | None
-    ) -> None:
+    ) -> bool:
+        """Read an account once, and return whether that succeeded."""
         self.cost.requests += 1
         requested_s = _now_s()
         url = f"{self.url}/wallet/accounts/{account}"
@@ -247,12 +255,13 @@ class PacedBank(Bank):
         if status != "200":
             self.errors[f"GET {status}"] += 1
             self.cost.failed += 1
-            return
+            return False
         self.partitions[account] = shown["partition"]
         balance_minor = minor(shown["balance"])
         read = Read(account, at, shown["partition"], shown["sequence"], balance_minor, demanded)
         self.history.reads.append(read)
         self._learn(read.partition, read.sequence)
+        return True
 
     def follow_split(self, slots: SlotMap) -> None:
         """Move all that was recorded to the accounts' new partitions, which inherit sequences."""

@@ -1,0 +1,198 @@
+"""`make availability`: measure what each fault of a host costs the clients of the compose cluster.
+
+Each fault hits the host whose NATS server leads everything, and whose writer leads most partitions.
+A second is bad if a request that was due in it got no definite response within 1 s, retries
+included. The host's return counts too. The run fails if a read was stale, if the books are not
+exact, or if a watchdog took out a server without cause.
+"""
+
+import argparse
+import asyncio
+import os
+import re
+import signal
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from statistics import median, quantiles
+from typing import Final
+
+import aiohttp
+
+from tests.e2e.availability.host_faults import BATCH_ACCOUNTS, FAULTS, MAY_TAKE_OUT
+from tests.e2e.availability.hosts import HOSTS, Hosts, new_disk
+from tests.e2e.availability.schedule import ScheduledBank
+from tests.e2e.clients.audit import check_load, check_order
+from tests.e2e.clients.load import connected
+from tests.e2e.clients.watcher import watched
+from tests.e2e.cluster import missing_for_docker
+from tests.e2e.faults import RUN_S_MAX, leading_writer
+from tests.e2e.logs import keep_logs
+from tests.system.bank import ACCOUNTS, open_accounts
+from tests.system.market import TRADERS
+from tests.system.watcher import Watcher
+
+BEFORE_S: Final = 1.0
+AFTER_S: Final = 10.0
+"""The load continues for an election timeout after all services are ready again."""
+SLOW_S: Final = 0.1
+"""The threshold of the alert EwalletNatsServerSlow."""
+_ROUND_TRIP: Final = re.compile(r'_round_trip_seconds\{(.*peer="([^"]+)".*)\} (\S+)')
+
+
+@dataclass
+class Trial:
+    """What one fault cost."""
+
+    bad_seconds: int = 0
+    longest_s: float = 0
+    silence_s: float = 0
+    """The longest time without a message on a WebSocket."""
+    stale_reads: int = 0
+    taken_out: int = 0
+    round_trips_s: dict[tuple[str, str], list[float]] = field(default_factory=dict)
+    """Samples by peer and series."""
+
+    @property
+    def slow_servers(self) -> list[str]:
+        """The servers that met the alert's condition during the fault."""
+        quartiles_s = defaultdict[str, list[float]](list)
+        for (peer, _), samples in self.round_trips_s.items():
+            if len(samples) > 1:
+                quartiles_s[peer].append(quantiles(samples, method="inclusive")[2])
+        return sorted(peer for peer, each in quartiles_s.items() if min(each) > SLOW_S)
+
+    async def time_silences(self, watcher: Watcher) -> None:
+        while True:
+            began_s = time.monotonic()
+            watcher.more.clear()
+            try:
+                await watcher.more.wait()
+            finally:
+                self.silence_s = max(self.silence_s, time.monotonic() - began_s)
+
+    async def scrape(self, session: aiohttp.ClientSession, url: str) -> None:
+        while True:
+            await asyncio.sleep(3)
+            with suppress(aiohttp.ClientError, TimeoutError):
+                async with session.get(f"{url}/metrics") as response:
+                    for series, peer, value in _ROUND_TRIP.findall(await response.text()):
+                        self.round_trips_s.setdefault((peer, series), []).append(float(value))
+
+
+async def run_trial(
+    fault: str, lasting_s: float, hosts: Hosts, session: aiohttp.ClientSession, books: ScheduledBank
+) -> Trial:
+    """Inject one fault under load, check the responses, and print what it cost."""
+    _, writer = await leading_writer(hosts, session)
+    host = int(writer.removeprefix("writer-"))
+    await hosts.move_leaders(host)
+    trial = Trial()
+    read_count = len(books.history.reads)
+    books.begin(fault)
+    async with (
+        asyncio.timeout(lasting_s + RUN_S_MAX),
+        watched(hosts) as first,
+        watched(hosts) as second,  # the load balancer gives each proxy one
+        asyncio.TaskGroup() as tasks,
+    ):
+        tasks.create_task(books.run_schedule(session))
+        timers = [tasks.create_task(trial.time_silences(each)) for each in (first, second)]
+        await asyncio.sleep(BEFORE_S)
+        scraper = tasks.create_task(trial.scrape(session, hosts.url))
+        await asyncio.to_thread(FAULTS[fault], hosts, host, lasting_s)
+        scraper.cancel()
+        await asyncio.to_thread(hosts.await_ready)
+        await asyncio.sleep(AFTER_S)
+        books.is_over = True
+        for timer in timers:
+            timer.cancel()
+    await check_load(session, books)
+    assert books.cost.lost == 0, books.cost
+    reads = books.history.reads[read_count:]
+    trial.stale_reads = sum(read.sequence < (read.demanded or 0) for read in reads)
+    trial.bad_seconds = len(books.bad_seconds)
+    trial.longest_s = max(books.waits_s.values())
+    trial.taken_out = hosts.logs_since(books.began.unix_s).count("server is taken out")
+    print(
+        f"{time.strftime('%H:%M:%S')} {fault} on host {host}: {trial.bad_seconds} bad seconds"
+        f" {books.bad_seconds}, longest wait {trial.longest_s:.1f} s, WebSockets silent for"
+        f" {trial.silence_s:.1f} s, {trial.stale_reads} stale reads, {trial.taken_out} taken out,"
+        f" slow {trial.slow_servers}, retried {dict(books.errors)}",
+        flush=True,
+    )
+    return trial
+
+
+def table(trials: dict[str, list[Trial]]) -> Iterator[str]:
+    """Yield the lines of a Markdown table."""
+    yield (
+        "| fault | bad seconds, median | each trial | longest wait | longest WebSocket silence"
+        " | stale reads | servers taken out |\n"
+    )
+    yield "|---|---:|---|---:|---:|---:|---:|\n"
+    for fault, done in trials.items():
+        yield (
+            f"| `{fault}` | {median(each.bad_seconds for each in done):g}"
+            f" | {', '.join(str(each.bad_seconds) for each in done)}"
+            f" | {max(each.longest_s for each in done):.1f} s"
+            f" | {max(each.silence_s for each in done):.1f} s"
+            f" | {sum(each.stale_reads for each in done)}"
+            f" | {sum(each.taken_out for each in done)} |\n"
+        )
+
+
+async def measure(hosts: Hosts, arguments: argparse.Namespace) -> None:
+    """Run all trials, round by round. The report is rewritten after each."""
+    await open_accounts(hosts.url, [*ACCOUNTS, *TRADERS, *BATCH_ACCOUNTS], "1000.00")
+    await asyncio.sleep(AFTER_S)  # like every later trial, the first finds a settled cluster
+    books = ScheduledBank(hosts.url, abandon_probability=0)
+    trials = defaultdict[str, list[Trial]](list)
+    async with connected() as session:
+        for fault in arguments.faults * arguments.trials:
+            try:
+                trials[fault].append(
+                    await run_trial(fault, arguments.seconds, hosts, session, books)
+                )
+            finally:
+                keep_logs(hosts, books, fault, arguments.report)
+            arguments.report.write_text("".join(table(trials)))
+        print("".join(table(trials)), flush=True)
+        await check_order(session, books)
+    hosts.check_no_quarantine()
+    if "saturate" not in trials:  # it would take longer than the batches did
+        hosts.verify()
+    for fault in trials.keys() - MAY_TAKE_OUT:
+        assert not any(each.taken_out for each in trials[fault]), f"{fault} took a server out"
+    print(f"The books are exact, and no read was stale. The table is in {arguments.report}.")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="make availability", description=__doc__)
+    usual = [fault for fault in FAULTS if fault != "saturate"]
+    parser.add_argument("--faults", nargs="+", choices=FAULTS, default=usual)
+    parser.add_argument("--trials", type=int, default=3)
+    parser.add_argument("--partitions", type=int, default=1)
+    parser.add_argument("--seconds", type=float, default=30, help="how long a fault is held")
+    parser.add_argument("--report", type=Path, default=Path("availability-report.md"))
+    arguments = parser.parse_args()
+    if lack := missing_for_docker():
+        sys.exit(f"This runs on docker compose, and {lack}.")
+    if os.geteuid():
+        sys.exit("This needs root, for loop devices and for firewall rules in its containers.")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # to clean up
+    with ExitStack() as undo:
+        disks = {host: undo.enter_context(new_disk()) for host in HOSTS}
+        hosts = Hosts(disks, arguments.partitions)
+        hosts.build()
+        undo.callback(hosts.down, forget=True)
+        hosts.up()
+        asyncio.run(measure(hosts, arguments))
+
+
+if __name__ == "__main__":
+    main()

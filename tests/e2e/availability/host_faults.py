@@ -1,0 +1,121 @@
+"""The benchmark's faults. Each hits one host for some seconds, and returns once it has ended."""
+
+import json
+import secrets
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPConnection, HTTPException
+from typing import Final
+
+from tests.e2e.availability.hosts import HOSTS, Hosts, services_on
+from tests.e2e.cluster import COMMAND_S_MAX, NATS
+
+BATCH_ACCOUNTS: Final = ("batch-a", "batch-b")
+_BATCH_CLIENTS: Final = 4
+_BATCH_PAIRS: Final = 2_500
+
+
+def _others(host: int) -> list[int]:
+    return [each for each in HOSTS if each != host]
+
+
+def _kill(hosts: Hosts, services: list[str], lasting_s: float) -> None:
+    hosts.stop_hard(*services)
+    time.sleep(lasting_s)
+    hosts.start(*services)
+
+
+def _pause_services(hosts: Hosts, host: int, lasting_s: float) -> None:
+    with ExitStack() as undo:
+        for service in services_on(host)[1:]:
+            hosts.pause(service)
+            undo.callback(hosts.unpause, service)
+        time.sleep(lasting_s)
+
+
+def _lose_power(hosts: Hosts, host: int, lasting_s: float) -> None:
+    """Disconnect the services before they die, so that no connection is closed."""
+    services = services_on(host)
+    for service in services:
+        hosts.disconnect(service)
+    hosts.stop_hard(*services)
+    time.sleep(lasting_s)
+    for service in services:
+        hosts.connect(service)
+    hosts.start(*services)
+
+
+def _stall(hosts: Hosts, stalled: tuple[int, ...], lasting_s: float) -> None:
+    with ExitStack() as undo:
+        for host in stalled:
+            undo.enter_context(hosts.disks[host].frozen(lasting_s + COMMAND_S_MAX))
+        time.sleep(lasting_s)
+
+
+def _drop(hosts: Hosts, host: int, others: list[int], share: float, lasting_s: float) -> None:
+    with hosts.dropping(host, others, share):
+        time.sleep(lasting_s)
+
+
+def _starve(hosts: Hosts, host: int, lasting_s: float) -> None:
+    hosts.limit_cpu(f"nats-{host}", 0.01)
+    time.sleep(lasting_s)
+    hosts.limit_cpu(f"nats-{host}", 1)
+
+
+def _saturate(hosts: Hosts, _: int, lasting_s: float) -> None:
+    ends_s = time.monotonic() + lasting_s
+    with ThreadPoolExecutor(_BATCH_CLIENTS) as pool:
+        clients = [pool.submit(_send_batches, hosts.port, ends_s) for _ in range(_BATCH_CLIENTS)]
+    assert all(client.result() for client in clients), "a client got no batch through"
+
+
+def _send_batches(port: int, ends_s: float) -> int:
+    """Send batches back to back, and return how many were decided."""
+    transfers = [
+        {
+            "from_account_id": payer,
+            "to_account_id": payee,
+            "amount": "0.01",
+            "currency": "USD",
+            "transaction_id": f"BATCH-{number}",
+        }
+        for number in range(_BATCH_PAIRS)
+        for payer, payee in (BATCH_ACCOUNTS, BATCH_ACCOUNTS[::-1])
+    ]
+    template = json.dumps({"transfers": transfers})
+    decided = 0
+    while time.monotonic() < ends_s:
+        body = template.replace("BATCH", secrets.token_hex(6))
+        connection = HTTPConnection("127.0.0.1", port, timeout=COMMAND_S_MAX)
+        with closing(connection), suppress(OSError, HTTPException):
+            headers = {"Content-Type": "application/json"}
+            connection.request("POST", "/wallet/transfers", body, headers)
+            response = connection.getresponse()
+            response.read()
+            decided += response.status == 200
+    return decided
+
+
+FAULTS: Final[dict[str, Callable[[Hosts, int, float], None]]] = {
+    "control": lambda _hosts, _host, s: time.sleep(s),
+    "kill-services": lambda hosts, host, s: _kill(hosts, services_on(host)[1:], s),
+    "pause-services": _pause_services,
+    "roll-services": lambda hosts, host, _: hosts.replace(*services_on(host)[1:]),
+    "kill-nats": lambda hosts, host, s: _kill(hosts, [f"nats-{host}"], s),
+    "power-loss": _lose_power,
+    "roll-nats": lambda hosts, _host, _s: hosts.replace(*NATS),
+    "stall-disk": lambda hosts, host, s: _stall(hosts, (host,), s),
+    "isolate": lambda hosts, host, s: _drop(hosts, host, _others(host), 1, s),
+    "cut-link": lambda hosts, host, s: _drop(hosts, host, _others(host)[:1], 1, s),
+    "packet-loss": lambda hosts, host, s: _drop(hosts, host, _others(host), 0.2, s),
+    "starve-nats": _starve,
+    "stall-all-disks": lambda hosts, _, s: _stall(hosts, HOSTS, s),
+    "saturate": _saturate,
+}
+"""By name. The services are a host's writer, reader and proxy, all at once."""
+
+MAY_TAKE_OUT: Final = frozenset({"stall-disk", "cut-link", "packet-loss", "starve-nats"})
+"""During any other fault, no watchdog may take its server out."""

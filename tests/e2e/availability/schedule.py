@@ -1,0 +1,69 @@
+"""An open-loop load: requests are due at fixed times, however long the earlier ones take."""
+
+import asyncio
+import time
+from dataclasses import dataclass, field
+from random import Random
+from typing import Final
+
+import aiohttp
+
+from tests.e2e.clients.load import PacedBank
+from tests.system.bank import ACCOUNTS, RETRY_S
+from tests.system.market import send_until_decided
+
+RATE: Final = 40
+"""Requests per second."""
+GOOD_S: Final = 1.0
+"""A request is bad unless it has a definite response this long after it was due."""
+
+
+@dataclass
+class ScheduledBank(PacedBank):
+    """Clients that retry every request until its response is definite."""
+
+    waits_s: dict[int, float] = field(default_factory=dict)
+    """By the number of each finished request of the current load, how long it took."""
+
+    @property
+    def bad_seconds(self) -> list[int]:
+        """The seconds of the current load in which a bad request was due."""
+        return sorted({number // RATE for number, s in self.waits_s.items() if s > GOOD_S})
+
+    async def run_schedule(self, session: aiohttp.ClientSession) -> None:
+        """Send requests until `is_over`, and wait for their responses."""
+        self.waits_s = {}
+        began_s = time.monotonic()
+        others = (self._pay, self._list_entries, self._pay, self._list_entries, self._purchase)
+        mix = [kind for other in others for kind in (self._read_balance, other)]
+
+        async def send(number: int, due_s: float) -> None:
+            await mix[number % len(mix)](session, f"{self.prefix}-{number}")
+            self.waits_s[number] = time.monotonic() - due_s
+
+        async with asyncio.TaskGroup() as requests:
+            number = 0
+            while not self.is_over:
+                due_s = began_s + number / RATE
+                await asyncio.sleep(due_s - time.monotonic())
+                requests.create_task(send(number, due_s))
+                number += 1
+
+    async def _read_balance(self, session: aiohttp.ClientSession, name: str) -> None:
+        account = Random(name).choice(ACCOUNTS)
+        while True:
+            demanded = self.known.get(self.partitions.get(account, -1), 0)
+            if await self._read(session, account, demanded):
+                return
+            await asyncio.sleep(RETRY_S)
+
+    async def _list_entries(self, session: aiohttp.ClientSession, name: str) -> None:
+        path = f"accounts/{Random(name).choice(ACCOUNTS)}/entries?limit=20"
+        status, page = await send_until_decided(session, self.url, "GET", path)
+        assert status == 200, page
+
+    async def _purchase(self, session: aiohttp.ClientSession, name: str) -> None:
+        await self.market.purchase(session, name, Random(name))
+
+    async def _pay(self, session: aiohttp.ClientSession, name: str) -> None:
+        await self.make_transfer(session, name, "choreography", Random(name))
