@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import subprocess
 import sys
 from asyncio.subprocess import PIPE, Process
 from base64 import b64encode
@@ -19,6 +20,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from standardwebhooks import Webhook
 
 from contracts.messages.feed import Position
+from ewallet.cli.events.cursor import open_cursor
 from ewallet.cli.events.delivery import (
     BACKOFF_S_FIRST,
     BACKOFF_S_MAX,
@@ -28,6 +30,7 @@ from ewallet.cli.events.delivery import (
     retry_delay_s,
 )
 from ewallet.cli.events.lag import LAG_METRIC, Lag
+from ewallet.cli.events.progress import Progress
 from ewallet.cli.events.webhooks import PAGE_EVENTS, SECRET_VARIABLE
 from ewallet.cli.main import main
 from proxy.requests.feed_cursor import FeedCursor
@@ -71,6 +74,14 @@ class Scene:
         if status is not None:
             response.set_result(status)
         return event
+
+    async def stop_during_next(self, process: Process) -> None:
+        """Send SIGTERM while the next webhook is in flight, and accept that afterwards."""
+        *_, response = await self._requests.get()
+        process.terminate()
+        assert process.stderr is not None
+        await process.stderr.readuntil(b"Stopping")
+        response.set_result(204)
 
     @asynccontextmanager
     async def command(self, *options: str, **variables: str) -> AsyncIterator[Process]:
@@ -296,3 +307,64 @@ def test_delays_double_up_to_a_limit_with_jitter_and_honour_retry_after() -> Non
         assert len(delays) > 1
         assert all(longest_s / 2 <= delay <= longest_s for delay in delays)
     assert (retry_delay_s(1, "120"), retry_delay_s(1, 400 * "9")) == (120, 3_600)
+
+
+@pytest.mark.slow
+async def test_a_stop_in_the_middle_of_a_page_repeats_nothing(scene: Scene) -> None:
+    for number in range(3):
+        await scene.wallet.transfer(f"t{number}", "1.00")
+    events = (await scene.wallet.get("/wallet/events"))["body"]["events"]
+    async with scene.command("--from-start") as process:
+        await scene.receive()
+        await scene.stop_during_next(process)
+        code, log = await ending(process)
+    assert (code, "after delivering 2 events" in log) == (0, True)
+    async with scene.command("--from-start") as process:
+        assert [await scene.receive(), await scene.receive(410)] == events[2:4]
+        await ending(process)
+    async with scene.command("--from-start"):
+        assert [await scene.receive(), await scene.receive()] == events[3:]
+
+
+def test_a_delivered_event_is_remembered_until_a_cursor_covers_it(tmp_path: Path) -> None:
+    """With several partitions, it may come in a later page after the restart."""
+    path = tmp_path / "cursor"
+
+    def restarted() -> Progress:
+        with open_cursor(path, from_start=True) as stored:
+            return Progress(stored, path)
+
+    def page(cursor: str, event_id: str) -> Any:
+        return {"cursor": cursor, "events": [{"id": event_id}]}
+
+    progress = restarted()
+    progress.delivered_ids |= {"evt_0", "evt_1"}
+    progress.save()
+    restarted().finish(page("first", "evt_0"))
+    assert restarted().delivered_ids == {"evt_1"}
+    path.write_text("older")
+    assert not restarted().delivered_ids, "an operator who goes back wants all events"
+    path.write_text("first")
+    restarted().finish(page("second", "evt_1"))
+    assert not list(tmp_path.glob("*.delivered"))
+
+
+@pytest.mark.slow
+async def test_follow_finishes_its_page_and_stores_the_cursor_after_sigterm(scene: Scene) -> None:
+    """The page is larger than the pipe, so the signal arrives while it is printed."""
+    content = {"from_account_id": "issuer", "to_account_id": "ann", "currency": "USD"}
+    batch = [{**content, "amount": "1", "transaction_id": f"{n:064}"} for n in range(498)]
+    await scene.wallet.client.post("/wallet/transfers", json=batch)
+    page = (await scene.wallet.get("/wallet/events?limit=500"))["body"]
+
+    def printed() -> bytes:
+        words = ("follow", "--from-start", f"--cursor-file={scene.cursor_file}")
+        command = (sys.executable, "-m", "ewallet", *words, f"--url={scene.wallet.url}")
+        with subprocess.Popen(command, env=environment(), stdout=PIPE) as process:
+            assert process.stdout is not None
+            first = process.stdout.readline()
+            process.terminate()
+            return first + process.stdout.read()
+
+    assert (await asyncio.to_thread(printed)).count(b"\n") == len(page["events"])
+    assert scene.cursor_file.read_text().strip() == page["cursor"]

@@ -1,7 +1,9 @@
 """`ewallet follow`: the event feed as JSON Lines."""
 
+import signal
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 
 import click
@@ -35,8 +37,9 @@ def follow(wallet: Wallet, *, from_start: bool, cursor_file: Path | None, until_
     async def print_pages(client: AsyncWalletClient) -> None:
         try:
             async for page in client.follow(stored.cursor):
-                _print(page["events"], is_durable=cursor_file is not None)
-                stored.advance(page["cursor"])
+                with _sigterm_deferred() if cursor_file else nullcontext():
+                    _print(page["events"], is_durable=cursor_file is not None)
+                    stored.advance(page["cursor"])
                 if until_now and not page["has_more"]:
                     return
         except RejectedError as error:
@@ -48,6 +51,26 @@ def follow(wallet: Wallet, *, from_start: bool, cursor_file: Path | None, until_
         open_cursor(cursor_file, from_start=from_start) as stored,
     ):
         wallet.request(print_pages)
+
+
+@contextmanager
+def _sigterm_deferred() -> Iterator[None]:
+    """Defer the first SIGTERM to the end of the block, as asyncio does with the first SIGINT."""
+    is_received = False
+
+    def defer(*_: object) -> None:
+        nonlocal is_received
+        is_received = True
+        signal.signal(signal.SIGTERM, previous)
+
+    previous = signal.getsignal(signal.SIGTERM)
+    signal.signal(signal.SIGTERM, defer)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+        if is_received:
+            signal.raise_signal(signal.SIGTERM)
 
 
 def _print(events: list[Event], *, is_durable: bool) -> None:

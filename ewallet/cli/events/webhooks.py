@@ -17,12 +17,12 @@ import click
 from ewallet.cli.events.cursor import (
     CURSOR_FILE_TYPE,
     FROM_START,
-    StoredCursor,
     UnrecoverableExit,
     open_cursor,
 )
 from ewallet.cli.events.delivery import EndpointGoneError, Receiver, new_session, parse_secrets
 from ewallet.cli.events.lag import Lag, serve_lag
+from ewallet.cli.events.progress import Progress
 from ewallet.cli.requests import Wallet, connection_options
 from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError
 from ewallet_client._connection import forward_proxy, public_url
@@ -37,7 +37,7 @@ PAGE_EVENTS: Final = 100
 """Events per stored cursor, and so the most that are delivered again after a crash."""
 
 _SHUTDOWN_S: Final = 5.0
-"""How long a shutdown waits for the rest of a page to be delivered."""
+"""How long a shutdown waits for the event in flight."""
 
 _EVENT_ID: Final = re.compile(r"evt_\w+")
 
@@ -122,7 +122,8 @@ def webhooks(
         async with new_session(wallet.options["timeout_s"], proxy) as session:
             _log.info("Delivering events to %s, with the cursor in %s", target, cursor_file)
             receiver = Receiver(session, receiver_url, keys)
-            await _Relay(client, receiver, stored, lag, types=types, skipped=skipped).run()
+            progress = Progress(stored, cursor_file)
+            await _Relay(client, receiver, progress, lag, types=types, skipped=skipped).run()
 
     lag = Lag(time.time())
     with (
@@ -153,7 +154,7 @@ class _Relay:
         self,
         client: AsyncWalletClient,
         receiver: Receiver,
-        stored: StoredCursor,
+        progress: Progress,
         lag: Lag,
         *,
         types: Collection[str],
@@ -161,50 +162,58 @@ class _Relay:
     ) -> None:
         self._client = client
         self._receiver = receiver
-        self._stored = stored
+        self._progress = progress
         self._lag = lag
         self._types = types
         self._skipped = skipped
-        self._page = asyncio.Lock()
-        """Held while a page is delivered."""
+        self._in_flight = asyncio.Lock()
+        """Held while an event is delivered."""
         self._delivered = 0
 
     async def run(self) -> None:
-        """Relay until SIGTERM or SIGINT, and then finish the page. Raise what ends it earlier."""
+        """Relay until SIGTERM or SIGINT, and then finish the event. Raise what ends it earlier."""
         stop = asyncio.Event()
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
         relay = asyncio.create_task(self._relay())
         await first_of(asyncio.wait([relay]), stop.wait())
+        _log.info("Stopping")
         try:
-            await asyncio.wait_for(self._page.acquire(), _SHUTDOWN_S)
+            await asyncio.wait_for(self._in_flight.acquire(), _SHUTDOWN_S)
         except TimeoutError:
-            _log.warning("A page is unfinished. Its events will be sent again at the next start")
+            _log.warning("An event is still undelivered. It will be sent again at the next start")
         relay.cancel()
-        with suppress(asyncio.CancelledError):
-            await relay
+        try:
+            with suppress(asyncio.CancelledError):
+                await relay
+        finally:
+            self._progress.save()
         _log.info("Stopped after delivering %d events", self._delivered)
 
     async def _relay(self) -> None:
+        stored = self._progress.stored
         while True:
             try:
-                async for page in self._client.follow(self._stored.cursor, limit=PAGE_EVENTS):
-                    async with self._page:
-                        await self._deliver(page["events"])
-                        self._stored.advance(page["cursor"])
+                async for page in self._client.follow(stored.cursor, limit=PAGE_EVENTS):
+                    await self._deliver(page["events"])
+                    self._progress.finish(page)
                     self._lag.note_page(time.time(), has_more=page["has_more"])
             except UnavailableError as error:
                 self._lag.note_outage()
                 _log.warning("The feed can't be read, still trying: %s", error)
             except RejectedError as error:
-                self._stored.check(error)
+                stored.check(error)
                 raise
 
     async def _deliver(self, events: list[Event]) -> None:
         for event in events:
+            if event["id"] in self._progress.delivered_ids:
+                continue
             self._lag.note_event(event["at"])
             if event["id"] in self._skipped:
                 _log.warning("%s (%s) is skipped, as --skip asks", event["id"], event["type"])
             elif not self._types or event["type"] in self._types:
-                await self._receiver.deliver(event)
+                async with self._in_flight:
+                    await self._receiver.deliver(event)
+                self._progress.delivered_ids.add(event["id"])
                 self._delivered += 1
