@@ -15,6 +15,7 @@ from infra.runtime.coalescer import Coalescer
 from infra.runtime.connection import connect
 from infra.runtime.logs import name_process
 from infra.runtime.monitor import Monitor, announce_damage
+from infra.runtime.ownership import check_owner
 from infra.runtime.process import raise_open_file_limit, run_until, signal_ready, unless_stopped
 from infra.runtime.quarantine import Quarantine
 from infra.runtime.settings import JournalSettings, read_settings
@@ -38,6 +39,7 @@ _HOPS: Final = ("project",)
 async def serve(stop: asyncio.Event) -> None:
     """Run a reader, configured from the environment, until `stop` is set."""
     settings = read_settings(JournalSettings, os.environ)
+    check_owner(settings.data_dir)
     raise_open_file_limit(FILES_MAX * len(settings.served))
     name_process(_process_name())
     broker = await unless_stopped(stop, connect(settings, name=_process_name(), role=ROLE))

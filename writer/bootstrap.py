@@ -36,6 +36,7 @@ from infra.runtime.connection import connect
 from infra.runtime.logs import name_process
 from infra.runtime.memory import memory_percent
 from infra.runtime.monitor import announce_damage
+from infra.runtime.ownership import check_owner
 from infra.runtime.process import (
     raise_open_file_limit,
     retry_until_success,
@@ -102,6 +103,7 @@ class Writers(Struct, frozen=True):
 async def serve(stop: asyncio.Event) -> None:
     """Run a writer, configured from the environment, until `stop` is set."""
     settings = read_writer_settings(os.environ)
+    check_owner(settings.data_dir)
     led = with_coordinator(settings.served)
     raise_open_file_limit(FILES_MAX * len(led))
     writer_id = f"writer-{secrets.token_hex(6)}"

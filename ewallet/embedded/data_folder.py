@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from contracts.subjects import JOURNAL_STREAM_PREFIX
+from infra.runtime.ownership import SERVICE_FOLDERS, check_owner
 from infra.runtime.process import FatalError
 from infra.storage.checked_file import make_folder, new_file, sync_folder
 
@@ -68,6 +69,7 @@ def _journal_count(store: Path) -> int:
 def open_data_folder(path: Path) -> DataFolder:
     """Return the data folder at `path`, creating it if needed. Raise FatalError on failure."""
     root = path.expanduser().absolute()
+    check_owner(root, [DataFolder(root).store.name, *SERVICE_FOLDERS])
     try:
         make_folder(root / "logs", PRIVATE_FOLDER)
         root.chmod(PRIVATE_FOLDER)

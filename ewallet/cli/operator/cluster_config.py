@@ -9,6 +9,7 @@ Existing passwords are kept, so the command can run before every start. Give eac
 only its own subfolder.
 """
 
+import os
 import secrets
 from collections.abc import Mapping
 from pathlib import Path
@@ -18,7 +19,7 @@ import click
 
 from contracts.limits import PARTITION_COUNT_MAX
 from ewallet.cli.options import ARCHIVE, setting
-from ewallet.embedded.data_folder import PRIVATE_FOLDER, write_private
+from ewallet.embedded.data_folder import PRIVATE_FOLDER, new_private_file
 from ewallet.nats.configuration import render_cluster
 from ewallet.nats.permissions import Role, permissions_of_roles
 from infra.storage.checked_file import make_folder
@@ -108,16 +109,25 @@ def write_files(
         permissions=permissions_of_roles(partitions, may_truncate=may_truncate),
         tls_files=tls,
     )
-    write_private(directory / "nats" / "nats-server.conf", text)
+    _write(directory / "nats" / "nats-server.conf", text)
     for server in servers:
         # Without a name in the file, nats-server would not reload its configuration on SIGHUP.
         named = f'server_name: "{server}"\ninclude "nats-server.conf"\n'
-        write_private(directory / "nats" / f"{server}.conf", named)
+        _write(directory / "nats" / f"{server}.conf", named)
 
 
 def _password(path: Path) -> str:
     """Return the password in a file, which is created if needed."""
     make_folder(path.parent, PRIVATE_FOLDER)
     if not path.exists():
-        write_private(path, secrets.token_hex(_PASSWORD_BYTES))
+        _write(path, secrets.token_hex(_PASSWORD_BYTES))
     return path.read_text(encoding="utf-8").removesuffix("\n")  # as the services read it
+
+
+def _write(path: Path, text: str) -> None:
+    """Write a private file. As root, keep its owner, or give a new one to its folder's owner."""
+    before = (path if path.exists() else path.parent).stat()
+    with new_private_file(path) as file:
+        if os.geteuid() == 0 and before.st_uid != 0:
+            os.fchown(file.fileno(), before.st_uid, before.st_gid)
+        file.write(text.encode())

@@ -79,6 +79,10 @@ def environment_of(role: Role, options: Mapping[str, Any]) -> dict[str, str]:
     try:
         text = folder.nats_configuration.read_text(encoding="utf-8")
         nats_url, monitor_url = read_urls(text, role)
+    except PermissionError as error:
+        raise click.UsageError(
+            f"{folder.nats_configuration} can't be read. Run this command as the owner of {root}."
+        ) from error
     except (OSError, ValueError, KeyError) as error:
         raise click.UsageError(
             f"No NATS servers are named, and no embedded wallet runs on {root}: set"

@@ -18,6 +18,7 @@ import msgspec
 from contracts.money import ISO_DECIMALS
 from ewallet.cli.escaping import csv_cell, escape_text, json_line
 from ewallet.cli.operator.connection import (
+    exit_fatal,
     marks_folder,
     nats_options,
     read_as_reader,
@@ -28,7 +29,9 @@ from ewallet.cli.operator.history import shown_progress
 from ewallet.cli.options import setting
 from ewallet.cli.tables import render_table
 from ewallet.embedded.data_folder import new_private_file
+from infra.runtime.ownership import SERVICE_FOLDERS, check_owner
 from infra.runtime.packages import install_command
+from infra.runtime.process import FatalError
 
 _EXPLAIN_COLUMNS: Final = ("explain_key", "explain_value")
 
@@ -74,6 +77,11 @@ def sql(
             + install_command("duckdb", "pyarrow")
         ) from missing
     path = database or servers["data_dir"] / "sql.duckdb"
+    if path.parent.resolve() == servers["data_dir"].resolve():
+        try:
+            check_owner(path.parent, [path.name, *SERVICE_FOLDERS])
+        except FatalError as error:
+            exit_fatal(f"{error}\nOr keep the tables outside the data folder, with --database.")
     partition_count = reader_settings(servers).partition_count
     if output is not None and output.resolve() == path.resolve():
         raise click.UsageError("--output must not be the database file.")

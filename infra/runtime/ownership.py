@@ -1,0 +1,54 @@
+"""The check that keeps a data folder usable by its owner. It precedes every write to the folder."""
+
+import os
+import pwd
+import shlex
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from infra.runtime.process import FatalError
+
+SERVICE_FOLDERS: Final = ("history", "high-water-marks")
+"""What writers and readers keep in a data folder."""
+
+_ROOT: Final = 0
+
+
+def check_owner(folder: Path, names: Iterable[str] = SERVICE_FOLDERS) -> None:
+    """Raise FatalError if this process would lock a folder's owner out, or is locked out itself.
+
+    The entries in `names` show who the owner is, because a mounted volume often belongs to someone
+    else. Without any, the folder itself does. Users other than root may share a folder through its
+    permissions, as with Kubernetes' `fsGroup`.
+    """
+    user = os.geteuid()
+    folder = folder.absolute()
+    owners = _owners(folder / name for name in names) or _owners([folder])
+    for path, owner in owners.items():
+        if owner == user:
+            continue
+        if user == _ROOT:
+            obstacle = "who could not use the files that root would write"
+        elif not os.access(path, os.R_OK | os.W_OK, effective_ids=True):
+            obstacle = f"and {_name(user)} may not use it"
+        else:
+            continue
+        raise FatalError(
+            f"{path} belongs to the user {_name(owner)}, {obstacle}. Nothing was changed. Run this"
+            f" command as {_name(owner)}. If the wallet is meant to run as {_name(user)}, change"
+            f" the owner instead: chown -R {_name(user)} {shlex.quote(str(folder))}"
+        )
+
+
+def _owners(paths: Iterable[Path]) -> dict[Path, int]:
+    """Return the user id of each path that exists and that this process may see."""
+    visible = [path for path in paths if os.access(path, os.F_OK, effective_ids=True)]
+    return {path: path.stat().st_uid for path in visible}
+
+
+def _name(user: int) -> str:
+    try:
+        return pwd.getpwuid(user).pw_name
+    except KeyError:  # such as a container's user
+        return str(user)
