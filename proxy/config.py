@@ -149,7 +149,11 @@ class TokenSettings:
 class ProxySettings(ServiceSettings):
     """Settings of a proxy process."""
 
-    host: str = setting("EWALLET_HTTP_HOST", "Address to listen on.", default="127.0.0.1")
+    host: str = setting(
+        "EWALLET_HTTP_HOST",
+        "Address to listen on. `::` is all IPv6 and IPv4 addresses.",
+        default="127.0.0.1",
+    )
     port: int = setting(
         "EWALLET_HTTP_PORT", "Port to listen on.", number(1, _PORT_MAX), default=8080
     )

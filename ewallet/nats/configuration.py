@@ -91,9 +91,11 @@ def render_cluster(
     """
     tls = {"tls": dict(tls_files)} if tls_files else {}
     credentials = f"{_ROUTE_USER}:{quote(route_password, safe='')}"
-    routes = [f"nats-route://{credentials}@{server}:{ROUTE_PORT}" for server in servers]
+    hosts = [f"[{server.strip('[]')}]" if ":" in server else server for server in servers]
+    routes = [f"nats-route://{credentials}@{host}:{ROUTE_PORT}" for host in hosts]
     return _text(
         {
+            # In Go, 0.0.0.0 includes all IPv6 addresses.
             "listen": f"0.0.0.0:{CLIENT_PORT}",
             "http": f"0.0.0.0:{MONITOR_PORT}",
             **tls,

@@ -144,11 +144,20 @@ async def listen(
 ) -> OpenPort:
     """Listen on a port that several processes can share (SO_REUSEPORT); 0 picks a free one.
 
-    Serve HTTPS if a certificate is given.
+    Serve HTTPS if a certificate is given. The host `::` stands for all IPv6 and IPv4 addresses.
     """
     loop = asyncio.get_running_loop()
     handshakes = None if certificate is None else Handshakes(server, certificate)
-    listening = await loop.create_server(
-        handshakes or server, host, port, reuse_port=True, backlog=_BACKLOG
-    )
+    accept = handshakes or server
+    if host == "::":  # the loop's own socket would serve only IPv6
+        listening = await loop.create_server(accept, sock=_on_all_addresses(port), backlog=_BACKLOG)
+    else:
+        listening = await loop.create_server(accept, host, port, reuse_port=True, backlog=_BACKLOG)
     return OpenPort(server, listening, handshakes)
+
+
+def _on_all_addresses(port: int) -> socket.socket:
+    """Return a dual-stack socket, or an IPv4 socket if the kernel has no IPv6."""
+    has_ipv6 = socket.has_dualstack_ipv6()
+    family = socket.AF_INET6 if has_ipv6 else socket.AF_INET
+    return socket.create_server(("", port), family=family, reuse_port=True, dualstack_ipv6=has_ipv6)

@@ -109,6 +109,6 @@ def request_fields(request: web.BaseRequest, route: str | None) -> dict[str, Any
     return {
         "method": request.method,
         "route": route,
-        "peer": request.remote,
+        "peer": request.remote and request.remote.removeprefix("::ffff:"),  # IPv4 on dual stack
         "forwarded_for": forwarded if _ADDRESSES.fullmatch(forwarded) else None,
     }

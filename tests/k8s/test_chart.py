@@ -27,6 +27,7 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
             "tls": {"existingSecret": "https"},
             "extraEnv": [{"name": "EWALLET_RATE", "value": "1000"}],
         },
+        "service": {"ipFamilyPolicy": "PreferDualStack"},
         "ingress": {"enabled": True, "className": "x", "host": "wallet.example", "tlsSecret": "x"},
         "writer": {"nodeSelector": {"disk": "ssd"}, "tolerations": [{"operator": "Exists"}]},
         "nats": {
@@ -210,6 +211,12 @@ def test_authentication_is_on_by_default() -> None:
 def test_without_authentication_proxies_accept_the_name_of_their_service() -> None:
     settings = environment(pods("trial")["wallet-proxy"]) | {"EWALLET_NATS_PASSWORD_FILE": ""}
     assert "wallet" in read_proxy_settings(settings).hosts
+
+
+def test_proxies_listen_on_both_families_and_the_service_can_have_both() -> None:
+    assert environment(pods("default")["wallet-proxy"])["EWALLET_HTTP_HOST"] == "::"
+    services = {each["metadata"]["name"]: each for each in of_kind("everything", "Service")}
+    assert services["wallet"]["spec"]["ipFamilyPolicy"] == "PreferDualStack"
 
 
 def test_every_variable_is_a_setting() -> None:

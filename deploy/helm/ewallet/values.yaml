@@ -46,6 +46,7 @@ passwords:
 
 proxy:
   replicas: 3
+  listenAddress: "::" # IPv6 and IPv4; an image before 1.2 needs 0.0.0.0 for IPv4
   # How long a stopping proxy keeps serving while clients move to the others. It must exceed the
   # time that your load balancer takes to stop sending new connections to a terminating pod.
   drainSeconds: 10
@@ -61,6 +62,7 @@ proxy:
 
 service:
   type: ClusterIP
+  ipFamilyPolicy: "" # PreferDualStack adds an address of a dual-stack cluster's second family
   port: 8080
   annotations: {}
 

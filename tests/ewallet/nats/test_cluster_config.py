@@ -98,3 +98,9 @@ def test_a_folder_that_cannot_be_written_is_named(tmp_path: Path) -> None:
     result = write(tmp_path)
     assert result.exit_code == 1
     assert "can't be written as it is" in result.output
+
+
+def test_servers_may_be_ipv6_addresses(tmp_path: Path) -> None:
+    assert write(tmp_path, "--servers=fd00::1,[fd00::2],c").exit_code == 0
+    addresses = [each.partition("@")[2] for each in configuration(tmp_path)["cluster"]["routes"]]
+    assert addresses == ["[fd00::1]:6222", "[fd00::2]:6222", "c:6222"]

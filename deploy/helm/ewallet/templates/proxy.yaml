@@ -1,6 +1,6 @@
 {{- $name := include "ewallet.name" . }}
 {{- $tls := .Values.proxy.tls.existingSecret }}
-{{- $env := dict "EWALLET_HTTP_HOST" "0.0.0.0" "EWALLET_HTTP_DRAIN_S" (int .Values.proxy.drainSeconds) }}
+{{- $env := dict "EWALLET_HTTP_HOST" (.Values.proxy.listenAddress | default "::") "EWALLET_HTTP_DRAIN_S" (int .Values.proxy.drainSeconds) }}
 {{- if $tls }}
   {{- $env = merge $env (dict "EWALLET_TLS_CERT" "/secrets/https/tls.crt" "EWALLET_TLS_KEY" "/secrets/https/tls.key") }}
 {{- end }}
@@ -78,6 +78,9 @@ metadata:
   annotations: {{ toJson .Values.service.annotations }}
 spec:
   type: {{ .Values.service.type }}
+  {{- with .Values.service.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+  {{- end }}
   selector:
     {{- include "ewallet.selector" $part | nindent 4 }}
   ports:
