@@ -544,3 +544,23 @@ async def test_opening_accounts_is_not_reported_as_rejected_after_some_were_open
             await client.open_accounts([{}] * 4_001)
         with pytest.raises(RejectedError):
             await client.open_accounts([{}])
+
+
+async def test_dividing_a_batch_does_not_hide_that_it_may_have_been_paid(wallet: Wallet) -> None:
+    wallet.script = [(CUT, {}), (413, {}), (401, UNKNOWN_CLIENT)]
+    async with AsyncWalletClient(wallet.url) as client:
+        with pytest.raises(UnknownOutcomeError):
+            await anext(client.transfer_batch([{"transaction_id": name} for name in "ab"]))
+    assert [len(body) for _, _, body in wallet.requests] == [2, 2, 1]
+
+
+async def test_no_part_of_a_divided_batch_overtakes_a_pending_transfer(wallet: Wallet) -> None:
+    """The 401 ends the retries of the first half. The second half is divided again."""
+    pending, completed = {"status": "pending"}, {"status": "completed"}
+    wallet.script = [(413, {}), (200, 3 * [pending]), (401, {}), (413, {}), (200, 2 * [completed])]
+    routes = ["ab", "ab", "ab", "cd", "ef", "bc"]
+    transfers = [{"from_account_id": each[0], "to_account_id": each[1]} for each in routes]
+    async with AsyncWalletClient(wallet.url) as client:
+        statuses = [each["status"] async for each in client.transfer_batch(transfers)]
+    assert statuses == [*3 * ["pending"], "completed", "completed", "pending"]
+    assert wallet.requests[-1][2] == transfers[3:5]

@@ -1,6 +1,6 @@
 /** Sending any number of transfers or openings in batches, each until its items have outcomes. */
 
-import { WalletError, invalidRequest } from "./errors.js";
+import { UnknownOutcomeError, WalletError, invalidRequest } from "./errors.js";
 import { withCheckedMetadata } from "./metadata.js";
 import { Backoff } from "./retries.js";
 import { parseJson } from "./transport.js";
@@ -26,6 +26,8 @@ type Outcome = Omit<TransferOutcome, "transaction_id">;
  * The wallet keeps the order only within a request, so no batch is sent while an earlier one has
  * pending items. Only the first request can throw. After it money may have moved, so a failure must
  * not hide the outcomes that are known: the other items stay pending, with the failure's code.
+ *
+ * A reverse proxy may limit request bodies, so each `413` halves the size of the batches.
  */
 export async function sendBatches<Item extends { metadata?: unknown }, Result extends Outcome>(
   transport: Transport,
@@ -36,23 +38,40 @@ export async function sendBatches<Item extends { metadata?: unknown }, Result ex
   const rows = Array.from(items, (item) => {
     return { item: withCheckedMetadata(item), outcome: pending(item) };
   });
-  const size = rows.some((row) => row.item.metadata) ? BATCH_ITEMS_MAX / 2 : BATCH_ITEMS_MAX;
+  let size = rows.some((row) => row.item.metadata) ? BATCH_ITEMS_MAX / 2 : BATCH_ITEMS_MAX;
   let isFirst = true;
+  /** Set if a batch may have reached the wallet before its retry got a `413`. */
+  let doubt: UnknownOutcomeError | undefined;
+
+  /** Send rows until the deadline, and return whether all have outcomes. */
+  async function settle(open: typeof rows): Promise<boolean> {
+    const backoff = new Backoff(transport.timeoutMs, RATE_LIMIT_WAITS_MAX);
+    do {
+      const body = open.map((row) => row.item);
+      const outcomes = await transport.write({ ...write, body }, listOf<Result>(body), backoff);
+      isFirst = false;
+      open.forEach((row, index) => (row.outcome = outcomes[index]!));
+      open = open.filter(isPending);
+    } while (open.length > 0 && (await backoff.wait(write.options.signal)));
+    return open.length === 0;
+  }
+
   try {
-    for (let start = 0; start < rows.length; start += size) {
-      const backoff = new Backoff(transport.timeoutMs, RATE_LIMIT_WAITS_MAX);
-      let open = rows.slice(start, start + size);
-      do {
-        const body = open.map((row) => row.item);
-        const outcomes = await transport.write({ ...write, body }, listOf<Result>(body), backoff);
-        isFirst = false;
-        open.forEach((row, index) => (row.outcome = outcomes[index]!));
-        open = open.filter((row) => row.outcome.status === "pending");
-      } while (open.length > 0 && (await backoff.wait(write.options.signal)));
-      if (open.length > 0) break;
+    let start = 0;
+    while (start < rows.length) {
+      const batch = rows.slice(start, start + size).filter(isPending);
+      try {
+        if (batch.length > 0 && !(await settle(batch))) break;
+        start += size;
+      } catch (error) {
+        const isTooLarge = error instanceof WalletError && error.status === 413;
+        if (!isTooLarge || batch.length === 1) throw error;
+        if (error instanceof UnknownOutcomeError) doubt = error;
+        size = Math.ceil(batch.length / 2);
+      }
     }
   } catch (error) {
-    if (isFirst) throw error;
+    if (isFirst) throw doubt ?? error;
     const why =
       error instanceof WalletError
         ? { code: error.code, detail: error.message }
@@ -60,6 +79,10 @@ export async function sendBatches<Item extends { metadata?: unknown }, Result ex
     for (const { outcome } of rows) if (outcome.status === "pending") Object.assign(outcome, why);
   }
   return rows.map((row) => row.outcome);
+}
+
+function isPending(row: { outcome: Outcome }): boolean {
+  return row.outcome.status === "pending";
 }
 
 /** Throw RejectedError if a transfer has terms that only a single one may have. */

@@ -20,6 +20,10 @@ const WAIT_S_MAX = 60;
 /** One word of printable ASCII, which a header carries unchanged. */
 const HEADER_VALUE = /^[!-~]+$/;
 
+const TOO_LARGE =
+  "The request is too large for a server in front of the wallet (HTTP status 413). Raise its" +
+  " limit, such as nginx's client_max_body_size";
+
 /** Returns the document in a successful response, or undefined if no wallet would have sent it. */
 export type Parser<T> = (text: string) => T | undefined;
 
@@ -242,6 +246,7 @@ function resultOf<T>(response: Response, text: string, parse: Parser<T>): Attemp
   let message = `The response (HTTP status ${status}) does not come from a wallet. Check the URL`;
   if (problem) message = describeProblem(problem);
   else if (status === 202) message = "The wallet has accepted the request, but not yet decided it";
+  else if (status === 413) message = TOO_LARGE;
   else if (status >= 400) message = `HTTP status ${status}, without a problem document`;
   const Kind = status >= 400 && !isRetryable(status) ? RejectedError : UnavailableError;
   const requestId = headers.get("X-Request-Id") ?? undefined;

@@ -12,10 +12,10 @@ from typing import Any, Final, Literal, Self
 import msgspec
 
 from ewallet_client._batch_sender import BatchSeries
-from ewallet_client._batch_split import Transfers, split
+from ewallet_client._batch_split import Transfers
 from ewallet_client._columns import METADATA_PREFIX
 from ewallet_client._feed import PAGE_EVENTS, Feed, read_events
-from ewallet_client._openings import NewAccounts, account_batches, open_batch
+from ewallet_client._openings import NewAccounts, OpeningSeries
 from ewallet_client._pages import async_items
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._transport import Transport, Write, document_with
@@ -68,7 +68,9 @@ _LAST_LINE_BYTES_MAX: Final = 256
 
 
 class AsyncWalletClient:
-    """An asyncio client for one wallet. Use it in `async with`, or call `close`.
+    """An asyncio client for one wallet. Use it in `async with`, or keep one for the process.
+
+    Any number of event loops may share it. Each has its own connections, which close with the loop.
 
     Writes other than `change_account` are retried with backoff until their outcome is known.
     `timeout_s` is the deadline for a query, and for a write with all its retries. `key` is an API
@@ -143,10 +145,10 @@ class AsyncWalletClient:
         `open_account`. Each is opened or rejected on its own, and `timeout_s` applies to each
         batch. After an error or a `pending` outcome, call this again with the same accounts.
         """
-        outcomes = list[AccountOutcome]()
-        for batch in account_batches(accounts):
-            outcomes += await open_batch(self._transport, batch, len(outcomes))
-        return outcomes
+        series = OpeningSeries()
+        for batch in series.batches(accounts):
+            await series.send(self._transport, batch)
+        return series.outcomes
 
     async def define_asset(self, code: str, decimals: int) -> AssetDefinition:
         """Define a custom asset such as "PTS", or confirm that it exists with these decimals."""
@@ -348,7 +350,7 @@ class AsyncWalletClient:
         async def outcomes() -> AsyncIterator[TransferOutcome]:
             warning.detach()
             series = BatchSeries(coordination)
-            for batch in split(transfers):
+            for batch in series.batches(transfers):
                 for outcome in await series.send(self._transport, batch):
                     yield outcome
 

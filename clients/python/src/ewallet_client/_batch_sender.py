@@ -1,9 +1,11 @@
 """Sending batches of transfers in order, each until its transfers have outcomes."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
+from ewallet_client._batch_size import BatchSizer
+from ewallet_client._batch_split import Transfers, split
 from ewallet_client._batches import JSON_TRANSFERS_MAX, Batch, json_batches
 from ewallet_client._retries import Backoff
 from ewallet_client._transport import Transport, Write
@@ -30,16 +32,22 @@ class BatchSeries:
 
     def __init__(self, coordination: str | None) -> None:
         self._coordination = coordination
+        self._sizer = BatchSizer()
         self._payers = set[str]()
         """The payers of transfers that stayed pending, and may still be decided at any time."""
         self._payees = set[str]()
 
+    def batches(self, transfers: Transfers) -> Iterator[Batch]:
+        """Yield the batches to `send`. Input is consumed lazily."""
+        return self._sizer.parts(split(transfers))
+
     async def send(self, transport: Transport, batch: Batch) -> list[TransferOutcome]:
-        """Return the outcomes of the next batch."""
+        """Return the outcomes of the next batch, or none if it will come again in smaller ones."""
         if self._payers:
-            outcomes = await self._send_independent(transport, batch)
+            request = self._send_independent(transport, batch)
         else:
-            outcomes = await _transfer_batch(transport, batch, self._coordination)
+            request = _transfer_batch(transport, batch, self._coordination)
+        outcomes = await self._sizer.attempt(batch, request)
         if indices := [index for index, each in enumerate(outcomes) if each["status"] == "pending"]:
             for transfer in batch.take(indices).rows():
                 self._add_pending(transfer)
@@ -47,11 +55,15 @@ class BatchSeries:
 
     async def _send_independent(self, transport: Transport, batch: Batch) -> list[TransferOutcome]:
         outcomes, indices = list[TransferOutcome](), []
+        # Copies, because the batch may come again in parts.
+        payers = self._payers.copy()
+        payees = self._payees.copy()
         for index, transfer in enumerate(batch.rows()):
             outcomes.append({"transaction_id": transfer.get("transaction_id"), "status": "pending"})
             payer, payee = _accounts_of(transfer)
-            if payer in self._payers or payer in self._payees or payee in self._payers:
-                self._add_pending(transfer)
+            if payer in payers or payer in payees or payee in payers:
+                payers.add(payer)
+                payees.add(payee)
             else:
                 indices.append(index)
         if indices:
@@ -121,7 +133,10 @@ async def _add_field_errors(
         return
     rows = batch.take(invalid).rows()
     probes = json_batches({**row, "amount": None, "amount_minor": None} for row in rows)
-    probed = [each for probe in probes for each in await _send(transport, probe, None)]
+    sizer = BatchSizer()
+    probed = list[TransferOutcome]()
+    for probe in sizer.parts(probes):
+        probed += await sizer.attempt(probe, _send(transport, probe, None))
     for index, row, checked in zip(invalid, rows, probed, strict=True):
         errors = [error for error in checked.get("errors", ()) if error["field"] != "amount"]
         if (row.get("amount_minor", 1) or 0) <= 0:

@@ -34,6 +34,9 @@ class Batch(Protocol):
 
     content_type: str
 
+    def __len__(self) -> int:
+        """Return the number of transfers."""
+
     def encode(self) -> bytes:
         """Return the request body."""
 
@@ -54,6 +57,9 @@ class JsonBatch:
 
     def __init__(self, transfers: Sequence[Mapping[str, object]]) -> None:
         self._transfers = transfers
+
+    def __len__(self) -> int:
+        return len(self._transfers)
 
     def encode(self) -> bytes:
         return msgspec.json.encode(self._transfers)

@@ -5,7 +5,8 @@ from contextlib import suppress
 from typing import Any
 
 from ewallet_client._batch_sender import RATE_LIMIT_WAITS_MAX
-from ewallet_client._batches import JsonBatch, json_batches
+from ewallet_client._batch_size import BatchSizer
+from ewallet_client._batches import Batch, json_batches
 from ewallet_client._retries import Backoff
 from ewallet_client._transport import Transport, Write, unknown_outcome
 from ewallet_client.errors import RejectedError, WalletError
@@ -14,24 +15,35 @@ from ewallet_client.types import AccountOutcome
 NewAccounts = Iterable[Mapping[str, object]]
 
 
-def account_batches(accounts: NewAccounts) -> Iterator[JsonBatch]:
-    """Yield the batches for a series of dicts, which is consumed lazily."""
-    return json_batches(iter(accounts))
+class OpeningSeries:
+    """Sends the batches of one call, and collects their outcomes."""
+
+    def __init__(self) -> None:
+        self._sizer = BatchSizer()
+        self.outcomes = list[AccountOutcome]()
+
+    def batches(self, accounts: NewAccounts) -> Iterator[Batch]:
+        """Yield the batches to `send`. Input is consumed lazily."""
+        return self._sizer.parts(json_batches(iter(accounts)))
+
+    async def send(self, transport: Transport, batch: Batch) -> None:
+        """Send the next batch."""
+        try:
+            self.outcomes += await self._sizer.attempt(batch, _open_batch(transport, batch))
+        except RejectedError as error:
+            if self.outcomes:  # RejectedError would claim that the call opened nothing
+                when = f" after {len(self.outcomes):,} accounts were sent"
+                raise unknown_outcome(when, error) from error
+            raise
 
 
-async def open_batch(transport: Transport, batch: JsonBatch, earlier: int) -> list[AccountOutcome]:
+async def _open_batch(transport: Transport, batch: Batch) -> list[AccountOutcome]:
     """Return the outcomes of a batch, retrying its pending accounts until the deadline.
 
     Only the first request can raise, so that a failed retry hides no outcome that is known.
-    `earlier` counts the accounts that the call has already sent.
     """
     backoff = Backoff(transport.timeout_s, extensions=RATE_LIMIT_WAITS_MAX)
-    try:
-        outcomes = await _send(transport, batch, backoff)
-    except RejectedError as error:
-        if earlier:  # RejectedError would claim that the call opened nothing
-            raise unknown_outcome(f" after {earlier:,} accounts were sent", error) from error
-        raise
+    outcomes = await _send(transport, batch, backoff)
     with suppress(WalletError):
         while pending := [at for at, each in enumerate(outcomes) if each["status"] == "pending"]:
             await backoff.wait()
@@ -43,7 +55,7 @@ async def open_batch(transport: Transport, batch: JsonBatch, earlier: int) -> li
     return outcomes
 
 
-async def _send(transport: Transport, batch: JsonBatch, backoff: Backoff) -> list[Any]:
+async def _send(transport: Transport, batch: Batch, backoff: Backoff) -> list[Any]:
     request = Write("POST", "/wallet/accounts", batch.encode())
     outcomes: list[Any] = await transport.write(request, batch.parse, backoff)
     return outcomes

@@ -20,9 +20,9 @@ from ewallet_client._async_client import (
 )
 from ewallet_client._background import background_loop, started_loop
 from ewallet_client._batch_sender import BatchSeries
-from ewallet_client._batch_split import Transfers, split
+from ewallet_client._batch_split import Transfers
 from ewallet_client._feed import PAGE_EVENTS, Feed
-from ewallet_client._openings import NewAccounts, account_batches, open_batch
+from ewallet_client._openings import NewAccounts, OpeningSeries
 from ewallet_client._pages import blocking_items
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._transport import CLOSED
@@ -117,11 +117,11 @@ class WalletClient:
 
         See `AsyncWalletClient.open_accounts`.
         """
-        outcomes = list[AccountOutcome]()
-        for batch in account_batches(accounts):
+        series = OpeningSeries()
+        for batch in series.batches(accounts):
             transport = self._client()._transport  # noqa: SLF001 - two faces of one client
-            outcomes += background_loop().run(open_batch(transport, batch, len(outcomes)))
-        return outcomes
+            background_loop().run(series.send(transport, batch))
+        return series.outcomes
 
     def transfer_batch(
         self, transfers: Transfers, *, coordination: str | None = None
@@ -134,7 +134,7 @@ class WalletClient:
         def outcomes() -> Iterator[TransferOutcome]:
             warning.detach()
             series = BatchSeries(coordination)
-            for batch in split(transfers):
+            for batch in series.batches(transfers):
                 transport = self._client()._transport  # noqa: SLF001 - two faces of one client
                 yield from background_loop().run(series.send(transport, batch))
 

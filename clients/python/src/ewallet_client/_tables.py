@@ -45,6 +45,9 @@ class ArrowBatch:
     def __init__(self, table: Any) -> None:
         self._table = table.combine_chunks()  # the wallet limits the record batches in a stream
 
+    def __len__(self) -> int:
+        return len(self._table)
+
     def encode(self) -> bytes:
         sink = pa.BufferOutputStream()
         with pa.ipc.new_stream(sink, self._table.schema) as writer:

@@ -2,6 +2,7 @@
 
 import ssl
 from collections.abc import AsyncGenerator, Callable, Mapping
+from functools import partial
 from http import HTTPStatus
 from io import BytesIO
 from typing import Any, Final, cast
@@ -11,6 +12,7 @@ import msgspec
 from msgspec import Struct
 
 from ewallet_client._connection import authorization, forward_proxy, is_header_value, public_url
+from ewallet_client._pools import Pools
 from ewallet_client._retries import Backoff, is_retryable
 from ewallet_client.errors import (
     RejectedError,
@@ -32,6 +34,11 @@ a dead machine, which would otherwise use up the whole deadline.
 """
 
 CLOSED: Final = "This client is closed. Create a new one."
+
+_TOO_LARGE: Final = (
+    "The request is too large for a server in front of the wallet (HTTP status 413). Raise its"
+    " limit, such as nginx's client_max_body_size"
+)
 
 DECISIONS: Final = (
     "wrong_partition",
@@ -116,7 +123,7 @@ def document_with(field: str, status: str | None = None) -> Parser:
 
 
 class Transport:
-    """A pool of connections to one wallet. It binds to the event loop of its first request."""
+    """The connections to one wallet, from any event loop."""
 
     def __init__(
         self, url: str, *, timeout_s: float, connections: int, key: str | None, ca_file: str | None
@@ -127,31 +134,22 @@ class Transport:
         """For messages: it has no credentials."""
         self._base_url = url.rstrip("/")
         self.timeout_s = timeout_s
-        self._connections = connections
         self._headers = authorization(url, key)
         """Given with each request: aiohttp also sends a session's headers to a forward proxy."""
         self._proxy = forward_proxy(url)
-        self._ssl = _ssl_context(ca_file) if ca_file else True
-        self._session: aiohttp.ClientSession | None = None
+        trust = _ssl_context(ca_file) if ca_file else True
+        self._pools = Pools(partial(_new_session, connections, self._proxy, trust=trust))
         self.is_closed = False
 
-    @property
-    def session(self) -> aiohttp.ClientSession:
-        """The pool, opened on first use."""
+    async def _session(self) -> aiohttp.ClientSession:
         if self.is_closed:
             raise RuntimeError(CLOSED)
-        if self._session is None:
-            connector = aiohttp.TCPConnector(limit=self._connections, ssl=self._ssl)
-            self._session = aiohttp.ClientSession(
-                connector=connector, proxy=self._proxy, middlewares=(_no_redirects,)
-            )
-        return self._session
+        return await self._pools.current()
 
     async def close(self) -> None:
         """Close all connections. Writes in flight end with UnknownOutcomeError."""
         self.is_closed = True
-        if self._session is not None:
-            await self._session.close()
+        await self._pools.close()
 
     async def query(
         self, path: str, parse: Parser, parameters: Mapping[str, str], wait_s: int = 0
@@ -181,8 +179,9 @@ class Transport:
     ) -> AsyncGenerator[bytes]:
         """Yield the body of a GET request in chunks. The timeout applies to each of them."""
         timeout = aiohttp.ClientTimeout(connect=self.timeout_s, sock_read=self.timeout_s)
+        session = await self._session()
         try:
-            async with self.session.get(
+            async with session.get(
                 self._base_url + path, params=parameters, headers=self._headers, timeout=timeout
             ) as response:
                 if (response.status, response.content_type) != (HTTPStatus.OK, content_type):
@@ -198,7 +197,8 @@ class Transport:
         """Return a WebSocket, whose peer has `close_s` to confirm that it is closed."""
         timeout = aiohttp.ClientWSTimeout(ws_close=close_s)
         url = self._base_url + path
-        return await self.session.ws_connect(url, headers=self._headers, timeout=timeout)
+        session = await self._session()
+        return await session.ws_connect(url, headers=self._headers, timeout=timeout)
 
     async def write(self, request: Write, parse: Parser, backoff: Backoff | None = None) -> Any:
         """Retry a write until its outcome is known. Raise RejectedError or UnknownOutcomeError."""
@@ -244,8 +244,9 @@ class Transport:
     async def _send(self, method: str, path: str, timeout_s: float, **options: Any) -> Response:
         connect_s = None if method == "GET" else _CONNECT_S_MAX  # queries are not retried
         timeout = aiohttp.ClientTimeout(total=timeout_s, sock_connect=connect_s)
+        session = await self._session()
         try:
-            async with self.session.request(
+            async with session.request(
                 method, self._base_url + path, timeout=timeout, **options
             ) as response:
                 retry_after = response.headers.get("Retry-After", "")
@@ -280,6 +281,13 @@ class Transport:
                 f" ({why}). Check https_proxy, http_proxy and no_proxy"
             )
         return UnavailableError(f"No wallet responds at {self.url} ({cause})")
+
+
+def _new_session(
+    connections: int, proxy: str | None, *, trust: ssl.SSLContext | bool
+) -> aiohttp.ClientSession:
+    connector = aiohttp.TCPConnector(limit=connections, ssl=trust)
+    return aiohttp.ClientSession(connector=connector, proxy=proxy, middlewares=(_no_redirects,))
 
 
 async def _no_redirects(
@@ -336,6 +344,8 @@ def _result(response: Response, parse: Parser) -> Any:
         kind = UnavailableError if is_retryable(status) else RejectedError
         if problem := document_with("code")(response):
             raise kind(describe_problem(problem), problem=cast("Problem", problem), **origin)
+        if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+            raise kind(_TOO_LARGE, **origin)
         raise kind(f"HTTP status {status}, without a problem document", **origin)
     if status not in {HTTPStatus.OK, HTTPStatus.CREATED} or (document := parse(response)) is None:
         raise UnavailableError("The response does not come from a wallet. Check the URL", **origin)

@@ -1,0 +1,49 @@
+"""Adapts the size of batches to a reverse proxy that limits request bodies."""
+
+import sys
+from collections.abc import Awaitable, Iterable, Iterator
+from http import HTTPStatus
+from typing import TypeVar
+
+from ewallet_client._batches import Batch
+from ewallet_client._transport import unknown_outcome
+from ewallet_client.errors import RejectedError, UnknownOutcomeError
+
+Outcome = TypeVar("Outcome")
+
+
+class BatchSizer:
+    """Halves the batches of one call after each `413`.
+
+    Send each of `parts` through `attempt` before taking the next.
+    """
+
+    def __init__(self) -> None:
+        self._items_max = sys.maxsize
+        self._is_in_doubt = False
+        """Whether a part may have reached the wallet before its retry got the `413`."""
+
+    def parts(self, batches: Iterable[Batch]) -> Iterator[Batch]:
+        """Yield the batches' items in order. Those of a part that was too large come again."""
+        for batch in batches:
+            start = 0
+            while start < len(batch):
+                indices = range(start, len(batch))[: self._items_max]
+                yield batch if len(indices) == len(batch) else batch.take(list(indices))
+                was_too_large = len(indices) > self._items_max
+                if not was_too_large:
+                    start += len(indices)
+            self._is_in_doubt = False
+
+    async def attempt(self, part: Batch, request: Awaitable[list[Outcome]]) -> list[Outcome]:
+        """Return the outcomes of a part's request, or none if it has to be divided."""
+        try:
+            return await request
+        except (RejectedError, UnknownOutcomeError) as error:
+            if error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE and len(part) > 1:
+                self._items_max = (len(part) + 1) // 2
+                self._is_in_doubt |= isinstance(error, UnknownOutcomeError)
+                return []
+            if self._is_in_doubt and isinstance(error, RejectedError):
+                raise unknown_outcome("", error) from error
+            raise
