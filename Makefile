@@ -111,10 +111,11 @@ coverage: $(DEV)      ## branch coverage of `make test-all`, subprocesses includ
 
 # One after the other, even with --jobs.
 external: $(DEV)      ## the tests that start servers and need other programs
-	for target in monitoring s3 typescript test-dist; do $(MAKE) --no-print-directory $$target || exit; done
+	for target in monitoring nginx s3 typescript test-dist; do $(MAKE) --no-print-directory $$target || exit; done
 
 browser: $(DEV)       ## the console in a real browser, which is installed if missing
 	tests/browser/provide-chromium
+	tests/provide-program nginx deb:nginx
 	$(BIN)/pytest -m browser tests/browser --numprocesses $$((3 * $(CORES) / 2)) --dist loadgroup
 
 .PHONY: monitoring
@@ -122,6 +123,11 @@ monitoring: $(DEV)    ## the alerts and the dashboard, with promtool and a real 
 	tests/provide-program prometheus deb:prometheus
 	tests/provide-program promtool deb:prometheus
 	$(NICE) $(BIN)/pytest -m "external and ($(TESTS))" tests/monitoring
+
+.PHONY: nginx
+nginx: $(DEV)         ## the API and the clients behind a real nginx, which is fetched if missing
+	tests/provide-program nginx deb:nginx
+	$(BIN)/pytest -m external tests/nginx
 
 .PHONY: chart k8s
 chart: $(DEV)         ## lint, render and validate the Helm chart; helm is fetched if missing
@@ -141,6 +147,7 @@ $(NODE): $(TS)/package.json $(TS)/package-lock.json
 	touch $@
 
 typescript: $(DEV) $(NODE)        ## the TypeScript client: its types, its package, and its tests against a wallet
+	tests/provide-program nginx deb:nginx
 	$(BIN)/pytest -m external tests/typescript
 
 typescript-types: $(DEV) $(NODE)  ## generate the TypeScript client's types from the OpenAPI document

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from aiohttp import hdrs, web
 
 from infra.broker.port import Broker, BrokerError
-from proxy.access.hosts import is_same_origin
+from proxy.access.hosts import is_same_origin, origin_mismatch
 from proxy.access.identity import UNRESTRICTED, Identity, Scope
 from proxy.access.keys import KEY_PREFIX, REFRESH_S, ApiKey, digest_of, read_keys
 from proxy.problems import (
@@ -193,5 +193,6 @@ def _credential_of(request: web.BaseRequest) -> str:
     is_reading = request.method in (hdrs.METH_GET, hdrs.METH_HEAD)
     needs_origin = not is_reading or hdrs.UPGRADE in request.headers
     if (needs_origin or hdrs.ORIGIN in request.headers) and not is_same_origin(request):
-        raise Problem(ORIGIN_NOT_ALLOWED, "Only the wallet's own pages may use its cookie.")
+        why = f"Only the wallet's own pages may use its cookie. {origin_mismatch(request)}"
+        raise Problem(ORIGIN_NOT_ALLOWED, why)
     return cookie

@@ -17,12 +17,27 @@ from aiohttp import hdrs, web
 
 _HOST: Final = re.compile(r"(?:\[(?P<ipv6>[0-9a-f:.]+)\]|(?P<name>[a-z0-9._-]+))(?::[0-9]*)?")
 
+_QUOTED_LENGTH_MAX: Final = 100
+
 
 def is_same_origin(request: web.BaseRequest) -> bool:
     """Return whether the request's Origin matches its Host."""
     host = request.headers.get(hdrs.HOST)
     own = (f"http://{host}", f"https://{host}")
     return bool(host) and request.headers.get(hdrs.ORIGIN) in own
+
+
+def origin_mismatch(request: web.BaseRequest) -> str:
+    """Say why a request is not `is_same_origin`, and what to do if it should be."""
+    origin = request.headers.get(hdrs.ORIGIN)
+    if origin is None:
+        return "The request has no Origin header."
+    host = request.headers.get(hdrs.HOST, "")
+    return (
+        f"The Origin {origin[:_QUOTED_LENGTH_MAX]!a} does not match the Host"
+        f" {host[:_QUOTED_LENGTH_MAX]!a}. A reverse proxy must forward Host unchanged, with its"
+        " port. In nginx: `proxy_set_header Host $http_host`."
+    )
 
 
 def is_allowed(host: str, names: Collection[str]) -> bool:

@@ -9,6 +9,8 @@
 // With packet loss, a browser may take minutes to notice a dead connection, and scripts cannot see
 // WebSocket's own pings. So this class sends its own heartbeat and requires a response.
 
+import { PREFIX } from "./api.js";
+
 const PING_EVERY_MS = 2000;
 const SILENCE_MS = 5000;
 const BACKOFF_MIN_MS = 250;
@@ -44,7 +46,7 @@ export class AccountSubscription {
 
   #connect() {
     const scheme = location.protocol === "https:" ? "wss:" : "ws:";
-    this.#socket = new WebSocket(`${scheme}//${location.host}/wallet/subscribe`);
+    this.#socket = new WebSocket(`${scheme}//${location.host}${PREFIX}/wallet/subscribe`);
     this.#socket.onopen = () => this.#subscribe(); // only a message proves that it is alive
     this.#socket.onmessage = (event) => this.#receive(JSON.parse(event.data));
     this.#socket.onclose = () => this.#lose();

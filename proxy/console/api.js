@@ -12,6 +12,12 @@ const UNSETTLED = new Set([408, 429]);
 /** Paths of the reads that take a `consistency`. */
 const LEDGER_READ = /^\/wallet\/(accounts|assets|transfers(\?|$))/;
 
+/** The path under which a reverse proxy serves the wallet, such as "/ledger", or "". */
+export const PREFIX = new URL(".", location.href).pathname.slice(0, -1);
+
+/** Return the URL of an API path. */
+export const urlOf = (path) => new URL(`.${path}`, location.href);
+
 let areReadsStale = false;
 
 /** Choose stale reads, which keep working in an outage, or linearizable ones. */
@@ -20,9 +26,8 @@ export function useStaleReads(isWanted) {
 }
 
 function withConsistency(method, path) {
-  if (!areReadsStale || method !== "GET" || !LEDGER_READ.test(path)) return path;
-  const url = new URL(path, location.href);
-  url.searchParams.set("consistency", "stale");
+  const url = urlOf(path);
+  if (areReadsStale && method === "GET" && LEDGER_READ.test(path)) url.searchParams.set("consistency", "stale");
   return url;
 }
 

@@ -1,10 +1,10 @@
 // The status of the whole wallet, polled every second. Throughput and latency samples since this tab was
 // opened survive a reload.
 
-import { request, useStaleReads } from "./api.js";
+import { PREFIX, request, useStaleReads } from "./api.js";
 import { trackProblems } from "./parts/health.js";
 
-const KEPT = "samples";
+const KEPT = `${PREFIX}samples`;
 const KEPT_S = 3600;
 const GAP_S = 5; // a longer time without reports is shown as a gap
 const EVERY_MS = 1000;

@@ -3,10 +3,13 @@
 // Each transfer stays in local storage until its outcome has been shown, even if the tab is closed. Until
 // then, the page opens its receipt instead of an empty form, so that users don't pay twice by mistake.
 
-import { request, retryUntilSettled } from "./api.js";
+import { PREFIX, request, retryUntilSettled } from "./api.js";
 import { transferAddress } from "./parts/tables.js";
 
 const responses = new Map(); // to this tab's transfers, by receipt URL
+
+// Wallets under different prefixes share one storage, and must never resend each other's transfers.
+const storageKey = (transfer) => PREFIX + transferAddress(transfer);
 
 /** Return the response to a transfer that this tab has sent, or undefined. */
 export const responseTo = (transfer) => responses.get(transferAddress(transfer));
@@ -15,15 +18,15 @@ export const responseTo = (transfer) => responses.get(transferAddress(transfer))
 export const isReplayed = (response) => response.headers.has("Idempotent-Replayed");
 
 /** Return a transfer that was sent and whose outcome was not shown yet, or null. */
-export const unseen = (transfer) => JSON.parse(localStorage.getItem(transferAddress(transfer)));
+export const unseen = (transfer) => JSON.parse(localStorage.getItem(storageKey(transfer)));
 
-export const forget = (transfer) => localStorage.removeItem(transferAddress(transfer));
+export const forget = (transfer) => localStorage.removeItem(storageKey(transfer));
 
 /** Show the receipt of a transfer whose outcome was not shown yet. Return whether there is one. */
 export function showUnseen() {
-  const address = Object.keys(localStorage).find((key) => key.startsWith("#/transfers/"));
-  if (address) location.replace(address);
-  return Boolean(address);
+  const key = Object.keys(localStorage).find((each) => each.startsWith(`${PREFIX}#/transfers/`));
+  if (key) location.replace(key.slice(PREFIX.length));
+  return Boolean(key);
 }
 
 export function newTransactionId() {
@@ -37,7 +40,7 @@ const warn = (event) => event.preventDefault(); // a closed tab stops retrying
  * each delay. */
 export async function send(transfer, { protocol, onDelay = () => {} } = {}) {
   const headers = { Prefer: "server-timing", ...(protocol && { "Wallet-Coordination": protocol }) };
-  localStorage.setItem(transferAddress(transfer), JSON.stringify(transfer));
+  localStorage.setItem(storageKey(transfer), JSON.stringify(transfer));
   addEventListener("beforeunload", warn);
   const path = transfer.transfers ? "/wallet/transactions" : "/wallet/transfer";
   const response = await retryUntilSettled(() => request("POST", path, { body: transfer, headers }), onDelay);

@@ -4,6 +4,7 @@ They are loaded or generated once, at startup.
 """
 
 import gzip
+import re
 from collections.abc import Mapping
 from functools import cache
 from hashlib import sha256
@@ -76,7 +77,7 @@ def read_files() -> dict[str, File]:
         },
         "/console": _page(console.replace(b"<!-- modules -->\n", links.encode()), folder),
         "/docs": _page(reference, folder, _STYLED_PAGE_POLICY),
-        "/docs/errors": _page(errors_page(), folder),
+        "/docs/errors": _page(errors_page(), folder, root="../"),
         "/openapi.json": _file(JSON, orjson.dumps(describe(SECTIONS), option=orjson.OPT_INDENT_2)),
     }
 
@@ -94,9 +95,15 @@ def _cacheable(name: str, content: bytes) -> File:
     return _file(content_type, content, cache_control=_IMMUTABLE)
 
 
-def _page(html: bytes, folder: str, policy: str = PAGE_POLICY) -> File:
-    """Return a page that loads its scripts and styles from the versioned `folder`."""
-    return _file(_HTML, html.replace(b'"/console/', f'"{folder}'.encode()), policy=policy)
+def _page(html: bytes, folder: str, policy: str = PAGE_POLICY, root: str = "./") -> File:
+    """Return a page that loads its scripts and styles from the versioned `folder`.
+
+    Its links become relative, because a reverse proxy may add a path prefix. `root` leads from the
+    page to the wallet's root.
+    """
+    versioned = html.replace(b'"/console/', f'"{folder}'.encode())
+    relative = re.sub(rb'(href|src)="/', rb'\1="' + root.encode(), versioned)
+    return _file(_HTML, relative, policy=policy)
 
 
 def _file(content_type: str, body: bytes, **options: str) -> File:
@@ -120,6 +127,6 @@ async def serve_file(file: File, _: App, request: Request) -> WholeResponse:
 async def serve_root(_: App, request: Request) -> WholeResponse:
     """Redirect browsers to the console, and other clients to the documentation."""
     is_browser = "text/html" in request.http.headers.get(hdrs.ACCEPT, "")
-    path = "/console" if is_browser else "/docs"
+    path = "./console" if is_browser else "./docs"
     headers = [("Location", path), ("Vary", "Accept")]
     return WholeResponse(302, "text/plain", f"See {path}\n".encode(), headers)

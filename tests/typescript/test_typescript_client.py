@@ -13,6 +13,7 @@ from click.testing import CliRunner
 
 from ewallet.cli.main import main
 from proxy.access.identity import Scope
+from tests.nginx.server import run_nginx
 from tests.system.commands import environment
 from tests.system.embedded_stack import Stack
 from tests.typescript.generate import PACKAGE, PROGRAMS, RUN_S_MAX, SCHEMA, generated_types
@@ -74,11 +75,13 @@ def settings(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Settings]:
         return result.stdout.strip()
 
     try:
-        yield {
-            "EWALLET_URL": stack.start().url,
-            "EWALLET_KEY": create_key("bank", *Scope),
-            "EWALLET_MONITOR_KEY": create_key("monitor", Scope.MONITOR),
-        }
+        with run_nginx(data.parent, stack.start().url) as nginx:
+            yield {
+                "EWALLET_URL": stack.url,
+                "EWALLET_NGINX_URL": nginx.small_url,
+                "EWALLET_KEY": create_key("bank", *Scope),
+                "EWALLET_MONITOR_KEY": create_key("monitor", Scope.MONITOR),
+            }
         stack.stop()
     finally:
         stack.end()

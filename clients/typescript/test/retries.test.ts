@@ -9,7 +9,7 @@ import { test } from "node:test";
 import type { WalletClient } from "ewallet-client";
 
 import { Relay } from "./relay.js";
-import { KEY, balanceOf, clientOf, twoAccounts, wallet } from "./wallet.js";
+import { KEY, NGINX_URL, balanceOf, clientOf, twoAccounts, wallet } from "./wallet.js";
 
 const problem = (status: number, code: string) => ({ status, body: { code, detail: "Injected." } });
 
@@ -202,4 +202,33 @@ test("a statement without its last line is no result", async () => {
   const responses = [new Response(cut), new Response("", { status: 401 })];
   const client = clientOf("http://wallet.test", { fetch: async () => responses.shift()! });
   await assert.rejects(client.statementCsv("a"), { status: 401 });
+});
+
+test("batches shrink until nginx accepts them, and keep their order", async () => {
+  const { payee, payment } = await twoAccounts();
+  const client = clientOf(NGINX_URL);
+  const ids = Array.from({ length: 41 }, (_, index) => `${payee}-${index}`);
+  const paid = await client.transferBatch(ids.map((id) => payment(id, "40.00")));
+  assert.deepEqual(
+    paid.map((each) => [each.transaction_id, each.status]),
+    ids.map((id, index) => [id, index < 25 ? "completed" : "rejected"]),
+  );
+  const opened = await client.openAccounts(ids.map((id) => ({ account_id: id, currency: "USD" })));
+  assert.ok(opened.every((each) => each.status === "completed"));
+});
+
+test("nothing overtakes a transfer that is too large on its own", async () => {
+  const { payee, payment } = await twoAccounts();
+  const huge = { ...payment("b"), reference: "x".repeat(3_000) };
+  const outcomes = await clientOf(NGINX_URL).transferBatch([payment("a"), huge, payment("c")]);
+  assert.match(outcomes[1]!.detail!, /client_max_body_size/);
+  assert.equal(await balanceOf(payee), "1.00");
+});
+
+test("dividing a batch does not hide that it may have been paid", async (t) => {
+  const { payment } = await twoAccounts();
+  const relay = await Relay.start(t, "lose", { status: 413 }, { status: 401 });
+  const sent = clientOf(relay.url).transferBatch([payment("a"), payment("b")]);
+  await assert.rejects(sent, { name: "UnknownOutcomeError" });
+  assert.equal(relay.bodies.length, 3);
 });

@@ -11,6 +11,8 @@ function setting(name: string): string {
 }
 
 export const WALLET_URL = setting("EWALLET_URL");
+/** The same wallet behind an nginx that adds a path prefix, and limits bodies to 2 KB. */
+export const NGINX_URL = setting("EWALLET_NGINX_URL");
 /** Has every scope. */
 export const KEY = setting("EWALLET_KEY");
 /** Has only the scope `monitor`. */

@@ -4,14 +4,17 @@ import "../vendor/scalar/standalone.js";
 
 const TRANSACTION_ID = "order-4711";
 
-const response = await fetch("/openapi.json");
-const text = await response.text();
+/** The wallet's URL, with the path prefix that a reverse proxy may add. */
+const ROOT = new URL(".", location.href).href.slice(0, -1);
+
+const response = await fetch(`${ROOT}/openapi.json`);
+const text = (await response.text()).replaceAll("](/", `](${ROOT}/`); // Markdown links
 // An idempotency key is consumed permanently, so each visit uses a new one.
 const content = text.replaceAll(TRANSACTION_ID, `try-${Date.now().toString(36)}`);
 
 globalThis.Scalar.createApiReference("#reference", {
   content,
-  servers: [{ url: location.origin }],
+  servers: [{ url: ROOT }],
   featuredClients: ["shell/curl", "python/requests"],
   hideClientButton: true,
   showDeveloperTools: "never",

@@ -1,6 +1,6 @@
 // A dialog that downloads an account's statement as CSV, for a range of days in the browser's time zone.
 
-import { accountPath, request, problemText, UnreachableError } from "../api.js";
+import { accountPath, request, problemText, UnreachableError, urlOf } from "../api.js";
 import { formDialog } from "../parts/dialog.js";
 import { endOf, midnight, TIME_ZONE, today } from "../parts/format.js";
 import { html } from "../vendor/lit-html/lit-html.js";
@@ -39,7 +39,8 @@ export class StatementDownload {
     if (obstacle) return this.#showFeedback(obstacle);
     const query = new URLSearchParams({ ...(from && { from: midnight(from).toISOString() }), ...(end && { until: end }) });
     // A link lets the browser stream the file to disk, and report a download that breaks off.
-    Object.assign(document.createElement("a"), { href: `${this.#path}/statement?${query}`, download: "" }).click();
+    const href = urlOf(`${this.#path}/statement?${query}`);
+    Object.assign(document.createElement("a"), { href, download: "" }).click();
     return event.target.closest("dialog").close();
   };
 

@@ -68,10 +68,14 @@ def _respond(identity: Identity, headers: HeaderLines = ()) -> WholeResponse:
 
 
 def _cookie(request: web.BaseRequest, value: str) -> str:
-    """Return the `Set-Cookie` value for an HttpOnly, same-site session cookie."""
+    """Return the `Set-Cookie` value for an HttpOnly, same-site session cookie.
+
+    Without `Path`, a browser limits it to the folder of `/session` (RFC 6265, section 5.1.4). So
+    under a path prefix, the host's other applications don't receive the key.
+    """
     is_https = request.secure or request.headers.get("X-Forwarded-Proto", "").startswith("https")
     secure = "; Secure" if is_https else ""
-    return f"{COOKIE}={value}; Path=/; HttpOnly; SameSite=Strict{secure}"
+    return f"{COOKIE}={value}; HttpOnly; SameSite=Strict{secure}"
 
 
 SESSIONS: Final = EndpointSection(

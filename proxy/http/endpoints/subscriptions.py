@@ -8,7 +8,7 @@ from aiohttp import hdrs, web
 from contracts.limits import WAIT_MS_DEFAULT
 from infra.runtime.logs import REQUEST_ID
 from proxy.access.authentication import subprotocols_of
-from proxy.access.hosts import is_same_origin
+from proxy.access.hosts import is_same_origin, origin_mismatch
 from proxy.access.identity import Identity, Scope
 from proxy.access.quota import Quota
 from proxy.http.app import App, Request
@@ -50,7 +50,7 @@ async def subscribe(app: App, request: Request) -> web.StreamResponse:
     http = request.http
     origin = http.headers.get(hdrs.ORIGIN)  # only browsers send it
     if origin is not None and origin not in app.origins and not is_same_origin(http):
-        raise Problem(ORIGIN_NOT_ALLOWED)
+        raise Problem(ORIGIN_NOT_ALLOWED, f"{ORIGIN_NOT_ALLOWED.detail} {origin_mismatch(http)}")
     offered = subprotocols_of(http)
     if offered and _SUBPROTOCOL not in offered:  # aiohttp would log them, including a token
         raise Problem(

@@ -36,7 +36,7 @@ async def sign_in(wallet: Wallet, key: str = KEY, **headers: str) -> tuple[int, 
 
 
 async def test_a_key_is_exchanged_for_a_cookie_that_no_script_can_read(wallet: Wallet) -> None:
-    usual = f"{COOKIE}={KEY}; Path=/; HttpOnly; SameSite=Strict"
+    usual = f"{COOKIE}={KEY}; HttpOnly; SameSite=Strict"
     assert await sign_in(wallet) == (200, usual)
     assert await sign_in(wallet, **{"X-Forwarded-Proto": "https"}) == (200, f"{usual}; Secure")
     assert await sign_in(wallet, KEY[:-1]) == (401, "")

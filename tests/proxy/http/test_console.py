@@ -91,7 +91,7 @@ async def test_the_root_redirects_browsers_to_the_console_and_others_to_the_docs
 ) -> None:
     headers = {"Accept": accept}
     async with wallet.client.get("/", headers=headers, allow_redirects=False) as response:
-        assert (response.status, response.headers["Location"]) == (302, address)
+        assert (response.status, response.headers["Location"]) == (302, f".{address}")
     async with wallet.client.get("/", headers=headers) as response:
         assert (response.status, response.url.path) == (200, address)
 
@@ -109,7 +109,7 @@ def test_the_pages_load_all_modules_at_once() -> None:
     """Otherwise each level of imports would cost another round trip."""
     pages = FILES["/console"].body.decode() + FILES["/docs"].body.decode()
     modules = {path for path in FILES if path.endswith(".js")}
-    assert set(re.findall(r'(?:href|src)="([^"]+\.js)"', pages)) == modules
+    assert set(re.findall(r'(?:href|src)="\.([^"]+\.js)"', pages)) == modules
 
 
 async def test_assets_are_cacheable_and_pages_are_not(wallet: Wallet) -> None:
