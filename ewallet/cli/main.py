@@ -6,6 +6,8 @@ does not load the supervisor.
 
 import atexit
 import gc
+import io
+import os
 import sys
 from importlib import import_module
 from typing import Final
@@ -107,3 +109,21 @@ def main() -> None:
 
     Options whose help names an env var are also settings: --http-port is EWALLET_HTTP_PORT.
     """
+    _buffer_stdout()
+
+
+def _buffer_stdout() -> None:
+    """Turn PYTHONUNBUFFERED, which many containers set, into line buffering.
+
+    Without a buffer, Python drops the rest of a write that a signal interrupts. Events, or a part
+    of a backup, would then be missing from a pipe.
+    """
+    if isinstance(getattr(sys.stdout, "buffer", None), io.FileIO):
+        sys.stdout = os.fdopen(
+            sys.stdout.fileno(),
+            "w",
+            buffering=1,
+            encoding=sys.stdout.encoding,
+            errors=sys.stdout.errors,
+            closefd=False,
+        )

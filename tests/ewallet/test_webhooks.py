@@ -360,7 +360,8 @@ async def test_follow_finishes_its_page_and_stores_the_cursor_after_sigterm(scen
     def printed() -> bytes:
         words = ("follow", "--from-start", f"--cursor-file={scene.cursor_file}")
         command = (sys.executable, "-m", "ewallet", *words, f"--url={scene.wallet.url}")
-        with subprocess.Popen(command, env=environment(), stdout=PIPE) as process:
+        unbuffered = environment(PYTHONUNBUFFERED="1")
+        with subprocess.Popen(command, env=unbuffered, stdout=PIPE) as process:
             assert process.stdout is not None
             first = process.stdout.readline()
             process.terminate()
