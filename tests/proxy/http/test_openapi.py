@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from typing import Any
+from urllib.parse import urljoin
 
 import msgspec
 import orjson
@@ -181,7 +182,8 @@ def test_the_errors_page_explains_every_code_once_and_loads_nothing_external() -
     for code in (*(kind.code for kind in ALL_KINDS), *FIELD_ERRORS):
         assert page.count(f'id="{code}"') == 1
     assert re.findall(r"<script|src=|@import|url\(|https?://", page) == []
-    assert set(re.findall(r'href="([^"]*)"', page)) <= set(read_files())
+    links = {urljoin("/docs/errors", link) for link in re.findall(r'href="([^"]*)"', page)}
+    assert links <= set(read_files())
 
 
 def test_the_errors_page_escapes_its_content(monkeypatch: pytest.MonkeyPatch) -> None:
