@@ -51,6 +51,19 @@ def test_a_limit_can_be_removed_while_a_hold_counts_against_it() -> None:
     assert spending.allowance_minor("ann", 0) is None
 
 
+def test_a_hold_from_before_the_limit_returns_no_allowance() -> None:
+    spending = holding("ann")
+    spending.apply(HoldVoided("ann", "older-than-the-limit", 5, "USD"), sequence=3, at_ms=0)
+    assert spending.allowance_minor("ann", 0) == 70
+
+
+@pytest.mark.parametrize(("amount", "allowance"), [(200, 170), (30, 0), (10, -20)])
+def test_a_new_amount_applies_at_once(amount: int, allowance: int) -> None:
+    spending = holding("ann")
+    spending.set_limit("ann", SpendingLimit(amount, Period.DAY), sequence=3)
+    assert spending.allowance_minor("ann", 0) == allowance
+
+
 @pytest.mark.parametrize(("old", "new"), [(DAILY, MONTHLY), (MONTHLY, DAILY)])
 def test_another_period_restarts_the_count(old: SpendingLimit, new: SpendingLimit) -> None:
     spending = Spending()

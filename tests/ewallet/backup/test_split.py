@@ -250,6 +250,16 @@ async def test_a_split_is_later_than_every_event_whatever_the_clock_says(
     assert history.complete_ms == split_ms - 1
 
 
+async def test_a_later_split_starts_from_the_latest_partitions(tmp_path: Path) -> None:
+    old, backup = await twice_split(tmp_path)
+    world = await restored(backup, tmp_path / "new")
+    slots = SlotMap(16, (2, 4, 8))
+    with (tmp_path / "split").open("wb") as file:
+        await write_split_backup(world.server.connect(), slots, None, file, no_progress)
+    frames = await frames_of(Backup(tmp_path / "split"))
+    assert sorted(frames[:-16]) == sorted(old.written)
+
+
 async def stopped_with_keys() -> Broker:
     world = backup_world.History(1)
     opened(world, ann=0)
