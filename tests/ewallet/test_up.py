@@ -147,7 +147,6 @@ def test_a_wallet_shuts_down_completely_and_restarts_with_its_data(
         start("--partitions", "2")
 
 
-@pytest.mark.slow
 def test_a_wallet_survives_kill_9_without_what_only_linux_has(start: Callable[..., Wallet]) -> None:
     wallet = start(**LIKE_MACOS)
     open_two_accounts(wallet)
