@@ -253,7 +253,11 @@ class TransfersParameters(Struct, frozen=True, forbid_unknown_fields=True):
         Annotated[DateOrTimestamp, Meta(description="The first day (UTC) or instant.")] | UnsetType
     ) = field(default=UNSET, name="from")
     until_ms: (
-        Annotated[DateOrTimestamp, Meta(description="The last day (UTC) or instant.")] | UnsetType
+        Annotated[
+            DateOrTimestamp,
+            Meta(description="The last day (UTC) or instant. Even a past range may gain payments."),
+        ]
+        | UnsetType
     ) = field(default=UNSET, name="until")
     limit: Annotated[PageLimit, Meta(description="Transfers per page.")] = PAGE_ENTRIES_DEFAULT
     before: _PageToken | UnsetType = field(default=UNSET, name="page_token")

@@ -140,7 +140,10 @@ export class WalletClient {
     return this.#query<T.TransferRecord | T.TransactionRecord>(path, "transaction_id", options);
   }
 
-  /** Yield the transfers of all accounts that match all filters exactly, newest first. */
+  /**
+   * Yield the transfers of all accounts that match all filters exactly, newest first.
+   * A past range may still gain payments that are pending now. To miss none, use the event feed.
+   */
   async *transfers({ metadata, ...options }: T.SearchOptions = {}) {
     const values: QueryValues = options;
     for (const [key, value] of Object.entries(checkedMetadata(metadata ?? {}))) {

@@ -209,6 +209,9 @@ export interface paths {
          *
          *     A payment must pass all filters, and each is an exact match. The work for a search is bounded,
          *     so a page may be short or empty: continue until `next_page_token` is null.
+         *
+         *     A past range is not final: a payment that is pending now may appear in it later. To process
+         *     every payment, follow `/wallet/events` instead of polling by time.
          */
         get: operations["list_transfers"];
         put?: never;
@@ -3628,7 +3631,7 @@ export interface operations {
                 status?: "completed" | "rejected";
                 /** @description The first day (UTC) or instant. */
                 from?: string | unknown | unknown;
-                /** @description The last day (UTC) or instant. */
+                /** @description The last day (UTC) or instant. Even a past range may gain payments. */
                 until?: string | unknown | unknown;
                 /** @description Transfers per page. */
                 limit?: number;

@@ -156,13 +156,21 @@ async def entries(app: App, request: Request) -> WholeResponse:
     `next_page_token`. A token is valid only with the same filters and `order`.
     """
     query = entries_query(request.values, request.identity.owner)
-    if query.at_ms is not None and query.at_ms > app.now_ms() + _SURELY_FUTURE_MS:
+    now_ms = app.now_ms()
+    if query.at_ms is not None and query.at_ms > now_ms + _SURELY_FUTURE_MS:
         query = replace(query, is_future=True)
     try:
         page = await query_reader(app, query, EntriesResponse)
     except Problem as problem:
         if problem.kind is not problems.TIMESTAMP_IN_FUTURE:
             raise
+        assert query.at_ms is not None
+        if query.at_ms <= now_ms:  # the client would take the page for final
+            raise Problem(
+                problems.UNAVAILABLE,
+                "The writer's clock has not reached `until`, so this range may still get entries."
+                " Retry in a few seconds, or have an operator check the servers' clocks.",
+            ) from None
         page = await query_reader(app, replace(query, is_future=True), EntriesResponse)
     return json_response(200, statement(query, page))
 

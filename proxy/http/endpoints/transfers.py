@@ -142,6 +142,9 @@ async def transfers(app: App, request: Request) -> WholeResponse:
 
     A payment must pass all filters, and each is an exact match. The work for a search is bounded,
     so a page may be short or empty: continue until `next_page_token` is null.
+
+    A past range is not final: a payment that is pending now may appear in it later. To process
+    every payment, follow `/wallet/events` instead of polling by time.
     """
     check_reads_all(request.identity)
     query = transfers_query(request.values)

@@ -383,6 +383,7 @@ class AsyncWalletClient:
 
         The filters are exact matches, and a payment must match all of them, including each pair of
         `metadata`. `since` and `until` are days in UTC or RFC 3339 timestamps, and are included.
+        A past range may still gain payments that are pending now. To miss none, use the event feed.
         """
         pairs = {} if metadata is None else metadata_texts(metadata)
         filters = {METADATA_PREFIX + key: value for key, value in pairs.items()}
