@@ -18,8 +18,9 @@ from contracts.messages.commands import (
 from contracts.messages.frames import COMMAND_FRAME, TRANSFER_BATCH, CommandFrame
 from contracts.subjects import command_subject
 from infra.broker.port import StoredMessage
+from tests.memos import LARGEST_MEMO
 from tests.transfer_batches import batch_frame_of
-from writer.service.queue import OncePerSecond, queued_frames
+from writer.service.queue import OncePerSecond, is_buffer_full, queued_frames
 
 ANN = Caller("ann", may_debit_any=False)
 
@@ -129,3 +130,12 @@ def test_a_flood_of_invalid_messages_is_logged_once_a_second() -> None:
         if once_per_second.filter(record):
             logged.append(at_s)
     assert logged == [10.0, 11.0, 12.0, 60.0]
+
+
+@pytest.mark.parametrize("memo", ["", LARGEST_MEMO], ids=["small", "large"])
+def test_a_leader_buffers_fewer_frames_if_they_are_large(memo: str) -> None:
+    frame = CommandFrame("proxy", 1, [Transfer("a", "b", 1, "USD", "t1", memo=memo)] * 200)
+    [queued] = queued_frames(
+        0, [StoredMessage(1, 1, command_subject(0), COMMAND_FRAME.encode(frame))]
+    )
+    assert is_buffer_full([queued] * 20) == bool(memo)

@@ -80,6 +80,8 @@ class QueuedFrame(Struct, frozen=True):
     """For such a message, the settlement that woke it."""
     queued_ns: int = 0
     """When the queue stored it, Unix ns, or 0. Only metrics use it."""
+    size_bytes: int = 0
+    """The size of its message in the queue, or 0."""
 
     @property
     def weight(self) -> int:
@@ -113,6 +115,8 @@ class QueuedCredits(Struct, frozen=True):
     frame: StepFrame
     credits: CreditRange
     columns: Columns
+    size_bytes: int = 0
+    """See `QueuedFrame`."""
 
 
 class CreditCommitGroup(Struct, frozen=True):

@@ -13,7 +13,6 @@ import asyncio
 import logging
 from collections import deque
 from time import perf_counter  # noqa: TID251  # times the hops; decides nothing
-from typing import Final
 
 from contracts.limits import TICK_MS
 from contracts.messages.frames import StepFrame
@@ -38,6 +37,7 @@ from writer.core.rules import Outgoing
 from writer.service.queue import (
     CommitGroup,
     Queued,
+    is_buffer_full,
     next_commit_group,
     parts_of,
     queued_frame,
@@ -48,10 +48,6 @@ from writer.service.queue import (
 from writer.service.shared import PartitionContext
 
 _log = logging.getLogger(__name__)
-
-_BUFFERED_FRAMES_MAX: Final = 1_024
-_BUFFERED_BATCHES_MAX: Final = 8
-"""Much lower than the limit on frames, because a batch takes several megabytes."""
 
 
 class Leader:
@@ -186,14 +182,9 @@ class Leader:
             self._buffer.extend(frames)
             if frames:
                 self._woken.set()
-            while self._is_buffer_full():
+            while is_buffer_full(self._buffer):
                 self._taken.clear()
                 await self._taken.wait()
-
-    def _is_buffer_full(self) -> bool:
-        """Return whether the buffer is full, which applies backpressure to the queue."""
-        batches = sum(map(_is_batch, self._buffer))
-        return len(self._buffer) > _BUFFERED_FRAMES_MAX or batches > _BUFFERED_BATCHES_MAX
 
     def _arrive(self, frame: StepFrame) -> None:
         """Buffer steps sent by another partition of this process."""

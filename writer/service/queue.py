@@ -3,6 +3,7 @@
 import logging
 from collections import deque
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 from contracts.identifiers import has_id_characters
 from contracts.limits import (
@@ -54,6 +55,12 @@ from writer.core.machine import (
 )
 
 _log = logging.getLogger(__name__)
+
+_BUFFERED_FRAMES_MAX: Final = 1_024
+_BUFFERED_BATCHES_MAX: Final = 8
+"""Much lower than the limit on frames, because a batch takes several megabytes."""
+BUFFERED_BYTES_MAX: Final = 4 * 1_024 * 1_024
+"""Encoded size of the frames other than batches."""
 
 
 class OncePerSecond(logging.Filter):
@@ -111,7 +118,9 @@ def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
     """
     try:
         if message.subject == step_subject(partition):
-            steps = queued_steps(message.sequence, STEP_FRAME.decode(message.data))
+            steps = queued_steps(
+                message.sequence, STEP_FRAME.decode(message.data), len(message.data)
+            )
             is_heavy = isinstance(steps, QueuedFrame) and steps.weight > COMMIT_GROUP_COMMANDS_MAX
             return None if is_heavy else steps
         frame = decode_commands(message.data)
@@ -130,19 +139,23 @@ def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
         return None
     if not all(map(_is_valid, frame.commands)):
         return None
-    commands = QueuedFrame(message.sequence, frame, queued_ns=message.at_ns)
+    commands = QueuedFrame(
+        message.sequence, frame, queued_ns=message.at_ns, size_bytes=len(message.data)
+    )
     weight = commands.weight
     bytes_max = weight * COMMAND_BYTES_MAX + ID_LENGTH_MAX + 32
     fits = weight <= COMMAND_FRAME_COMMANDS_MAX and len(message.data) <= bytes_max
     return commands if fits else None
 
 
-def queued_steps(sequence: int, frame: StepFrame) -> QueuedFrame | QueuedCredits:
+def queued_steps(
+    sequence: int, frame: StepFrame, size_bytes: int = 0
+) -> QueuedFrame | QueuedCredits:
     """Return a frame from another partition as it is buffered. Raise InvalidBatchError."""
     first = frame.steps[0]
     if isinstance(first, CreditRange):
-        return QueuedCredits(frame, first, columns_of(first.transfers))
-    return QueuedFrame(sequence, frame)
+        return QueuedCredits(frame, first, columns_of(first.transfers), size_bytes)
+    return QueuedFrame(sequence, frame, size_bytes=size_bytes)
 
 
 def _is_valid(command: Command) -> bool:
@@ -207,6 +220,17 @@ def _lacks_callers(queued: Queued) -> bool:
         return frame.caller is None
     return isinstance(frame, CommandFrame) and any(
         isinstance(command, ClientCommand) and command.caller is None for command in frame.commands
+    )
+
+
+def is_buffer_full(frames: Sequence[Queued]) -> bool:
+    """Return whether a leader must stop taking frames, which applies backpressure to its queue."""
+    sizes = [each.size_bytes for each in frames if not isinstance(each, QueuedBatch)]
+    batch_count = len(frames) - len(sizes)
+    return (
+        len(frames) > _BUFFERED_FRAMES_MAX
+        or batch_count > _BUFFERED_BATCHES_MAX
+        or sum(sizes) > BUFFERED_BYTES_MAX
     )
 
 

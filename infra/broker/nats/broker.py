@@ -24,6 +24,7 @@ from contracts.subjects import (
 from infra.broker.archive import Archive
 from infra.broker.archived import ArchivedJournals
 from infra.broker.nats.appends import Appends
+from infra.broker.nats.buffer import OverflowBudget
 from infra.broker.nats.leader_lease import holds_lease
 from infra.broker.nats.messages import NatsMessages
 from infra.broker.nats.monitoring import has_gap
@@ -77,6 +78,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         self._replicas = replicas
         self._appends = Appends(client, timeout_s=append_timeout_s)
         self._consumers: set[NatsConsumer] = set()
+        self._overflow_budget = OverflowBudget()
         self._last_logged = ""
         """The last client error that was logged."""
         self._server = ""
@@ -208,6 +210,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             self.api,
             self._message_now,
             stream,
+            budget=self._overflow_budget,
             after=after,
             restore=partial(self.restore_queue, stream) if may_rewind else None,
             on_close=self._consumers.discard,

@@ -2,6 +2,10 @@
 
 The buffer outlives the server-side push consumers that fill it. It requests a new one when a
 message is lost in transit, or when the replica being read lacks messages.
+
+NATS's flow control lets each consumer run up to 32 MiB ahead, which is too much for a process that
+replays many journals. So the buffers of a connection also share a budget. Beyond it, a buffer drops
+what arrives, and requests a new consumer once its messages have been read.
 """
 
 import asyncio
@@ -20,7 +24,12 @@ from infra.broker.port import BrokerError, FatalBrokerError, NotedMessage, Store
 _log = logging.getLogger(__name__)
 
 _CHUNK_MESSAGES_MAX: Final = 64
-_BUFFERED_BYTES_MAX: Final = 16 * 1_024 * 1_024
+_CHUNK_BYTES: Final = 1_024 * 1_024
+"""A chunk ends with the message that reaches this size."""
+_BUFFERED_BYTES_MAX: Final = 4 * 1_024 * 1_024
+_SHARED_BYTES_MAX: Final = 96 * 1_024 * 1_024
+_MESSAGE_OVERHEAD_BYTES: Final = 400
+"""Memory that a message takes besides its data."""
 _REPLICA_ATTEMPTS_MAX: Final = 100
 """Consecutive consumers created for a message that their replicas lack. Each one reads a random
 server's replica, and a replica may need a minute to catch up.
@@ -31,11 +40,24 @@ _PLAIN_ACK_TOKENS: Final = 9
 account hash before the stream make it longer."""
 
 
+class OverflowBudget:
+    """The bytes that the buffers of one connection may keep beyond their own limits."""
+
+    def __init__(self, bytes_max: int = _SHARED_BYTES_MAX) -> None:
+        self.bytes_left = bytes_max
+
+
 class OrderedBuffer:
     """Gapless received messages, limited to _BUFFERED_BYTES_MAX plus one message."""
 
     def __init__(
-        self, client: Client, stream: str, *, after: StoredMessage | None, may_rewind: bool
+        self,
+        client: Client,
+        stream: str,
+        budget: OverflowBudget,
+        *,
+        after: StoredMessage | None,
+        may_rewind: bool,
     ) -> None:
         """Expect a message for every stream sequence, unless the stream may rewind."""
         self._client = client
@@ -61,6 +83,9 @@ class OrderedBuffer:
         """What the consumer sent while the buffer was full. Its flow control request waits here
         too, which applies backpressure to NATS.
         """
+        self._budget = budget
+        self._is_dropping = False
+        """Whether the current consumer has exceeded the budget, so its messages are ignored."""
         self._clock = asyncio.get_running_loop().time
         self.active_at_s = 0.0
         """Event loop time of the consumer's last activity."""
@@ -73,7 +98,8 @@ class OrderedBuffer:
     def begin(self) -> int:
         """Expect a new consumer, and return the stream sequence with which it must begin."""
         self._active.clear()
-        self._overflow.clear()
+        self._clear_overflow()
+        self._is_dropping = False
         self._consumer_sequence = 0
         self._duplicate = None if self._may_rewind else self.last
         if self.last is None:
@@ -99,7 +125,7 @@ class OrderedBuffer:
     def close(self) -> None:
         """End the iteration."""
         self._is_closed = True
-        self._overflow.clear()
+        self._clear_overflow()
         self._arrived.set()
 
     # --- read ---
@@ -112,6 +138,8 @@ class OrderedBuffer:
     @property
     def is_full(self) -> bool:
         """Whether messages must be read before more are received."""
+        if self._is_dropping and not self._overflow:
+            return bool(self._messages)
         return self._byte_count >= _BUFFERED_BYTES_MAX
 
     async def chunks(self) -> AsyncIterator[list[StoredMessage]]:
@@ -125,23 +153,46 @@ class OrderedBuffer:
                 self._arrived.clear()
                 await self._arrived.wait()
             # Remove only what is yielded now, so that breaking out of the loop loses nothing.
-            count = min(len(self._messages), _CHUNK_MESSAGES_MAX)
-            chunk = [self._messages.popleft() for _ in range(count)]
-            self._byte_count -= sum(len(message.data) for message in chunk)
-            while self._overflow and not self.is_full:
-                self._handle(self._overflow.popleft())
+            chunk = self._take_chunk()
+            self._refill()
             yield chunk
             if self._messages:
                 await asyncio.sleep(0)  # let other tasks run during a long catch-up
+
+    def _take_chunk(self) -> list[StoredMessage]:
+        chunk: list[StoredMessage] = []
+        size = 0
+        while self._messages and len(chunk) < _CHUNK_MESSAGES_MAX and size < _CHUNK_BYTES:
+            chunk.append(self._messages.popleft())
+            size += len(chunk[-1].data)
+        self._byte_count -= size
+        return chunk
+
+    def _refill(self) -> None:
+        while self._overflow and not self.is_full:
+            message = self._overflow.popleft()
+            self._budget.bytes_left += _size_of(message)
+            self._handle(message)
+        if self._is_dropping and not self._messages:
+            self.needs_consumer.set()
+
+    def _clear_overflow(self) -> None:
+        self._budget.bytes_left += sum(map(_size_of, self._overflow))
+        self._overflow.clear()
 
     # --- received ---
 
     def receive(self, message: Message) -> None:
         """Take a stream message, heartbeat or flow control request of the current consumer."""
-        if self._overflow or self.is_full:
+        if self._is_dropping or self._is_closed:
+            return
+        if not self._overflow and not self.is_full:
+            self._handle(message)
+        elif _size_of(message) <= self._budget.bytes_left:
+            self._budget.bytes_left -= _size_of(message)
             self._overflow.append(message)
         else:
-            self._handle(message)
+            self._is_dropping = True
 
     def _handle(self, message: Message) -> None:
         self.note_activity()
@@ -216,6 +267,10 @@ class OrderedBuffer:
             self._abandon_consumer("a heartbeat")
         elif sent == "0" and self._duplicate is not None:
             self._abandon_replica(f"message {self._duplicate.sequence}, which was read before,")
+
+
+def _size_of(message: Message) -> int:
+    return len(message.data) + _MESSAGE_OVERHEAD_BYTES
 
 
 def _stored_message(message: Message) -> tuple[StoredMessage, int]:

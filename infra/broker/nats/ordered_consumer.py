@@ -15,7 +15,7 @@ from typing import Final
 
 import nats.errors
 
-from infra.broker.nats.buffer import OrderedBuffer
+from infra.broker.nats.buffer import OrderedBuffer, OverflowBudget
 from infra.broker.nats.push_consumer import HEARTBEAT_S, PushConsumer
 from infra.broker.nats.streams import JetStreamApi, stored_message
 from infra.broker.nats.wire import Client
@@ -46,6 +46,7 @@ class NatsConsumer:
         message_now: Callable[[str, int], Awaitable[StoredMessage | None]],
         stream: str,
         *,
+        budget: OverflowBudget,
         after: StoredMessage | None,
         restore: Callable[[], Awaitable[None]] | None,
         on_close: Callable[["NatsConsumer"], None],
@@ -56,7 +57,9 @@ class NatsConsumer:
         self._message_now = message_now
         self._restore = restore
         self._on_close = on_close
-        self._buffer = OrderedBuffer(client, stream, after=after, may_rewind=restore is not None)
+        self._buffer = OrderedBuffer(
+            client, stream, budget, after=after, may_rewind=restore is not None
+        )
         self._consumer = PushConsumer(client, api, stream, self._buffer)
         self._clock = asyncio.get_running_loop().time
         self._tasks: list[asyncio.Task[None]] = []
@@ -67,6 +70,7 @@ class NatsConsumer:
             await self._detect_rewind()
             await self._consumer.make()
         except BaseException:
+            self._buffer.close()
             await self._consumer.unsubscribe()
             raise
         works = [self._replace_consumers()]

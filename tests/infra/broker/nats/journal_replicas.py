@@ -8,6 +8,7 @@ import asyncio
 from typing import Any, Final
 
 from infra.broker.nats.broker import NatsBroker
+from infra.broker.nats.buffer import OverflowBudget
 from infra.broker.nats.ordered_consumer import NatsConsumer
 from infra.broker.nats.streams import API_TIMEOUT_S
 from infra.broker.port import NoResponseError
@@ -34,6 +35,7 @@ class Replicas:
         self.leader_responses.set()
         self.responses_after = 0
         """Messages that a new consumer delivers before its creation is acknowledged."""
+        self.budget = OverflowBudget()
         self.broker = broker
         self._consumer: NatsConsumer | None = None
         self._readers: dict[str, str] = {}
@@ -110,6 +112,7 @@ class Replicas:
             self.api,
             self.broker._message_now,  # noqa: SLF001  # likewise
             JOURNAL,
+            budget=self.budget,
             after=None,
             restore=None,
             on_close=lambda _: None,

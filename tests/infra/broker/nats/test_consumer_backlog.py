@@ -41,3 +41,18 @@ async def test_a_full_buffer_does_not_count_as_a_silent_consumer(
     assert replicas.read == 2 * [WHOLE]
     await consumer.close()
     await also.close()
+
+
+async def test_messages_beyond_the_budget_of_the_process_are_dropped_and_read_again(
+    replicas: Replicas, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(nats_buffer, "_BUFFERED_BYTES_MAX", 2 * len(b"frame"))
+    replicas.budget.bytes_left = one_message = 500
+    replicas.responses_after = 2
+    consumer = await replicas.consume(WHOLE)
+    await replicas.until_copied(WHOLE)
+    assert replicas.budget.bytes_left >= 0
+    replicas.responses_after = 0
+    assert await read(consumer, 5) == [1, 2, 3, 4, 5]
+    await consumer.close()
+    assert replicas.budget.bytes_left == one_message
