@@ -9,6 +9,7 @@ import sys
 import time
 from math import ceil
 from typing import Final
+from weakref import WeakSet
 
 from msgspec import Struct
 
@@ -69,6 +70,8 @@ class Quota:
         self.json_batches: Final = Share(limit(limits.json_batches))
         self.arrow_batches: Final = Share(limit(limits.arrow_batches))
         self.watches: Final = Share(limit(limits.watches))
+        self.queued_updates: Final = WeakSet[object]()
+        """The live updates that wait for the caller's slow WebSockets."""
         self._subscribing = asyncio.Lock()
         self._yield_slots = asyncio.Semaphore(_YIELDS_PER_ITERATION)
         self._rate = rate

@@ -15,6 +15,7 @@ from proxy.access.identity import Identity
 from proxy.access.quota import Quota
 from proxy.gateway.gateway import Gateway
 from proxy.http.request_log import RequestLog
+from proxy.http.send_backlog import SendBacklog
 from proxy.live.watches import Watches
 from proxy.live.websocket import WebSocketListener
 from proxy.metrics.exporter import Exporter
@@ -54,6 +55,7 @@ class App(Struct, eq=False, dict=True):
     """Limits concurrent JSON batches, each of which uses up to 20 MB of memory."""
     arrow_batches: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, 4))
     """Limits concurrent Arrow batches, each of which uses up to 80 MB."""
+    send_backlog: SendBacklog = field(default_factory=SendBacklog)
     websockets: set[WebSocketListener] = field(default_factory=set)
     """Connected WebSocket clients."""
     is_shutting_down: bool = False

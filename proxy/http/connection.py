@@ -4,6 +4,7 @@ This is the only module that uses a private attribute of aiohttp, `_request_coun
 """
 
 import asyncio
+from contextlib import AbstractContextManager
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -130,6 +131,12 @@ class Connection(web.RequestHandler):
         if self._quota is not None:
             self._quota.connections.release()
             self._quota = None
+
+    def sending(self, size: int) -> AbstractContextManager[None]:
+        """Count bytes against the send backlog of this connection's caller. It must be open."""
+        assert self.transport is not None
+        caller = None if self._quota is None else self._quota.name
+        return self.app.send_backlog.sending(caller, self.transport, size)
 
     def eof_received(self) -> bool:  # type: ignore[override]  # as asyncio.Protocol allows
         """Stay open if the client has stopped sending but still waits for responses.

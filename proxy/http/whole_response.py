@@ -8,10 +8,10 @@ too large to buffer get the same head, and a streamed body.
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Iterable
-from contextlib import aclosing
+from contextlib import AbstractContextManager, aclosing
 from functools import lru_cache
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Any, Final, Protocol, cast
 from wsgiref.handlers import format_date_time
 
 import orjson
@@ -38,6 +38,12 @@ RETRYABLE_STATUSES: Final = (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UN
 """Statuses whose responses carry `Retry-After`."""
 
 HeaderLines = Iterable[tuple[str, str]]
+
+
+class _Sender(Protocol):
+    """What responses need of `proxy.http.connection.Connection`."""
+
+    def sending(self, size: int) -> AbstractContextManager[None]: ...
 
 
 @lru_cache(64)
@@ -161,13 +167,17 @@ class StreamedResponse(WholeResponse):
         try:
             async with aclosing(self._chunks) as chunks:
                 async for chunk in chunks:
-                    framed = b"%x\r\n%b\r\n" % (len(chunk), chunk) if is_chunked else chunk
-                    await _send(request, framed)
+                    await _send(request, _framed(chunk) if is_chunked else chunk)
+                    del chunk  # or it would stay in memory while the next one waits for its turn
         except Problem as problem:
             if request.transport is not None:
                 request.transport.abort()
             raise ConnectionResetError("the rest of the response is unavailable") from problem
         await _send(request, b"0\r\n\r\n" * is_chunked)
+
+
+def _framed(chunk: bytes) -> bytes:
+    return b"%x\r\n%b\r\n" % (len(chunk), chunk)
 
 
 async def _send(request: web.BaseRequest, data: bytes) -> None:
@@ -179,10 +189,11 @@ async def _send(request: web.BaseRequest, data: bytes) -> None:
         transport.write(data)
         return
     try:
-        for start in range(0, len(data), _CHUNK_BYTES):
-            async with asyncio.timeout(SEND_TIMEOUT_S):
-                await request.writer.write(data[start : start + _CHUNK_BYTES])
-                await request.writer.drain()
+        with cast("_Sender", request.protocol).sending(len(data)):
+            for start in range(0, len(data), _CHUNK_BYTES):
+                async with asyncio.timeout(SEND_TIMEOUT_S):
+                    await request.writer.write(data[start : start + _CHUNK_BYTES])
+                    await request.writer.drain()
     except TimeoutError:
         transport.abort()
         raise ConnectionResetError("the client is not reading its responses") from None

@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
+from weakref import WeakSet
 
 import orjson
 
@@ -27,8 +28,13 @@ UNSENT_BYTES_MAX: Final = 16 * 1_024
 would look stuck, and its pings would queue behind that data.
 """
 
-SEND_QUEUE_UPDATES_MAX: Final = REPLAY_CHANGES_MAX + 24
+_HEADROOM_UPDATES: Final = 24
+
+SEND_QUEUE_UPDATES_MAX: Final = REPLAY_CHANGES_MAX + _HEADROOM_UPDATES
 """Updates that may be queued: the longest replay of an account, plus headroom."""
+
+CALLER_UPDATES_MAX: Final = 16 * SEND_QUEUE_UPDATES_MAX
+"""Distinct updates in all queues of one caller, at which they overflow. Each takes up to 5 KB."""
 
 STUCK_S: Final = 10.0
 """A client that reads nothing for this long while data is waiting is disconnected."""
@@ -57,7 +63,7 @@ def websocket_frame(payload: bytes, head: int = _TEXT) -> bytes:
 class Update:
     """An update for any number of listeners, which caches its encoded frames."""
 
-    __slots__ = ("_frames", "account_id", "message")
+    __slots__ = ("__weakref__", "_frames", "account_id", "message")
 
     def __init__(self, message: AccountMessage) -> None:
         self.message = message
@@ -77,7 +83,16 @@ class Update:
 class SendQueue:
     """The outgoing messages of one client. The connection calls `pause` and `resume`."""
 
-    def __init__(self, transport: asyncio.WriteTransport, on_stuck: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        transport: asyncio.WriteTransport,
+        on_stuck: Callable[[], None],
+        queued: WeakSet[object],
+    ) -> None:
+        """All queues of a caller share `queued`, the set of updates that wait in any of them."""
+        self._queued = queued
+        self._added = 0
+        """Updates that were queued since the last conflation."""
         self._transport = transport
         self._on_stuck = on_stuck
         self._loop = asyncio.get_running_loop()
@@ -101,7 +116,10 @@ class SendQueue:
             self.send(update.frame(is_conflated=False))
             return
         self._waiting.append((update, False))
-        if len(self._waiting) > SEND_QUEUE_UPDATES_MAX:
+        self._queued.add(update)
+        self._added += 1
+        is_over_quota = len(self._queued) > CALLER_UPDATES_MAX and self._added > _HEADROOM_UPDATES
+        if is_over_quota or len(self._waiting) > SEND_QUEUE_UPDATES_MAX:
             self._conflate()
 
     def forget(self, account_id: str) -> None:
@@ -155,6 +173,7 @@ class SendQueue:
         for update, is_conflated in self._waiting:
             newest[update.account_id] = update, is_conflated or update.account_id in newest
         self._waiting = deque(newest.values())
+        self._added = 0
 
     def _check_later(self) -> None:
         self._left = self._transport.get_write_buffer_size()

@@ -66,7 +66,7 @@ class WebSocketListener:
         """One task per transfer in flight."""
         self._transfer_slots = asyncio.Semaphore(CONNECTION_TRANSFERS_MAX)
         self._accounts: dict[str, None] = {}
-        self.send_queue = SendQueue(transport, self._disconnect_stuck)
+        self.send_queue = SendQueue(transport, self._disconnect_stuck, self.quota.queued_updates)
 
     def deliver(self, update: Update) -> None:
         """Implement `Listener.deliver`."""

@@ -47,13 +47,22 @@ async def download_statement(app: App, request: Request) -> StreamedResponse:
     opening = None if first_ms is None else await _opening(app, account, first_ms)
     after, opening_minor = (opening.sequence, opening.posted_minor) if opening else (0, 0)
 
+    async def next_lines() -> bytes:
+        """Render the next page, so that a download keeps none while it waits."""
+        nonlocal after
+        query = StatementQuery(account.account_id, after, closing.sequence, account.owner)
+        page = await query_reader(app, query, EntriesResponse)
+        if not page.entries:
+            return b""
+        request.quota.charge(1)
+        after = page.entries[-1].sequence
+        return entry_lines(page)
+
     async def lines() -> AsyncGenerator[bytes]:
         yield HEADER + balance_line("opening_balance", first_ms, opening_minor, closing.currency)
-        query = StatementQuery(account.account_id, after, closing.sequence, account.owner)
-        while (page := await query_reader(app, query, EntriesResponse)).entries:
-            request.quota.charge(1)
-            yield entry_lines(page)
-            query = replace(query, after_sequence=page.entries[-1].sequence)
+        while chunk := await next_lines():
+            yield chunk
+            del chunk
         yield balance_line("closing_balance", last_ms, closing.posted_minor, closing.currency)
 
     disposition = f'attachment; filename="statement-{account.account_id}.csv"'

@@ -8,14 +8,15 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import pairwise
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
+from weakref import WeakSet
 
 import orjson
 import pytest
 
 from proxy.http.endpoints import subscriptions
 from proxy.live import send_queue
-from proxy.live.send_queue import SendQueue
+from proxy.live.send_queue import CALLER_UPDATES_MAX, SendQueue, Update
 from proxy.live.websocket import WebSocketListener
 from tests.proxy.live.live_wallet import LiveWallet, Socket, run_live_wallet
 from tests.proxy.world import running
@@ -194,7 +195,7 @@ class _Paused(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.WriteTransport)
-        self.send_queue.set_result(SendQueue(transport, transport.close))
+        self.send_queue.set_result(SendQueue(transport, transport.close, WeakSet()))
 
     def pause_writing(self) -> None:
         self.is_paused = True
@@ -286,3 +287,20 @@ async def test_floods_over_many_connections_are_handled_a_few_messages_at_a_time
         for client in sockets * messages:
             await client.hear()
     assert len(busy_turns) > clients * messages / 16, "8 in each turn"
+
+
+async def test_the_slow_connections_of_one_caller_share_a_limit_on_queued_updates() -> None:
+    loop = asyncio.get_running_loop()
+    queued = WeakSet[object]()
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        transport, _ = await loop.create_connection(asyncio.Protocol, *server.getsockname())
+        queues = [SendQueue(transport, transport.close, queued) for _ in range(40)]
+        for queue in queues:
+            queue.pause()
+            for _ in range(1_000):
+                queue.deliver(Update(cast("Any", {"account_id": "ann"})))
+        assert len(queued) == pytest.approx(CALLER_UPDATES_MAX, abs=1_000)
+        for queue in queues:
+            queue.close()
+        transport.close()
+    assert not queued
