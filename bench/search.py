@@ -97,7 +97,7 @@ class Partition:
         first = self.projection.cursor.tip.sequence + 1
         frame = DecidedBatch(1, first, b"", 0, numbers.stop, transfers, outcomes)
         self._apply(frame)
-        await self.flusher.added(frame, transfers.size)
+        await self.flusher.added()
         while self.projection.memtable.writing or self.compaction.locked():  # noqa: ASYNC110
             await asyncio.sleep(0.01)
 

@@ -21,6 +21,7 @@ from infra.runtime.quarantine import Quarantine
 from infra.runtime.settings import JournalSettings, read_settings
 from infra.runtime.wall_clock import unix_us
 from infra.storage.partition_store import FILES_MAX, history_folder
+from reader.core.row_sizes import EVENT_BYTES
 from reader.queries.journal_cache import JournalCache
 from reader.queries.lookups import SMALL_ROWS, Lookups
 from reader.queries.scheduler import QueryScheduler
@@ -28,10 +29,8 @@ from reader.service.partition import Partition, Shared
 from reader.service.results import ResultSender
 from reader.service.server import ROLE, ReaderServer
 
-_MEMTABLE_EVENTS_MAX: Final = 200_000
-"""Events that all memtables together hold before they are flushed. An event takes 500 bytes, and
-twice that during a flush. Four transfers of a batch take as much as one event.
-"""
+_MEMTABLE_BYTES_MAX: Final = 128_000_000
+"""New rows in all memtables together. As much again may be in the middle of a flush."""
 
 _HOPS: Final = ("project",)
 
@@ -83,7 +82,7 @@ async def serve_on(
         Coalescer(),
         asyncio.Lock(),
         QueryScheduler(broker, Lookups(ThreadPoolExecutor(1, "past"), small_rows)),
-        min(settings.snapshot_events, _MEMTABLE_EVENTS_MAX // len(numbers)),
+        min(settings.snapshot_events, _MEMTABLE_BYTES_MAX // EVENT_BYTES // len(numbers)),
         JournalCache(broker),
         settings.partition_count,
     )

@@ -5,11 +5,18 @@ Such a command is rejected before it is sent, so it does not consume its idempot
 
 from collections.abc import Iterable, Sequence
 
-from contracts.messages.commands import Command, OpenAccount, PlaceHold, Transaction
+from contracts.messages.commands import ChangeAccount, Command, OpenAccount, PlaceHold, Transaction
 from contracts.messages.status import WriterStatus
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from proxy.gateway.held import Route, partitions_of, route_of
+
+
+def _takes_memory(command: Command) -> bool:
+    """Return whether a command adds to what writers or readers keep in memory indefinitely."""
+    if isinstance(command, ChangeAccount):
+        return bool(command.memo)
+    return isinstance(command, OpenAccount | PlaceHold)
 
 
 class Admission:
@@ -40,10 +47,10 @@ class Admission:
         """Return the error detail if a command must be rejected, else None."""
         if isinstance(command, Transaction):  # it needs neither an outbox nor the coordinator
             return self._quarantine_reason(partitions_of(command, slots))
-        if self._is_full and isinstance(command, OpenAccount | PlaceHold):
+        if self._is_full and _takes_memory(command):
             return (
-                "The wallet has no memory for more accounts or holds. Nothing was sent. An operator"
-                " must give its writers and readers more memory."
+                "The wallet has no memory for more accounts or holds, or their metadata. Nothing"
+                " was sent. An operator must give its writers and readers more memory."
             )
         return self.reason(route_of(command, slots))
 

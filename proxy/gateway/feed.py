@@ -76,6 +76,10 @@ class EventFeed:
 
     async def _read(self, cursor: FeedCursor, partitions: Iterable[int], limit: int) -> Page:
         """Fill a page from one partition after the other. Once it is full, verify the rest."""
+        async with self._readers.merging(FeedQuery(None, limit)):
+            return await self._merge(cursor, partitions, limit)
+
+    async def _merge(self, cursor: FeedCursor, partitions: Iterable[int], limit: int) -> Page:
         positions, first, count = (
             list(cursor.positions),
             cursor.first_partition,

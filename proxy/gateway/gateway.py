@@ -329,10 +329,11 @@ class Gateway:
         self, cut: Cut, query: AccountsQuery | TotalsQuery, kind: type[_T]
     ) -> list[_T]:
         """Query every partition, on a reader that has seen the cut's timestamp closed."""
-        return [
-            await self._query_for(partition, replace(query, min_sequence=sequence), kind)
-            for partition, sequence in enumerate(cut.sequences)
-        ]
+        async with self._readers.merging(query):
+            return [
+                await self._query_for(partition, replace(query, min_sequence=sequence), kind)
+                for partition, sequence in enumerate(cut.sequences)
+            ]
 
     async def transfers(self, query: TransfersQuery) -> tuple[list[TransferResponse], Rank | None]:
         """Return a page of transfers from all partitions, newest first, and the next `before`.
@@ -343,19 +344,27 @@ class Gateway:
         """
         found: list[TransferResponse] = []
         stops: list[Rank] = []
-        for partition in range(self.slots.partition_count):
-            page, rest = await self._query_for(partition, query, TransfersResponse), query
-            found += page.transfers
-            while page.stopped_at and not query.is_search:
-                rest = replace(rest, limit=rest.limit - len(page.transfers), before=page.stopped_at)
-                page = await self._query_for(partition, rest, TransfersResponse)
+        async with self._readers.merging(query):
+            for partition in range(self.slots.partition_count):
+                page = await self._transfers_in(partition, query)
                 found += page.transfers
-            if page.stopped_at:
-                stops.append(page.stopped_at)
+                found.sort(key=attrgetter("rank"), reverse=True)
+                del found[query.limit :]
+                if page.stopped_at:
+                    stops.append(page.stopped_at)
         if stop := max(stops, default=None):
             found = [each for each in found if each.rank >= stop]
-        found = sorted(found, key=attrgetter("rank"), reverse=True)[: query.limit]
         return found, found[-1].rank if len(found) == query.limit else stop
+
+    async def _transfers_in(self, partition: int, query: TransfersQuery) -> TransfersResponse:
+        """Return one partition's page, which takes several responses if it has large payments."""
+        page = await self._query_for(partition, query, TransfersResponse)
+        found = page.transfers
+        while page.stopped_at and not query.is_search:
+            rest = replace(query, limit=query.limit - len(found), before=page.stopped_at)
+            page = await self._query_for(partition, rest, TransfersResponse)
+            found += page.transfers
+        return TransfersResponse(found, page.stopped_at)
 
     async def query_all_partitions(self, query: Query, kind: type[_T]) -> list[_T]:
         """Query a reader of every partition. Raise Problem if a query fails.
@@ -363,7 +372,8 @@ class Gateway:
         The queries are sequential, so a client that requests many listings does not starve others.
         """
         partitions = range(self.slots.partition_count)
-        return [await self._query_for(partition, query, kind) for partition in partitions]
+        async with self._readers.merging(query):
+            return [await self._query_for(partition, query, kind) for partition in partitions]
 
     async def _query_for(self, partition: int, query: Query, kind: type[_T]) -> _T:
         response = await self.query_partition(partition, query)

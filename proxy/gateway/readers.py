@@ -7,13 +7,15 @@ enforces a query's consistency on its own. Every copy was sent after the request
 response is linearizable.
 
 A large response takes milliseconds to render, so callers take turns to receive theirs (fair
-queueing), and the event loop runs after each turn.
+queueing), and the event loop runs after each turn. Before a query for a page is sent, it waits for
+room in its caller's window (`proxy.gateway.windows`).
 """
 
 import asyncio
 import logging
 from collections import defaultdict
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
 from itertools import count
 from math import inf
@@ -33,6 +35,7 @@ from contracts.subjects import query_all_subject, query_subject, response_subjec
 from infra.broker.port import Broker, DisconnectedError
 from infra.runtime.fair_queue import FairQueue
 from infra.runtime.waits import yield_for_group_commit
+from proxy.gateway.windows import WindowKey, Windows, page_bytes_max
 from proxy.problems import QUERY_TIMEOUT, Problem
 
 _log = logging.getLogger(__name__)
@@ -93,6 +96,7 @@ class Readers:
         """The queries for the next frames, by subject."""
         self._has_unsent = asyncio.Event()
         self._responded = FairQueue[_HeldQuery]()
+        self._windows = Windows()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at_s = inf
         self._is_stopping = False
@@ -117,17 +121,15 @@ class Readers:
         `long_poll_s` is how long a healthy reader may wait to respond, and postpones hedging.
         Raise Problem on timeout, or immediately if the reader or this proxy is overloaded.
         """
-        if len(self._held) >= QUERIES_MAX:
-            raise Problem(
-                QUERY_TIMEOUT, "Too many reads are waiting on this server. Retry in a few seconds."
-            )
-        if self._is_stopping:
-            raise _timeout(partition)
-        held = self._enqueue(partition, query, long_poll_s + _RETRY_S)
-        try:
-            encoded = await held.waiter
-        finally:
-            del self._held[held.number]
+        deadline_s = self._loop.time() + QUERY_TIMEOUT_MS / 1_000
+        if size := page_bytes_max(query):
+            encoded = await self._query_page(partition, query, size, deadline_s)
+        else:
+            held = self._enqueue(partition, query, long_poll_s + _RETRY_S, deadline_s)
+            try:
+                encoded = await held.waiter
+            finally:
+                del self._held[held.number]
         if encoded is None:
             raise _timeout(partition)
         try:
@@ -143,13 +145,67 @@ class Readers:
             )
         return response
 
+    @asynccontextmanager
+    async def merging(self, query: Query) -> AsyncIterator[None]:
+        """Wait for the caller's turn to merge the pages of several partitions.
+
+        Such a listing keeps each page while it waits for the next. Raise Problem on timeout.
+        """
+        size = page_bytes_max(query)
+        if not size:
+            yield
+            return
+        key = (CALLER.get(), None)
+        await self._reserve(key, size, self._loop.time() + QUERY_TIMEOUT_MS / 1_000)
+        try:
+            yield
+        finally:
+            self._windows.release(key, size)
+
     def stop_waiting(self) -> None:
         """Time out all held queries, and all later ones."""
         self._is_stopping = True
         for held in self._held.values():
             held.resolve()
 
-    def _enqueue(self, partition: int, query: Query, pause_s: float) -> _HeldQuery:
+    async def _query_page(
+        self, partition: int, query: Query, size: int, deadline_s: float
+    ) -> Raw | None:
+        key = (CALLER.get(), partition)
+        await self._reserve(key, size, deadline_s)
+        try:
+            held = self._enqueue(partition, query, _RETRY_S, deadline_s)
+        except BaseException:
+            self._windows.release(key, size)
+            raise
+
+        def release(_: object) -> None:
+            del self._held[held.number]
+            self._windows.release(key, size)
+
+        # The response arrives even if the client disconnects, so its bytes stay reserved.
+        held.waiter.add_done_callback(release)
+        return await asyncio.shield(held.waiter)
+
+    async def _reserve(self, key: WindowKey, size: int, deadline_s: float) -> None:
+        try:
+            await self._windows.acquire(key, size, deadline_s)
+        except TimeoutError:
+            raise Problem(
+                QUERY_TIMEOUT,
+                "This read timed out behind your other reads of pages. Retry in a few seconds,"
+                " with fewer at a time.",
+            ) from None
+
+    def _enqueue(
+        self, partition: int, query: Query, pause_s: float, deadline_s: float
+    ) -> _HeldQuery:
+        if len(self._held) >= QUERIES_MAX:
+            raise Problem(
+                QUERY_TIMEOUT, "Too many reads are waiting on this server. Retry in a few seconds."
+            )
+        if self._is_stopping:
+            raise _timeout(partition)
         now_s, number = self._loop.time(), next(self._numbers)
         held = self._held[number] = _HeldQuery(
             number,
@@ -157,7 +213,7 @@ class Readers:
             CALLER.get(),
             encode_query(query),
             self._loop.create_future(),
-            now_s + QUERY_TIMEOUT_MS / 1_000,
+            deadline_s,
             pause_s,
             now_s + pause_s,
         )

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from contracts.identifiers import IdempotencyKey
+from contracts.memos import PAIR_SEPARATOR
 from contracts.messages.batches import (
     COMPLETED,
     DEFERRED,
@@ -40,6 +41,7 @@ from reader.core.fingerprints import (
     fingerprints_of,
     records_of,
 )
+from reader.core.row_sizes import BATCH_TRANSFER_BYTES, TERM_BYTES
 from reader.core.rows import HOLDS, NO_ACCOUNT, OUTCOMES, SEARCH_TERMS, RejectionRow, TransferRow
 from reader.core.search_terms import id_terms, memo_terms
 
@@ -47,8 +49,12 @@ _HAS_ROW: Final = ~np.isin(np.arange(256), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUM
 """Outcome code → whether that outcome produces a row."""
 _SLICE_ROWS: Final = 32
 """A batch is stored in slices of this many transfers. Those that all moved money become tables."""
-_MEMO_BYTES_PER_EVENT: Final = 375
-"""Bytes of memos for which one transfer of a batch counts as an ordinary event."""
+_PADDING_BYTES_MAX: Final = 256
+"""A column pads every memo to the longest. Beyond this much per row, they get no column."""
+_OBJECT_BYTES: Final = 48
+"""What such a memo takes besides its text."""
+_NUMBERS_BYTES: Final = 48
+"""The numbers and masks of one transfer."""
 
 
 class ColumnarRows(ABC):
@@ -65,15 +71,26 @@ class ColumnarRows(ABC):
             if isinstance(frame, DecidedBatch)
             else [each.transfers for each in frame.ranges]
         )
+        id_bytes = sum(len(each.account_ids) + len(each.transaction_ids) for each in batches)
+        size = id_bytes + _NUMBERS_BYTES * len(has_row)
         self._memos: Texts | None = None
+        self._ragged_memos: list[bytes] = []
+        """Replaces `_memos` if a few are much longer than the others."""
         if any(each.memos for each in batches):
-            self._memos = np.concatenate([memos_of(each)[0] for each in batches])
+            size += self._keep_memos(np.concatenate([memos_of(each)[0] for each in batches]))
+        self.size_bytes: Final = max(size, BATCH_TRANSFER_BYTES * len(has_row))
+        """Estimated memory: see `reader.core.row_sizes`."""
 
-    @property
-    def columnar_count(self) -> int:
-        """Number of transfers that take little memory: all, less an allowance for memos."""
-        memo_bytes = 0 if self._memos is None else self._memos.nbytes
-        return max(len(self._has_row) - memo_bytes // _MEMO_BYTES_PER_EVENT, 0)
+    def _keep_memos(self, memos: Texts) -> int:
+        """Keep the memos in the form that suits them, and return the bytes that they take."""
+        data = memos.view(np.uint8)
+        text_bytes = int(np.count_nonzero(data))
+        term_bytes = TERM_BYTES * int(np.count_nonzero(data == ord(PAIR_SEPARATOR)))
+        if memos.nbytes - text_bytes > _PADDING_BYTES_MAX * len(memos):
+            self._ragged_memos = memos.tolist()
+            return text_bytes + _OBJECT_BYTES * len(memos) + term_bytes
+        self._memos = memos
+        return 2 * memos.nbytes + term_bytes  # the table copies them
 
     # --- lookups ---
 
@@ -120,6 +137,10 @@ class ColumnarRows(ABC):
     def stored_rows(self) -> Iterator[Rows]:
         """Yield the rows to store: as tables where possible."""
         count = len(self._has_row)
+        if self._ragged_memos:
+            if self._has_row.any():
+                yield map(self._row, np.flatnonzero(self._has_row).tolist())
+            return
         if self._is_posted.all():
             yield self._table
             return
@@ -149,11 +170,19 @@ class ColumnarRows(ABC):
     @property
     def transfers(self) -> Iterator[TransferRow]:
         """Yield the rows of the transfers that moved money."""
+        if self._ragged_memos:
+            return map(self._transfer_row, np.flatnonzero(self._is_posted).tolist())
         return compress(self._table.rows(TransferRow), self._is_posted.tolist())
 
     def _row(self, index: int) -> TransferRow | RejectionRow:
         """Return the row of a transfer that has one."""
-        return TransferRow(*self._table.row(index))
+        return self._transfer_row(index)
+
+    def _transfer_row(self, index: int) -> TransferRow:
+        row = TransferRow(*self._table.row(index))
+        if self._ragged_memos:
+            return replace(row, memo=self._ragged_memos[index].decode())
+        return row
 
     @cached_property
     def _table(self) -> Table:
@@ -276,15 +305,18 @@ class DecidedRows(ColumnarRows):
         outcomes = np.flatnonzero(self._has_row)
         sequences = self.first_sequence + outcomes
         by_id = id_terms(self._fingerprints, self._transaction_ids.take(outcomes), sequences)
-        if self._memos is None:
+        if self._ragged_memos:
+            memos = [*compress(self._ragged_memos, self._has_row.tolist())]
+        elif self._memos is not None:
+            memos = self._memos.take(outcomes).tolist()
+        else:
             return by_id
-        memos = self._memos.take(outcomes).tolist()
         return np.concatenate([by_id, memo_terms(self._fingerprints, memos, sequences)], axis=1)
 
     # --- rows ---
 
     def _row(self, index: int) -> TransferRow | RejectionRow:
-        row = TransferRow(*self._table.row(index))
+        row = self._transfer_row(index)
         if self._is_posted[index]:
             return row
         ids = self._account_ids

@@ -20,6 +20,7 @@ from infra.storage.rows import Rows
 from infra.storage.segments import index_range, sequences_in, sorted_index
 from reader.core.batch_rows import ColumnarRows
 from reader.core.fingerprints import KeyFingerprints, Records, records_of
+from reader.core.row_sizes import EVENT_BYTES, row_bytes
 from reader.core.rows import OUTCOMES, SEARCH_TERMS, AnyRow, OutcomeRow
 from reader.core.search_terms import row_terms
 
@@ -138,10 +139,8 @@ class Memtable:
         """Parts that are being flushed."""
         self._closed: Sequence[AnyRows] = ()
         """Immutable parts, oldest first, starting with those that are being flushed."""
-        self.columnar_count = 0
-        """Number of transfers in batches that take little memory, excluding those being flushed."""
-        self.extra_events = 0
-        """How many more ordinary events would fit in the memory of large ones, likewise."""
+        self.new_bytes = 0
+        """Estimated memory of the rows that were added since the last flush began."""
 
     @property
     def parts(self) -> Iterator[AnyRows]:
@@ -156,17 +155,23 @@ class Memtable:
         """The number of parts, including the mutable one."""
         return len(self._closed) + 1
 
+    def count_events(self, event_count: int, first_row: int) -> None:
+        """Count the memory of a frame's events, whose rows begin at this index of `pending`."""
+        size = sum(map(row_bytes, self.pending.rows[first_row:]))
+        self.new_bytes += max(size, event_count * EVENT_BYTES)
+
     def add(self, part: ColumnarRows) -> None:
         """Append the rows of a batch."""
         self._close()
         self._closed = [*self._closed, part]
-        self.columnar_count += part.columnar_count
+        self.new_bytes += part.size_bytes
 
     def begin_flush(self) -> Sequence[AnyRows]:
         """Seal and return all parts for a flush. Only one flush may be in progress."""
         assert not self.writing, "one flush at a time"
         self._close()
-        self.writing, self.columnar_count, self.extra_events = self._closed, 0, 0
+        self.writing = self._closed
+        self.new_bytes = 0
         return self.writing
 
     def finish_flush(self) -> None:

@@ -141,6 +141,7 @@ class Projection:
     ) -> None:
         appliers, spending = self._appliers, self.accounts.spending
         sequence = frame.first_sequence
+        first_row = len(self.memtable.pending.rows)
         events = iter(frame.events)
         for source in frame.sources:
             if not source.count:
@@ -161,6 +162,7 @@ class Projection:
                 request_number += 1
             if not responses:  # many sources are writers, which get no results
                 del results.singles[source.sender_id]
+        self.memtable.count_events(frame.count, first_row)
 
     def _apply_columns(
         self, frame: DecidedBatch | ReceivedBatch, changes: list[Change] | None

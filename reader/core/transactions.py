@@ -61,8 +61,6 @@ _HOLD: Final = Direction.HOLD
 _RELEASE: Final = Direction.RELEASE
 _TRANSACTION: Final = Kind.TRANSACTION
 _WITH_DEBITS: Final = frozenset({Sides.DEBITS, Sides.BOTH})
-_PARTS_PER_EVENT: Final = 8
-"""Lines and transfers in a row for which it counts as one more event in the memtable."""
 
 
 class Transactions:
@@ -363,10 +361,6 @@ class Transactions:
         """Add a row, index the outcome or the hold that it ends, and report its changes."""
         pending, hold = self._memtable.pending, row.hold
         pending.rows.append(row)
-        parts = (
-            len(row.lines) + len(row.refunded) + (len(row.outcome.transfers) if row.outcome else 0)
-        )
-        self._memtable.extra_events += parts // _PARTS_PER_EVENT
         if row.outcome is not None:
             pending.sequence_by_key[_key_of(row.outcome)] = row.sequence
             pending.sequences_of[OUTCOMES].append(row.sequence)

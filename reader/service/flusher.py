@@ -1,4 +1,4 @@
-"""Flushes the memtable to disk, about 100,000 events at a time (`infra.storage.snapshotter`).
+"""Flushes the memtable to disk, whenever it has reached its size (`infra.storage.snapshotter`).
 
 Unflushed rows are recovered from the journal after a restart, so neither results nor current
 balances wait for the disk.
@@ -11,10 +11,8 @@ import asyncio
 import logging
 from functools import partial
 from pathlib import Path
-from typing import Final
 
 from contracts.chain import genesis
-from contracts.messages.frames import EventFrame, JournalFrame
 from contracts.partitions import partition_title
 from infra.runtime.process import FatalError
 from infra.storage.checked_file import CorruptFileError
@@ -22,19 +20,13 @@ from infra.storage.integrity import Fault, count_fault
 from infra.storage.partition_store import PartitionStore
 from infra.storage.snapshotter import Snapshotter, restored
 from reader.core.lineage import Cursor
-from reader.core.projection import COLUMNS_MIN, Projection
+from reader.core.projection import Projection
+from reader.core.row_sizes import EVENT_BYTES
 from reader.core.rows import State
 from reader.core.snapshot import dump_state, state_in
 from reader.queries.history import store
 
 _log = logging.getLogger(__name__)
-
-_BATCH_TRANSFERS_PER_EVENT: Final = 4
-"""How many transfers of a batch take as much memory as one ordinary event. They
-accumulate for longer, which makes compactions less frequent.
-"""
-_EVENT_BYTES: Final = 192
-"""Journal bytes that count as one event. Most events are smaller, unless a memo is long."""
 
 
 def opened(folder: Path, partition: int) -> tuple[PartitionStore, State]:
@@ -62,9 +54,9 @@ class Flusher:
         *,
         due_events: int,
     ) -> None:
-        """Flush every `due_events` events, or less often if there are many accounts or holds.
+        """Flush whenever the new rows take as much memory as `due_events` ordinary events.
 
-        `compaction` is held during a compaction.
+        Many accounts or holds raise that size. `compaction` is held during a compaction.
         """
         self.is_lost = asyncio.Event()
         """Set once a file was found damaged and no thread writes to the folder any more."""
@@ -72,7 +64,7 @@ class Flusher:
         self._projection = projection
         self._memtable = projection.memtable
         self._files = files
-        self._restored_sequence = self._taken_sequence = projection.cursor.tip.sequence
+        self._restored_sequence = projection.cursor.tip.sequence
         self._tasks = asyncio.TaskGroup()
         self._snapshotter = Snapshotter(
             partition_title(partition),
@@ -99,21 +91,17 @@ class Flusher:
         self._files.discard()  # from now on lookups that need them fail
         self.is_lost.set()
 
-    async def added(self, frame: JournalFrame, frame_bytes: int) -> None:
+    async def added(self) -> None:
         """Note that a frame was projected.
 
         Start a flush if one is due, after waiting for the previous flush to finish.
         """
-        sequence, memtable = self._projection.cursor.tip.sequence, self._memtable
-        if isinstance(frame, EventFrame) or frame.count < COLUMNS_MIN:
-            memtable.extra_events += max(frame_bytes // _EVENT_BYTES - frame.count, 0)
-        saved = memtable.columnar_count - memtable.columnar_count // _BATCH_TRANSFERS_PER_EVENT
-        new_events = sequence - self._taken_sequence - saved + memtable.extra_events
+        new_events = self._memtable.new_bytes // EVENT_BYTES
         state_size = len(self._projection.accounts) + len(self._projection.transactions.holds)
         if not self._snapshotter.is_due(new_events, state_size):
             return
         await self._snapshotter.written()  # backpressure, so that the memtable stays bounded
-        self._taken_sequence = sequence
+        sequence = self._projection.cursor.tip.sequence
         parts = self._memtable.begin_flush()
         if self._is_damaged.is_set():
             await self.is_lost.wait()  # before that, lookups would miss the dropped rows

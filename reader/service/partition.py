@@ -43,7 +43,7 @@ class Shared(Struct, frozen=True):
     """Allows one compaction at a time, because a compaction keeps the disk busy."""
     queries: QueryScheduler
     due_events: int
-    """Number of new events after which a partition flushes its memtable."""
+    """The size at which a partition flushes its memtable, in units of EVENT_BYTES."""
     journal: JournalCache
     partition_count: int
     """The reader's EWALLET_PARTITIONS."""
@@ -202,7 +202,7 @@ class Partition:
         if changes:
             self._changes.push(changes)
         self._projected.advance(tip.sequence)
-        await self.flusher.added(frame, len(message.data))
+        await self.flusher.added()
 
     # --- queries ---
 

@@ -8,15 +8,17 @@ from pathlib import Path
 import pytest
 
 from contracts.limits import TRANSACTION_TRANSFERS_MAX
+from contracts.messages.changes import Change
 from contracts.messages.commands import Command, LinkedTransfer, PlaceHold, Transaction, Transfer
 from contracts.messages.events import HoldPlaced
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
 from reader.core.holds import OpenHolds
 from reader.core.rows import Hold
+from reader.core.search_terms import search_terms
 from reader.core.snapshot import dump_state
 from reader.service.flusher import Flusher
 from tests.memos import LARGEST_MEMO
-from tests.reader.desk import Desk
+from tests.reader.desk import Desk, stored_rows
 from tests.reader.histories import issuer_and_anna, opened_writer
 
 LONGEST = LARGEST_MEMO
@@ -86,12 +88,35 @@ async def test_large_events_fill_the_memtable_sooner(
     tmp_path: Path, commands: Sequence[Command], *, is_flushed: bool
 ) -> None:
     desk, writer = Desk(tmp_path), opened_writer()
-    flusher = Flusher(0, desk.projection, desk.files, asyncio.Lock(), due_events=3 * len(commands))
+    flusher = Flusher(0, desk.projection, desk.files, asyncio.Lock(), due_events=4 * len(commands))
     running = asyncio.create_task(flusher.run())
     await asyncio.sleep(0)
-    data = writer.write([("p1", 1, commands)])
+    writer.write([("p1", 1, commands)])
     desk.take_all(writer.frames)
-    await flusher.added(EVENT_FRAME.decode(data), len(data))
+    await flusher.added()
     assert bool(desk.memtable.writing) == is_flushed
     running.cancel()
     await asyncio.wait([running])
+
+
+def test_a_few_long_memos_do_not_widen_the_other_rows_of_their_batch(tmp_path: Path) -> None:
+    writer = issuer_and_anna()
+    payees = ["anna", "anna", "nobody"] * 200
+    batch = [
+        Transfer("issuer", payee, 1, "USD", f"t{at}", memo="" if at % 100 else LONGEST)
+        for at, payee in enumerate(payees)
+    ]
+    writer.write_batch("p1", 1, [batch[0], *batch])  # a duplicate has no row
+    outcomes = []
+    for expands in (True, False):
+        desk, changes = Desk(tmp_path / str(expands), expands=expands), list[Change]()
+        for frame in writer.frames:
+            desk.take(frame, changes)
+        counted_bytes = desk.memtable.new_bytes
+        desk.store_pending()
+        [segment] = desk.files.segments
+        term = search_terms(desk.memtable.fingerprints, "", LONGEST)[0]
+        found = segment.sequences(term, 0, writer.tip.sequence + 1, len(batch))
+        outcomes.append((changes, found, stored_rows(desk.files.folder)))
+    assert outcomes[0] == outcomes[1]
+    assert max(counted_bytes, segment.head.row_bytes) < 200 * len(batch)

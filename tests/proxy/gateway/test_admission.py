@@ -4,6 +4,7 @@ import pytest
 
 from contracts.coordination import Coordination
 from contracts.messages.commands import (
+    ChangeAccount,
     Command,
     LinkedTransfer,
     OpenAccount,
@@ -17,6 +18,7 @@ from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from proxy.gateway.admission import Admission
 from proxy.gateway.held import route_of
+from tests.memos import LARGEST_MEMO
 
 SLOTS = SlotMap(3)
 NAMES = {SLOTS.partition_of(name): name for name in "abcdefgh"}
@@ -89,11 +91,13 @@ def test_a_full_route_rejects_only_its_own_transfers() -> None:
         assert reason(admission, open_protocol) is None
 
 
-def test_without_memory_only_new_accounts_and_holds_are_rejected() -> None:
+def test_without_memory_only_new_accounts_holds_and_metadata_are_rejected() -> None:
     admission = Admission([WriterStatus("w", [led(0)], [COORDINATED])], is_full=True)
     assert admission
     for command in (OpenAccount(NAMES[0], "USD", 0), PlaceHold(NAMES[0], "h", 1)):
         assert "no memory for more accounts or holds" in (reason(admission, command) or "")
+    assert reason(admission, ChangeAccount(NAMES[0], 1, None, None, None, memo=LARGEST_MEMO))
+    assert reason(admission, ChangeAccount(NAMES[0], 1, None, 0, None, memo="")) is None
     assert reason(admission, VoidHold(NAMES[0], "h")) is None
     assert reason(admission, pay(0, 1)) is None
 

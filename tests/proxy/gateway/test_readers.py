@@ -8,10 +8,12 @@ from pathlib import Path
 import pytest
 from msgspec import Raw
 
+from contracts.messages.feed import FeedQuery
 from contracts.messages.frames import QUERY_FRAME, QueryFrame, response_frames
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
+    AccountsQuery,
     ChangesQuery,
     CreditStepsQuery,
     EntriesQuery,
@@ -24,12 +26,15 @@ from contracts.messages.queries import (
     Overloaded,
     Query,
     Response,
+    StatementQuery,
     TransferQuery,
+    TransfersQuery,
     UnfinishedQuery,
     UnfinishedResponse,
     encode_response,
 )
 from contracts.subjects import READER_QUEUE, query_all_subject, query_subject
+from proxy.gateway.gateway import Gateway
 from proxy.gateway.readers import CALLER, QUERIES_MAX
 from proxy.problems import Problem
 from simulation.broker.broker import MemoryBroker
@@ -259,3 +264,83 @@ async def test_a_listing_of_all_partitions_has_one_query_in_flight_at_a_time(
             await gateway.query_all_partitions(UnfinishedQuery(limit=1), UnfinishedResponse)
     assert first.count
     assert not later
+
+
+PAGE = EntriesQuery("a", 500)
+
+
+async def started(
+    gateway: Gateway, caller: str, queries: list[Query], partition: int = 0
+) -> list[asyncio.Task[Response]]:
+    """Start a caller's queries, and return once those that may be sent have arrived."""
+    CALLER.set(caller)
+    reads = [asyncio.create_task(gateway.query_partition(partition, each)) for each in queries]
+    await asyncio.sleep(0.001)
+    return reads
+
+
+@pytest.mark.parametrize(
+    ("query", "at_once"),
+    [
+        (PAGE, 5),
+        (StatementQuery("a", 0, 1), 5),
+        (HoldsQuery("a", 500), 5),
+        (AccountsQuery(500), 5),
+        (UnfinishedQuery(500), 5),
+        (TransfersQuery(50), 4),
+        (FeedQuery(None, 50), 4),
+        (ChangesQuery([Gap("a", 0)], 1_000), 4),
+        (EntriesQuery("a", 50), 58),
+        (AccountQuery("a"), 100),
+    ],
+)
+async def test_a_caller_has_only_a_few_megabytes_of_pages_in_flight(
+    world: World, query: Query, at_once: int
+) -> None:
+    async with world.gateway() as gateway, scripted_reader(world, after(0.1)) as reader:
+        reads = await started(gateway, "ann", [query] * 100)
+        assert reader.count == at_once
+        reads += await started(gateway, "bob", [query])
+        assert reader.count == at_once + 1
+        await asyncio.gather(*reads)
+
+
+async def test_disconnecting_does_not_let_a_caller_request_more_pages(world: World) -> None:
+    async with world.gateway() as gateway, scripted_reader(world, after(0.1)) as reader:
+        for _ in range(3):
+            for read in await started(gateway, "ann", [PAGE] * 10):
+                read.cancel()
+        assert reader.count == 5
+        await asyncio.sleep(0.1)
+        reads = await started(gateway, "ann", [PAGE] * 10)
+        assert reader.count == 10
+        await asyncio.gather(*reads)
+
+
+async def test_many_heavy_callers_get_one_page_at_a_time(world: World) -> None:
+    async with world.gateway() as gateway, scripted_reader(world, after(0.1)) as reader:
+        reads = [each for n in range(20) for each in await started(gateway, f"c{n}", [PAGE] * 5)]
+        assert 20 <= reader.count < 40
+        await asyncio.gather(*reads)
+
+
+async def test_pages_of_a_dead_partition_time_out_and_block_no_other(tmp_path: Path) -> None:
+    world = World(tmp_path, 2)
+    async with world.gateway() as gateway, scripted_reader(world, after(0)):
+        stuck = await started(gateway, "ann", [PAGE] * 50, partition=1)
+        await gateway.query_partition(0, PAGE)
+        assert not any(each.done() for each in stuck)
+        await asyncio.sleep(12)
+        assert all(isinstance(each.exception(), Problem) for each in stuck)
+
+
+async def test_listings_do_not_pile_up_pages_while_they_wait_for_a_partition(
+    tmp_path: Path,
+) -> None:
+    world = World(tmp_path, 2)
+    async with world.gateway() as gateway, scripted_reader(world, after(0)) as first:
+        reads = (gateway.query_all_partitions(AccountsQuery(500), object) for _ in range(50))
+        listings = asyncio.gather(*reads, return_exceptions=True)
+        await asyncio.sleep(1)
+        assert first.count == 5
+        await listings
