@@ -2,7 +2,8 @@
 
 The heavy client has an account with 10,000 holds and thousands of entries in segments, and repeats
 one read on 500 connections. In the control it reads its balance. Meanwhile the other client, with
-a key of its own, sends 50 transfers and 50 balance reads a second, however long they take.
+a key of its own, sends 50 transfers and reads 50 balances and statements a second, however long
+they take.
 """
 
 import asyncio
@@ -19,7 +20,7 @@ from typing import Final
 import aiohttp
 import uvloop
 
-from bench.loads import accounts
+from bench.loads import accounts, hostile
 from bench.loads.accounts import Headers, Write
 from bench.loads.wrk import require_wrk, run_wrk
 from bench.reports.comparison import table
@@ -79,7 +80,7 @@ def _run(settings: Settings) -> None:
                 headers=running.headers,
                 path=path,
             )
-            samples = uvloop.run(_other_client(running.base_url, other_key, settings.seconds))
+            samples = uvloop.run(other_client(running.base_url, other_key, settings.seconds))
             result = heavy.result()
             if result.first_rejection[:3] not in {"", "429", "503"}:  # load shedding is expected
                 raise BenchError(f"{path} returned {result.first_rejection}")
@@ -104,17 +105,19 @@ def _prepare(running: Running) -> dict[str, str]:
     holds = (Write("PUT", f"{HEAVY}/holds/{uuid.uuid4()}", {"amount": "1"}) for _ in range(HOLDS))
     accounts.write_all(running.base_url, holds, running.headers)
     earlier = fetch(running, f"{HEAVY}/entries?limit=500")["entries"][-1]["at"]
+    largest_page = hostile.prepare_largest_page(running)
     return {
         "its balance (control)": HEAVY,
         "500 holds": f"{HEAVY}/holds?limit=500",
         "500 entries": f"{HEAVY}/entries?limit=500",
+        "500 of the largest entries": largest_page,
         f"{len(FILLER_IDS)} past balances": f"/wallet/accounts?limit=500&at={earlier}",
         "its whole statement": f"{HEAVY}/statement",
     }
 
 
-async def _other_client(base_url: str, key: Headers, seconds: int) -> dict[str, list[Sample]]:
-    """Send transfers and balance reads on a fixed schedule, and wait for all responses."""
+async def other_client(base_url: str, key: Headers, seconds: int) -> dict[str, list[Sample]]:
+    """Send transfers and reads on a fixed schedule, and wait for all responses."""
 
     async def timed(delay: float, path: str, body: dict[str, str] | None = None) -> Sample:
         await asyncio.sleep(delay)
@@ -132,11 +135,12 @@ async def _other_client(base_url: str, key: Headers, seconds: int) -> dict[str, 
     bodies = [leg | {"transaction_id": str(uuid.uuid4())} for _ in delays]
     connector = aiohttp.TCPConnector(limit=0)
     async with aiohttp.ClientSession(base_url, connector=connector, headers=key) as session:
-        transfers, balances = await asyncio.gather(
+        transfers, balances, statements = await asyncio.gather(
             asyncio.gather(*map(timed, delays, repeat("/wallet/transfer"), bodies)),
             asyncio.gather(*map(timed, delays, repeat(f"/wallet/accounts/{PAYER}"))),
+            asyncio.gather(*map(timed, delays, repeat(f"/wallet/accounts/{PAYER}/entries"))),
         )
-    return {"transfers": transfers, "balances": balances}
+    return {"transfers": transfers, "balances": balances, "statements": statements}
 
 
 if __name__ == "__main__":
