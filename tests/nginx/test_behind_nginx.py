@@ -110,9 +110,9 @@ def test_batches_of_accounts_shrink_too(client: WalletClient) -> None:
 
 
 def test_invalid_rows_are_explained_although_they_are_larger_as_json(client: WalletClient) -> None:
-    table = pa.Table.from_pylist(rally(client, "z", 20, amount_minor=0))
+    table = pa.Table.from_pylist(rally(client, "z", 25, amount_minor=0))
     codes = [each["errors"][0]["code"] for each in client.transfer_batch(table)]
-    assert codes == 20 * ["amount_not_positive"]
+    assert codes == 25 * ["amount_not_positive"]
 
 
 def test_a_transfer_that_never_fits_ends_the_call_after_the_outcomes_before_it(
