@@ -1,4 +1,4 @@
-"""Minor versions: the one that this code is, and those that a wallet can have turned on.
+"""This code's minor version, and the cluster versions under which it runs.
 
 A wallet's cluster version says what its processes may send and journal. It stays at the previous
 release's until the operator finalizes an upgrade, as in CockroachDB and Kafka.

@@ -33,7 +33,7 @@ class NatsServer(Struct, frozen=True):
     disk: Disk | None = None
     """JetStream's storage limit, and what is left of it."""
     round_trips_us: dict[str, Count] = {}
-    """By the name of each other server, the latest round trip of its slowest route there."""
+    """By peer name, the latest round-trip time of the slowest connection to that server."""
 
 
 class ProcessMetrics(Struct, frozen=True):

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from ewallet.embedded.data_folder import PRIVATE_FILE, rotate_log
-from ewallet.embedded.parent_death import die_with, watchdog
+from ewallet.embedded.parent_death import die_with, killed_if_orphaned
 from infra.runtime.logs import message_of
 from infra.runtime.process import FatalError
 from infra.runtime.waits import first_of
@@ -91,7 +91,7 @@ class Child:
         self.process_id = process.pid
         readiness = asyncio.create_task(self._watch_readiness(process))
         try:
-            with watchdog(process.pid):
+            with killed_if_orphaned(process.pid):
                 await first_of(process.wait(), self._stopping.wait())
                 if self._stopping.is_set():
                     await self._end(process)

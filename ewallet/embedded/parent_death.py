@@ -2,7 +2,7 @@
 
 An orphaned nats-server would keep the data folder locked, and an orphaned proxy the port. Linux has
 the parent-death signal for this (`PR_SET_PDEATHSIG` in prctl(2)). Elsewhere each child gets a
-watchdog process, which waits for the end of a pipe that only the supervisor has open.
+helper process, which waits for EOF on a pipe that only the supervisor has open.
 """
 
 import ctypes
@@ -37,7 +37,7 @@ def die_with(parent: int) -> Callable[[], None] | None:
 
 
 @contextmanager
-def watchdog(child: int) -> Iterator[None]:
+def killed_if_orphaned(child: int) -> Iterator[None]:
     """Where `die_with` can't, kill the process `child` unless the block ends normally."""
     if _HAS_SIGNAL:
         yield

@@ -29,7 +29,7 @@ class Reason(Enum):
 class Health(Struct, frozen=True):
     """What a watchdog has just observed of its own server."""
 
-    is_sound: bool
+    is_healthy: bool
     """Whether its disk syncs promptly, and it has caught up with its streams."""
     routes: frozenset[str]
     """The servers that it has an established route to."""
@@ -72,7 +72,7 @@ def reason_to_be_out(evidence: Evidence) -> Reason | None:
 
 
 def _others_form_quorum(evidence: Evidence) -> bool:
-    """Return whether all other servers are sound and connected to each other."""
+    """Return whether all other servers are healthy and connected to each other."""
     if len(evidence.others) < _OTHERS_MIN:
         return False
     known: dict[str, Health] = {}
@@ -81,7 +81,7 @@ def _others_form_quorum(evidence: Evidence) -> bool:
     known |= {name: report.own for name, report in evidence.reports.items()}
     for name in evidence.others:
         health = known.get(name)
-        if health is None or not health.is_sound:
+        if health is None or not health.is_healthy:
             return False
         if not health.routes >= evidence.others - {name}:
             return False

@@ -25,7 +25,7 @@ Address = tuple[str, int]
 
 _INTERVAL_S: Final = 0.3
 _FRESH_S: Final = 1.0
-"""The greatest age of an observation that counts."""
+"""Older observations are ignored."""
 _HEALTH_INTERVAL_S: Final = 2.0
 _CAUGHT_UP_S: Final = 20.0
 """How long a passed health check counts. It fails during the election that a sick peer causes."""
@@ -65,7 +65,7 @@ class Probes:
             _repeat(partial(self._ask, peer), _INTERVAL_S)
 
     def forget_health(self) -> None:
-        """Count the server as unsound until it passes another health check."""
+        """Count the server as unhealthy until it passes another health check."""
         self._healthy_at_s = -inf
 
     def evidence(self, *, is_out: bool) -> Evidence:
@@ -127,8 +127,8 @@ class Probes:
         connection, _ = listener.accept()
         with connection:
             has_caught_up = time.monotonic() - self._healthy_at_s < _CAUGHT_UP_S
-            is_sound = has_caught_up and _is_fresh(self._synced_at_s)
-            own = Health(is_sound, self._fresh_routes(_ESTABLISHED_S))
+            is_healthy = has_caught_up and _is_fresh(self._synced_at_s)
+            own = Health(is_healthy, self._fresh_routes(_ESTABLISHED_S))
             heard = {peer: report.own for peer, report in self._fresh_reports().items()}
             connection.settimeout(_FRESH_S)
             connection.sendall(msgspec.json.encode(Report(own, heard)))

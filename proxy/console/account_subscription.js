@@ -51,7 +51,7 @@ export class AccountSubscription {
     this.#socket.onmessage = (event) => this.#receive(JSON.parse(event.data));
     this.#socket.onclose = () => this.#lose();
     this.#pinging = setInterval(() => this.#send({ op: "ping" }), PING_EVERY_MS);
-    this.#resetWatchdog();
+    this.#resetSilenceTimer();
   }
 
   #send(message) {
@@ -63,13 +63,13 @@ export class AccountSubscription {
     this.#send({ op: "subscribe", accounts: [this.#accountId], from_cursor: cursors });
   }
 
-  #resetWatchdog() {
+  #resetSilenceTimer() {
     clearTimeout(this.#timer);
     this.#timer = setTimeout(() => this.#lose(), SILENCE_MS);
   }
 
   #receive(message) {
-    this.#resetWatchdog();
+    this.#resetSilenceTimer();
     this.#pause = BACKOFF_MIN_MS;
     this.#setState("up");
     if (message.type === "pong") return;

@@ -354,7 +354,9 @@ class Gateway:
                     stops.append(page.stopped_at)
         if stop := max(stops, default=None):
             found = [each for each in found if each.rank >= stop]
-        return found, found[-1].rank if len(found) == query.limit else stop
+        if len(found) == query.limit:
+            return found, found[-1].rank
+        return found, stop
 
     async def _transfers_in(self, partition: int, query: TransfersQuery) -> TransfersResponse:
         """Return one partition's page, which takes several responses if it has large payments."""

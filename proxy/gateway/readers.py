@@ -193,7 +193,7 @@ class Readers:
         except TimeoutError:
             raise Problem(
                 QUERY_TIMEOUT,
-                "This read timed out behind your other reads of pages. Retry in a few seconds,"
+                "This read timed out behind your other page requests. Retry in a few seconds,"
                 " with fewer at a time.",
             ) from None
 

@@ -28,10 +28,10 @@ UNSENT_BYTES_MAX: Final = 16 * 1_024
 would look stuck, and its pings would queue behind that data.
 """
 
-_HEADROOM_UPDATES: Final = 24
+_MARGIN_UPDATES: Final = 24
 
-SEND_QUEUE_UPDATES_MAX: Final = REPLAY_CHANGES_MAX + _HEADROOM_UPDATES
-"""Updates that may be queued: the longest replay of an account, plus headroom."""
+SEND_QUEUE_UPDATES_MAX: Final = REPLAY_CHANGES_MAX + _MARGIN_UPDATES
+"""Updates that may be queued: the longest replay of an account, plus a margin."""
 
 CALLER_UPDATES_MAX: Final = 16 * SEND_QUEUE_UPDATES_MAX
 """Distinct updates in all queues of one caller, at which they overflow. Each takes up to 5 KB."""
@@ -118,7 +118,7 @@ class SendQueue:
         self._waiting.append((update, False))
         self._queued.add(update)
         self._added += 1
-        is_over_quota = len(self._queued) > CALLER_UPDATES_MAX and self._added > _HEADROOM_UPDATES
+        is_over_quota = len(self._queued) > CALLER_UPDATES_MAX and self._added > _MARGIN_UPDATES
         if is_over_quota or len(self._waiting) > SEND_QUEUE_UPDATES_MAX:
             self._conflate()
 

@@ -294,7 +294,9 @@ def nats_servers(scrape: Scrape) -> Samples:
 def nats_round_trips(scrape: Scrape) -> Samples:
     slowest_us: dict[tuple[str, str], int] = {}
     for writer in scrape.status.writers:
-        for address, server in writer.metrics.nats_servers.items() if writer.metrics else ():
+        if writer.metrics is None:
+            continue
+        for address, server in writer.metrics.nats_servers.items():
             for peer, round_trip_us in server.round_trips_us.items():
                 slowest_us[address, peer] = max(slowest_us.get((address, peer), 0), round_trip_us)
     for labels, round_trip_us in slowest_us.items():

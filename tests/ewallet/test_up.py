@@ -152,7 +152,7 @@ def test_a_wallet_survives_kill_9_without_what_only_linux_has(start: Callable[..
     open_two_accounts(wallet)
     done = wallet.pay("t1")
     children = wallet.children()
-    assert len(children) == 8, "four programs, each with a watchdog"
+    assert len(children) == 8, "four programs, each with a helper that kills it if orphaned"
     wallet.stop(signal.SIGKILL)
 
     wallet = start(**LIKE_MACOS)

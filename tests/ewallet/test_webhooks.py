@@ -30,7 +30,7 @@ from ewallet.cli.events.delivery import (
     retry_delay_s,
 )
 from ewallet.cli.events.lag import LAG_METRIC, Lag
-from ewallet.cli.events.progress import Progress
+from ewallet.cli.events.progress import DeliveryProgress
 from ewallet.cli.events.webhooks import PAGE_EVENTS, SECRET_VARIABLE
 from ewallet.cli.main import main
 from proxy.requests.feed_cursor import FeedCursor
@@ -330,9 +330,9 @@ def test_a_delivered_event_is_remembered_until_a_cursor_covers_it(tmp_path: Path
     """With several partitions, it may come in a later page after the restart."""
     path = tmp_path / "cursor"
 
-    def restarted() -> Progress:
+    def restarted() -> DeliveryProgress:
         with open_cursor(path, from_start=True) as stored:
-            return Progress(stored, path)
+            return DeliveryProgress(stored, path)
 
     def page(cursor: str, event_id: str) -> Any:
         return {"cursor": cursor, "events": [{"id": event_id}]}

@@ -1,4 +1,4 @@
-"""How far `ewallet webhooks` has come, to the event.
+"""The position of `ewallet webhooks` in the feed, including within a page.
 
 The feed has a cursor only for each page. A count of the events after it would not do, because a
 page that is read again may interleave the partitions differently, or leave events to a later page.
@@ -18,7 +18,7 @@ from infra.storage.checked_file import new_file
 _START: Final = "start"
 
 
-class Progress:
+class DeliveryProgress:
     """A stored cursor, and the events after it that have been delivered."""
 
     def __init__(self, stored: StoredCursor, cursor_file: Path) -> None:

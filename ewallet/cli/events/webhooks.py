@@ -22,7 +22,7 @@ from ewallet.cli.events.cursor import (
 )
 from ewallet.cli.events.delivery import EndpointGoneError, Receiver, new_session, parse_secrets
 from ewallet.cli.events.lag import Lag, serve_lag
-from ewallet.cli.events.progress import Progress
+from ewallet.cli.events.progress import DeliveryProgress
 from ewallet.cli.requests import Wallet, connection_options
 from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError
 from ewallet_client._connection import forward_proxy, public_url
@@ -122,7 +122,7 @@ def webhooks(
         async with new_session(wallet.options["timeout_s"], proxy) as session:
             _log.info("Delivering events to %s, with the cursor in %s", target, cursor_file)
             receiver = Receiver(session, receiver_url, keys)
-            progress = Progress(stored, cursor_file)
+            progress = DeliveryProgress(stored, cursor_file)
             await _Relay(client, receiver, progress, lag, types=types, skipped=skipped).run()
 
     lag = Lag(time.time())
@@ -154,7 +154,7 @@ class _Relay:
         self,
         client: AsyncWalletClient,
         receiver: Receiver,
-        progress: Progress,
+        progress: DeliveryProgress,
         lag: Lag,
         *,
         types: Collection[str],

@@ -179,8 +179,8 @@ async def read_as_reader(
     settings = reader_settings(servers)
     async with connected(name, servers, Role.READER) as broker:
         await _check_partition_count(broker, settings.partition_count)
-        watchdog = _watch_for_disconnect(settings, servers, restart_hint)
-        await run_until(asyncio.Event(), watchdog, read(broker))
+        disconnect = _watch_for_disconnect(settings, servers, restart_hint)
+        await run_until(asyncio.Event(), disconnect, read(broker))
 
 
 async def _check_partition_count(broker: Broker, partition_count: int) -> None:

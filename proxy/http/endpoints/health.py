@@ -89,7 +89,7 @@ async def quorum(app: App, _: Request) -> WholeResponse:
     if not await app.gateway.reaches_quorum():
         raise Problem(
             problems.QUERY_TIMEOUT,
-            "This proxy reaches no quorum of NATS, or no reader of partition 0. Use another proxy.",
+            "This proxy can't reach a NATS quorum or a reader of partition 0. Use another proxy.",
         )
     healthy: Healthy = {"status": "ok"}
     return json_response(200, healthy)

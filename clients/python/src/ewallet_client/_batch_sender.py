@@ -42,7 +42,7 @@ class BatchSeries:
         return self._sizer.parts(split(transfers))
 
     async def send(self, transport: Transport, batch: Batch) -> list[TransferOutcome]:
-        """Return the outcomes of the next batch, or none if it will come again in smaller ones."""
+        """Return the outcomes of the next batch, or none if it must be resent in parts."""
         if self._payers:
             request = self._send_independent(transport, batch)
         else:
@@ -55,7 +55,7 @@ class BatchSeries:
 
     async def _send_independent(self, transport: Transport, batch: Batch) -> list[TransferOutcome]:
         outcomes, indices = list[TransferOutcome](), []
-        # Copies, because the batch may come again in parts.
+        # Copies, because the batch may be resent in parts.
         payers = self._payers.copy()
         payees = self._payees.copy()
         for index, transfer in enumerate(batch.rows()):

@@ -24,7 +24,7 @@ class BatchSizer:
         """Whether a part may have reached the wallet before its retry got the `413`."""
 
     def parts(self, batches: Iterable[Batch]) -> Iterator[Batch]:
-        """Yield the batches' items in order. Those of a part that was too large come again."""
+        """Yield the batches' items in order. A part that was too large is repeated in halves."""
         for batch in batches:
             start = 0
             while start < len(batch):
