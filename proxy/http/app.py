@@ -14,8 +14,8 @@ from proxy.access.callers import Callers
 from proxy.access.identity import Identity
 from proxy.access.quota import Quota
 from proxy.gateway.gateway import Gateway
+from proxy.http.backlog import RECEIVE_BYTES_MAX, SEND_BYTES_MAX, Backlog
 from proxy.http.request_log import RequestLog
-from proxy.http.send_backlog import SendBacklog
 from proxy.live.watches import Watches
 from proxy.live.websocket import WebSocketListener
 from proxy.metrics.exporter import Exporter
@@ -55,7 +55,10 @@ class App(Struct, eq=False, dict=True):
     """Limits concurrent JSON batches, each of which uses up to 20 MB of memory."""
     arrow_batches: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, 4))
     """Limits concurrent Arrow batches, each of which uses up to 80 MB."""
-    send_backlog: SendBacklog = field(default_factory=SendBacklog)
+    send_backlog: Backlog = field(default_factory=partial(Backlog, SEND_BYTES_MAX))
+    """Large responses that clients have not read yet."""
+    receive_backlog: Backlog = field(default_factory=partial(Backlog, RECEIVE_BYTES_MAX))
+    """Large headers and pipelined requests."""
     websockets: set[WebSocketListener] = field(default_factory=set)
     """Connected WebSocket clients."""
     is_shutting_down: bool = False

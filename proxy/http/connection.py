@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager
 from http import HTTPStatus
 from typing import Any, Final
 
-from aiohttp import web
+from aiohttp import EMPTY_PAYLOAD, StreamReader, web
 from aiohttp.http_exceptions import LineTooLong
 
 from infra.runtime.logs import REQUEST_ID, TRACE_ID
@@ -31,14 +31,25 @@ from proxy.traces.sampling import Trace
 _CLOSES_CONNECTION: Final = {MALFORMED_HTTP, HEADERS_TOO_LARGE, INTERNAL_ERROR}
 """Errors that close the connection, because the start of the next request is unknown."""
 
+_FREE_BYTES: Final = 8 * 1_024
+"""What a connection may keep outside the receive backlog. Ordinary requests need no more."""
+
+_FRAMING_BYTES: Final = 64
+"""Covers a request's method, version and line breaks, and the framing of a few chunks."""
+
 
 class Connection(web.RequestHandler):
     """A client connection. It counts against the caller that sent its latest valid request."""
 
     __slots__ = (
+        "_body",
+        "_counted",
+        "_head_bytes",
+        "_is_body_ignored",
         "_is_half_closed",
         "_metered",
         "_quota",
+        "_received_bytes",
         "_received_us",
         "_request",
         "_responses",
@@ -68,6 +79,13 @@ class Connection(web.RequestHandler):
         self._trace: Trace | None = None
         self._responses = 0
         self._is_half_closed = False
+        self._received_bytes = 0
+        """What has arrived from the start of the latest request on. aiohttp keeps that request."""
+        self._head_bytes = 0
+        self._body: StreamReader = EMPTY_PAYLOAD
+        self._is_body_ignored = False
+        self._counted: asyncio.Transport | None = None
+        """The transport, while it is in the receive backlog."""
 
     async def start(self) -> None:
         """Serve requests, unless the connection was rejected: aiohttp would log a traceback."""
@@ -85,6 +103,39 @@ class Connection(web.RequestHandler):
             self._received_us, self._trace = self.app.tracer.now_us(), None
         if self._is_half_closed and self._awaits_body():
             self.force_close()
+        previous_bytes = self._head_bytes + self._body.total_bytes
+        self._received_bytes = max(self._received_bytes - previous_bytes, 0)
+        self._head_bytes = _head_bytes(request)
+        self._body = request.content
+        self._is_body_ignored = request.method in {"GET", "HEAD"}
+        self._count_received()
+
+    def data_received(self, data: bytes) -> None:
+        """Parse what has arrived. Unless it is for a WebSocket, count it as well."""
+        was_idle = not self._pending_requests()
+        super().data_received(data)
+        if self.listener is not None:
+            return
+        self._received_bytes += len(data)
+        is_about_to_begin = was_idle and self._pending_requests()
+        if not is_about_to_begin:  # only `begin` can tell how much of it is a body
+            self._count_received()
+
+    def _count_received(self) -> None:
+        """Update the receive backlog. A write's body is exempt: its endpoint limits it."""
+        size = self._received_bytes - _FREE_BYTES
+        if not self._is_body_ignored:
+            size -= self._body.total_bytes
+        if size > 0 and self.transport is not None:
+            self._counted = self.transport
+            self.app.receive_backlog.count(self._caller, self.transport, size)
+        elif self._counted is not None:
+            self.app.receive_backlog.release(self._counted)
+            self._counted = None
+
+    @property
+    def _caller(self) -> str | None:
+        return None if self._quota is None else self._quota.name
 
     def sample(self, request: web.BaseRequest, *, is_trusted: bool) -> Timing | None:
         """Decide whether to trace a request, and return its timing if so. The first call counts."""
@@ -126,6 +177,7 @@ class Connection(web.RequestHandler):
         self._release_quota()
         self._quota = quota
         self.app.callers.unidentified.pop(self, None)
+        self._count_received()
 
     def _release_quota(self) -> None:
         if self._quota is not None:
@@ -135,8 +187,7 @@ class Connection(web.RequestHandler):
     def sending(self, size: int) -> AbstractContextManager[None]:
         """Count bytes against the send backlog of this connection's caller. It must be open."""
         assert self.transport is not None
-        caller = None if self._quota is None else self._quota.name
-        return self.app.send_backlog.sending(caller, self.transport, size)
+        return self.app.send_backlog.counting(self._caller, self.transport, size)
 
     def eof_received(self) -> bool:  # type: ignore[override]  # as asyncio.Protocol allows
         """Stay open if the client has stopped sending but still waits for responses.
@@ -218,6 +269,8 @@ class Connection(web.RequestHandler):
     def connection_lost(self, exc: BaseException | None) -> None:
         """Cancel a read whose client has disconnected. Writes run to completion."""
         super().connection_lost(exc)
+        self._body = EMPTY_PAYLOAD  # breaks a reference cycle
+        self._count_received()
         request, task = self._request, self._task
         if task is not None and self.listener is not None:
             self.listener.close()
@@ -251,3 +304,11 @@ class Connection(web.RequestHandler):
         if problem.kind in _CLOSES_CONNECTION:
             response.force_close()
         return response
+
+
+def _head_bytes(request: web.BaseRequest) -> int:
+    """Return the size of a request's first line and headers, rounded up."""
+    size = _FRAMING_BYTES + len(request.raw_path)
+    for name, value in request.raw_headers:
+        size += len(name) + len(value) + len(": \r\n")
+    return size

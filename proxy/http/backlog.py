@@ -1,4 +1,4 @@
-"""Bounds the memory of the responses that clients have not read yet, in a whole proxy process."""
+"""Bounds what all connections of a proxy process keep in memory, in either direction."""
 
 import asyncio
 from collections import Counter, defaultdict
@@ -6,43 +6,56 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-BACKLOG_BYTES_MAX: Final = 64 * 1_024 * 1_024
+SEND_BYTES_MAX: Final = 64 * 1_024 * 1_024
 """About a hundred of the largest pages. A response takes twice its size while it is sent."""
 
+RECEIVE_BYTES_MAX: Final = 32 * 1_024 * 1_024
+"""A header takes up to three times its size once it is parsed."""
 
-class SendBacklog:
-    """The large responses that are being sent.
+
+class Backlog:
+    """The bytes that wait on connections.
 
     Beyond the limit, the caller with the most bytes loses the connection that has waited longest.
     """
 
-    def __init__(self, bytes_max: int = BACKLOG_BYTES_MAX) -> None:
+    def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
+        self._callers: dict[asyncio.Transport, str | None] = {}
         self._sizes = defaultdict[str | None, dict[asyncio.Transport, int]](dict)
         """By caller, the bytes of each connection, oldest first."""
         self._caller_bytes = Counter[str | None]()
         self._total_bytes = 0
 
     @contextmanager
-    def sending(
+    def counting(
         self, caller: str | None, transport: asyncio.Transport, size: int
     ) -> Iterator[None]:
-        """Count `size` bytes while they are being sent. Abort other connections to make room."""
-        while self._sizes and self._total_bytes + size > self._bytes_max:
-            [(heaviest, _)] = self._caller_bytes.most_common(1)
-            oldest = next(iter(self._sizes[heaviest]))
-            self._remove(heaviest, oldest)
-            oldest.abort()
-        self._sizes[caller][transport] = size
-        self._caller_bytes[caller] += size
-        self._total_bytes += size
+        """Count `size` bytes until the end of the block."""
+        self.count(caller, transport, size)
         try:
             yield
         finally:
-            if transport in self._sizes.get(caller, ()):
-                self._remove(caller, transport)
+            self.release(transport)
 
-    def _remove(self, caller: str | None, transport: asyncio.Transport) -> None:
+    def count(self, caller: str | None, transport: asyncio.Transport, size: int) -> None:
+        """Set a connection's bytes. Abort other connections to make room."""
+        self.release(transport)
+        while self._sizes and self._total_bytes + size > self._bytes_max:
+            [(heaviest, _)] = self._caller_bytes.most_common(1)
+            oldest = next(iter(self._sizes[heaviest]))
+            self.release(oldest)
+            oldest.abort()
+        self._callers[transport] = caller
+        self._sizes[caller][transport] = size
+        self._caller_bytes[caller] += size
+        self._total_bytes += size
+
+    def release(self, transport: asyncio.Transport) -> None:
+        """Forget a connection's bytes, if it has any."""
+        if transport not in self._callers:
+            return
+        caller = self._callers.pop(transport)
         size = self._sizes[caller].pop(transport)
         self._caller_bytes[caller] -= size
         self._total_bytes -= size

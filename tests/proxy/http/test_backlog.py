@@ -1,0 +1,85 @@
+"""Large headers and unread responses take a bounded amount of a proxy's memory."""
+
+import asyncio
+from contextlib import ExitStack, suppress
+from typing import Any
+
+import aiohttp
+import pytest
+
+from proxy.http import whole_response
+from proxy.http.backlog import Backlog
+from tests.proxy.world import DEADLINE_S
+
+
+class Socket(asyncio.Transport):
+    is_aborted = False
+
+    def abort(self) -> None:
+        self.is_aborted = True
+
+
+def test_the_caller_with_the_most_unsent_bytes_loses_its_oldest_connections() -> None:
+    backlog = Backlog(40)
+    for _ in range(2):  # the second round finds all bytes released
+        sockets = [Socket() for _ in range(6)]
+        with ExitStack() as stack:
+            for caller, socket in zip("baaaab", sockets, strict=True):
+                stack.enter_context(backlog.counting(caller, socket, 10))
+        assert [at for at, each in enumerate(sockets) if each.is_aborted] == [1, 2]
+
+
+async def test_a_client_that_does_not_read_makes_room_for_one_that_does(
+    open_wallet: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(whole_response, "SEND_TIMEOUT_S", 2 * DEADLINE_S)
+    request = b"GET /openapi.json HTTP/1.1\r\nHost: localhost\r\n\r\n"
+    async with open_wallet(send_backlog=Backlog(1)) as wallet, asyncio.timeout(DEADLINE_S):
+        _, stalled = await asyncio.open_connection(wallet.host, wallet.port, limit=1)
+        while not stalled.is_closing():
+            stalled.write(request * 10)
+            with suppress(aiohttp.ClientError):  # this small a backlog may evict either
+                await wallet.get("/openapi.json")
+        assert (await wallet.get("/openapi.json"))["status"] == 200
+
+
+HEAD = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n"
+PADDING = b"X-Padding: %b\r\n" % (b"x" * 10_000)
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        HEAD + PADDING * 6,
+        HEAD + PADDING * 6 + b"\r\n",
+        HEAD + b"\r\n" + HEAD + PADDING * 6,
+        HEAD + b"Content-Length: 60000\r\n\r\n" + b"x" * 60_000,
+    ],
+    ids=["unfinished", "answered", "pipelined", "ignored body"],
+)
+async def test_connections_share_a_limit_on_large_headers(open_wallet: Any, sent: bytes) -> None:
+    async with open_wallet(receive_backlog=Backlog(100_000)) as wallet:
+        clients = [await asyncio.open_connection(wallet.host, wallet.port) for _ in range(2)]
+        for _, writer in clients:
+            writer.write(sent)
+        ends = [asyncio.create_task(reader.read()) for reader, _ in clients]
+        ended, _ = await asyncio.wait(ends, timeout=DEADLINE_S, return_when=asyncio.FIRST_COMPLETED)
+        for _, writer in clients:
+            writer.close()
+        await asyncio.gather(*ends, return_exceptions=True)
+    assert len(ended) == 1
+
+
+async def test_bodies_and_earlier_requests_evict_nobody(open_wallet: Any) -> None:
+    async with open_wallet(receive_backlog=Backlog(1)) as wallet, asyncio.timeout(DEADLINE_S):
+        reader, writer = await asyncio.open_connection(wallet.host, wallet.port)
+        writer.write(HEAD + PADDING)
+        headers = {"Content-Type": "application/json", "X-Padding": "x" * 2_000}
+        for _ in range(10):
+            body = b"[%b]" % (b" " * 500_000)
+            async with wallet.client.post("/wallet/transfers", data=body, headers=headers) as reply:
+                await reply.read()
+        writer.write(b"\r\n")
+        status_line = await reader.readline()
+        writer.close()
+    assert status_line == b"HTTP/1.1 200 OK\r\n"
