@@ -9,6 +9,7 @@ from types import ModuleType
 
 import pytest
 from aiohttp import web
+from aiohttp._websocket.reader_py import WebSocketDataQueue
 from nats.aio.client import Client
 from nats.aio.subscription import Subscription
 from nats.aio.transport import TcpTransport
@@ -37,8 +38,20 @@ def attributes_read_by(kind: type) -> set[str]:
         (wire, Parser, {"_process_pong", "_process_msg"}),
         (wire, TcpTransport, {"_io_writer"}),
         (connection, web.RequestHandler, {"_request_count"}),
+        (connection, web.WebSocketResponse, {"_reader"}),
+        (connection, WebSocketDataQueue, {"_size", "_buffer"}),
     ],
-    ids=["client", "reconnect", "messages", "subscription", "parser", "transport", "aiohttp"],
+    ids=[
+        "client",
+        "reconnect",
+        "messages",
+        "subscription",
+        "parser",
+        "transport",
+        "aiohttp",
+        "websocket",
+        "websocket queue",
+    ],
 )
 def test_the_library_still_uses_the_private_attributes_that_we_rely_on(
     ours: ModuleType, theirs: type, names: set[str]

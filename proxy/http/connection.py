@@ -14,6 +14,7 @@ from aiohttp.http_exceptions import LineTooLong
 from infra.runtime.logs import REQUEST_ID, TRACE_ID
 from proxy.access.quota import Quota
 from proxy.http.app import App
+from proxy.http.backlog import Backlog
 from proxy.http.cors import cors_headers
 from proxy.http.request_log import LOGGED_STATUSES, request_fields
 from proxy.http.whole_response import WholeResponse, header_lines, problem_response
@@ -38,6 +39,40 @@ _FRAMING_BYTES: Final = 64
 """Covers a request's method, version and line breaks, and the framing of a few chunks."""
 
 
+class _UnreadMessages:
+    """Counts a WebSocket's unread messages in the receive backlog. They outlive its socket."""
+
+    def __init__(
+        self,
+        websocket: web.WebSocketResponse,
+        transport: asyncio.Transport,
+        backlog: Backlog,
+        caller: str | None,
+    ) -> None:
+        queue = websocket._reader  # noqa: SLF001  # aiohttp doesn't publish its size
+        handler = asyncio.current_task()
+        assert queue is not None
+        assert handler is not None
+        self._queue = queue
+        self._handler = handler
+        self._transport = transport
+        self._backlog = backlog
+        self._caller = caller
+
+    def count(self) -> None:
+        size = self._queue._size - _FREE_BYTES  # noqa: SLF001
+        if size > 0:
+            self._backlog.count(self._caller, self, size)
+        else:
+            self._backlog.release(self)
+
+    def abort(self) -> None:
+        self._transport.abort()
+        self._handler.cancel()
+        # The event loop may read from every other socket before the handler ends.
+        self._queue._buffer.clear()  # noqa: SLF001
+
+
 class Connection(web.RequestHandler):
     """A client connection. It counts against the caller that sent its latest valid request."""
 
@@ -55,6 +90,7 @@ class Connection(web.RequestHandler):
         "_responses",
         "_task",
         "_trace",
+        "_unread",
         "app",
         "listener",
         "route",
@@ -86,6 +122,7 @@ class Connection(web.RequestHandler):
         self._is_body_ignored = False
         self._counted: asyncio.Transport | None = None
         """The transport, while it is in the receive backlog."""
+        self._unread: _UnreadMessages | None = None
 
     async def start(self) -> None:
         """Serve requests, unless the connection was rejected: aiohttp would log a traceback."""
@@ -111,15 +148,32 @@ class Connection(web.RequestHandler):
         self._count_received()
 
     def data_received(self, data: bytes) -> None:
-        """Parse what has arrived. Unless it is for a WebSocket, count it as well."""
+        """Parse what has arrived, and count it in the receive backlog."""
         was_idle = not self._pending_requests()
         super().data_received(data)
-        if self.listener is not None:
+        if self._unread is not None:
+            self._unread.count()
             return
         self._received_bytes += len(data)
         is_about_to_begin = was_idle and self._pending_requests()
         if not is_about_to_begin:  # only `begin` can tell how much of it is a body
             self._count_received()
+
+    async def serve_websocket(
+        self, websocket: web.WebSocketResponse, listener: WebSocketListener
+    ) -> None:
+        """Pass messages to `listener` until the WebSocket ends. The connection must be open."""
+        assert self.transport is not None
+        backlog = self.app.receive_backlog
+        self.listener = listener
+        self._unread = _UnreadMessages(websocket, self.transport, backlog, self._caller)
+        try:
+            self._unread.count()  # what arrived with the handshake
+            await listener.serve(websocket, on_read=self._unread.count)
+        finally:
+            backlog.release(self._unread)
+            self._unread = None
+            self.listener = None
 
     def _count_received(self) -> None:
         """Update the receive backlog. A write's body is exempt: its endpoint limits it."""

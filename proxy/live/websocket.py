@@ -74,10 +74,14 @@ class WebSocketListener:
             self._accounts.pop(update.account_id, None)
         self.send_queue.deliver(update)
 
-    async def serve(self, websocket: web.WebSocketResponse) -> None:
-        """Handle the client's messages until either peer closes the connection."""
+    async def serve(self, websocket: web.WebSocketResponse, on_read: Callable[[], None]) -> None:
+        """Handle the client's messages until either peer closes the connection.
+
+        `on_read` is called whenever a message has left aiohttp's queue.
+        """
         try:
             async for message in websocket:
+                on_read()
                 if message.type is not WSMsgType.TEXT:
                     self._reject(Problem(INVALID_REQUEST, "The message is binary. Send JSON text."))
                 elif has_transfer(message.data):

@@ -74,12 +74,10 @@ async def subscribe(app: App, request: Request) -> web.StreamResponse:
     listener = WebSocketListener(
         http.transport, app.watches, request.identity, request.quota, make_transfer
     )
-    connection.listener = listener
     app.websockets.add(listener)
     try:
-        await listener.serve(websocket)
+        await connection.serve_websocket(websocket, listener)
     finally:
-        connection.listener = None
         app.websockets.discard(listener)
     return websocket
 

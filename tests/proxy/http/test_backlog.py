@@ -83,3 +83,30 @@ async def test_bodies_and_earlier_requests_evict_nobody(open_wallet: Any) -> Non
         status_line = await reader.readline()
         writer.close()
     assert status_line == b"HTTP/1.1 200 OK\r\n"
+
+
+BURST = 500
+
+
+async def pongs_for_a_burst(websocket: aiohttp.ClientWebSocketResponse) -> int:
+    """Send pings at once, and count the pongs until all have arrived or the connection ends."""
+    for _ in range(BURST):
+        await websocket.send_json({"op": "ping"})
+    for count in range(BURST):
+        message = await websocket.receive()
+        if message.type is not aiohttp.WSMsgType.TEXT:
+            return count
+    return BURST
+
+
+async def test_websockets_share_a_limit_on_unread_messages(open_wallet: Any) -> None:
+    async with (
+        open_wallet(receive_backlog=Backlog(1)) as wallet,
+        asyncio.timeout(DEADLINE_S),
+        wallet.client.ws_connect("/wallet/subscribe") as first,
+        wallet.client.ws_connect("/wallet/subscribe") as second,
+    ):
+        in_turn = [await pongs_for_a_burst(each) for each in (first, second, first)]
+        at_once = await asyncio.gather(pongs_for_a_burst(first), pongs_for_a_burst(second))
+    assert in_turn == [BURST] * 3
+    assert at_once.count(BURST) == 1
