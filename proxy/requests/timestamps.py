@@ -25,6 +25,8 @@ def parse_timestamp(text: str) -> int | None:
     """Return an RFC 3339 timestamp as Unix milliseconds, or None if it is invalid."""
     if _TIMESTAMP.fullmatch(text) is None:
         return None
+    if "T24:" in text.upper():  # ISO 8601 and Python 3.14 have this hour, but RFC 3339 doesn't
+        return None
     try:
         parsed = datetime.fromisoformat(text.upper()).astimezone(UTC)
     except (ValueError, OverflowError):  # such as 31 April, a leap second, or the year 0 in UTC
