@@ -153,7 +153,9 @@ def _make_task(
     loop: asyncio.AbstractEventLoop,
     work: Coroutine[Any, Any, _T] | Generator[Any, None, _T],
     context: Context | None = None,
+    **_options: object,
 ) -> asyncio.Task[_T]:
+    """Ignore `name` and `eager_start`, which newer Pythons pass, so that all schedule alike."""
     assert isinstance(loop, VirtualLoop)
     assert isinstance(work, Coroutine)
     return _NumberedTask(loop.next_number(), work, loop, context)

@@ -189,7 +189,7 @@ async def test_forked_workers_and_their_parent_share_a_client_that_is_never_clos
                     wallet.transfer("shop", "ann", "1", "USD", f"worker-{worker}")
                     sys.exit()
                 assert os.wait()[1] == 0
-                print(next(live)["balance"])
+                print(next(live)["balance"], flush=True)  # or the next child inherits it
 
         def outlive_the_main_thread():
             threading.main_thread().join()

@@ -150,7 +150,9 @@ def _samples() -> dict[str, object]:
 
 def _subjects() -> Iterator[str]:
     for name, value in vars(subjects).items():
-        if name.isupper() and not name.startswith("_") and isinstance(value, str):
+        if name.startswith("_"):
+            continue
+        if name.isupper() and isinstance(value, str):
             yield f"subjects.{name} = {value!r}"
         elif inspect.isfunction(value) and value.__module__ == subjects.__name__:
             parameters = inspect.signature(value).parameters.values()

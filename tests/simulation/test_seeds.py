@@ -34,7 +34,7 @@ REACH_ALL_CASES: Final = (42_000, 42_005, 42_008, 42_015, 42_026, 42_050, 42_106
 
 A change of behaviour can change what happens in a seed. If a case is then missing, add a seed that
 reaches it: `run_seed(seed).cases` counts the cases of a seed. A few seeds take
-another course on Python 3.13 than on 3.11, so check both.
+another course on Python 3.14 than on 3.11, so check both.
 """
 
 PARTITION_COUNT: Final = UNSPLIT[0]

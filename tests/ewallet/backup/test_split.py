@@ -37,6 +37,7 @@ from ewallet.backup.history import DamagedHistoryError, no_progress
 from ewallet.backup.split import PaymentsInFlightError, SplitHistory, write_split_backup
 from ewallet.cli.main import main
 from infra.broker.port import Broker
+from infra.broker.slot_map import ensure_slot_map
 from infra.broker.verifier import BrokenChainError
 from infra.runtime.process import FatalError
 from proxy.gateway.gateway import Gateway
@@ -266,6 +267,7 @@ async def stopped_with_keys() -> Broker:
     broker = MemoryServer(count().__next__).connect()
     await broker.ensure_streams(1)
     await store(broker, world.written)
+    await ensure_slot_map(broker, SlotMap(1))
     await broker.put(API_KEYS_SUBJECT, b"[leaked]")
     return broker
 
@@ -275,7 +277,7 @@ async def test_a_split_does_not_revive_a_key_that_is_revoked_while_it_runs() -> 
     writing = asyncio.create_task(
         write_split_backup(broker, SlotMap(2, (1,)), None, file, no_progress)
     )
-    while not file.tell():  # noqa: ASYNC110 - until the header is written
+    while not (file.tell() or writing.done()):  # noqa: ASYNC110 - until the header is written
         await asyncio.sleep(0)
     await broker.put(API_KEYS_SUBJECT, b"[]")
     with pytest.raises(FatalError, match="created or revoked during the split"):
