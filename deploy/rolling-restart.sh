@@ -1,11 +1,114 @@
 #!/bin/sh
 # Replace the containers one at a time, without downtime: deploy/rolling-restart.sh [SERVICE...]
 #
-# Run it in the folder of docker-compose.yml. Not every new version of the wallet can roll: see
-# docs/reference/compatibility.md.
+# Run it in the folder of the docker-compose.yml that you want, after building its images. It applies
+# new settings, upgrades and rolls back: see docs/operate/backup-and-upgrade.md. It is safe to
+# interrupt, and to run again.
 set -eu
-[ $# -gt 0 ] || set -- nats-1 nats-2 nats-3 reader-1 reader-2 writer-1 writer-2 proxy-1 proxy-2 entry
+ALL="nats-1 nats-2 nats-3 reader-1 reader-2 writer-1 writer-2 proxy-1 proxy-2 entry"
+
+fail() {
+    echo "rolling-restart: $*" >&2
+    exit 1
+}
+
+container_of() {
+    docker compose ps --all --quiet "$1" | xargs -r docker inspect --format \
+        '{{if eq (index .Config.Labels "com.docker.compose.oneoff") "False"}}{{.Id}}{{end}}' | xargs
+}
+
+# Prints `healthy`, `starting` or `unhealthy` for a running container, and otherwise its status.
+state_of() {
+    docker inspect "$1" --format '{{if ne .State.Status "running"}}{{.State.Status}}
+        {{- else if index .State "Health"}}{{.State.Health.Status}}{{else}}healthy{{end}}' 2>/dev/null || true
+}
+
+is_healthy() {
+    [ "$(state_of "$(container_of "$1")")" = healthy ]
+}
+
+# There is no deadline. `compose up --wait` would give up on a process that is rebuilding its files.
+await_healthy() {
+    container=$(container_of "$1")
+    polls=0
+    while state=$(state_of "$container"); [ "$state" != healthy ]; do
+        case $state in
+        starting | unhealthy) ;;
+        *) fail "$1 is ${state:-missing}, so nothing more is replaced. See \`docker compose logs $1\`." \
+            "Repair it or choose the other release, and run $0 without arguments." ;;
+        esac
+        polls=$((polls + 1))
+        [ $((polls % 60)) != 0 ] || echo "Waiting for $1: $(docker logs --tail 1 "$container" 2>&1)"
+        sleep 0.5
+    done
+}
+
+# A working service may stop only while its peers serve, also after an interrupted run.
+await_peers() {
+    is_healthy "$1" || return 0
+    for peer in $services; do
+        if [ "$peer" != "$1" ] && [ "${peer%-*}" = "${1%-*}" ]; then
+            await_healthy "$peer"
+        fi
+    done
+}
+
+minor_version() {
+    sed -n '1s/.*version \([0-9]*\.[0-9]*\).*/\1/p'
+}
+
+# Prints the minor version from the first writer that can run an `ewallet` command.
+ask_writers() {
+    for writer in $(echo "$services" | grep '^writer'); do
+        docker compose exec -T "$writer" ewallet "$@" 2>/dev/null | minor_version | grep . && return
+    done
+}
+
+check_release() {
+    wanted=$(docker compose run --rm -T prepare --version | minor_version)
+    [ -n "$wanted" ] || fail "The wallet's image doesn't run. Build it with \`docker compose build\`."
+    # Releases before 1.2 know no cluster version, so their own stands in for it.
+    if ! active=$(ask_writers upgrade status || ask_writers --version | grep -x '1\.[01]'); then
+        echo "No writer can read the cluster version, so release $wanted is not checked against it." >&2
+        return
+    fi
+    next=${active%.*}.$((${active#*.} + 1))
+    [ "$wanted" = "$active" ] || [ "$wanted" = "$next" ] ||
+        fail "The cluster version is $active, so only $active and $next can roll, but the image is" \
+            "$wanted. Nothing was replaced. See \"Upgrade\" in docs/operate/backup-and-upgrade.md."
+}
+
+# Broken services come first, because their peers would wait for them, such as in a rollback.
+all_in_order() {
+    healthy=
+    for each in $ALL; do
+        if is_healthy "$each"; then healthy="$healthy $each"; else echo "$each"; fi
+    done
+    echo "$healthy"
+}
+
+# Compose would replace all outdated services on which `entry` depends at once. Otherwise --no-deps
+# is avoided: it stores another configuration, so a later `compose up` replaces the container again.
+replace() {
+    if [ "$1" = entry ] &&
+        docker compose --dry-run up --detach --no-build entry 2>&1 | grep -Eq '(proxy|reader|writer)-.*Recreate'; then
+        set -- --no-deps entry
+    fi
+    docker compose up --detach --no-build --force-recreate "$@"
+}
+
+services=$(docker compose config --services)
+check_release </dev/null
+[ $# -gt 0 ] || set -- $(all_in_order)
 for service; do
-    # Without --no-deps: compose would store another configuration, and replace the container again.
-    docker compose up --detach --wait --no-build --force-recreate "$service"
+    await_peers "$service"
+    replace "$service"
+    await_healthy "$service"
+    if docker logs "$container" 2>&1 | grep "is quarantined" >&2; then
+        fail "$service doesn't serve all its partitions, so nothing more is replaced."
+    fi
 done
+if [ "${active:-$wanted}" != "$wanted" ]; then
+    echo "The cluster version is still $active, so you can roll back. When everything runs $wanted, turn it on:"
+    echo "    docker compose exec writer-1 ewallet upgrade finalize"
+fi

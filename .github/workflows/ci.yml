@@ -28,6 +28,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          fetch-depth: 0 # the end-to-end tests build the previous release
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}

@@ -16,7 +16,9 @@ RELEASED: Final = set(Path(__file__).with_name("released_messages.txt").read_tex
 
 ADDED: Final[dict[str, str]] = {
     "Header.cluster_version": "1.1 ignores unknown fields of a backup's header.",
-    "Version": "Only in that field.",
+    "stored slot map": "1.1 ignores its new member, the cluster version.",
+    "Version ": "It occurs only in those two.",
+    "Version.": "Likewise.",
     "NatsServer.round_trips_us": "1.1 ignores unknown members of a status report.",
 }
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""

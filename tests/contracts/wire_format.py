@@ -27,15 +27,18 @@ from contracts.messages.results import format_decision_times
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from contracts.totals import encode_totals
+from contracts.versions import Version
 from ewallet.backup import file as backup
 from ewallet.nats.permissions import permissions_of_roles
+from infra.broker import slot_map
 from infra.broker.archive import _Part
+from infra.broker.nats import appends, streams
 from infra.broker.nats.reader_consumers import _Request
 from proxy.access.keys import ApiKey
 from proxy.requests.feed_cursor import FeedCursor
 from proxy.requests.page_tokens import CLOSED_HOLDS, PageToken, entries_listing
 from proxy.responses.recorded import transfer_list
-from writer.leadership.leases import Renewal
+from writer.leadership.leases import LEASE_MS, LEASE_RENEWED_MS, Renewal
 
 _CODECS: Final = {
     name: codec for name, codec in vars(frames).items() if isinstance(codec, frames._Codec)
@@ -107,6 +110,8 @@ def _struct_facts(info: Any) -> Iterator[str]:
     words.append(f"{sum(each.required for each in info.fields)} required")
     if getattr(info, "forbid_unknown_fields", True):  # a named tuple is strict too
         words.append(f"at most {len(info.fields)}")
+    if isinstance(info, types.StructType) and info.cls.__struct_config__.omit_defaults:
+        words.append("omits defaults")
     yield f"{name} is {', '.join(words)}"
     for index, field in enumerate(info.fields):
         position = f"{index:02}." if is_array else ""
@@ -114,6 +119,8 @@ def _struct_facts(info: Any) -> Iterator[str]:
         if field.default is not NODEFAULT:
             default = field.default.value if isinstance(field.default, Enum) else field.default
             path += f"={default!r}"
+        elif field.default_factory is not NODEFAULT:
+            path += f"={field.default_factory()!r}"
         yield from _facts(path, field.type)
 
 
@@ -129,6 +136,14 @@ def _samples() -> dict[str, object]:
         "encoded response": bytes(queries.encode_response(queries.Overloaded())),
         "encoded slot map": SlotMap(4, (1, 2)).encode(),
         "journal format before finalizing": JOURNAL_FORMAT,
+        "stored slot map": slot_map.encode_slot_map(SlotMap(1), Version(1, 2)),
+        "restore marker": slot_map.RESTORING,
+        "header of a note": appends.NOTE,
+        "lease and its renewal in ms": (LEASE_MS, LEASE_RENEWED_MS),
+        "stream of a journal": streams.journal_config(0, 3),
+        "stream of a queue": streams.queue_config(0, 3),
+        "stream of the leases": streams.leases_config(3),
+        "stream of the wallet": streams.wallet_config(3),
         "backup format": backup.VERSION,
         "request for metrics": status.WITH_METRICS,
         "histogram bounds": BOUNDS_US,

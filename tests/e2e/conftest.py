@@ -92,6 +92,12 @@ async def session(
         await asyncio.to_thread(cluster.verify)
 
 
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Run a test with a cluster of its own before the shared one starts and competes for CPU."""
+    items.sort(key=lambda item: "ground" in getattr(item, "fixturenames", ()))
+
+
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
     costs = config.stash.get(_COSTS, [])
     if not costs:

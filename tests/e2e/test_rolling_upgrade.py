@@ -1,0 +1,155 @@
+"""A cluster is upgraded and rolled back under load, as docs/operate/backup-and-upgrade.md says."""
+
+import asyncio
+import secrets
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import aiohttp
+import pytest
+
+from contracts.versions import PREVIOUS_RELEASE, RELEASE
+from tests.e2e.clients.audit import check
+from tests.e2e.clients.load import LATENCY, STOPPED, UNREACHABLE, Load, PacedBank, connected, loaded
+from tests.e2e.cluster import (
+    REPOSITORY,
+    TAG,
+    WORKING_TREE,
+    Checkout,
+    Cluster,
+    missing_for_docker,
+)
+from tests.polling import until
+from tests.system.bank import open_accounts
+
+pytestmark = [pytest.mark.e2e, pytest.mark.server]
+
+PREVIOUS_COMMIT: Final = "6bb991c636d985ec7b49c2e40f7cc1e72b8db72e"
+"""Release 1.1.0."""
+
+BACKENDS: Final = ("reader-1", "reader-2", "writer-1", "writer-2")
+PROXIES: Final = ("proxy-1", "proxy-2")
+FINALIZE: Final = ("ewallet", "upgrade", "finalize")
+
+
+@pytest.fixture
+def previous(tmp_path: Path) -> Checkout:
+    """Return the previous release, with its own Dockerfile and docker-compose.yml."""
+    # With the file modes of a checkout, the two builds share their unchanged layers.
+    command = ["git", "-c", "tar.umask=user", "archive", PREVIOUS_COMMIT]
+    archived = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
+    if archived.returncode:
+        pytest.fail(
+            f"This test builds release {PREVIOUS_RELEASE} from commit {PREVIOUS_COMMIT}, which is"
+            " missing here. In a shallow clone, run `git fetch --unshallow`."
+            f" ({archived.stderr.decode().strip()})"
+        )
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=archived.stdout, check=True)
+    if (REPOSITORY / ".wheels").exists():
+        shutil.copytree(REPOSITORY / ".wheels", tmp_path / ".wheels")
+    return Checkout(tmp_path, f"{TAG}-previous")
+
+
+@pytest.fixture
+def old_cluster(previous: Checkout) -> Iterator[Cluster]:
+    """Build both releases, and start a cluster of the previous one."""
+    if lack := missing_for_docker():
+        pytest.fail(f"The end-to-end tests run on docker compose, and {lack}.")
+    cluster = Cluster(f"ewallet-e2e-{secrets.token_hex(4)}")
+    cluster.files = ("docker-compose.yml", str(Path(__file__).with_name("upgrade.yml")))
+    cluster.build()
+    cluster.checkout = previous
+    cluster.build()
+    try:
+        cluster.up()
+        yield cluster
+        cluster.check_no_quarantine()
+    finally:
+        cluster.down(forget=True)
+
+
+async def replace(
+    cluster: Cluster, load: Load, *services: str, errors: frozenset[str] = LATENCY
+) -> None:
+    """Replace services, by default all, and check that clients see only these errors."""
+    cost = load.bank.count(f"{', '.join(services)} replaced by {cluster.checkout.tag}")
+    await asyncio.to_thread(cluster.replace, *services)
+    await load.settle()
+    assert cost.seen <= errors, services
+
+
+async def run_in(cluster: Cluster, service: str, *command: str) -> str:
+    return await asyncio.to_thread(cluster.run_in, service, *command)
+
+
+async def cluster_version(cluster: Cluster, session: aiohttp.ClientSession) -> str | None:
+    async with session.get(f"{cluster.url}/wallet/status") as response:
+        assert response.status == 200
+        status: dict[str, str] = await response.json()
+    return status.get("cluster_version")
+
+
+async def upgrade_services_first(cluster: Cluster, load: Load) -> None:
+    """Kubernetes keeps no order, so new proxies meet old backends and old NATS permissions."""
+    await replace(cluster, load, "entry", *PROXIES, errors=UNREACHABLE | STOPPED)
+    await replace(cluster, load, "reader-1", "reader-2", "writer-1")
+    with pytest.raises(AssertionError, match=rf"writer-\w+ at \S+ runs {PREVIOUS_RELEASE}"):
+        await run_in(cluster, "writer-1", *FINALIZE)
+    await replace(cluster, load, "writer-2", "nats-1")
+    with pytest.raises(AssertionError, match=r"not finalized\.\nThe NATS server nats-2 lacks"):
+        await run_in(cluster, "writer-1", *FINALIZE)
+
+
+async def roll_back_with_a_slow_rebuild(cluster: Cluster, load: Load) -> None:
+    peer = await run_in(cluster, "reader-2", "hostname")
+    await run_in(cluster, "reader-1", "touch", "/data/hold")
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(replace(cluster, load, "nats-1", *BACKENDS))
+        held = f"ewallet:{cluster.checkout.tag} unhealthy"
+        await asyncio.to_thread(until, lambda: cluster.image_and_health("reader-1"), held.__eq__)
+        await load.settle()
+        assert await run_in(cluster, "reader-2", "hostname") == peer
+        await run_in(cluster, "reader-1", "rm", "-r", "/data/history", "/data/hold")
+    await replace(cluster, load, *PROXIES, errors=STOPPED)
+
+
+async def upgrade_and_finalize(cluster: Cluster, load: Load) -> None:
+    before = await asyncio.to_thread(cluster.containers)
+    await replace(cluster, load, errors=UNREACHABLE | STOPPED)
+    assert not before & await asyncio.to_thread(cluster.containers)
+    await run_in(cluster, "writer-1", *FINALIZE)
+
+
+async def test_a_cluster_rolls_to_this_release_back_and_forward_again_under_load(
+    old_cluster: Cluster, previous: Checkout
+) -> None:
+    cluster = old_cluster
+    books = PacedBank(cluster.url)
+    await open_accounts(cluster.url)
+    async with connected() as session:
+        async with loaded(books, session) as load:
+            cluster.checkout = WORKING_TREE
+            await upgrade_services_first(cluster, load)
+            assert await cluster_version(cluster, session) == str(PREVIOUS_RELEASE)
+            await run_in(cluster, "writer-1", "ewallet", "backup", "/data/new.backup")
+
+            cluster.checkout = previous
+            await roll_back_with_a_slow_rebuild(cluster, load)
+            await run_in(cluster, "writer-1", "ewallet", "verify", "--backup", "/data/new.backup")
+
+            cluster.checkout = WORKING_TREE
+            await upgrade_and_finalize(cluster, load)
+            while await cluster_version(cluster, session) != str(RELEASE):
+                await load.settle()
+            await load.settle()
+        await check(session, books)
+    cluster.verify()
+
+    cluster.checkout = previous
+    with pytest.raises(AssertionError, match=f"The cluster version is {RELEASE}, so only"):
+        cluster.replace()
+    cluster.checkout = WORKING_TREE
+    assert cluster.left_to_do() == []

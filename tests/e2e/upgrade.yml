@@ -1,0 +1,13 @@
+# Over the docker-compose.yml of either release, for the test of a rolling upgrade.
+x-snapshots: &snapshots
+  environment: {EWALLET_SNAPSHOT_EVENTS: "200"} # so that each release finds the other's files
+
+services:
+  writer-1: *snapshots
+  writer-2: *snapshots
+  reader-2: *snapshots
+  # The file `hold` delays its start until Docker calls it unhealthy, as a long rebuild would.
+  reader-1:
+    <<: *snapshots
+    entrypoint: [sh, -c, "while [ -e /data/hold ]; do sleep 0.2; done; exec ewallet reader"]
+    healthcheck: {start_period: 1s, retries: 1}
