@@ -48,7 +48,10 @@ class Evidence(Struct, frozen=True, kw_only=True):
 
     name: str
     others: frozenset[str]
-    is_out: bool
+    out_for: Reason | None
+    """Why the server was taken out; None while it runs."""
+    is_recovering: bool
+    """Whether it runs, but has not been healthy since it started."""
     fsync_s: float
     """How long the unfinished fsync has taken so far; 0 if there is none."""
     routes: frozenset[str]
@@ -60,10 +63,11 @@ def reason_to_be_out(evidence: Evidence) -> Reason | None:
     """Return why the server should be out now, or None if it should run."""
     if not _others_form_quorum(evidence):
         return None
-    if evidence.fsync_s >= STALL_S:
+    # Recovery may itself stall the disk, and would never finish if it were interrupted for that.
+    if evidence.fsync_s >= STALL_S and not evidence.is_recovering:
         return Reason.STALLED_DISK
-    if not evidence.routes and not evidence.is_out:
-        return None  # it is starting, or too busy to list its routes
+    if not evidence.routes and evidence.out_for is not Reason.CUT_LINK:
+        return None  # it is down, starting or busy, which says nothing about its links
     unreachable = evidence.others - evidence.routes - evidence.reports.keys()
     # Both ends see the cut. Only the one with the later name yields.
     if any(other < evidence.name for other in unreachable):

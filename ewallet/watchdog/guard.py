@@ -32,7 +32,7 @@ class Guard:
         """Start the server. Raise OSError if `command` can't be run."""
         self._command = command
         self._probes = probes
-        self._is_out = False
+        self._out_for: Reason | None = None
         self._is_stopping = False
         self._signals: list[int] = []
         for number in (*_STOP_SIGNALS, *_OTHER_SIGNALS):
@@ -46,17 +46,17 @@ class Guard:
             time.sleep(_TICK_S)
             self._pass_on_signals()
             code = self._server.poll()
-            if self._is_out and self._is_stopping:
+            if self._out_for is not None and self._is_stopping:
                 return 0
-            if not self._is_out and code is not None:
+            if self._out_for is None and code is not None:
                 return code if code >= 0 else _KILLED_BY - code
-            evidence = self._probes.evidence(is_out=self._is_out)
+            evidence = self._probes.evidence(self._out_for)
             verdict = verdict.after(reason_to_be_out(evidence), time.monotonic())
             if verdict.reason is None:
                 # A killed process lingers, with its ports, for as long as it waits for the disk.
                 if code is not None:
                     self._bring_back()
-            elif not self._is_out:
+            elif self._out_for is None:
                 self._take_out(verdict.reason)
 
     def _start(self) -> subprocess.Popen[bytes]:
@@ -73,7 +73,7 @@ class Guard:
 
     def _take_out(self, reason: Reason) -> None:
         self._server.kill()  # a handover would need the disk or the link, and so might the log
-        self._is_out = True
+        self._out_for = reason
         self._probes.forget_health()
         _log.warning(
             "This NATS server is taken out, because %s and the others are healthy. It returns"
@@ -84,5 +84,5 @@ class Guard:
     def _bring_back(self) -> None:
         self._probes.forget_health()
         self._server = self._start()
-        self._is_out = False
+        self._out_for = None
         _log.info("This NATS server returns: its fault is over, or the others may need it.")

@@ -4,6 +4,7 @@ Any probe can hang, so each has a thread. An observation is dated when its probe
 machine's monotonic clock, so no delay makes it look fresh.
 """
 
+import logging
 import os
 import socket
 import time
@@ -17,9 +18,11 @@ from typing import Final
 
 import msgspec
 
-from ewallet.watchdog.decision import Evidence, Health, Report
+from ewallet.watchdog.decision import Evidence, Health, Reason, Report
 from infra.broker.nats.monitoring import fetch
 from infra.storage.checked_file import sync_file
+
+_log = logging.getLogger(__name__)
 
 Address = tuple[str, int]
 
@@ -33,6 +36,7 @@ _ESTABLISHED_S: Final = 10.0
 """A younger route is not reported. A returning server connects to its peers one after the other,
 which would look like a cut link to the last one.
 """
+_UNHEARD_S: Final = 60.0
 _REPORT_BYTES_MAX: Final = 65_536
 _PROBE_FILE: Final = "watchdog-probe"
 
@@ -61,6 +65,7 @@ class Probes:
         _repeat(self._list_routes, _INTERVAL_S)
         _repeat(self._check_health, _HEALTH_INTERVAL_S)
         _repeat(partial(self._respond, listener), 0.001)
+        _repeat(self._warn_if_blind, _UNHEARD_S)
         for peer in self._peers:
             _repeat(partial(self._ask, peer), _INTERVAL_S)
 
@@ -68,12 +73,13 @@ class Probes:
         """Count the server as unhealthy until it passes another health check."""
         self._healthy_at_s = -inf
 
-    def evidence(self, *, is_out: bool) -> Evidence:
+    def evidence(self, out_for: Reason | None) -> Evidence:
         """Return what is known now."""
         return Evidence(
             name=self._name,
             others=frozenset(self._peers),
-            is_out=is_out,
+            out_for=out_for,
+            is_recovering=out_for is None and self._healthy_at_s == -inf,
             fsync_s=max(time.monotonic() - self._syncing_since_s, 0),
             routes=self._fresh_routes(),
             reports=self._fresh_reports(),
@@ -104,6 +110,8 @@ class Probes:
 
     def _list_routes(self) -> None:
         began_s = time.monotonic()
+        # Fails at once in lame duck mode or without JetStream, when its routes carry no quorum.
+        fetch(f"{self._monitor_url}/healthz?js-enabled-only=true")
         routes = fetch(f"{self._monitor_url}/routez").get("routes", [])
         names = {route["remote_name"] for route in routes}
         _, before = self._routes
@@ -122,6 +130,16 @@ class Probes:
         ):
             report = msgspec.json.decode(stream.read(_REPORT_BYTES_MAX), type=Report)
         self._reports[peer] = began_s, report
+
+    def _warn_if_blind(self) -> None:
+        for peer in sorted(self._fresh_routes(_UNHEARD_S)):
+            at_s, _ = self._reports.get(peer, (-inf, None))
+            if time.monotonic() - at_s > _UNHEARD_S:
+                _log.warning(
+                    "The server %s runs, but no watchdog responds for it, so a sick server may not"
+                    " be taken out. Check that it has one, its name in --servers, and firewalls.",
+                    peer,
+                )
 
     def _respond(self, listener: socket.socket) -> None:
         connection, _ = listener.accept()

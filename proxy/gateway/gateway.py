@@ -69,7 +69,7 @@ from proxy.gateway.commands import Commands
 from proxy.gateway.feed import EventFeed
 from proxy.gateway.openings import OpeningSender
 from proxy.gateway.outages import Roster, enrol, observe
-from proxy.gateway.readers import Readers
+from proxy.gateway.readers import QUORUM_PROBE, Readers
 from proxy.gateway.refunds import Refunds
 from proxy.problems import BY_MISSING, UPGRADE_NOT_FINALIZED, Problem
 from proxy.requests.columns import Transfers
@@ -400,11 +400,11 @@ class Gateway:
     async def _check_quorum(self) -> bool:
         try:
             async with asyncio.timeout(_QUORUM_WAIT_S):
-                return isinstance(await self._readers.query(0, ClockQuery()), ClockResponse)
+                return isinstance(await self._readers.query(0, QUORUM_PROBE), ClockResponse)
         except TimeoutError:
             return False
         except Problem:
-            return True  # shedding load or stopping, neither of which shows that it is cut off
+            return True  # it is stopping, and its connections must stay open to drain
 
     async def status(self) -> GatewayStatus:
         """Collect the status of every process, which takes about 300 ms.

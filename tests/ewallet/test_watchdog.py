@@ -41,7 +41,8 @@ def reasons(
         evidence = Evidence(
             name=name,
             others=frozenset(servers) - {name},
-            is_out=name in out,
+            out_for=(LINK if cut else DISK) if name in out else None,
+            is_recovering=name in behind,
             fsync_s=2.0 if name in stalled else 1.9,
             routes=health(name).routes,
             reports={other: Report(own, heard(other)) for other, own in heard(name).items()},
@@ -56,6 +57,8 @@ CASES: Final[dict[str, tuple[dict[str, str], dict[str, Reason]]]] = {
     "one disk stalls": ({"stalled": "a"}, {"a": DISK}),
     "it keeps stalling": ({"stalled": "a", "out": "a"}, {"a": DISK}),
     "it works again": ({"out": "a"}, {}),
+    "it works again, and a watchdog's port is blocked": ({"out": "c", "unheard": "ac"}, {}),
+    "a server's own recovery stalls its disk": ({"stalled": "a", "behind": "a"}, {}),
     "two disks stall": ({"stalled": "ab"}, {}),
     "all disks stall": ({"stalled": "abc"}, {}),
     "a disk stalls while a host is dead": ({"stalled": "a", "dead": "b"}, {}),

@@ -37,7 +37,7 @@ def watchdog(name: str, servers: str, store: Path, command: tuple[str, ...]) -> 
     if name not in names:
         raise click.UsageError(f"--name must be one of --servers, and {name} is not")
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s watchdog %(message)s")
-    peers = {each: (each, _PORT) for each in names - {name}}
+    peers = {each: (each.strip("[]"), _PORT) for each in names - {name}}
     probes = Probes(name, peers, store, f"http://{HOST}:{MONITOR_PORT}")
     try:
         probes.start(_listen())

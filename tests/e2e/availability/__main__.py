@@ -2,8 +2,8 @@
 
 Each fault hits the host whose NATS server leads everything, and whose writer leads most partitions.
 A second is bad if a request that was due in it got no definite response within 1 s, retries
-included. The host's return counts too. The run fails if a read was stale, if the books are not
-exact, or if a watchdog took out a server without cause.
+included. The host's return counts too. The run fails if a balance was stale, if the books are
+not exact, or if a watchdog took out a server without cause.
 """
 
 import argparse
@@ -27,7 +27,7 @@ from tests.e2e.availability.host_faults import BATCH_ACCOUNTS, FAULTS, MAY_TAKE_
 from tests.e2e.availability.hosts import HOSTS, Hosts, new_disk
 from tests.e2e.availability.schedule import ScheduledBank
 from tests.e2e.clients.audit import check_load, check_order
-from tests.e2e.clients.load import connected
+from tests.e2e.clients.load import UNDONE, connected
 from tests.e2e.clients.watcher import watched
 from tests.e2e.cluster import missing_for_docker
 from tests.e2e.faults import RUN_S_MAX, leading_writer
@@ -101,6 +101,7 @@ async def run_trial(
         asyncio.TaskGroup() as tasks,
     ):
         tasks.create_task(books.run_schedule(session))
+        tasks.create_task(books.read_directly(session, hosts.proxy_url(host)))
         timers = [tasks.create_task(trial.time_silences(each)) for each in (first, second)]
         await asyncio.sleep(BEFORE_S)
         scraper = tasks.create_task(trial.scrape(session, hosts.url))
@@ -113,6 +114,7 @@ async def run_trial(
             timer.cancel()
     await check_load(session, books)
     assert books.cost.lost == 0, books.cost
+    assert not UNDONE & books.errors.keys(), f"the fault caused rejections: {books.errors}"
     reads = books.history.reads[read_count:]
     trial.stale_reads = sum(read.sequence < (read.demanded or 0) for read in reads)
     trial.bad_seconds = len(books.bad_seconds)
@@ -168,7 +170,7 @@ async def measure(hosts: Hosts, arguments: argparse.Namespace) -> None:
         hosts.verify()
     for fault in trials.keys() - MAY_TAKE_OUT:
         assert not any(each.taken_out for each in trials[fault]), f"{fault} took a server out"
-    print(f"The books are exact, and no read was stale. The table is in {arguments.report}.")
+    print(f"The books are exact, and no balance was stale. The table is in {arguments.report}.")
 
 
 def main() -> None:

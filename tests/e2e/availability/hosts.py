@@ -103,6 +103,10 @@ class Hosts(Cluster):
             for each in self._inspect(services)
         ]
 
+    def proxy_url(self, host: int) -> str:
+        (address,) = self._addresses([f"proxy-{host}"])
+        return f"http://{address}:8080"
+
     @contextmanager
     def dropping(self, host: int, others: Iterable[int], share: float = 1) -> Iterator[None]:
         """Drop a share of the packets between a host and others. Clients still reach them all."""

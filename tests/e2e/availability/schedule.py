@@ -2,7 +2,9 @@
 
 import asyncio
 import time
+from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import cycle
 from random import Random
 from typing import Final
 
@@ -52,10 +54,25 @@ class ScheduledBank(PacedBank):
     async def _read_balance(self, session: aiohttp.ClientSession, name: str) -> None:
         account = Random(name).choice(ACCOUNTS)
         while True:
-            demanded = self.known.get(self.partitions.get(account, -1), 0)
-            if await self._read(session, account, demanded):
+            if await self._read(session, account, self._newest_seen(account)):
                 return
             await asyncio.sleep(RETRY_S)
+
+    def _newest_seen(self, account: str) -> int:
+        return self.known.get(self.partitions.get(account, -1), 0)
+
+    async def read_directly(self, session: aiohttp.ClientSession, proxy: str) -> None:
+        """Read balances from a proxy's URL until `is_over`, without counting bad seconds.
+
+        The load balancer would hide that a cut-off proxy serves stale ones.
+        """
+        accounts = cycle(ACCOUNTS)
+        while not self.is_over:
+            account = next(accounts)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(GOOD_S):
+                    await self._read(session, account, self._newest_seen(account), proxy)
+            await asyncio.sleep(0.2)
 
     async def _list_entries(self, session: aiohttp.ClientSession, name: str) -> None:
         path = f"accounts/{Random(name).choice(ACCOUNTS)}/entries?limit=20"

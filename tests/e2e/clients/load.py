@@ -237,12 +237,12 @@ class PacedBank(Bank):
             self._note_response(number)
 
     async def _read(
-        self, session: aiohttp.ClientSession, account: str, demanded: int | None
+        self, session: aiohttp.ClientSession, account: str, demanded: int | None, proxy: str = ""
     ) -> bool:
         """Read an account once, and return whether that succeeded."""
         self.cost.requests += 1
         requested_s = _now_s()
-        url = f"{self.url}/wallet/accounts/{account}"
+        url = f"{proxy or self.url}/wallet/accounts/{account}"
         params = {"consistency": "stale"} if demanded is None else {}
         try:
             async with session.get(url, params=params) as response:

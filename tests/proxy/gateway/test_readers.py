@@ -232,6 +232,17 @@ async def test_a_full_table_of_queries_leaves_room_for_payments(world: World) ->
         await asyncio.gather(*held)
 
 
+async def test_a_full_table_of_queries_does_not_hide_that_a_proxy_is_cut_off(world: World) -> None:
+    async with world.gateway() as gateway:
+        world.proxy_connection.cut()
+        held = [asyncio.create_task(gateway.query(AccountQuery("a"))) for _ in range(QUERIES_MAX)]
+        await turns()
+        assert not await gateway.reaches_quorum()
+        for each in held:
+            each.cancel()
+        await asyncio.gather(*held, return_exceptions=True)
+
+
 async def test_a_small_response_overtakes_another_callers_large_ones(world: World) -> None:
     holds = [
         HoldResponse(0, 1, 1, "a", f"{n:064}", 1, "USD", None, "", HoldStatus.OPEN)
