@@ -91,7 +91,8 @@ WAIT_MS_MIN: Final = 100
 _STATUS_WAIT_S: Final = 0.3
 _STATUS_EVERY_S: Final = 2.0
 """Interval between the status requests that feed admission control and the log of outages."""
-_QUORUM_WAIT_S: Final = 2.0
+_QUORUM_WAIT_S: Final = 4.0
+"""Outlasts a reconnect to another NATS server, and the delays of an overloaded machine."""
 
 PAYMENTS: Final = (Transfer, Transaction)
 """The commands that move money. Their outcomes are recorded under an idempotency key."""
@@ -389,7 +390,7 @@ class Gateway:
         return await self._readers.query(partition, query)
 
     async def reaches_quorum(self) -> bool:
-        """Return whether a linearizable query of partition 0 succeeds within 2 s.
+        """Return whether a linearizable query of partition 0 succeeds within 4 s.
 
         Concurrent callers share one query.
         """
