@@ -85,7 +85,7 @@ def _send_batches(port: int, ends_s: float) -> int:
         for number in range(_BATCH_PAIRS)
         for payer, payee in (BATCH_ACCOUNTS, BATCH_ACCOUNTS[::-1])
     ]
-    template = json.dumps({"transfers": transfers})
+    template = json.dumps(transfers)
     decided = 0
     while time.monotonic() < ends_s:
         body = template.replace("BATCH", secrets.token_hex(6))
