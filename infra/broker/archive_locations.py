@@ -1,17 +1,21 @@
 """Where the archive keeps its parts: in a folder, or under a prefix of an S3 bucket.
 
 Both hold the same bytes under the same names, so any tool can copy an archive from one to the
-other. All calls block.
+other. A continuous backup adds named objects (`infra.broker.timeline`). All calls block.
 """
 
 import logging
 import os
+import secrets
+import shutil
 import sys
-from collections.abc import Callable, Iterator, Sequence
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from io import BytesIO
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import BinaryIO, Final, Protocol, TypeVar
 
 from infra.broker.port import ArchiveUnavailableError, FatalBrokerError
 from infra.storage.checked_file import (
@@ -19,13 +23,22 @@ from infra.storage.checked_file import (
     CheckedContent,
     CheckedFile,
     MissingFileError,
+    make_folder,
     stripes,
+    sync_file,
     sync_folder,
-    write_file,
 )
 from infra.storage.s3 import S3Error, S3Path
 
 _log = logging.getLogger(__name__)
+
+RECENT: Final = "recent"
+"""The only prefix below which objects may be deleted."""
+
+_DRAFT: Final = ".new"
+_ABANDONED_S: Final = 3_600
+"""A draft that has not been written for this long was left by a crash."""
+_CHUNK_BYTES: Final = 4 * 1_024 * 1_024
 
 _PROBE: Final = "write-probe"
 _PROBE_CONTENT: Final = b"Writers store this at startup, to test the bucket. It may be deleted.\n"
@@ -36,7 +49,8 @@ _T = TypeVar("_T")
 class Location(Protocol):
     """One copy of the archive. A part is named by its journal and its first stream sequence.
 
-    Any method may raise ArchiveUnavailableError, which says nothing about what is stored.
+    Methods for parts may raise ArchiveUnavailableError, which says nothing about what is stored.
+    Those for other objects raise only OSError, and take names such as "recent/1/cuts/2".
     """
 
     def parts(self, journal: str, *, refresh: bool) -> set[int]:
@@ -62,6 +76,27 @@ class Location(Protocol):
 
     def sync(self, journal: str) -> None:
         """Make the names of all parts durable, whoever stored them. Raise OSError."""
+
+    def names(self, prefix: str, after: str = "") -> list[str]:
+        """Return the sorted names at any depth below a prefix, relative to it, beyond `after`."""
+
+    def folders(self, prefix: str) -> list[str]:
+        """Return the prefixes directly below a prefix, relative to it."""
+
+    def get(self, name: str) -> bytes:
+        """Return an object, or raise FileNotFoundError."""
+
+    def open(self, name: str) -> BinaryIO:
+        """Like `get`, in bounded memory."""
+
+    def create(self, name: str, data: bytes) -> None:
+        """Store an object atomically and durably. Raise FileExistsError if there is one."""
+
+    def upload(self, name: str, source: BinaryIO) -> None:
+        """Like `create`, in bounded memory. Concurrent uploads must have the same content."""
+
+    def delete(self, name: str) -> None:
+        """Delete an object below RECENT, if it exists."""
 
 
 @dataclass(frozen=True)
@@ -101,8 +136,9 @@ class Folder:
 
     def write(self, journal: str, first: int, content: Sequence[bytes], *, replace: bool) -> None:  # noqa: ARG002  # a rename always replaces
         """See Location."""
-        with suppress(FileNotFoundError):  # another writer stored it at the same time
-            write_file(self.path / journal / str(first), content)
+        path = self.path / journal / str(first)
+        with _draft(path, stripes(content)) as draft:
+            draft.replace(path)
 
     def drop_cache(self, journal: str, first: int) -> None:
         """See Location."""
@@ -113,6 +149,50 @@ class Folder:
     def sync(self, journal: str) -> None:
         """See Location."""
         sync_folder(self.path / journal)
+
+    def names(self, prefix: str, after: str = "") -> list[str]:
+        """See Location."""
+        found = []
+        for entry in self._entries(prefix):
+            if entry.is_dir():
+                found += [f"{entry.name}/{each}" for each in self.names(f"{prefix}/{entry.name}")]
+            elif not entry.name.endswith(_DRAFT):
+                found.append(entry.name)
+        return sorted(name for name in found if name > after)
+
+    def folders(self, prefix: str) -> list[str]:
+        """See Location."""
+        return [entry.name for entry in self._entries(prefix) if entry.is_dir()]
+
+    def get(self, name: str) -> bytes:
+        """See Location."""
+        return (self.path / name).read_bytes()
+
+    def open(self, name: str) -> BinaryIO:
+        """See Location."""
+        return (self.path / name).open("rb")
+
+    def create(self, name: str, data: bytes) -> None:
+        """See Location."""
+        self.upload(name, BytesIO(data))
+
+    def upload(self, name: str, source: BinaryIO) -> None:
+        """See Location."""
+        self.path.stat()  # the location itself is never created: its disk may not be mounted
+        path = self.path / name
+        make_folder(path.parent)
+        with _draft(path, iter(lambda: source.read(_CHUNK_BYTES), b"")) as draft:
+            path.hardlink_to(draft)  # unlike a rename, this never replaces
+
+    def delete(self, name: str) -> None:
+        """See Location."""
+        (self.path / _deletable(name)).unlink(missing_ok=True)
+
+    def _entries(self, prefix: str) -> list[os.DirEntry[str]]:
+        try:
+            return list(os.scandir(f"{self.path}/{prefix}"))
+        except FileNotFoundError:
+            return []
 
 
 @dataclass
@@ -178,6 +258,35 @@ class Bucket:
     def sync(self, journal: str) -> None:
         """See Location. An object is durable once it is visible."""
 
+    def names(self, prefix: str, after: str = "") -> list[str]:
+        """See Location."""
+        return sorted((self.prefix / prefix).names(after))
+
+    def folders(self, prefix: str) -> list[str]:
+        """See Location."""
+        return (self.prefix / prefix).folders()
+
+    def get(self, name: str) -> bytes:
+        """See Location."""
+        return (self.prefix / name).read_bytes()
+
+    def open(self, name: str) -> BinaryIO:
+        """See Location."""
+        return (self.prefix / name).opener()()
+
+    def create(self, name: str, data: bytes) -> None:
+        """See Location."""
+        (self.prefix / name).write_bytes(data, replace=False)
+
+    def upload(self, name: str, source: BinaryIO) -> None:
+        """See Location."""
+        with (self.prefix / name).upload() as target:
+            shutil.copyfileobj(source, target, _CHUNK_BYTES)
+
+    def delete(self, name: str) -> None:
+        """See Location."""
+        (self.prefix / _deletable(name)).delete()
+
     def probe(self) -> None:
         """Write conditionally, as for a new part. Raise S3Error."""
         with suppress(FileExistsError):
@@ -195,3 +304,38 @@ class Bucket:
         if self._outage:
             self._outage = ""
             _log.info("The archive in %s is available again.", self)
+
+
+def location_at(address: Path | S3Path) -> Location:
+    """Return the location in a folder, or below a bucket's prefix."""
+    return Bucket(address) if isinstance(address, S3Path) else Folder(address)
+
+
+def _deletable(name: str) -> str:
+    if not name.startswith(f"{RECENT}/") or ".." in name.split("/"):
+        raise ValueError(f"{name} is not below {RECENT}/, so it must be kept")
+    return name
+
+
+@contextmanager
+def _draft(path: Path, chunks: Iterable[bytes | memoryview]) -> Iterator[Path]:
+    """Yield a durable temporary file, which the caller links or renames to `path`.
+
+    Its name is unique, because writers and followers may store the same file at the same time.
+    """
+    for other in path.parent.glob(f"*{_DRAFT}"):
+        with suppress(OSError):
+            if other.stat().st_mtime < time.time() - _ABANDONED_S:
+                other.unlink()
+    draft = path.with_name(f"{path.name}.{secrets.token_hex(8)}{_DRAFT}")
+    try:
+        with draft.open("xb") as file:
+            for chunk in chunks:
+                file.write(chunk)
+                file.flush()
+                sync_file(file.fileno())  # per chunk, because NATS may be waiting for the same disk
+        yield draft
+    finally:
+        with suppress(OSError):
+            draft.unlink()
+    sync_folder(path.parent)

@@ -30,6 +30,7 @@ _ADDRESS: Final = re.compile(
 """The address of a NATS server, optionally with a user and a password."""
 
 _COPIES: Final = 2
+_BACKUP_SECRET_LENGTH_MIN: Final = 32
 
 
 class Setting(NamedTuple):
@@ -148,6 +149,24 @@ def _secret(path: str) -> str:
     return secret
 
 
+def _backup_secret(path: str) -> str:
+    secret = _secret(path).strip()
+    if len(secret) < _BACKUP_SECRET_LENGTH_MIN:
+        raise ValueError(
+            f"name a file with at least {_BACKUP_SECRET_LENGTH_MIN} characters, such as the output"
+            " of `openssl rand -hex 32`"
+        )
+    return secret
+
+
+def _backup(address: str) -> Location:
+    if "://" in address and "@" in address:  # don't echo the value
+        raise FatalError("EWALLET_BACKUP must not hold credentials. Use AWS_* variables.")
+    if "," in address:
+        raise ValueError("name one folder or bucket")
+    return Bucket(S3Path.parse(address)) if "://" in address else Folder(Path(address))
+
+
 def _archive(text: str) -> Archive:
     locations, disks = list[Location](), set[object]()
     for address in map(str.strip, text.split(",")):
@@ -176,7 +195,7 @@ def _archive(text: str) -> Archive:
 
 @dataclass(frozen=True, kw_only=True)
 class ServerSettings:
-    """How to reach the NATS servers, and the archive of their journals."""
+    """How to reach the NATS servers, and the archive and backup of their journals."""
 
     nats_url: str = setting(
         "EWALLET_NATS_URL",
@@ -198,6 +217,19 @@ class ServerSettings:
         "Where old parts of the journals are archived: s3://bucket/prefix, or two folders on"
         " different disks (/mnt/a,/mnt/b), or a folder and a bucket, or two buckets.",
         _archive,
+        default=None,
+    )
+    backup: Location | None = setting(
+        "EWALLET_BACKUP",
+        "Where the continuous backup is: s3://bucket/prefix, or a folder. It may be a location of"
+        " EWALLET_ARCHIVE.",
+        _backup,
+        default=None,
+    )
+    backup_secret: str | None = setting(
+        "EWALLET_BACKUP_SECRET_FILE",
+        "File with the secret that authenticates the continuous backup: 32 characters or more.",
+        _backup_secret,
         default=None,
     )
 

@@ -97,13 +97,28 @@ class S3Path:
         """Whether the address names a whole bucket or ends with a slash."""
         return not self.key or self.key.endswith("/")
 
-    def names(self) -> list[str]:
-        """Return the keys below this prefix, relative to it. It takes a request per 1,000 keys."""
-        if names := self._list():
+    def names(self, after: str = "") -> list[str]:
+        """Return the keys below this prefix that sort after `after`, both relative to it.
+
+        It takes a request per 1,000 keys.
+        """
+        if names := self._list(after):
             return names
         # obstore takes any web page for an empty listing, so first make sure that S3 responds.
         (self / "probe").exists()
-        return self._list()
+        return self._list(after)
+
+    def folders(self) -> list[str]:
+        """Return the prefixes directly below this one, relative to it."""
+        prefix = (self / "").key
+        with _request(self) as store:
+            found = store.list_with_delimiter(prefix)["common_prefixes"]
+        return [each.removeprefix(prefix) for each in found]
+
+    def delete(self) -> None:
+        """Delete the object, if there is one."""
+        with _request(self) as store:
+            store.delete(self.key)
 
     def exists(self) -> bool:
         """Return whether there is an object at this address."""
@@ -155,10 +170,11 @@ class S3Path:
         with _request(self):
             writer.close()
 
-    def _list(self) -> list[str]:
+    def _list(self, after: str) -> list[str]:
         prefix = (self / "").key
         with _request(self) as store:
-            return [each["path"].removeprefix(prefix) for each in store.list(prefix).collect()]
+            pages = store.list(prefix, offset=prefix + after if after else None)
+            return [each["path"].removeprefix(prefix) for page in pages for each in page]
 
     def _get(self, options: "GetOptions | None" = None) -> "GetResult":
         """Begin a download. Every object has an ETag, unlike a load balancer's own page."""

@@ -16,9 +16,9 @@ from infra.broker.archive_locations import Folder
 from infra.broker.port import FatalBrokerError, JournalTruncatedError, StoredMessage
 from infra.broker.verifier import BrokenChainError
 from infra.storage.checked_file import write_file
+from tests.full_disk import full_disk
 from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect
 from tests.infra.broker.sample_journal import append, read, take
-from tests.platforms import needs_linux
 from tests.writer.archived_journal import (
     FRAMES,
     JOURNAL,
@@ -143,7 +143,6 @@ async def test_a_deletion_that_a_nats_crash_interrupted_is_completed(
 
 
 @pytest.mark.parametrize("connect", ["memory"], indirect=True)
-@needs_linux("/dev/full")
 async def test_nothing_is_deleted_while_a_folder_is_missing_or_full(
     connect: Connect, archive: Archive
 ) -> None:
@@ -155,10 +154,9 @@ async def test_nothing_is_deleted_while_a_folder_is_missing_or_full(
     assert not await archiver.truncate_if_due(0)
     assert "No such file" in faults[JOURNAL]
     away.rename(folder)
-    (folder / JOURNAL).mkdir()
-    (folder / JOURNAL / "1.new").symlink_to("/dev/full")
-    assert not await archiver.truncate_if_due(0)
-    assert f"{folder} can't be used (No space left" in faults[JOURNAL]
+    with full_disk():
+        assert not await archiver.truncate_if_due(0)
+    assert f"{folder} can't be used (File too large" in faults[JOURNAL]
     assert await archiver.truncate_if_due(0)
     assert not faults
     first = (await broker.extent(JOURNAL)).first

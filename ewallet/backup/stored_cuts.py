@@ -1,0 +1,220 @@
+"""The cuts of a continuous backup: where the journals ended, and the messages that no part has yet.
+
+    recent/<timeline>/cuts/000000000301    a full cut: all messages beyond the journals' parts
+    recent/<timeline>/cuts/000000000302    an incremental cut: only the messages since 301
+
+Each is a sealed `Cut` in MessagePack. Its tips authenticate all earlier frames, through the hash
+chains. All calls block.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from contracts.chain import Tip
+from contracts.slot_map import SlotMap
+from contracts.versions import RELEASE, Version
+from infra.broker.archive import Archive
+from infra.broker.archive_locations import Location
+from infra.broker.port import StoredMessage
+from infra.broker.slot_map import ObsoleteReleaseError
+from infra.broker.timeline import BrokenSealError, recent, seal, timeline_of, timelines, unseal
+from infra.runtime.process import FatalError
+from proxy.requests.timestamps import format_timestamp
+
+_DIGITS: Final = 12
+
+
+class JournalCut(Struct, frozen=True):
+    """The end of one journal."""
+
+    name: str
+    """The journal's `Extent.archived_as`."""
+    tip: Tip
+    stream_sequence: int
+    """That of the tip's frame, or 0 if the journal is empty."""
+    archived: int
+    """The last stream sequence that the location has in a part, or 0."""
+    messages: Sequence[StoredMessage]
+    """Consecutive messages up to `stream_sequence`, including fenced ones.
+
+    As in NATS, they begin with the last archived one. An incremental cut omits those that its
+    predecessor has.
+    """
+
+
+class Cut(Struct, frozen=True):
+    """A consistent cut of a wallet's journals. See `ewallet.backup.cut`."""
+
+    number: int
+    base: int
+    """The number of the full cut on which this one builds. A full cut has its own."""
+    slots: SlotMap
+    cluster_version: Version
+    taken_ms: int
+    """Unix ms by the follower's clock. The cut has everything that was acknowledged until then."""
+    complete_ms: int
+    """See `History.complete_ms`."""
+    journals: dict[int, JournalCut]
+    """By partition, including the coordinator."""
+
+    @property
+    def timeline(self) -> str:
+        """The id of its timeline."""
+        return timeline_of(self.journals[0].name)
+
+    def since(self, previous: "Cut") -> "Cut":
+        """Return this cut without the messages that the previous one covers."""
+        journals = {}
+        for partition, journal in self.journals.items():
+            first = previous.journals[partition].stream_sequence + 1
+            journals[partition] = replace(journal, messages=_from(first, journal.messages))
+        return replace(self, journals=journals)
+
+    def followed_by(self, increment: "Cut") -> "Cut":
+        """Return the next cut with all its messages. This is the inverse of `since`."""
+        journals = {}
+        for partition, journal in increment.journals.items():
+            before = self.journals[partition]
+            archived = max(before.archived, journal.archived)
+            messages = [*_from(archived, before.messages), *journal.messages]
+            journals[partition] = replace(journal, archived=archived, messages=messages)
+        return replace(increment, journals=journals)
+
+
+def cut_name(timeline: str, number: int) -> str:
+    """Return the name of a cut's object. Names sort like numbers."""
+    return f"{recent(timeline)}/cuts/{number:0{_DIGITS}}"
+
+
+def cut_numbers(location: Location, timeline: str, after: int = 0) -> list[int]:
+    """Return the numbers of the stored cuts, in ascending order. Raise OSError."""
+    prefix, _, last = cut_name(timeline, after).rpartition("/")
+    names = location.names(prefix, after=last)
+    return [int(name) for name in names if name.isdecimal() and len(name) == _DIGITS]
+
+
+def store_cut(location: Location, cut: Cut, secret: str) -> None:
+    """Store a cut. Raise FileExistsError if its number is taken, or another OSError."""
+    name = cut_name(cut.timeline, cut.number)
+    location.create(name, seal(secret, name, msgspec.msgpack.encode(cut)))
+
+
+def load_cut(location: Location, timeline: str, number: int, secret: str | None) -> Cut:
+    """Return one cut as it is stored. Raise BrokenSealError, ObsoleteReleaseError or OSError."""
+    name = cut_name(timeline, number)
+    try:
+        cut = msgspec.msgpack.decode(unseal(secret, name, location.get(name)), type=Cut)
+    except msgspec.DecodeError as error:
+        raise BrokenSealError(f"{name} is not a cut that this version can read") from error
+    if (
+        0 not in cut.journals
+        or cut.timeline != timeline
+        or not 0 < cut.base <= cut.number == number
+    ):
+        raise BrokenSealError(f"{name} has the content of another cut")
+    if cut.cluster_version > RELEASE:
+        raise ObsoleteReleaseError(cut.cluster_version)
+    return cut
+
+
+def read_cut(location: Location, timeline: str, secret: str | None) -> Cut:
+    """Return a timeline's newest cut, with all messages beyond the parts.
+
+    Without a secret it is not authenticated. Raise FatalError if there is no cut, or if one that it
+    needs is damaged, forged or missing: only the operator may settle for an older one. Also raise
+    ObsoleteReleaseError or OSError.
+    """
+    numbers = cut_numbers(location, timeline)
+    if not numbers:
+        raise _no_cut_error(location)
+    while True:
+        number = numbers[-1]
+        try:
+            base = number = load_cut(location, timeline, number, secret).base
+            cut = load_cut(location, timeline, base, secret)
+            for number in range(base + 1, numbers[-1] + 1):
+                cut = cut.followed_by(load_cut(location, timeline, number, secret))
+        except FileNotFoundError:
+            numbers = cut_numbers(location, timeline, after=numbers[-1])
+            if not numbers:  # otherwise a follower has superseded it meanwhile
+                raise _unusable_error(
+                    location, f"{cut_name(timeline, number)} is missing"
+                ) from None
+        except BrokenSealError as error:
+            raise _unusable_error(location, str(error)) from error
+        else:
+            return cut
+
+
+def choose_timeline(location: Location, wanted: str | None) -> str:
+    """Return the wanted timeline, or the only one with a cut. Raise FatalError or OSError.
+
+    The newest of several may be a rehearsal's, so this never guesses.
+    """
+    numbers = {each: cut_numbers(location, each) for each in timelines(location)}
+    found = [each for each in numbers if numbers[each]]
+    if not found:
+        raise _no_cut_error(location)
+    if wanted is None and len(found) == 1:
+        return found[0]
+    if wanted is not None and wanted in found:
+        return wanted
+    problem = f"no timeline {wanted}" if wanted else "several timelines"
+    lines = [f"  {each}  {_describe(location, each, numbers[each][-1])}" for each in found]
+    raise FatalError("\n".join([f"{location} has {problem}. Name one with --timeline:", *lines]))
+
+
+def journal_messages(
+    location: Location, journal: JournalCut, first: int = 1
+) -> Iterator[Sequence[StoredMessage]]:
+    """Yield a journal's messages from stream sequence `first` up to the cut, a part at a time.
+
+    The caller must verify that their chain leads to `journal.tip`. Raise FatalError if a part is
+    missing, and the errors of `Archive.messages`.
+    """
+    archive = Archive((location,))
+    while first < journal.archived:
+        messages = archive.messages(journal.name, first)[: journal.archived - first]
+        if not messages:
+            raise FatalError(
+                f"{location} lacks the part of {journal.name} with stream sequence {first}. Restore"
+                " that file from a copy or an earlier version."
+            )
+        yield messages
+        first += len(messages)
+    if rest := _from(first, journal.messages):
+        yield rest
+
+
+def _from(first: int, messages: Sequence[StoredMessage]) -> Sequence[StoredMessage]:
+    """Return the consecutive messages from stream sequence `first` on."""
+    return messages[max(first - messages[0].sequence, 0) :] if messages else messages
+
+
+def _describe(location: Location, timeline: str, newest: int) -> str:
+    try:
+        cut = load_cut(location, timeline, newest, None)
+    except (BrokenSealError, ObsoleteReleaseError) as error:
+        return str(error)
+    return (
+        f"began {format_timestamp(int(timeline) // 1_000_000)}, last cut"
+        f" {format_timestamp(cut.taken_ms)}, partitions: {cut.slots.partition_count}"
+    )
+
+
+def _no_cut_error(location: Location) -> FatalError:
+    return FatalError(
+        f"{location} has no continuous backup. Name a backup file, or a location in which `ewallet"
+        " backup --follow` has stored its first cut."
+    )
+
+
+def _unusable_error(location: Location, problem: str) -> FatalError:
+    return FatalError(
+        f"{location}/{problem}. If the secret is right, restore that file from a copy or an earlier"
+        " version. Or move it and all later cuts away, which discards their transfers."
+    )

@@ -1,0 +1,67 @@
+"""The layout of a continuous backup, and the seal that authenticates its objects.
+
+    <location>/EVT_0-1766520000123456789/1          journal parts, as in the archive; kept for ever
+    <location>/recent/1766520000123456789/cuts/…    the journals' ends
+    <location>/recent/1766520000123456789/…         files that are derived from the journals
+
+A timeline is one generation of a wallet's journals, as in PostgreSQL. Each restore or split begins
+a new one. Only objects below `recent/` are ever deleted, and only by their timeline's follower.
+"""
+
+import hmac
+from hashlib import sha256
+from typing import Final
+
+from infra.broker.archive_locations import RECENT, Location
+
+_DIGEST_BYTES: Final = 32
+
+
+class BrokenSealError(Exception):
+    """An object is damaged, forged or misplaced. The message names it."""
+
+
+def timeline_of(first_journal: str) -> str:
+    """Return a timeline's id, given `Extent.archived_as` of partition 0: its creation, Unix ns."""
+    return first_journal.rpartition("-")[2]
+
+
+def recent(timeline: str) -> str:
+    """Return the prefix of a timeline's cuts and derived files."""
+    return f"{RECENT}/{timeline}"
+
+
+def timelines(location: Location) -> list[str]:
+    """Return the timelines in a location, oldest first. Raise OSError."""
+    return sorted(filter(str.isdecimal, location.folders(RECENT)), key=int)
+
+
+def seal(secret: str, name: str, content: bytes) -> bytes:
+    """Return what to store under `name`: an HMAC-SHA-256, a SHA-256, and the content.
+
+    The MAC covers the name, so that no object can stand in for another one.
+    """
+    digest = sha256(content).digest()
+    return _mac(secret, name, digest) + digest + content
+
+
+def unseal(secret: str | None, name: str, data: bytes) -> bytes:
+    """Return the content of a sealed object, or raise BrokenSealError.
+
+    Without a secret this detects damage, but not forgery.
+    """
+    mac = data[:_DIGEST_BYTES]
+    digest = data[_DIGEST_BYTES : 2 * _DIGEST_BYTES]
+    content = data[2 * _DIGEST_BYTES :]
+    if sha256(content).digest() != digest:
+        raise BrokenSealError(f"{name} is damaged or truncated")
+    if secret is not None and not hmac.compare_digest(mac, _mac(secret, name, digest)):
+        raise BrokenSealError(
+            f"{name} is forged, or was stored with another secret than the one in"
+            " EWALLET_BACKUP_SECRET_FILE"
+        )
+    return content
+
+
+def _mac(secret: str, name: str, digest: bytes) -> bytes:
+    return hmac.digest(secret.encode(), digest + name.encode(), "sha256")
