@@ -169,6 +169,9 @@ WAIT_MS_MAX: Final = 60_000
 RESEND_AFTER_MS: Final = 1_000
 """Interval at which a proxy resends a command that has no result yet."""
 
+FIRST_RESEND_AFTER_MS: Final = 500
+"""The first interval of a single request is shorter: a NATS leader handover loses a few frames."""
+
 QUEUE_OUTAGE_MS_MAX: Final = 15_000
 """Once a queue has accepted no command for this long, proxies reject new ones immediately."""
 

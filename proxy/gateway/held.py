@@ -5,7 +5,7 @@ and the clock. Time goes in as `now_ms` of any monotonic clock, and the next dea
 
     waiting ─▶ sent ─▶ resolved       its result arrived
        ▲        │ └──▶ timed out      its deadline passed
-       └────────┘                     no result within RESEND_AFTER_MS, or no connection
+       └────────┘                     no result in time, or no connection
 
 Each request has one command. Commands are idempotent, so those without a result can be resent. The
 first result settles a request, unless it is a provisional rejection: a newer copy may still
@@ -29,7 +29,12 @@ from typing import Final, Generic, TypeVar
 from msgspec import Struct
 
 from contracts.coordination import COORDINATED
-from contracts.limits import COMMAND_FRAME_COMMANDS_MAX, HELD_REQUESTS_MAX, RESEND_AFTER_MS
+from contracts.limits import (
+    COMMAND_FRAME_COMMANDS_MAX,
+    FIRST_RESEND_AFTER_MS,
+    HELD_REQUESTS_MAX,
+    RESEND_AFTER_MS,
+)
 from contracts.messages.commands import ChangeAccount, Command, Transaction, Transfer, weight_of
 from contracts.messages.frames import CommandFrame
 from contracts.messages.results import Result
@@ -189,7 +194,9 @@ class HeldRequests(Generic[W]):
             return None
         first = self.reserve_numbers(len(held))
         frame = CommandFrame(self._proxy_id, first, [request.command for request in held])
-        acknowledged_at_ms, late_at_ms = now_ms + ACKNOWLEDGED_AFTER_MS, now_ms + RESEND_AFTER_MS
+        is_resend = bool(held[0].numbers)  # requeued requests come first
+        late_at_ms = now_ms + (RESEND_AFTER_MS if is_resend else FIRST_RESEND_AFTER_MS)
+        acknowledged_at_ms = now_ms + ACKNOWLEDGED_AFTER_MS
         sent = SentFrame(frame, partition, held, acknowledged_at_ms, late_at_ms)
         for number, request in enumerate(held, first):
             request.numbers.append(number)
@@ -239,7 +246,7 @@ class HeldRequests(Generic[W]):
     def tick(self, now_ms: int) -> None:
         """Acknowledge the frames that are due, and requeue the requests of overdue frames.
 
-        A late result of an overdue frame is still accepted.
+        Frames become overdue in the order in which they were sent. A late result is still accepted.
         """
         self._drop_done()
         for sent in takewhile(lambda sent: sent.acknowledged_at_ms <= now_ms, self._frames):

@@ -17,7 +17,7 @@ from writer.service.standby import Standby
 
 _log = logging.getLogger(__name__)
 
-_REBUILD_DELAY_S: Final = 0.5
+_REBUILD_DELAY_S: Final = 0.1
 
 
 class PartitionWriter:

@@ -23,7 +23,12 @@ from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
 
 _log = logging.getLogger(__name__)
 
-_SILENCE_S: Final = 3 * HEARTBEAT_S
+_SILENCE_S: Final = 1.5
+"""A push consumer that sends no heartbeat for this long is replaced."""
+_FAILOVER_S: Final = 3 * HEARTBEAT_S
+"""The same limit if another server can take over. It bounds the delay of a rolling restart."""
+_HOLD_DOWN_S: Final = 3.0
+"""A new push consumer keeps the longer limit for this long, to spare overloaded servers."""
 _RETRY_S: Final = 0.2
 _LAG_S: Final = 1.0
 """Tolerated lag behind the stream's leader, and the shortest interval between lag checks."""
@@ -118,17 +123,20 @@ class NatsConsumer:
             await self._replace_consumer()
 
     async def _until_consumer_is_needed(self) -> None:
+        held_down_until_s = self._clock() + _HOLD_DOWN_S
         while True:
+            may_fail_over = self._buffer.has_replicas and self._clock() > held_down_until_s
+            silence_s = _FAILOVER_S if may_fail_over else _SILENCE_S
             try:
-                async with asyncio.timeout_at(self._buffer.active_at_s + _SILENCE_S):
+                async with asyncio.timeout_at(self._buffer.active_at_s + silence_s):
                     await self._buffer.needs_consumer.wait()
             except TimeoutError:
                 await asyncio.sleep(0)  # handle what arrived while the loop was busy
                 if self._buffer.is_full:
                     self._buffer.note_activity()  # backpressure also holds back heartbeats
-                if self._clock() < self._buffer.active_at_s + _SILENCE_S:
+                if self._clock() < self._buffer.active_at_s + silence_s:
                     continue
-                _log.warning("%s: no heartbeat for %s s, reconnecting", self.stream, _SILENCE_S)
+                _log.warning("%s: no heartbeat for %g s, reconnecting", self.stream, silence_s)
             return
 
     async def _replace_consumer(self) -> None:

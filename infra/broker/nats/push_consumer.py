@@ -18,7 +18,7 @@ from infra.broker.port import BrokerError, NoResponseError
 
 _log = logging.getLogger(__name__)
 
-HEARTBEAT_S: Final = 0.5
+HEARTBEAT_S: Final = 0.2
 """How often a consumer sends a heartbeat while it has nothing to deliver."""
 REQUEST_S: Final = 0.5
 """Timeout after which the request for a consumer is retried."""

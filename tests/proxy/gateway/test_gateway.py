@@ -164,6 +164,7 @@ async def notice_absence(world: World, gateway: Gateway) -> None:
 async def test_commands_that_no_queue_took_are_rejected_and_not_unknown(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("proxy.gateway.held.FIRST_RESEND_AFTER_MS", 50)
     monkeypatch.setattr("proxy.gateway.held.RESEND_AFTER_MS", 50)
     async with world.gateway() as gateway:
         await notice_absence(world, gateway)
@@ -180,6 +181,7 @@ async def test_commands_that_no_queue_took_are_rejected_and_not_unknown(
 async def test_a_long_queue_outage_fails_fast(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("proxy.gateway.held.FIRST_RESEND_AFTER_MS", 50)
     monkeypatch.setattr("proxy.gateway.held.RESEND_AFTER_MS", 50)
     monkeypatch.setattr("proxy.gateway.commands.QUEUE_OUTAGE_MS_MAX", 200)
     async with world.gateway() as gateway:

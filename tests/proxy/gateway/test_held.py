@@ -1,12 +1,13 @@
 """Held requests are sent in groups, resent when overdue, and resolved once or timed out."""
 
 from collections.abc import Iterator
+from itertools import pairwise
 from random import Random
 
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.limits import COMMAND_FRAME_COMMANDS_MAX, RESEND_AFTER_MS
+from contracts.limits import COMMAND_FRAME_COMMANDS_MAX, FIRST_RESEND_AFTER_MS, RESEND_AFTER_MS
 from contracts.messages.commands import LinkedTransfer, OpenAccount, Transaction, weight_of
 from contracts.messages.frames import CommandFrame
 from contracts.messages.results import Result
@@ -65,10 +66,10 @@ def test_a_late_frame_is_resent_under_new_numbers_and_the_old_ones_still_count()
     add(held, "b")
     names(held)
     respond(held, 2)
-    held.tick(RESEND_AFTER_MS - 1)
+    held.tick(FIRST_RESEND_AFTER_MS - 1)
     assert not held.has_work(0)
-    held.tick(RESEND_AFTER_MS)
-    assert names(held, RESEND_AFTER_MS) == (3, ["a"])
+    held.tick(FIRST_RESEND_AFTER_MS)
+    assert names(held, FIRST_RESEND_AFTER_MS) == (3, ["a"])
     resolved = respond(held, 1)
     assert resolved is not None
     assert resolved.waiter == "a"
@@ -107,13 +108,12 @@ def test_a_request_is_resent_as_often_as_its_frame_is_late() -> None:
     held = table()
     add(held, "a")
     assert held.next_deadline_ms() == WAIT_MS
-    for send in range(5):
-        now_ms = send * RESEND_AFTER_MS
+    for send, (now_ms, late_ms) in enumerate(pairwise((0, 500, 1_500, 2_500, 3_500))):
         assert names(held, now_ms) == (send + 1, ["a"])
         assert held.next_deadline_ms() == now_ms + ACKNOWLEDGED_AFTER_MS
         held.tick(now_ms + ACKNOWLEDGED_AFTER_MS)
-        assert held.next_deadline_ms() == now_ms + RESEND_AFTER_MS
-        held.tick(now_ms + RESEND_AFTER_MS)
+        assert held.next_deadline_ms() == late_ms
+        held.tick(late_ms)
 
 
 def test_a_frame_that_waits_for_other_partitions_delays_no_other() -> None:
@@ -131,8 +131,8 @@ def test_a_frame_that_waits_for_other_partitions_delays_no_other() -> None:
     assert not held.has_work(0)
     held.tick(ACKNOWLEDGED_AFTER_MS)
     assert names(held, ACKNOWLEDGED_AFTER_MS) == (4, ["last"])
-    held.tick(RESEND_AFTER_MS)
-    again = held.next_frame(0, RESEND_AFTER_MS)
+    held.tick(FIRST_RESEND_AFTER_MS)
+    again = held.next_frame(0, FIRST_RESEND_AFTER_MS)
     assert again is not None
     assert {request.waiter for request in again.held} == {"slow", "next"}
 
