@@ -84,6 +84,13 @@ class RoleConnection:
             "violation for publish" in rejection for rejection in await self.rejections_so_far()
         )
 
+    async def send_with_reply(self, subject: str, data: bytes, reply: str) -> bool:
+        """Return whether the server accepts the message. 2.15.3 rejects a reply to its API."""
+        await self.client.publish(subject, data, reply=reply)
+        is_accepted = not await self.rejections_so_far()
+        assert is_accepted or reply.startswith("$JS.API.")
+        return is_accepted
+
     async def api(self, verb: str, body: object = None) -> dict[str, object]:
         """Return the response to a JetStream request."""
         data = b"" if body is None else json.dumps(body).encode()
@@ -391,9 +398,9 @@ async def test_no_message_lets_its_receiver_write_to_the_reply_subject(
         await all_sent(connections[listener].client)
         for reply in FORGED:
             arrived.clear()
-            await connections[requester].client.publish(subject, b"", reply=reply)
-            async with asyncio.timeout(60):
-                await arrived.wait()
+            if await connections[requester].send_with_reply(subject, b"", reply):
+                async with asyncio.timeout(60):
+                    await arrived.wait()
             assert await connections[listener].is_rejected(reply)
 
 
@@ -403,10 +410,11 @@ async def test_no_response_to_a_proxy_is_stored(
 ) -> None:
     """The server responds to any reply subject, but only in the client's account."""
     proxy, writer = connections[Role.PROXY], connections[Role.WRITER]
-    stored = {"EVT_0": 1, "CMD_0": 2, "KV_WALLET": 1}
+    stored = {"EVT_0": 1, "CMD_0": 1, "KV_WALLET": 1}
     await writer.client.request("wallet.evt.0", b"a frame", timeout=60)
     await writer.client.request("$KV.WALLET.slot-map", b"the map", timeout=60)
-    await proxy.client.publish("wallet.cmd.0", b"a command", reply=reply)
+    if await proxy.send_with_reply("wallet.cmd.0", b"a command", reply):
+        stored["CMD_0"] += 1
     read_map = f"$JS.API.STREAM.MSG.GET.{BUCKET['name']}"
     await proxy.client.publish(read_map, b'{"seq": 1}', reply=reply)
     assert "message" in await proxy.api("STREAM.MSG.GET.KV_WALLET", {"seq": 1})
