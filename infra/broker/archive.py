@@ -3,7 +3,8 @@
     <location>/EVT_0-1766520000123456789/1        a journal's first messages
     <location>/EVT_0-1766520000123456789/48214    its messages from stream sequence 48,214 on
 
-The long number is the journal's creation time, so wallets that share a location never collide.
+The long number is the journal's creation time, so wallets that share a location never collide. A
+journal that a restore or split has created inherits its older parts (`infra.broker.lineage`).
 
 Each part is in a bucket, or mirrored in two locations (`infra.broker.archive_locations`). Its
 content depends only on the journal, so every writer would store the same bytes. It names its
@@ -32,7 +33,8 @@ from contracts.partitions import parse_partition_name, partition_title
 from contracts.slot_map import NEVER_SPLIT, SlotMap
 from contracts.subjects import JOURNAL_STREAM_PREFIX
 from infra.broker.archive_locations import Bucket, Location
-from infra.broker.port import ArchiveUnavailableError, FatalBrokerError, StoredMessage
+from infra.broker.lineage import Parent, lineage, store_lineage
+from infra.broker.port import ArchiveUnavailableError, BrokerError, FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier
 from infra.storage.checked_file import CheckedContent, CorruptFileError, MissingFileError
 from infra.storage.daemon_threads import DaemonThreads
@@ -94,12 +96,13 @@ class Archive(Struct, frozen=True):
         """
         tried, failure = None, None
         for refresh in (False, True):  # a cached listing usually suffices, but proves no loss
-            parts, outage = self._parts(journal, refresh=refresh)
+            owners, outage = self._parts(journal, first, refresh=refresh)
+            parts = sorted(owners)
             at = bisect_right(parts, first) - 1
             if at >= 0 and parts[at] != tried:
                 tried, failure = parts[at], None
                 try:
-                    if messages := self._read(journal, tried)[first - tried :]:
+                    if messages := self._read(owners[tried], tried)[first - tried :]:
                         return messages
                 except FatalBrokerError as error:
                     failure = error
@@ -113,21 +116,53 @@ class Archive(Struct, frozen=True):
         Raise OSError, CorruptFileError or ArchiveUnavailableError, or FatalBrokerError if the
         location lacks the journal's older parts or holds a different part under this name.
         """
-        first = messages[0].sequence
-        location.prepare(journal, first)
-        try:
-            # A writer may have stored it and died before truncating.
-            stored = _read(location, journal, first)
-        except CorruptFileError as loss:
-            _write(location, journal, messages, loss)
-            location.drop_cache(journal, first)
-            stored = _read(location, journal, first)
-        if stored != list(messages):
-            raise FatalBrokerError(
-                f"{location}/{journal}/{first} has other messages than NATS, whose store seems to"
-                " be an older copy. Take a backup, and restore it"
-            )
-        location.sync(journal)  # another writer may have died right after renaming the part
+        location.prepare(journal, messages[0].sequence)
+        _store(location, journal, messages)
+
+    def begin(self, journal: str, parents: Sequence[Parent], part: Sequence[StoredMessage]) -> None:
+        """Store the lineage and the first part of a journal that continues others. See `store`."""
+        for location in self.locations:
+            store_lineage(location, journal, parents)
+            _store(location, journal, part)
+
+    def parts(self, journal: str) -> dict[int, str]:
+        """Return each part's first stream sequence → the journal or ancestor that stores it.
+
+        Raise ArchiveUnavailableError.
+        """
+        owners, outage = self._parts(journal, refresh=True)
+        if outage:
+            raise outage
+        return owners
+
+    def last_message(self, journal: str) -> StoredMessage | None:
+        """Return the message after which the next part begins. Raise the errors of `messages`."""
+        owners = self.parts(journal)
+        return self._read(owners[max(owners)], max(owners))[-1] if owners else None
+
+    def lineage(self, journal: str) -> Sequence[Parent]:
+        """Return a journal's ancestors, nearest first, and rewrite lost copies of their record.
+
+        Raise ArchiveUnavailableError, or FatalBrokerError if all copies are corrupt.
+        """
+        found = dict[str, Sequence[Parent]]()
+        failure: BrokerError | None = None
+        for location in self.locations:
+            try:
+                found[str(location)] = lineage(location, journal)
+            except ArchiveUnavailableError as outage:
+                failure = outage
+            except (CorruptFileError, OSError) as error:
+                count_fault(Fault.CORRUPT_ARCHIVE_COPY)
+                failure = failure or FatalBrokerError(f"{error}. Restore that file from a copy.")
+        parents = next(filter(None, found.values()), ())
+        if failure and not parents:
+            raise failure
+        for location in self.locations:
+            with suppress(OSError, ArchiveUnavailableError):
+                if parents and not found.get(str(location)) and location.has_journal(journal):
+                    store_lineage(location, journal, parents)
+        return parents
 
     def probe(self) -> str:
         """Return why a bucket would not accept a new part, or "" if all would."""
@@ -154,22 +189,49 @@ class Archive(Struct, frozen=True):
         or FatalBrokerError if all copies of a part are corrupt or missing, the copies differ, or
         the chain is broken.
         """
-        parts, _ = self._parts(journal, refresh=minute % _LISTING_MINUTES == 0)
+        owners, outage = self._parts(journal, refresh=minute % _LISTING_MINUTES == 0)
+        if outage and min(owners, default=1) > 1:  # the earlier parts are not known to be lost
+            raise outage
+        parts = sorted(owners)
         newest = None
         for at in range(minute % _MONTH_MINUTES, len(parts), _MONTH_MINUTES):
             first = parts[at]
             for location in self.locations:
                 with suppress(OSError):
-                    location.drop_cache(journal, first)
-            before = self._read(journal, parts[at - 1])[-1] if at else None
+                    location.drop_cache(owners[first], first)
+            before = self._read(owners[parts[at - 1]], parts[at - 1])[-1] if at else None
             expected = 1 if before is None else before.sequence + 1
-            messages = self._read(journal, expected)  # raises FatalBrokerError if a part is missing
+            owner = owners.get(expected) or self._owner_of(journal, expected)
+            messages = self._read(owner, expected)  # raises FatalBrokerError if a part is missing
             _verify(_partition_of(journal), slots, before, messages)
             if first == parts[-1]:
                 newest = messages[-1]
         return newest
 
+    def _owner_of(self, journal: str, first: int) -> str:
+        """Return the journal or ancestor that should store a part."""
+        ancestors = [each.journal for each in self.lineage(journal) if first < each.first_own]
+        return ancestors[-1] if ancestors else journal
+
     def _parts(
+        self, journal: str, needed: int = 1, *, refresh: bool
+    ) -> tuple[dict[int, str], ArchiveUnavailableError | None]:
+        """Return the `parts` from stream sequence `needed` on, and why there may be more."""
+        own, outage = self._own_parts(journal, refresh=refresh)
+        owners = dict.fromkeys(own, journal)
+        if not own or own[0] <= needed:
+            return owners, outage
+        try:
+            parents = self.lineage(journal)
+        except ArchiveUnavailableError as error:
+            return owners, error
+        for parent in parents:
+            parts, failure = self._own_parts(parent.journal, refresh=refresh)
+            owners |= {first: parent.journal for first in parts if first < parent.first_own}
+            outage = outage or failure
+        return owners, outage
+
+    def _own_parts(
         self, journal: str, *, refresh: bool
     ) -> tuple[list[int], ArchiveUnavailableError | None]:
         """Return the first sequences of a journal's parts, and the reason if there may be more."""
@@ -216,6 +278,26 @@ class Archive(Struct, frozen=True):
         return messages
 
 
+def copy_past(source: Archive, target: Location, journal: str, before: int | None = None) -> int:
+    """Copy a journal's lineage and the parts that `target` lacks, inherited ones first.
+
+    Leave out the parts from stream sequence `before` on. Return the number of bytes of the copied
+    frames. Raise the errors of `Archive.messages` and `Archive.store`.
+    """
+    if parents := source.lineage(journal):
+        store_lineage(target, journal, parents)
+    owners = source.parts(journal)
+    present = {owner: target.parts(owner, refresh=True) for owner in set(owners.values())}
+    byte_count = 0
+    for first, owner in sorted(owners.items()):
+        if first not in present[owner] and (before is None or first < before):
+            messages = source.messages(owner, first)
+            target.prepare(owner, 1)
+            _store(target, owner, messages)
+            byte_count += sum(len(each.data) for each in messages)
+    return byte_count
+
+
 async def in_archive_thread(work: Callable[[*_Ts], _T], *arguments: *_Ts) -> _T:
     """Call a method of `Archive` outside the event loop, like `asyncio.to_thread`."""
     call = partial(copy_context().run, work, *arguments)
@@ -245,6 +327,23 @@ def _verify(
     if reached != part[-1]:
         evidence = f"message {part[-1].sequence} ends an archived part and does not continue it"
         raise BrokenChainError(partition, chain.tip.sequence, evidence)
+
+
+def _store(location: Location, journal: str, messages: Sequence[StoredMessage]) -> None:
+    first = messages[0].sequence
+    try:
+        # A writer may have stored it and died before truncating.
+        stored = _read(location, journal, first)
+    except CorruptFileError as loss:
+        _write(location, journal, messages, loss)
+        location.drop_cache(journal, first)
+        stored = _read(location, journal, first)
+    if stored != list(messages):
+        raise FatalBrokerError(
+            f"{location}/{journal}/{first} has other messages than NATS, whose store seems to"
+            " be an older copy. Take a backup, and restore it"
+        )
+    location.sync(journal)  # another writer may have died right after renaming the part
 
 
 def _write(

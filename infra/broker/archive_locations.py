@@ -44,6 +44,8 @@ _PROBE: Final = "write-probe"
 _PROBE_CONTENT: Final = b"Writers store this at startup, to test the bucket. It may be deleted.\n"
 
 _T = TypeVar("_T")
+_Name = int | str
+"""A part's first stream sequence, or the name of another checked file of its journal."""
 
 
 class Location(Protocol):
@@ -62,13 +64,13 @@ class Location(Protocol):
     def prepare(self, journal: str, first: int) -> None:
         """Get ready to store a part. Raise OSError, or FatalBrokerError if older ones are gone."""
 
-    def read(self, journal: str, first: int, decode: Callable[[CheckedContent], _T]) -> _T:
+    def read(self, journal: str, first: _Name, decode: Callable[[CheckedContent], _T]) -> _T:
         """Decode a part, and write back what its parity repairs.
 
         Raise MissingFileError, CorruptFileError if it is damaged beyond that, or OSError.
         """
 
-    def write(self, journal: str, first: int, content: Sequence[bytes], *, replace: bool) -> None:
+    def write(self, journal: str, first: _Name, content: Sequence[bytes], *, replace: bool) -> None:
         """Durably store a missing part, or `replace` a damaged one. Raise OSError."""
 
     def drop_cache(self, journal: str, first: int) -> None:
@@ -130,11 +132,11 @@ class Folder:
         (self.path / journal).mkdir(exist_ok=True)
         sync_folder(self.path)
 
-    def read(self, journal: str, first: int, decode: Callable[[CheckedContent], _T]) -> _T:
+    def read(self, journal: str, first: _Name, decode: Callable[[CheckedContent], _T]) -> _T:
         """See Location."""
         return decode(CheckedFile(self.path / journal / str(first)))
 
-    def write(self, journal: str, first: int, content: Sequence[bytes], *, replace: bool) -> None:  # noqa: ARG002  # a rename always replaces
+    def write(self, journal: str, first: _Name, content: Sequence[bytes], *, replace: bool) -> None:  # noqa: ARG002  # a rename always replaces
         """See Location."""
         path = self.path / journal / str(first)
         with _draft(path, stripes(content)) as draft:
@@ -227,7 +229,7 @@ class Bucket:
                 " new, first copy all files of the archive to it"
             )
 
-    def read(self, journal: str, first: int, decode: Callable[[CheckedContent], _T]) -> _T:
+    def read(self, journal: str, first: _Name, decode: Callable[[CheckedContent], _T]) -> _T:
         """See Location."""
         path = self.prefix / journal / str(first)
         try:
@@ -241,7 +243,7 @@ class Bucket:
                 path.write_bytes(bytes(content.data), replace=True)
         return decoded
 
-    def write(self, journal: str, first: int, content: Sequence[bytes], *, replace: bool) -> None:
+    def write(self, journal: str, first: _Name, content: Sequence[bytes], *, replace: bool) -> None:
         """See Location. Of several writers that find a part missing, only the first stores it."""
         path, data = self.prefix / journal / str(first), b"".join(map(bytes, stripes(content)))
         try:
@@ -249,7 +251,7 @@ class Bucket:
                 path.write_bytes(data, replace=replace)
         except S3Error as error:
             raise ArchiveUnavailableError(str(error)) from None
-        if journal in self._listed:
+        if journal in self._listed and isinstance(first, int):
             self._listed[journal] = self._listed[journal] | {first}
 
     def drop_cache(self, journal: str, first: int) -> None:
