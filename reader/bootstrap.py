@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Final
 
+from contracts.subjects import journal_stream
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.port import Broker
 from infra.runtime.coalescer import Coalescer
@@ -16,9 +17,16 @@ from infra.runtime.connection import connect
 from infra.runtime.logs import name_process
 from infra.runtime.monitor import Monitor, announce_damage
 from infra.runtime.ownership import check_owner
-from infra.runtime.process import raise_open_file_limit, run_until, signal_ready, unless_stopped
+from infra.runtime.process import (
+    raise_open_file_limit,
+    retry_until_success,
+    run_until,
+    signal_ready,
+    unless_stopped,
+)
 from infra.runtime.quarantine import Quarantine
 from infra.runtime.settings import JournalSettings, read_settings
+from infra.runtime.snapshot_fetch import fetch_snapshot
 from infra.runtime.wall_clock import unix_us
 from infra.storage.partition_store import FILES_MAX, history_folder
 from reader.core.row_sizes import EVENT_BYTES
@@ -27,7 +35,7 @@ from reader.queries.lookups import SMALL_ROWS, Lookups
 from reader.queries.scheduler import QueryScheduler
 from reader.service.partition import Partition, Shared
 from reader.service.results import ResultSender
-from reader.service.server import ROLE, ReaderServer
+from reader.service.server import ROLE, Factory, ReaderServer
 
 _MEMTABLE_BYTES_MAX: Final = 128_000_000
 """New rows in all memtables together. As much again may be in the middle of a flush."""
@@ -87,16 +95,29 @@ async def serve_on(
         settings.partition_count,
     )
     with ExitStack() as files:
-        factories: dict[int, Callable[[], Partition]] = {}
+        factories: dict[int, Factory] = {}
         for number in numbers:
             high_water_mark = HighWaterMarkFile(
                 high_water_mark_path(settings.data_dir, number, ROLE)
             )
             files.callback(high_water_mark.close)
-            folder = history_folder(settings.data_dir, number, ROLE)
-            factories[number] = partial(Partition, number, folder, shared, high_water_mark)
+            factories[number] = partial(_open_partition, settings, number, shared, high_water_mark)
         server = ReaderServer(_process_name(), shared, factories, quarantine, monitor)
         await server.run(stop, ready)
+
+
+async def _open_partition(
+    settings: JournalSettings, number: int, shared: Shared, high_water_mark: HighWaterMarkFile
+) -> Partition:
+    """Open a partition's files. If it has no usable ones, try those of the backup."""
+    folder = history_folder(settings.data_dir, number, ROLE)
+    open_files = partial(asyncio.to_thread, Partition, number, folder, shared, high_water_mark)
+    partition = await open_files()
+    if partition.flusher.stored_sequence or settings.backup is None:
+        return partition
+    fetch = partial(fetch_snapshot, shared.broker, settings, number, "reader", folder)
+    await retry_until_success(shared.broker, fetch, f"the journal {journal_stream(number)}")
+    return await open_files()
 
 
 def _process_name() -> str:

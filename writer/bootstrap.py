@@ -47,7 +47,9 @@ from infra.runtime.process import (
 )
 from infra.runtime.quarantine import Quarantine
 from infra.runtime.settings import JournalSettings
+from infra.runtime.snapshot_fetch import fetch_snapshot
 from infra.storage.partition_store import FILES_MAX, PartitionStore, history_folder
+from infra.storage.snapshotter import write_last_snapshots
 from writer.config import WriterSettings, read_writer_settings
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits
@@ -99,6 +101,13 @@ class Writers(Struct, frozen=True):
             ]
         return works
 
+    async def leave(self) -> None:
+        """Hand over all partitions, and only then write their last snapshots."""
+        for writer in self.all_partitions:
+            writer.is_stopping = True
+        await self.election.leave()
+        await write_last_snapshots(each.take_last_snapshot() for each in self.all_partitions)
+
 
 async def serve(stop: asyncio.Event) -> None:
     """Run a writer, configured from the environment, until `stop` is set."""
@@ -134,7 +143,7 @@ async def serve(stop: asyncio.Event) -> None:
                 writers.shared.monitor.probe_loop(),
                 writers.shared.monitor.watch_disks(settings),
                 _signal_ready(writers),
-                _leave(stop, writers.election),
+                _leave(stop, writers),
                 *writers.works(),
             )
             await run_until(asyncio.Event(), *works)
@@ -203,12 +212,14 @@ def make_writers(
     for partition, leadership in election.leaderships.items():
         path = high_water_mark_path(settings.data_dir, partition, name)
         high_water_mark = stack.enter_context(closing(HighWaterMarkFile(path)))
+        fetch = partial(fetch_snapshot, broker, settings, partition, "writer")
         snapshots = Snapshots(
             broker,
             partition,
             PartitionStore(history_folder(settings.data_dir, partition, name)),
             due_events=settings.snapshot_events,
             restore_lock=restore_lock,
+            fetch=fetch if settings.backup else None,
         )
         context = PartitionContext(shared, partition, leadership, high_water_mark, snapshots)
         writers.all_partitions.append(PartitionWriter(context))
@@ -273,10 +284,9 @@ def _coordinator_status(leader: Leader) -> WriterCoordinator:
     )
 
 
-async def _leave(stop: asyncio.Event, election: Election) -> None:
-    """Wait for `stop`, then hand over all partitions."""
+async def _leave(stop: asyncio.Event, writers: Writers) -> None:
     await stop.wait()
-    await election.leave()
+    await writers.leave()
 
 
 async def _signal_ready(writers: Writers) -> None:

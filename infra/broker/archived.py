@@ -39,6 +39,11 @@ class ArchivedJournals(ABC):
     other partitions go on; commands fail.
     """
 
+    @property
+    def has_archive(self) -> bool:
+        """See the port."""
+        return self.archive is not None
+
     @abstractmethod
     async def extent(self, stream: str) -> Extent:
         """See the port."""

@@ -230,6 +230,10 @@ class Broker(Protocol):
         """
         ...
 
+    @property
+    def has_archive(self) -> bool:
+        """Whether old messages of journals may come from an archive instead of NATS."""
+
     async def extent(self, stream: str) -> Extent:
         """Return a stream's extent, according to its leader. Raise JournalLostError."""
         ...

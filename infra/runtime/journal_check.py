@@ -10,7 +10,8 @@ from infra.broker.high_water_mark import (
     newest_high_water_mark_path,
     read_high_water_mark,
 )
-from infra.broker.port import Broker, StoredMessage
+from infra.broker.port import Broker, BrokerError, StoredMessage
+from infra.broker.verifier import BrokenChainError
 from infra.runtime.process import FatalError
 
 
@@ -69,3 +70,25 @@ async def check_journal(
         f"that the journal is right, remove {what}.",
         known.sequence,
     )
+
+
+async def is_anchored(broker: Broker, partition: int, tip: HighWaterMark, read: int) -> bool:
+    """Return whether a replay has reached a frame in NATS, whose hash vouches for all before it.
+
+    The chain alone does not show that: after a forged archive with a high epoch, all of NATS's
+    frames are skipped as fenced. `read` is the stream sequence of the last message read. False
+    means that it has left NATS by now, so read on. Raise BrokenChainError or BrokerError.
+    """
+    if not (broker.has_archive and tip.stream_sequence):
+        return True
+    stream = journal_stream(partition)
+    message = await broker.stored_message(stream, tip.stream_sequence)
+    first = (await broker.extent(stream)).first  # afterwards, to know where the message came from
+    if read < first:
+        return False
+    if message is None:
+        raise BrokerError(f"{stream} lacks message {tip.stream_sequence}, which was read before")
+    if tip.stream_sequence < first or frame_hash(message.data) != tip.hash:
+        evidence = "the frames in NATS do not continue the archive, which must have been changed"
+        raise BrokenChainError(partition, tip.sequence, evidence)
+    return True

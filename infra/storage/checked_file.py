@@ -180,6 +180,11 @@ class CheckedContent(ABC):
         start = at - first * CONTENT_BYTES
         return content[start : start + size]
 
+    def scrub(self) -> None:
+        """Verify all content, and repair what the parity allows. Raise CorruptFileError."""
+        for _ in self._contents(0, self._block_count):
+            pass
+
     def _contents(self, first: int, end: int) -> Iterator[bytes | memoryview]:
         """Yield the verified content of the blocks in [first, end)."""
         while first < end:

@@ -33,6 +33,8 @@ _SALTS: Final = msgspec.json.Decoder(dict[str, int])
 _RUN: Final = "ids"
 _SEGMENT: Final = "segment"
 
+SNAPSHOT: Final = "snapshot"
+
 FILES_MAX: Final = 256
 """Open files needed by a partition that has executed ten billion transfers."""
 
@@ -43,12 +45,15 @@ class StoreInterruptedError(Exception):
     """A flush or compaction was aborted. The files are unchanged."""
 
 
-class _Files(NamedTuple):
+class Files(NamedTuple):
+    """The open files that a snapshot references."""
+
     runs: Sequence[Run] = ()
     segments: Sequence[Segment] = ()
 
     @property
     def all(self) -> Sequence[Run | Segment]:
+        """The runs and the segments."""
         return [*self.runs, *self.segments]
 
     @property
@@ -62,6 +67,29 @@ def history_folder(data_dir: Path, partition: int, owner: str) -> Path:
     return data_dir / "history" / f"{partition_name(partition)}-{owner}"
 
 
+def read_snapshot(folder: Path) -> tuple[Files, Iterator[bytes]]:
+    """Open a folder's files and its snapshot's chunks, which stay readable if they are deleted.
+
+    Another process may own the folder. Raise like `PartitionStore.load`.
+    """
+    salts, chunks = _open_snapshot(folder / SNAPSHOT)
+    files = Files(
+        [Run(folder / name) for name in salts if name.startswith(_RUN)],
+        [Segment(folder / name) for name in salts if name.startswith(_SEGMENT)],
+    )
+    if files.salts != salts:
+        raise CorruptFileError(
+            f"{folder / SNAPSHOT} does not match its files. Was it copied while in use?"
+        )
+    return files, chunks
+
+
+def snapshot_files(folder: Path) -> list[Path]:
+    """Return the files that a snapshot references, and then its own. Raise CorruptFileError."""
+    salts, _ = _open_snapshot(folder / SNAPSHOT)
+    return [folder / name for name in (*salts, SNAPSHOT)]
+
+
 class PartitionStore:
     """The snapshot, sorted runs and segments of one partition.
 
@@ -71,8 +99,8 @@ class PartitionStore:
     def __init__(self, folder: Path) -> None:
         """`folder` need not exist. Call `load` or `clear` before anything else."""
         self.folder = folder
-        self._snapshot = folder / "snapshot"
-        self._files: _Files | None = None
+        self._snapshot = folder / SNAPSHOT
+        self._files: Files | None = None
         """None before `load` or `clear`, and after a file was found to be corrupt."""
         self._referenced: Collection[str] = ()
         """Names of the files that the snapshot on disk references."""
@@ -91,7 +119,7 @@ class PartitionStore:
     @property
     def memory_bytes(self) -> int:
         """Memory used by the filters and indexes of all files."""
-        return sum(each.memory_bytes for each in (self._files or _Files()).all)
+        return sum(each.memory_bytes for each in (self._files or Files()).all)
 
     def load(self) -> Iterator[bytes] | None:
         """Open the files and return the snapshot's chunks, or None if there is no snapshot.
@@ -100,19 +128,7 @@ class PartitionStore:
         """
         if not self._snapshot.exists():
             return None
-        chunks = _read_chunks(CheckedFile(self._snapshot))
-        try:
-            salts = _SALTS.decode(next(chunks))
-        except (msgspec.DecodeError, StopIteration) as error:
-            raise CorruptFileError(f"{self._snapshot} has no valid manifest") from error
-        files = _Files(
-            [Run(self.folder / name) for name in salts if name.startswith(_RUN)],
-            [Segment(self.folder / name) for name in salts if name.startswith(_SEGMENT)],
-        )
-        if files.salts != salts:
-            raise CorruptFileError(
-                f"{self._snapshot} does not match its files. Was it copied while in use?"
-            )
+        files, chunks = read_snapshot(self.folder)
         self._adopt(files)
         return chunks
 
@@ -120,7 +136,7 @@ class PartitionStore:
         """Delete all files and start empty. Everything can be rebuilt from the journal."""
         self.folder.mkdir(parents=True, exist_ok=True)
         self.discard()
-        self._adopt(_Files())
+        self._adopt(Files())
 
     def discard(self) -> None:
         """Stop using the files, and delete the snapshot so that a restart ignores them too."""
@@ -156,7 +172,7 @@ class PartitionStore:
                 if rows:
                     path = self._next_path(_SEGMENT)
                     parts = [*parts, segments.write_segment(path, rows, index)]
-                self._write_snapshot(_Files(runs, parts), chunks)
+                self._write_snapshot(Files(runs, parts), chunks)
             finally:
                 self._delete_unused()
 
@@ -186,7 +202,7 @@ class PartitionStore:
         """Make a `store` or `merge` in another thread raise StoreInterruptedError soon."""
         self._is_interrupted = True
 
-    def _adopt(self, files: _Files) -> None:
+    def _adopt(self, files: Files) -> None:
         self._referenced = files.salts
         self._files = files
         numbers = [path.stem.rpartition("-")[2] for path in self.folder.glob("*")]
@@ -196,7 +212,7 @@ class PartitionStore:
         self._delete_unused()
         self._is_interrupted = False
 
-    def _usable_files(self) -> _Files:
+    def _usable_files(self) -> Files:
         if self._files is None:  # never report a used id as unused
             raise CorruptFileError(f"the files in {self.folder} can't be used")
         return self._files
@@ -222,7 +238,7 @@ class PartitionStore:
         self._compaction_output = path.name
         return path
 
-    def _write_snapshot(self, files: _Files, chunks: Iterable[bytes]) -> None:
+    def _write_snapshot(self, files: Files, chunks: Iterable[bytes]) -> None:
         """Write a snapshot whose manifest references `files`."""
         salts = files.salts
 
@@ -243,7 +259,7 @@ class PartitionStore:
             self._snapshot.name,
             self._compaction_output,
             *self._referenced,
-            *(self._files or _Files()).salts,
+            *(self._files or Files()).salts,
         }
         for path in paths:
             if path.stem not in used:
@@ -265,6 +281,14 @@ def _check_capacity(files: Sequence[Run | Segment]) -> None:
 def _replaced(files: Sequence[_F], old: Sequence[_F], new: _F) -> Sequence[_F]:
     """Return `files` with `old` replaced by their compacted file `new`."""
     return [new if each is old[0] else each for each in files if each not in old[1:]]
+
+
+def _open_snapshot(path: Path) -> tuple[dict[str, int], Iterator[bytes]]:
+    chunks = _read_chunks(CheckedFile(path))
+    try:
+        return _SALTS.decode(next(chunks)), chunks
+    except (msgspec.DecodeError, StopIteration) as error:
+        raise CorruptFileError(f"{path} has no valid manifest") from error
 
 
 def _read_chunks(file: CheckedFile) -> Iterator[bytes]:

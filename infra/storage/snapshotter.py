@@ -1,7 +1,8 @@
 """The snapshot loop of writers and readers: flush the memtable, write a snapshot, compact.
 
-    start    restore the snapshot; if it is unusable, delete the files and replay the journal
+    start    restore the snapshot; if it is unusable, delete the files, and fetch or replay
     due      freeze the state ─▶ flush the memtable, write the snapshot ─▶ compact the files
+    stop     write a last snapshot, so that the next start has nothing to replay
 
 Files are written in threads, so transfers never wait for this I/O. A failed write loses nothing:
 the memtable keeps its entries for the next attempt, and the journal has everything.
@@ -9,7 +10,7 @@ the memtable keeps its entries for the next attempt, and the journal has everyth
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from time import perf_counter  # noqa: TID251  # measures durations for the log; decides nothing
 from typing import Final, Protocol, TypeVar
 
@@ -23,6 +24,9 @@ _ACCOUNTS_PER_EVENT: Final = 4
 """A snapshot holds all accounts, so one is due only after one new event per 4 accounts. Otherwise a
 process with 10 million accounts would be writing snapshots constantly.
 """
+
+_LAST_SNAPSHOTS_S_MAX: Final = 10.0
+"""Half of the shortest grace period between SIGTERM and SIGKILL, which is Compose's."""
 
 _T = TypeVar("_T")
 
@@ -53,11 +57,27 @@ def restored(
         if isinstance(error, CorruptFileError):  # not a snapshot of another version
             count_fault(Fault.CORRUPT_STORE)
         why = f"{type(error).__name__}: {error}"
-        _log.warning(
-            "%s: its snapshot is not used: %s. Replaying the whole journal instead", name, why
-        )
+        _log.warning("%s: its snapshot is not used: %s. Rebuilding its files", name, why)
     files.clear()
     return None
+
+
+def events_between_snapshots(due_events: int, account_count: int) -> int:
+    """Return how many new events justify a snapshot of this many accounts."""
+    return max(due_events, account_count // _ACCOUNTS_PER_EVENT)
+
+
+async def write_last_snapshots(writes: Iterable[Coroutine[None, None, None]]) -> None:
+    """Run the snapshots of a process that is stopping, for as long as its grace period allows."""
+    try:
+        async with asyncio.timeout(_LAST_SNAPSHOTS_S_MAX):
+            await asyncio.gather(*writes)
+    except TimeoutError:
+        _log.warning(
+            "Stopping without a last snapshot, which takes over %g s. The next start replays the"
+            " events since the previous one.",
+            _LAST_SNAPSHOTS_S_MAX,
+        )
 
 
 class Snapshotter:
@@ -90,7 +110,7 @@ class Snapshotter:
 
     def is_due(self, new_events: int, account_count: int) -> bool:
         """Return whether `new_events` since the last snapshot justify another one."""
-        return new_events >= max(self._due_events, account_count // _ACCOUNTS_PER_EVENT)
+        return new_events >= events_between_snapshots(self._due_events, account_count)
 
     @property
     def is_writing(self) -> bool:
@@ -106,6 +126,8 @@ class Snapshotter:
         """Wait until no snapshot is being written."""
         if self._writing is not None:
             await asyncio.wait([self._writing])
+        if self.is_writing:  # another waiter has started the next one
+            await self.written()
 
     async def interrupt(self) -> None:
         """Abort all background work, and wait until no thread uses the files."""

@@ -98,8 +98,16 @@ class Flusher:
         """
         new_events = self._memtable.new_bytes // EVENT_BYTES
         state_size = len(self._projection.accounts) + len(self._projection.transactions.holds)
-        if not self._snapshotter.is_due(new_events, state_size):
-            return
+        if self._snapshotter.is_due(new_events, state_size):
+            await self._begin_flush()
+
+    async def flush(self) -> None:
+        """Flush all that has been projected, and wait for it. A failure is only logged."""
+        if self._projection.cursor.tip.sequence > self.stored_sequence:
+            await self._begin_flush()
+            await self._snapshotter.written()
+
+    async def _begin_flush(self) -> None:
         await self._snapshotter.written()  # backpressure, so that the memtable stays bounded
         sequence = self._projection.cursor.tip.sequence
         parts = self._memtable.begin_flush()

@@ -15,7 +15,7 @@ from infra.broker.high_water_mark import HighWaterMark, HighWaterMarkFile
 from infra.broker.port import Broker, Consumer, StoredMessage, SubjectSubscription
 from infra.broker.verifier import ChainVerifier, Link, foreign_journal_error
 from infra.runtime.coalescer import Coalescer
-from infra.runtime.journal_check import check_journal, journal_end
+from infra.runtime.journal_check import check_journal, is_anchored, journal_end
 from infra.runtime.process import FatalError, retry_until_success
 from infra.runtime.waits import PROGRESS_S, Progress, first_of, progress_bar
 from reader.core.lineage import Cursor
@@ -87,6 +87,7 @@ class Partition:
         """
         mark = self._high_water_mark.newest
         end = await self._end_now(mark)
+        start = self._position.reached
         after = await self._check(mark)
         tip = self._projection.cursor.tip if after else None
         chain = ChainVerifier(self.number, tip, end=end, mark=mark, on_skip=self._skip)
@@ -98,7 +99,10 @@ class Partition:
                 tasks.create_task(self._read_index.run())
                 tasks.create_task(self._consume(chain, after, quiet_until))
                 await self._reach(end)
+                while not await self._is_anchored():
+                    await self._reach(await self._end_now(mark))
                 self._check_lineage()
+                _log.info("partition %s: replayed %s frames", self.number, end - start)
                 await self._serve_queries()
                 await self._end_now(mark)  # a round trip: NATS now has all subscriptions
                 ready()
@@ -133,9 +137,19 @@ class Partition:
         """Return the journal message at the cursor. Raise JournalMismatchError if it differs."""
         broker, number = self._shared.broker, self.number
         await check_journal(broker, number, mark, "this reader's high-water mark")
+        return await check_journal(broker, number, self._tip, f"its history in {self._folder}")
+
+    async def _is_anchored(self) -> bool:
+        broker = self._shared.broker
+        check = partial(is_anchored, broker, self.number, self._tip, self._position.reached)
+        return await retry_until_success(
+            broker, check, f"the journal {journal_stream(self.number)}"
+        )
+
+    @property
+    def _tip(self) -> HighWaterMark:
         tip, stream_sequence = self._projection.cursor
-        stored = HighWaterMark(tip.sequence, tip.hash, stream_sequence)
-        return await check_journal(broker, number, stored, f"its history in {self._folder}")
+        return HighWaterMark(tip.sequence, tip.hash, stream_sequence)
 
     def _check_lineage(self) -> None:
         """Raise unless the journal is this partition's, and the reader knows of its last split."""

@@ -1,7 +1,7 @@
 """Runs all partitions of one reader. A failing partition is quarantined; the others go on."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
 from contracts.messages.status import WITH_METRICS, ReaderMetrics, ReaderStatus, encode_status
@@ -11,10 +11,13 @@ from infra.runtime.memory import memory_percent
 from infra.runtime.monitor import Monitor
 from infra.runtime.process import TransientError, causes, run_until, until_closed
 from infra.runtime.quarantine import Quarantine
+from infra.storage.snapshotter import write_last_snapshots
 from reader.service.changes import send_changes
 from reader.service.partition import Partition, Shared
 
 ROLE = "reader"
+
+Factory = Callable[[], Awaitable[Partition]]
 
 
 class ReaderServer:
@@ -24,11 +27,11 @@ class ReaderServer:
         self,
         name: str,
         shared: Shared,
-        factories: Mapping[int, Callable[[], Partition]],
+        factories: Mapping[int, Factory],
         quarantine: Quarantine,
         monitor: Monitor,
     ) -> None:
-        """Serve the partitions that `factories` create. Each factory runs in a thread."""
+        """Serve the partitions that `factories` create."""
         self._name = name
         self._shared = shared
         self._factories = factories
@@ -47,7 +50,8 @@ class ReaderServer:
         broker = self._shared.broker
         await broker.serve(status_subject(ROLE), self._respond_status)
         await run_until(
-            stop,
+            asyncio.Event(),
+            self._flush_at(stop),
             until_closed(broker),
             self._shared.results.run(),
             self._shared.queries.run(),
@@ -55,9 +59,12 @@ class ReaderServer:
             *(self._serve(number, factory, ready) for number, factory in self._factories.items()),
         )
 
-    async def _serve(
-        self, number: int, factory: Callable[[], Partition], ready: Callable[[], None]
-    ) -> None:
+    async def _flush_at(self, stop: asyncio.Event) -> None:
+        """Wait for `stop`, then flush all partitions, which serve until that is done."""
+        await stop.wait()
+        await write_last_snapshots(each.flusher.flush() for each in self._serving.values())
+
+    async def _serve(self, number: int, factory: Factory, ready: Callable[[], None]) -> None:
         """Serve a partition until cancelled, or quarantine it after a fatal error."""
         try:
             await self._run(number, factory, ready)
@@ -69,14 +76,12 @@ class ReaderServer:
             self._note_started(number, ready)
         await asyncio.Event().wait()
 
-    async def _run(
-        self, number: int, factory: Callable[[], Partition], ready: Callable[[], None]
-    ) -> None:
+    async def _run(self, number: int, factory: Factory, ready: Callable[[], None]) -> None:
         """Run a partition. If its files are damaged, it serves until a successor rebuilds them."""
         async with asyncio.TaskGroup() as tasks:
             current: asyncio.Task[None] | None = None
             while True:
-                partition, caught_up = await asyncio.to_thread(factory), asyncio.Event()
+                partition, caught_up = await factory(), asyncio.Event()
                 successor = tasks.create_task(partition.run(caught_up.set))
                 await caught_up.wait()
                 if current is not None:

@@ -50,6 +50,8 @@ class World:
         self.clock_off_s = 0.0
         """Error of the clock on the machine that runs NATS and the writers."""
         self.archive: Archive | None = None
+        self.stops_cleanly = False
+        """Whether writers and readers end with a last snapshot, as after SIGTERM."""
 
     def connect(self) -> MemoryBroker:
         """Return a new connection, which reads truncated journals from the `archive`."""
@@ -96,6 +98,8 @@ class World:
             for leadership in writers.election.leaderships.values():
                 await leadership.settled.wait()
             yield
+            if self.stops_cleanly:
+                await writers.leave()
 
     @asynccontextmanager
     async def reader(self, folder: Path | None = None) -> AsyncIterator[None]:
@@ -106,8 +110,13 @@ class World:
         task = asyncio.create_task(serve_on(connection, settings, stop, ready.set))
         await ready.wait()
         yield
-        stop.set()
-        await task
+        if self.stops_cleanly:
+            stop.set()
+        else:
+            task.cancel()
+        await asyncio.wait([task])
+        if not task.cancelled():
+            task.result()
         await connection.close()  # as its process would: what it served is gone
 
     def _wall_ns(self) -> int:

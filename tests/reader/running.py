@@ -93,13 +93,16 @@ class Running:
         return self
 
     def stop(self) -> None:
-        """Ask the reader to stop. The end of the context waits for it."""
+        """Stop cleanly. Otherwise the context ends like a crash, without a last snapshot."""
         self._stop.set()
 
     async def __aexit__(self, *_: object) -> None:
         assert self._task is not None
-        self.stop()
-        await self._task
+        if not self._stop.is_set():
+            self._task.cancel()
+        await asyncio.wait([self._task])
+        if not self._task.cancelled():
+            self._task.result()
         self._threads.shutdown()  # as at the end of the process
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor())
         await self.client.close()

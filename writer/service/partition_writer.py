@@ -11,6 +11,7 @@ from contracts.partitions import partition_title
 from infra.broker.port import BrokerError, FatalBrokerError
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.integrity import Fault, count_fault
+from writer.core.machine import Machine
 from writer.service.leader import Leader
 from writer.service.shared import PartitionContext
 from writer.service.standby import Standby
@@ -33,6 +34,10 @@ class PartitionWriter:
         self._leader: Leader | None = None
         """Set from the beginning of an epoch to its end."""
         self.is_leading = asyncio.Event()
+        self.is_stopping = False
+        """Whether the process is about to exit, so that a leader should not stand by again."""
+        self._final: tuple[Machine, int] | None = None
+        """The machine of a leader that has stepped down to exit, and its last stream sequence."""
 
     @property
     def leader(self) -> Leader | None:
@@ -45,10 +50,15 @@ class PartitionWriter:
         Raise FatalError or FatalBrokerError if the journal can't be trusted.
         """
         try:
-            while True:
+            while self._final is None:
                 await self._lead_or_recover()
+            await asyncio.Event().wait()
         finally:
             self.snapshots.stop()
+
+    async def take_last_snapshot(self) -> None:
+        """Store the state of a standby, or of a leader that stepped down while `is_stopping`."""
+        await self.snapshots.take_last(lambda: self._final or self._standby.replayed)
 
     async def _lead_or_recover(self) -> None:
         """Lead for one epoch. After a recoverable error, resign and back off briefly."""
@@ -78,6 +88,8 @@ class PartitionWriter:
                 self.is_leading.set()
                 self._leadership.settled.set()
                 await leader.run()
+                if self.is_stopping:
+                    self._final = machine, leader.journal_sequence
 
     async def _stop_leading(self) -> None:
         self.is_leading.clear()

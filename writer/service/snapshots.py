@@ -6,8 +6,9 @@ state is captured, so a snapshot is never ahead of its journal.
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from contracts.limits import COMMIT_GROUP_COMMANDS_MAX
@@ -29,6 +30,12 @@ _BATCH_TRANSFERS_PER_EVENT: Final = 8
 """How many transfers of a large batch replay in the time of one ordinary event."""
 
 
+def replay_cost(events: int, frames: int = 1) -> int:
+    """Return the cost of replaying events in so many frames, in units of one ordinary event."""
+    batched = max(events - frames * COMMIT_GROUP_COMMANDS_MAX, 0)  # only a batch has more
+    return events - batched + batched // _BATCH_TRANSFERS_PER_EVENT + _FRAME_EVENTS * frames
+
+
 class Snapshots:
     """The snapshots and on-disk idempotency records of one partition."""
 
@@ -40,16 +47,19 @@ class Snapshots:
         *,
         due_events: int,
         restore_lock: asyncio.Lock,
+        fetch: Callable[[Path], Awaitable[None]] | None = None,
     ) -> None:
         """Take a snapshot every `due_events` events, or less often if there are many accounts.
 
-        `restore_lock` lets only one partition of the process restore its files at a time.
+        `restore_lock` lets only one partition of the process restore its files at a time. `fetch`
+        may download a snapshot into a folder that has no usable one.
         """
         self._broker = broker
         self._partition = partition
         self._name = partition_title(partition)
         self._history = history
         self._restore_lock = restore_lock
+        self._fetch = fetch
         self._snapshotter = Snapshotter(
             self._name, history, due_events=due_events, compaction=asyncio.Lock()
         )
@@ -75,13 +85,12 @@ class Snapshots:
         seen its outcomes.
         """
         await self._snapshotter.interrupt()
-        machine, last = fresh(), None
-        async with self._restore_lock:
-            load = partial(_load_checked, machine)
-            head = await asyncio.to_thread(restored, self._name, self._history, load)
-        if head is None:
-            machine = fresh()  # the first one may be partially restored
-        else:
+        machine, head = await self._load(fresh)
+        if head is None and self._fetch is not None:
+            await self._fetch(self._history.folder)
+            machine, head = await self._load(fresh)  # this also deletes an incomplete download
+        last = None
+        if head is not None:
             stored = HighWaterMark(machine.tip.sequence, machine.tip.hash, head.stream_sequence)
             what = f"its history in {self._history.folder}"
             last = await check_journal(self._broker, self._partition, stored, what)
@@ -89,6 +98,15 @@ class Snapshots:
         self._sequence = self.restored_sequence = machine.tip.sequence
         self._stream_sequence, self._new_events = last.sequence if last else 0, 0
         return machine, last
+
+    async def _load(self, fresh: Callable[[], Machine]) -> tuple[Machine, Head | None]:
+        machine = fresh()
+        async with self._restore_lock:
+            load = partial(_load_checked, machine)
+            head = await asyncio.to_thread(restored, self._name, self._history, load)
+        if head is None:
+            machine = fresh()  # the first one may be partially restored
+        return machine, head
 
     # --- idempotency records ---
 
@@ -111,17 +129,31 @@ class Snapshots:
         sequence = machine.tip.sequence
         events, frames = sequence - self._sequence, stream_sequence - self._stream_sequence
         self._sequence, self._stream_sequence = sequence, stream_sequence
-        batched = max(events - COMMIT_GROUP_COMMANDS_MAX, 0)  # only a batch has more
-        self._new_events += (
-            events - batched + batched // _BATCH_TRANSFERS_PER_EVENT + _FRAME_EVENTS * frames
-        )
+        self._new_events += replay_cost(events, frames)
         accounts = 0 if self._partition == COORDINATOR else len(machine.partition.accounts)
         snapshotter = self._snapshotter
         if snapshotter.is_due(self._new_events, accounts) and not snapshotter.is_writing:
-            outcomes = machine.rules.outcomes
-            records, chunks = outcomes.begin_flush(), dump_state(machine, stream_sequence)
-            snapshotter.write(sequence, outcomes, partial(self._history.store, records, chunks))
-            self._new_events = 0
+            self._take(machine, stream_sequence)
+
+    async def take_last(self, durable: Callable[[], tuple[Machine, int] | None]) -> None:
+        """Write a snapshot unless the last one is current, and wait for it. A failure is logged.
+
+        `durable` returns the arguments of `take_if_due`, or None if there is no such state now.
+        """
+        await self._snapshotter.written()
+        if (state := durable()) is None:
+            return
+        machine, stream_sequence = state
+        if machine.tip.sequence > max(self.written_sequence, self.restored_sequence):
+            self._take(machine, stream_sequence)
+            await self._snapshotter.written()
+
+    def _take(self, machine: Machine, stream_sequence: int) -> None:
+        outcomes = machine.rules.outcomes
+        records = outcomes.begin_flush()
+        store = partial(self._history.store, records, dump_state(machine, stream_sequence))
+        self._snapshotter.write(machine.tip.sequence, outcomes, store)
+        self._new_events = 0
 
     def stop(self) -> None:
         """Stop writing snapshots."""

@@ -12,9 +12,10 @@ from typing import Any, Final
 
 from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
+from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import BrokerError, Consumer, StoredMessage
 from infra.broker.verifier import ChainVerifier, foreign_journal_error
-from infra.runtime.journal_check import check_journal, journal_end
+from infra.runtime.journal_check import check_journal, is_anchored, journal_end
 from infra.runtime.waits import Progress, first_of, progress_bar
 from writer.core.machine import Machine
 from writer.service.shared import PartitionContext
@@ -46,6 +47,15 @@ class Standby:
         self._leadership = context.leadership
         self._position = Progress(0)
         """Stream sequence of the last message replayed."""
+        self._tip_position = 0
+        """Stream sequence of the last frame that continued the chain."""
+        self._machine: Machine | None = None
+        """Set while the journal is being replayed."""
+
+    @property
+    def replayed(self) -> tuple[Machine, int] | None:
+        """The machine and the stream sequence of its tip; None unless this is standing by."""
+        return None if self._machine is None else (self._machine, self._tip_position)
 
     async def until_leadership(self) -> tuple[Machine, int]:
         """Replay the journal and keep consuming it until leadership is granted.
@@ -56,16 +66,20 @@ class Standby:
         mark, what = self._high_water_mark.newest, "this writer's high-water mark"
         await check_journal(self._broker, self._partition, mark, what)
         machine, last = await self._snapshots.restore(self._fresh)
-        self._position = Progress(last.sequence if last else 0)
+        start = self._tip_position = last.sequence if last else 0
+        self._position = Progress(start)
         end = await self._end_now()
         chain = ChainVerifier(self._partition, machine.tip, end=end, mark=mark, on_skip=self._skip)
         consumer = await self._broker.consume(journal_stream(self._partition), after=last)
         replaying = asyncio.create_task(self._replay_all(machine, chain, consumer))
         try:
             await self._reach(end, replaying)
+            while not await self._is_anchored(machine):
+                await self._reach(await self._end_now(), replaying)
             if not machine.has_all_splits:
                 raise foreign_journal_error(self._partition, machine.tip.sequence)
             machine.rules.check()
+            _log.info("%s: replayed %s frames", self._name, end - start)
             self._leadership.note(is_ready=True, is_new=True)
             await _unless_ended(replaying, self._leadership.granted.wait(), timeout_s=_NEW_S)
             self._leadership.note(is_ready=True, is_new=False)
@@ -76,18 +90,29 @@ class Standby:
             replaying.cancel()
             await asyncio.gather(replaying, return_exceptions=True)
             await consumer.close()
+        if not await self._is_anchored(machine):  # a standby that lags reads the archive again
+            raise BrokerError(f"{self._name}: another writer has archived what was replayed")
         return machine, self._position.reached
 
     async def _replay_all(self, machine: Machine, chain: ChainVerifier, consumer: Consumer) -> None:
-        async for messages in consumer:
-            for message in messages:
-                for tip, frame, stored in chain.verify(message):
-                    await asyncio.sleep(0)  # noqa: TID251  # yield to the partitions led here
-                    machine.apply(frame, tip)
-                    self._high_water_mark.record(tip.sequence, tip.hash, stored.sequence)
-                    self._snapshots.take_if_due(machine, stored.sequence)
-                # No await since the last frame: on cancellation, machine and position agree.
-                self._position.advance(message.sequence)
+        self._machine = machine
+        try:
+            async for messages in consumer:
+                for message in messages:
+                    for tip, frame, stored in chain.verify(message):
+                        await asyncio.sleep(0)  # noqa: TID251  # yield to the partitions led here
+                        machine.apply(frame, tip)
+                        self._tip_position = stored.sequence
+                        self._high_water_mark.record(tip.sequence, tip.hash, stored.sequence)
+                        self._snapshots.take_if_due(machine, stored.sequence)
+                    # No await since the last frame: on cancellation, machine and position agree.
+                    self._position.advance(message.sequence)
+        finally:
+            self._machine = None
+
+    async def _is_anchored(self, machine: Machine) -> bool:
+        tip = HighWaterMark(machine.tip.sequence, machine.tip.hash, self._tip_position)
+        return await is_anchored(self._broker, self._partition, tip, self._position.reached)
 
     async def _end_now(self) -> int:
         return await journal_end(self._broker, self._partition, self._high_water_mark.newest)

@@ -32,6 +32,7 @@ async def test_a_wallet_refuses_to_start_with_a_corrupt_journal(stack: Stack) ->
     stack.kill_everything()
     check_damage_is_rejected(stack)
     stack.start().stop()
+    shutil.rmtree(stack.data / "history")  # a start reads only what follows the snapshots
     check_damage_is_rejected(stack)
     events = stack.events()
     assert sum(isinstance(event, TransferCompleted) for event in events) == 5

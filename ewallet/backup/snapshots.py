@@ -1,0 +1,303 @@
+"""Builds the files of writers and readers from a continuous backup, and publishes them there.
+
+    history folder ─▶ load ─▶ replay up to a cut ─▶ snapshot ─▶ publish ─▶ prune
+
+This runs the services' own cores, one partition and role at a time, and keeps no state in memory in
+between. A snapshot is published only at a cut, whose authenticated tip vouches for every frame that
+went into it.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing, suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from contracts.chain import Tip
+from contracts.messages.frames import frame_hash
+from contracts.partitions import COORDINATOR, partition_title
+from contracts.slot_map import SlotMap
+from contracts.subjects import journal_stream
+from ewallet.backup import stored_cuts
+from ewallet.backup.stored_cuts import Cut, JournalCut
+from infra.broker.archive_locations import Location
+from infra.broker.port import Broker, StoredMessage
+from infra.broker.snapshot_store import Role, SnapshotStore, in_snapshot_thread
+from infra.broker.verifier import BrokenChainError, ChainVerifier, Link
+from infra.storage.checked_file import CorruptFileError
+from infra.storage.partition_store import PartitionStore, history_folder
+from infra.storage.snapshotter import events_between_snapshots, restored
+from reader.core import snapshot as reader_snapshot
+from reader.core.lineage import Cursor
+from reader.core.memtable import Memtable
+from reader.core.projection import Projection
+from reader.core.row_sizes import EVENT_BYTES
+from reader.queries.history import store
+from reader.service.flusher import opened
+from writer.core import snapshot as writer_snapshot
+from writer.core.machine import Machine
+from writer.service.snapshots import replay_cost
+
+_log = logging.getLogger(__name__)
+
+_FLUSH_EVENTS: Final = 150_000
+"""Bounds the memtable during a long replay."""
+
+Messages = Callable[[int], AsyncGenerator[StoredMessage, None]]
+"""Yields a journal's messages after a stream sequence."""
+
+
+class _Writer:
+    """A writer's core over a history folder. Opening and flushing it block."""
+
+    def __init__(self, folder: Path, partition: int, slots: SlotMap) -> None:
+        self.files = PartitionStore(folder)
+        self.machine = Machine(partition, slots)
+        load = partial(writer_snapshot.load_state, self.machine)
+        head = restored(partition_title(partition), self.files, load)
+        if head is None:
+            self.machine = Machine(partition, slots)  # the first one may be partially restored
+        self.cursor = Cursor(self.machine.tip, head.stream_sequence if head else 0)
+        self.new_events = 0
+        self._has_accounts = partition != COORDINATOR
+
+    @property
+    def account_count(self) -> int:
+        return len(self.machine.partition.accounts) if self._has_accounts else 0
+
+    def apply(self, link: Link) -> None:
+        self.machine.apply(link.frame, link.tip)
+        self.cursor = Cursor(link.tip, link.message.sequence)
+        self.new_events += link.frame.count
+
+    def flush(self) -> None:
+        outcomes = self.machine.rules.outcomes
+        chunks = writer_snapshot.dump_state(self.machine, self.cursor.stream_sequence)
+        self.files.store(outcomes.begin_flush(), chunks)
+        outcomes.finish_flush()
+        self.new_events = 0
+
+
+class _Reader:
+    """The same for a reader's core."""
+
+    def __init__(self, folder: Path, partition: int, _slots: SlotMap) -> None:
+        self.files, state = opened(folder, partition)
+        self._memtable = Memtable()
+        self._projection = Projection(state, self._memtable)
+
+    @property
+    def cursor(self) -> Cursor:
+        return self._projection.cursor
+
+    @property
+    def new_events(self) -> int:
+        return self._memtable.new_bytes // EVENT_BYTES
+
+    @property
+    def account_count(self) -> int:
+        return len(self._projection.accounts)
+
+    def apply(self, link: Link) -> None:
+        self._projection.apply(link.frame, Cursor(link.tip, link.message.sequence))
+
+    def flush(self) -> None:
+        parts = self._memtable.begin_flush()
+        store(self.files, parts, reader_snapshot.dump_state(self._projection))
+        self._memtable.finish_flush()
+
+
+_Core = _Writer | _Reader
+_CORES: Final[dict[Role, Callable[[Path, int, SlotMap], _Core]]] = {
+    "writer": _Writer,
+    "reader": _Reader,
+}
+
+
+def roles_of(partition: int) -> tuple[Role, ...]:
+    """Return the roles that keep files for a partition."""
+    return ("writer",) if partition == COORDINATOR else ("writer", "reader")
+
+
+def journal_messages(broker: Broker, partition: int) -> Messages:
+    """Return the messages of a wallet's journal, from its archive and from NATS."""
+
+    async def messages(after: int) -> AsyncGenerator[StoredMessage, None]:
+        stream = journal_stream(partition)
+        last = await broker.stored_message(stream, after) if after else None
+        consumer = await broker.consume(stream, after=last)
+        try:
+            async for chunk in consumer:
+                for message in chunk:
+                    yield message
+        finally:
+            await consumer.close()
+
+    return messages
+
+
+def stored_messages(location: Location, journal: JournalCut) -> Messages:
+    """Return the messages of a journal in a continuous backup, up to a cut."""
+
+    async def messages(after: int) -> AsyncGenerator[StoredMessage, None]:
+        parts = stored_cuts.journal_messages(location, journal, after + 1)
+        while part := await in_snapshot_thread(lambda: next(parts, None)):
+            for message in part:
+                yield message
+
+    return messages
+
+
+async def advance_writer(  # noqa: PLR0917
+    folder: Path, partition: int, slots: SlotMap, messages: Messages, tip: Tip, end: int
+) -> Machine:
+    """Leave a writer's snapshot at `tip`, whose stream sequence is `end`, and return its state.
+
+    A history folder without usable files takes a full replay. Raise BrokenChainError if the files
+    and the messages don't lead to `tip`, CorruptFileError or OSError.
+    """
+    core = await asyncio.to_thread(_Writer, folder, partition, slots)
+    await _advance(core, partition, messages, Cursor(tip, end))
+    return core.machine
+
+
+async def advance_reader(  # noqa: PLR0917
+    folder: Path, partition: int, slots: SlotMap, messages: Messages, tip: Tip, end: int
+) -> None:
+    """Like `advance_writer`, for a reader's files."""
+    core = await asyncio.to_thread(_Reader, folder, partition, slots)
+    await _advance(core, partition, messages, Cursor(tip, end))
+
+
+async def _advance(
+    core: _Core, partition: int, messages: Messages, end: Cursor, flush_events: int = _FLUSH_EVENTS
+) -> None:
+    frames = 0
+    try:
+        async with aclosing(_links(partition, messages, core.cursor, end)) as links:
+            async for link in links:
+                if core.new_events >= events_between_snapshots(flush_events, core.account_count):
+                    await asyncio.to_thread(core.flush)
+                    await _compact(core.files)
+                core.apply(link)
+                frames += 1
+                await asyncio.sleep(0)  # cuts are taken on the same event loop
+        if frames:
+            await asyncio.to_thread(core.flush)
+    except BrokenChainError:
+        core.files.discard()  # a flush may have stored forged frames
+        raise
+    finally:
+        core.files.interrupt()
+    _log.info("%s: replayed %s frames", core.files.folder.name, frames)
+
+
+async def _links(
+    partition: int, messages: Messages, start: Cursor, end: Cursor
+) -> AsyncGenerator[Link, None]:
+    """Yield the frames after `start`. Raise BrokenChainError unless they lead to `end`."""
+    if start == end:
+        return
+    tip = start.tip if start.stream_sequence else None
+    chain = ChainVerifier(partition, tip, end=end.stream_sequence)
+    reached = start
+    first = max(start.stream_sequence, 1)
+    async with aclosing(messages(first - 1)) as stored:
+        expected = first
+        async for message in stored:
+            if message.sequence != expected:  # no hash covers it, and the files record it
+                break
+            if message.sequence > start.stream_sequence:
+                for link in chain.verify(message):
+                    reached = Cursor(link.tip, link.message.sequence)
+                    yield link
+            elif frame_hash(message.data) != start.tip.hash:
+                break
+            if message.sequence >= end.stream_sequence:
+                break
+            expected += 1
+    if reached != end:
+        evidence = (
+            f"it does not lead from the snapshot to sequence {end.tip.sequence} of the backup"
+        )
+        raise BrokenChainError(partition, reached.tip.sequence, evidence)
+
+
+async def _compact(files: PartitionStore) -> None:
+    with suppress(OSError):  # a lack of space for it only makes lookups slower
+        await in_snapshot_thread(files.merge)
+
+
+class SnapshotPublisher:
+    """Keeps recent snapshots of all partitions in a continuous backup."""
+
+    def __init__(
+        self,
+        snapshots: SnapshotStore,
+        data_dir: Path,
+        due_events: int,
+        flush_events: int = _FLUSH_EVENTS,
+    ) -> None:
+        """Publish as often as a writer takes snapshots with EWALLET_SNAPSHOT_EVENTS=`due_events`.
+
+        No other publisher may use `data_dir` at the same time.
+        """
+        self._snapshots = snapshots
+        self._data_dir = data_dir
+        self._due_events = due_events
+        self._flush_events = flush_events
+        self._published: dict[str, Cursor] = {}
+        """Journal → where this process last published it."""
+        self._account_counts: dict[str, int] = {}
+
+    async def publish(self, cut: Cut, *, force: bool = False) -> None:
+        """Publish the snapshots that are due at a stored cut, or with `force` all.
+
+        Raise OSError, BrokerError, CorruptFileError or FatalError. The call may be repeated.
+        """
+        for partition, journal in cut.journals.items():
+            if journal.stream_sequence and (force or self._is_due(journal)):
+                for role in roles_of(partition):
+                    await self._publish(cut, partition, role)
+                self._published[journal.name] = Cursor(journal.tip, journal.stream_sequence)
+
+    def _is_due(self, journal: JournalCut) -> bool:
+        last = self._published.get(journal.name)
+        if last is None:
+            return True
+        events = journal.tip.sequence - last.tip.sequence
+        frames = journal.stream_sequence - last.stream_sequence
+        due = events_between_snapshots(self._due_events, self._account_counts[journal.name])
+        return replay_cost(events, frames) >= due
+
+    async def _publish(self, cut: Cut, partition: int, role: Role) -> None:
+        journal = cut.journals[partition]
+        folder = history_folder(self._data_dir, partition, role)
+        await self._build(cut, partition, role, folder)
+        end = journal.tip, journal.stream_sequence
+        try:
+            await in_snapshot_thread(self._snapshots.publish, journal.name, role, folder, *end)
+        except CorruptFileError:
+            PartitionStore(folder).discard()
+            raise
+        _log.info("%s: snapshot at sequence %s published", folder.name, journal.tip.sequence)
+        try:
+            await in_snapshot_thread(self._snapshots.prune, journal.name, role)
+        except OSError as error:
+            _log.warning("Superseded snapshots stay in the backup, and use space: %s", error)
+
+    async def _build(self, cut: Cut, partition: int, role: Role, folder: Path) -> None:
+        journal = cut.journals[partition]
+        end = Cursor(journal.tip, journal.stream_sequence)
+        open_core = partial(asyncio.to_thread, _CORES[role], folder, partition, cut.slots)
+        core = await open_core()
+        if not core.cursor.stream_sequence:
+            fetch = self._snapshots.fetch
+            await in_snapshot_thread(fetch, journal.name, role, folder, end.stream_sequence)
+            core = await open_core()
+        await _compact(core.files)
+        messages = stored_messages(self._snapshots.location, journal)
+        await _advance(core, partition, messages, end, self._flush_events)
+        self._account_counts[journal.name] = core.account_count

@@ -1,0 +1,329 @@
+"""The snapshots in a continuous backup, from which writers and readers start without a replay.
+
+    recent/snapshots/<journal>/<role>/manifests/<stream sequence>-<id>    a sealed `Manifest`
+    recent/snapshots/<journal>/<role>/files/<SHA-256>                     a file of a history folder
+
+A snapshot holds balances and overdrafts that nothing checks again, so the location is not trusted:
+a file is used only if a manifest with a valid MAC has its hash.
+
+A manifest is stored before its files, and counts once they are all there. That keeps a second
+follower from pruning the files of an upload in progress. All calls block.
+"""
+
+import asyncio
+import logging
+import re
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from contextvars import copy_context
+from functools import lru_cache, partial
+from hashlib import file_digest, sha256
+from pathlib import Path
+from time import perf_counter  # measures durations for the log; decides nothing
+from typing import BinaryIO, Final, Literal, TypeVar, TypeVarTuple
+
+import msgspec
+from msgspec import Struct
+
+from contracts.chain import Tip
+from contracts.versions import RELEASE, Version
+from infra.broker.archive import Archive
+from infra.broker.archive_locations import RECENT, Location
+from infra.broker.lineage import Parent, lineage
+from infra.broker.port import ArchiveUnavailableError
+from infra.broker.timeline import BrokenSealError, seal, unseal
+from infra.storage.checked_file import (
+    CheckedFile,
+    CorruptFileError,
+    new_file,
+    sync_file,
+    sync_folder,
+)
+from infra.storage.daemon_threads import DaemonThreads
+from infra.storage.integrity import Fault, count_fault
+from infra.storage.partition_store import SNAPSHOT, snapshot_files
+
+_log = logging.getLogger(__name__)
+
+Role = Literal["writer", "reader"]
+
+_HOUR_MS: Final = 3_600_000
+_DAY_MS: Final = 24 * _HOUR_MS
+_NEWEST_KEPT: Final = 2
+_PERIODS_KEPT: Final = {_HOUR_MS: 24, _DAY_MS: 7}
+"""Length of a period → how many of the latest periods keep their first snapshot."""
+
+_NAME: Final = re.compile("files/[0-9a-f]{64}|manifests/[0-9]{16}-[0-9a-f]{16}")
+_MANIFEST_BYTES_MAX: Final = 1_024 * 1_024
+_CHUNK_BYTES: Final = 8 * 1_024 * 1_024
+
+_THREADS: Final = DaemonThreads(4, "snapshots")
+"""A transfer may take minutes. It must delay neither the archive's threads nor an exit."""
+
+_T = TypeVar("_T")
+_Ts = TypeVarTuple("_Ts")
+
+
+class StoredFile(Struct, frozen=True):
+    """One file of a history folder."""
+
+    name: str
+    size_bytes: int
+    sha256: str
+
+
+class Manifest(Struct, frozen=True):
+    """The files of a writer or reader at one frame of a journal."""
+
+    journal: str
+    """The journal's `Extent.archived_as`, which identifies the wallet too."""
+    role: Role
+    release: Version
+    """The release that wrote the files. Earlier ones ignore them."""
+    tip: Tip
+    stream_sequence: int
+    """That of the tip's frame."""
+    files: tuple[StoredFile, ...]
+    """The snapshot comes last."""
+
+    @property
+    def name(self) -> str:
+        """The name of its object. Two followers may have different files at the same frame."""
+        unique = sha256("".join(each.sha256 for each in self.files).encode()).hexdigest()[:16]
+        return f"{_prefix(self.journal, self.role)}/manifests/{self.stream_sequence:016}-{unique}"
+
+    def name_of(self, file: StoredFile) -> str:
+        """Return the name of a file's object."""
+        return f"{_prefix(self.journal, self.role)}/files/{file.sha256}"
+
+
+def log_rejection(problem: str) -> None:
+    """Report a stored snapshot that must not be used."""
+    count_fault(Fault.CORRUPT_STORE)
+    _log.error(
+        "A snapshot in the backup is rejected: %s. An older one or a replay takes its place. Find"
+        " out who changed that file, and delete it.",
+        problem,
+    )
+
+
+class SnapshotStore:
+    """The snapshots in one location. All methods raise OSError."""
+
+    def __init__(
+        self,
+        location: Location,
+        secret: str,
+        archive: Archive | None = None,
+        on_rejected: Callable[[str], None] = log_rejection,
+    ) -> None:
+        """`on_rejected` gets a phrase that names a forged, truncated or foreign object.
+
+        The wallet's `archive` knows a new journal's ancestors before the backup does.
+        """
+        self.location = location
+        self._secret = secret
+        self._archive_locations = archive.locations if archive else ()
+        self._on_rejected = on_rejected
+        self._rejected: set[str] = set()
+        """Many manifests share a large file, which is not worth a second download."""
+
+    # --- fetching ---
+
+    def manifests(self, journal: str, role: Role, until: int | None = None) -> list[Manifest]:
+        """Return the authentic, complete manifests up to a stream sequence, newest first.
+
+        They include those of the journal's ancestors, according to parent records that are not
+        authenticated. So the caller must check that its journal passes through a manifest's tip.
+        """
+        found = []
+        ancestors = [(each.journal, each.last_shared) for each in self._ancestors(journal)]
+        for name, inherited in [(journal, None), *ancestors]:
+            limits = [each for each in (until, inherited) if each is not None]
+            stored = self._stored(name, role)
+            for manifest in self._authentic(stored):
+                is_early = all(manifest.stream_sequence <= limit for limit in limits)
+                if is_early and manifest.release <= RELEASE and _is_complete(manifest, stored):
+                    found.append(manifest)
+        return sorted(found, key=lambda each: each.stream_sequence, reverse=True)
+
+    def fetch(
+        self, journal: str, role: Role, folder: Path, until: int | None = None
+    ) -> Manifest | None:
+        """Download the newest of the `manifests` whose files are intact, and return it."""
+        for manifest in self.manifests(journal, role, until):
+            if self.download(manifest, folder):
+                return manifest
+        return None
+
+    def download(self, manifest: Manifest, folder: Path) -> bool:
+        """Replace a history folder's snapshot. Return False if a file is rejected or was pruned.
+
+        Files get their names only once all are verified. Until then they wait in the folder, where
+        a retry finds them, and from which `PartitionStore` deletes any that are left.
+        """
+        began_s = perf_counter()
+        folder.mkdir(parents=True, exist_ok=True)
+        verified = {file: folder / f"{file.sha256}.verified" for file in manifest.files}
+        # Small files first, because they are the first to be superseded and pruned.
+        for file in sorted(manifest.files, key=lambda each: each.size_bytes):
+            path = verified[file]
+            if not (path.exists() or self._download(manifest.name_of(file), file, path)):
+                return False
+        (folder / SNAPSHOT).unlink(missing_ok=True)
+        for file, path in verified.items():
+            path.replace(folder / file.name)
+        sync_folder(folder)
+        _log.info(
+            "%s: fetched %s bytes in %.2f s from %s, a snapshot at sequence %s",
+            folder.name,
+            sum(each.size_bytes for each in manifest.files),
+            perf_counter() - began_s,
+            self.location,
+            manifest.tip.sequence,
+        )
+        return True
+
+    def _download(self, name: str, file: StoredFile, path: Path) -> bool:
+        if name in self._rejected:
+            return False
+        try:
+            with self.location.open(name) as source, new_file(path) as target:
+                _copy_verified(name, file, source, target)
+        except FileNotFoundError:
+            return False
+        except BrokenSealError as error:
+            self._reject(name, error)
+            return False
+        return True
+
+    # --- publishing ---
+
+    def publish(
+        self, journal: str, role: Role, folder: Path, tip: Tip, stream_sequence: int
+    ) -> Manifest:
+        """Store a history folder whose snapshot is at this frame. Raise CorruptFileError.
+
+        This vouches for the files, so their journal must be authenticated up to `tip`. No process
+        may be writing to the folder.
+        """
+        files = tuple(map(_describe, snapshot_files(folder)))
+        manifest = Manifest(journal, role, RELEASE, tip, stream_sequence, files)
+        self._upload(manifest, lambda file: (folder / file.name).open("rb"))
+        return manifest
+
+    def copy(self, manifest: Manifest, target: "SnapshotStore") -> None:
+        """Store a snapshot in another location too. Its files are verified when they are used."""
+        target._upload(manifest, lambda file: self.location.open(manifest.name_of(file)))  # noqa: SLF001
+
+    def _upload(self, manifest: Manifest, open_file: Callable[[StoredFile], BinaryIO]) -> None:
+        sealed = seal(self._secret, manifest.name, msgspec.json.encode(manifest))
+        with suppress(FileExistsError):
+            self.location.create(manifest.name, sealed)
+        stored = self._stored(manifest.journal, manifest.role)
+        for file in manifest.files:
+            if manifest.name_of(file) not in stored:
+                with open_file(file) as source, suppress(FileExistsError):
+                    self.location.upload(manifest.name_of(file), source)
+
+    def prune(self, journal: str, role: Role) -> None:
+        """Thin out a journal's snapshots, and delete whatever the remaining ones don't need."""
+        stored = self._stored(journal, role)
+        manifests = list(self._authentic(stored))
+        complete = [each for each in manifests if _is_complete(each, stored)]
+        if not complete:
+            return
+        newest = complete[-1].stream_sequence
+        kept = [
+            *_retained(complete),
+            *(each for each in manifests if each.stream_sequence >= newest),
+        ]
+        needed = {each.name for each in kept}
+        needed |= {each.name_of(file) for each in kept for file in each.files}
+        for name in sorted(stored - needed, reverse=True):  # manifests before their files
+            self.location.delete(name)
+
+    # --- listings ---
+
+    def _ancestors(self, journal: str) -> Sequence[Parent]:
+        for location in (self.location, *self._archive_locations):
+            try:
+                if parents := lineage(location, journal):
+                    return parents
+            except (ArchiveUnavailableError, CorruptFileError) as error:
+                _log.warning("The ancestors of %s are not known: %s", journal, error)
+        return ()
+
+    def _stored(self, journal: str, role: Role) -> set[str]:
+        prefix = _prefix(journal, role)
+        return {f"{prefix}/{name}" for name in self.location.names(prefix) if _NAME.fullmatch(name)}
+
+    def _authentic(self, stored: set[str]) -> Iterator[Manifest]:
+        """Yield the manifests among these objects, oldest first."""
+        for name in sorted(each for each in stored if "/manifests/" in each):
+            try:
+                with self.location.open(name) as source:
+                    content = unseal(self._secret, name, source.read(_MANIFEST_BYTES_MAX))
+            except FileNotFoundError:  # pruned since the listing
+                continue
+            except BrokenSealError as error:
+                self._reject(name, error)
+            else:
+                yield msgspec.json.decode(content, type=Manifest)
+
+    def _reject(self, name: str, error: BrokenSealError) -> None:
+        if name not in self._rejected:
+            self._rejected.add(name)
+            self._on_rejected(f"{self.location}/{error}")
+
+
+async def in_snapshot_thread(work: Callable[[*_Ts], _T], *arguments: *_Ts) -> _T:
+    """Call a method of `SnapshotStore` outside the event loop, like `asyncio.to_thread`."""
+    call = partial(copy_context().run, work, *arguments)
+    return await asyncio.get_running_loop().run_in_executor(_THREADS, call)
+
+
+def _prefix(journal: str, role: Role) -> str:
+    return f"{RECENT}/snapshots/{journal}/{role}"
+
+
+def _is_complete(manifest: Manifest, stored: set[str]) -> bool:
+    return stored.issuperset(map(manifest.name_of, manifest.files))
+
+
+def _retained(manifests: Sequence[Manifest]) -> Iterator[Manifest]:
+    """Yield those to keep of a journal's manifests, which are given oldest first."""
+    yield from manifests[-_NEWEST_KEPT:]
+    for period_ms, count in _PERIODS_KEPT.items():
+        firsts: dict[int, Manifest] = {}
+        for manifest in manifests:
+            firsts.setdefault(manifest.tip.at_ms // period_ms, manifest)
+        yield from (first for period, first in firsts.items() if period > max(firsts) - count)
+
+
+def _copy_verified(name: str, file: StoredFile, source: BinaryIO, target: BinaryIO) -> None:
+    """Copy at most the file's size. Raise BrokenSealError unless that is the file."""
+    digest = sha256()
+    while chunk := source.read(min(_CHUNK_BYTES, file.size_bytes - target.tell())):
+        digest.update(chunk)
+        target.write(chunk)
+        target.flush()
+        sync_file(target.fileno())  # per chunk, because NATS may be waiting for the same disk
+    if target.tell() < file.size_bytes:
+        raise BrokenSealError(f"{name} is truncated")
+    if digest.hexdigest() != file.sha256:
+        raise BrokenSealError(f"{name} is forged or damaged, as its SHA-256 shows")
+
+
+def _describe(path: Path) -> StoredFile:
+    status = path.stat()
+    identity = status.st_ino, status.st_mtime_ns, CheckedFile(path).salt
+    return StoredFile(path.name, status.st_size, _hash(path, identity))
+
+
+@lru_cache(maxsize=16_384)
+def _hash(path: Path, _identity: object) -> str:
+    """Return a file's SHA-256. Most files are in many snapshots, and are read only once."""
+    CheckedFile(path).scrub()  # never vouch for a damaged file
+    with path.open("rb") as file:
+        return file_digest(file, "sha256").hexdigest()
