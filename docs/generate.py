@@ -11,6 +11,7 @@ import click
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from docs.journal_format import journal_format_page
+from ewallet.backup import metrics as backup_metrics
 from ewallet.cli.events.lag import LAG_METRIC, LAG_SUMMARY
 from ewallet.cli.main import COMMANDS, main
 from infra.runtime.settings import JournalSettings, settings_of
@@ -72,6 +73,15 @@ METRICS_NOTES: Final = f"""\
 | metric | description |
 | --- | --- |
 | `{LAG_METRIC}` | {LAG_SUMMARY} While the feed can't be read, it is the time since its last page. |
+
+## Continuous backup
+
+`ewallet backup --follow --metrics-port PORT` serves these.
+
+| metric | description |
+| --- | --- |
+| `{backup_metrics.LAG_METRIC}` | {backup_metrics.LAG_SUMMARY} |
+| `{backup_metrics.FAILURES_METRIC}` | {backup_metrics.FAILURES_SUMMARY} |
 
 ## What counts as a transfer
 

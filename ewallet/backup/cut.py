@@ -20,7 +20,7 @@ import asyncio
 import heapq
 import secrets
 from collections import deque
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterable, AsyncIterator, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from itertools import count
 from pathlib import Path
@@ -35,7 +35,7 @@ from contracts.subjects import command_subject, journal_stream
 from contracts.versions import Version
 from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, SplitChecker
 from infra.broker.high_water_mark import HighWaterMark
-from infra.broker.port import APPEND_S_MAX, Broker, Consumer, StoredMessage
+from infra.broker.port import APPEND_S_MAX, Broker, StoredMessage
 from infra.broker.slot_map import read_cluster_version
 from infra.broker.verifier import BrokenChainError, ChainVerifier, Link, foreign_journal_error
 from infra.runtime.journal_check import JournalMismatchError, checked_mark, journal_end
@@ -108,63 +108,28 @@ class WalletHistory(History):
                     journal_stream(partition), after=last.message if last else None
                 )
                 stack.push_async_callback(consumer.close)
-                journals.append(_Journal(partition, consumer, last, end, marks[partition]))
+                journals.append(JournalReader(partition, consumer, last, end, marks[partition]))
                 journals[-1].extend(await self._end_of(partition))  # fails now if it shrank
-            total, done = sum(each.unread for each in journals), 0
             checker = SplitChecker(
                 self.partition_count, {n: at.tip for n, at in self._after.items()}
             )
-            async for journal in self._cut(journals):
-                link = self.last[journal.partition] = journal.take()
-                done += 1
-                progress(min(done / max(total, 1), 1))
-                if not journal.is_inherited:
-                    frame = Frame(journal.partition, link.tip, link.frame, link.message.data)
-                    checker.add(frame)
-                    yield frame
-        for journal in journals:
-            if journal.is_inherited:
-                raise _damaged(journal.partition, foreign_journal_error(journal.partition, 0))
-        checker.end()
+            may_close = self._close_timeout_s is not None
+            order = consistent_cut(self._broker, journals, may_close=may_close)
+            async for frame in own_frames(journals, order, checker, progress, self.last):
+                yield frame
         self.complete_ms = min(
             each.complete_ms(begun_ms if each.partition in leaderless else 0)
             for each in journals
             if each.partition != COORDINATOR  # it has no balances, and never records the time
         )
 
-    async def _cut(self, journals: list["_Journal"]) -> AsyncIterator["_Journal"]:
-        """Yield the journal whose head is the cut's next frame. The caller takes that frame."""
-        heads = [each.rank(n) for n, each in enumerate(journals) if await each.peek() >= 0]
-        heapq.heapify(heads)
-        while heads:
-            *_, number = heapq.heappop(heads)
-            yield journals[number]
-            if await journals[number].peek() >= 0:
-                heapq.heappush(heads, journals[number].rank(number))
-        cut_ms = max(each.tip.at_ms for each in journals)
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + _SETTLE_S_MAX
-        for rounds in count(1):
-            grown = set()
-            for journal in journals:
-                if journal.head is None:
-                    journal.extend(await self._end_of(journal.partition))
-                    while 0 <= await journal.peek() <= cut_ms:
-                        grown.add(journal.partition)
-                        yield journal
-            if not grown:
-                return
-            if loop.time() > deadline:
-                raise _unsettled_error(min(grown))
-            if rounds % _ROUNDS_PER_CLOSE == 0:  # a clock that is behind stays at one timestamp
-                await self._close(grown, cut_ms + 1)
-
     async def _record_the_time(self) -> set[int]:
         """Have each partition journal its present time. Return those that have no leader."""
         if self._close_timeout_s is None:
             return set()
         waiting = {each: await self._end_of(each) for each in range(self.partition_count)}
-        await self._close(waiting, 0)
+        for partition in waiting:
+            await close_timestamp(self._broker, partition, 0)
         with suppress(TimeoutError):
             async with asyncio.timeout(self._close_timeout_s):
                 while waiting:
@@ -173,12 +138,6 @@ class WalletHistory(History):
                         if await self._end_of(partition) > end:
                             del waiting[partition]
         return set(waiting)
-
-    async def _close(self, partitions: Collection[int], earliest_ms: int) -> None:
-        if self._close_timeout_s is None:
-            return
-        for partition in set(partitions) - {COORDINATOR}:
-            await close_timestamp(self._broker, partition, earliest_ms)
 
     async def _checked_mark(self, partition: int) -> HighWaterMark | None:
         try:
@@ -198,13 +157,13 @@ async def close_timestamp(broker: Broker, partition: int, earliest_ms: int) -> N
     await broker.publish(command_subject(partition), frame)
 
 
-class _Journal:
+class JournalReader:
     """Reads one journal up to a stream sequence, verifying it against its high-water mark."""
 
     def __init__(
         self,
         partition: int,
-        consumer: Consumer,
+        consumer: AsyncIterable[Sequence[StoredMessage]],
         after: Link | None,
         end: int,
         mark: HighWaterMark | None,
@@ -219,7 +178,8 @@ class _Journal:
             self._stored_end = 0  # the end may be the mark's, which NATS has yet to report
         self._groups = aiter(consumer)
         self._ahead: deque[StoredMessage] = deque()
-        self._read = after.message.sequence if after else 0
+        self.position = after.message.sequence if after else 0
+        """The stream sequence of the last message that was read."""
         self._chain = ChainVerifier(partition, after.tip if after else None, end=end, mark=mark)
         self._verified: deque[Link] = deque()
 
@@ -236,7 +196,7 @@ class _Journal:
     @property
     def unread(self) -> int:
         """The number of messages up to the end."""
-        return self._end - self._read
+        return self._end - self.position
 
     def extend(self, end: int) -> None:
         """Move the end to where NATS reports it now. Raise FatalError if that is earlier."""
@@ -251,11 +211,11 @@ class _Journal:
 
     async def peek(self) -> int:
         """Return the timestamp of the next frame, or -1 at the end."""
-        while not self._verified and self._read < self._end:
+        while not self._verified and self.position < self._end:
             if not self._ahead:
                 await self._read_ahead()
             message = self._ahead.popleft()
-            self._read = message.sequence
+            self.position = message.sequence
             try:
                 self._verified += self._chain.verify(message)
             except BrokenChainError as error:
@@ -291,6 +251,73 @@ class _Journal:
                 f" {_IDLE_TIMEOUT_S:g} s, but should reach stream sequence {self._end}. Check the"
                 " NATS servers, and run the command again."
             ) from None
+
+
+async def by_time(journals: Sequence[JournalReader]) -> AsyncIterator[JournalReader]:
+    """Yield the journal whose head is the oldest, up to their ends. The caller takes that frame."""
+    heads = [each.rank(n) for n, each in enumerate(journals) if await each.peek() >= 0]
+    heapq.heapify(heads)
+    while heads:
+        *_, number = heapq.heappop(heads)
+        yield journals[number]
+        if await journals[number].peek() >= 0:
+            heapq.heappush(heads, journals[number].rank(number))
+
+
+async def consistent_cut(
+    broker: Broker, journals: Sequence[JournalReader], *, may_close: bool
+) -> AsyncIterator[JournalReader]:
+    """Like `by_time`, but continue beyond the ends until the cut is consistent.
+
+    With `may_close`, a partition whose clock is behind is asked to move past the cut's timestamp.
+    """
+    async for journal in by_time(journals):
+        yield journal
+    cut_ms = max(each.tip.at_ms for each in journals)
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + _SETTLE_S_MAX
+    for rounds in count(1):
+        grown = set()
+        for journal in journals:
+            if journal.head is None:
+                journal.extend(await broker.last_sequence(journal_stream(journal.partition)))
+                while 0 <= await journal.peek() <= cut_ms:
+                    grown.add(journal.partition)
+                    yield journal
+        if not grown:
+            return
+        if loop.time() > deadline:
+            raise _unsettled_error(min(grown))
+        if may_close and rounds % _ROUNDS_PER_CLOSE == 0:
+            for partition in grown - {COORDINATOR}:
+                await close_timestamp(broker, partition, cut_ms + 1)
+
+
+async def own_frames(
+    journals: Sequence[JournalReader],
+    order: AsyncIterable[JournalReader],
+    checker: SplitChecker,
+    progress: Progress,
+    last: dict[int, Link],
+) -> AsyncIterator[Frame]:
+    """Take the frames in this order, and yield those that no fork has inherited.
+
+    Keep each partition's newest frame in `last`. Raise DamagedHistoryError.
+    """
+    total = sum(each.unread for each in journals)
+    done = 0
+    async for journal in order:
+        link = last[journal.partition] = journal.take()
+        done += 1
+        progress(min(done / max(total, 1), 1))
+        if not journal.is_inherited:
+            frame = Frame(journal.partition, link.tip, link.frame, link.message.data)
+            checker.add(frame)
+            yield frame
+    for journal in journals:
+        if journal.is_inherited:
+            raise _damaged(journal.partition, foreign_journal_error(journal.partition, 0))
+    checker.end()
 
 
 def _damaged(partition: int, error: BrokenChainError) -> DamagedHistoryError:

@@ -1,10 +1,10 @@
 """The one source of journal frames for offline tools, such as backups, audits and exports.
 
-    running wallet ──▶ `cut.WalletHistory` ─┐
-                                            ├──▶ `History.frames()` ──▶ verified frames
-    backup file    ──▶ `file.Backup` ───────┘
+    running wallet    ──▶ `cut.WalletHistory` ────────────┐
+    backup file       ──▶ `file.Backup` ──────────────────┼─▶ `History.frames()`
+    continuous backup ──▶ `stored_history.StoredHistory` ─┘
 
-`ewallet.cli.operator.history` has the command-line options that choose between the two.
+`ewallet.cli.operator.history` has the command-line options that choose between them.
 """
 
 from abc import ABC, abstractmethod

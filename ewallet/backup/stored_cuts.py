@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from contracts.chain import Tip
 from contracts.slot_map import SlotMap
 from contracts.versions import RELEASE, Version
+from ewallet.backup.history import DamagedHistoryError
 from infra.broker.archive import Archive
 from infra.broker.archive_locations import Location
 from infra.broker.port import StoredMessage
@@ -213,8 +214,9 @@ def _no_cut_error(location: Location) -> FatalError:
     )
 
 
-def _unusable_error(location: Location, problem: str) -> FatalError:
-    return FatalError(
+def _unusable_error(location: Location, problem: str) -> DamagedHistoryError:
+    message = (
         f"{location}/{problem}. If the secret is right, restore that file from a copy or an earlier"
         " version. Or move it and all later cuts away, which discards their transfers."
     )
+    return DamagedHistoryError(None, None, problem, message)

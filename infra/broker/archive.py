@@ -110,6 +110,10 @@ class Archive(Struct, frozen=True):
             raise reason
         return ()
 
+    def is_full(self, message_count: int, byte_count: int) -> bool:
+        """Return whether a part ends with the chained frame that brings it to this size."""
+        return byte_count >= self.part_bytes and message_count > 1
+
     def store(self, location: Location, journal: str, messages: Sequence[StoredMessage]) -> None:
         """Store a part in one location and read it back. Never overwrite an intact part.
 

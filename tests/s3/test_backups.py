@@ -79,6 +79,5 @@ def test_only_a_backup_that_was_read_is_called_damaged(set_aws: Callable[..., No
     check(prefix / "cut", 78, 1, "cut off")
     check(prefix / "absent", 1, 69, f"{prefix}/absent does not exist")
     check("s3://misspelt/backup", 1, 69, "NoSuchBucket")
-    check(f"{prefix}/", 2, 2, "is a prefix")
     set_aws(AWS_SECRET_ACCESS_KEY=f"{SECRET}!")
     check(prefix / "cut", 1, 69, "Check AWS_ACCESS_KEY_ID")

@@ -169,7 +169,7 @@ class Archiver:
         """
         start = genesis(self._slots.ancestor_of(partition))
         tip = start if before is None else tip_after(before.data)
-        chain, part_bytes = ChainVerifier(partition, tip, end=end), self._archive.part_bytes
+        chain = ChainVerifier(partition, tip, end=end)
         part, sizes = list[StoredMessage](), [0]  # sizes[n]: bytes of the first n messages
         consumer = await self._broker.consume(stream, after=before)
         try:
@@ -179,7 +179,7 @@ class Archiver:
                     sizes.append(sizes[-1] + len(message.data))
                     for link in chain.verify(message):
                         count = link.message.sequence - part[0].sequence + 1
-                        if sizes[count] >= part_bytes and count > 1:
+                        if self._archive.is_full(count, sizes[count]):
                             return part[:count]
                     if sizes[-1] > _PART_BYTES_MAX:
                         raise BrokenChainError(

@@ -18,6 +18,7 @@ from ewallet.backup.file import Backup, BackupWriter, End, Header
 from ewallet.backup.history import proven_ms
 from ewallet.backup.restore import APPEND_TIMEOUT_S, check_restorable, restore_into
 from ewallet.cli.operator.connection import connected, exit_fatal, nats_options, run_command
+from ewallet.cli.operator.follower import run_follower
 from ewallet.cli.operator.history import (
     BACKUP,
     TIMESTAMP,
@@ -40,15 +41,41 @@ _MIB: Final = 1_024 * 1_024
 
 
 @click.command()
-@click.argument("target", type=PathOrS3(path_type=Path, allow_dash=True))
+@click.argument("target", type=PathOrS3(path_type=Path, allow_dash=True), required=False)
+@click.option("--follow", is_flag=True, help="Keep a continuous backup in TARGET, until stopped.")
+@click.option(
+    "--metrics-port",
+    type=click.IntRange(1, 65_535),
+    help="With --follow, serve /metrics and /health on this port.",
+)
+@click.option(
+    "--metrics-host", default="127.0.0.1", show_default=True, help="Address for --metrics-port."
+)
 @nats_options
-def backup(target: Path | S3Path, **servers: Any) -> None:
+def backup(
+    target: Path | S3Path | None,
+    *,
+    follow: bool,
+    metrics_port: int | None,
+    metrics_host: str,
+    **servers: Any,
+) -> None:
     """Back up a wallet to TARGET, while it runs or while it is stopped.
 
     TARGET is a new file, s3://bucket/key, or - for stdout. In a folder, or below
     s3://bucket/prefix/ with its final slash, the backup is named after the time.
+
+    With --follow, TARGET is a folder or s3://bucket/prefix, by default EWALLET_BACKUP. It stays
+    complete to within seconds. This needs the secret in EWALLET_BACKUP_SECRET_FILE.
     """
-    run_command(_back_up(target, servers))
+    if follow:
+        run_follower(servers | {"backup": target}, metrics_host, metrics_port)
+    elif target is None:
+        raise click.UsageError("Missing argument 'TARGET'.")
+    elif metrics_port:
+        raise click.UsageError("--metrics-port needs --follow.")
+    else:
+        run_command(_back_up(target, servers))
 
 
 @click.command()

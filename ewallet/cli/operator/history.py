@@ -14,10 +14,14 @@ from ewallet.backup.cut import CLOSE_TIMEOUT_S, WalletHistory
 from ewallet.backup.embedded import server_on
 from ewallet.backup.file import Backup
 from ewallet.backup.history import History, Progress, proven_ms
+from ewallet.backup.stored_cuts import choose_timeline, read_cut
+from ewallet.backup.stored_history import StoredHistory
 from ewallet.cli.operator.connection import connected, marks_folder, nats_options
 from ewallet.cli.options import Function
 from ewallet.embedded.data_folder import DataFolder, is_locked
+from infra.broker.archive_locations import Location, location_at
 from infra.broker.slot_map import read_slot_map
+from infra.runtime.settings import ServerSettings, read_settings
 from infra.storage.s3 import S3Path
 from proxy.requests.timestamps import format_timestamp, parse_timestamp
 
@@ -58,15 +62,20 @@ class PathOrS3(click.Path):
 
 BACKUP: Final = PathOrS3(path_type=Path, exists=True, dir_okay=False)
 
+TIMELINE: Final = click.option(
+    "--timeline", metavar="ID", help="The timeline to read, if a continuous backup has several."
+)
+
 
 def history_options(command: Function) -> Function:
     """Add `--backup` and the options that locate NATS. Pass their values to `opened_history`."""
     add_backup = click.option(
         "--backup",
-        type=BACKUP,
-        help="Read this backup (a file, or s3://bucket/key) instead of a running wallet.",
+        type=PathOrS3(path_type=Path, exists=True),
+        help="Read this backup instead of a running wallet: a file, s3://bucket/key, or the folder"
+        " or prefix of a continuous backup.",
     )
-    return add_backup(nats_options(command))
+    return add_backup(TIMELINE(nats_options(command)))
 
 
 @asynccontextmanager
@@ -76,11 +85,35 @@ async def opened_history(name: str, source: Mapping[str, Any]) -> AsyncIterator[
     A running wallet needs the writers' password. For a stopped embedded wallet, this runs its
     nats-server meanwhile. Raise the errors of `History.frames`.
     """
-    if source.get("backup") is not None:
-        yield checked_backup(source["backup"])
-        return
-    async with opened_wallet(name, source) as history:
-        yield history
+    backup = source.get("backup")
+    if backup is not None and is_location(backup):
+        yield _stored_history(location_at(backup), source.get("timeline"))
+    elif source.get("timeline"):
+        raise click.UsageError("--timeline needs a continuous backup in --backup.")
+    elif backup is not None:
+        yield checked_backup(backup)
+    else:
+        async with opened_wallet(name, source) as history:
+            yield history
+
+
+def is_location(backup: Path | S3Path) -> bool:
+    """Return whether an address names a continuous backup, not a file. Raise S3Error."""
+    if isinstance(backup, Path):
+        return backup.is_dir()
+    return backup.is_prefix or (not backup.exists() and bool(backup.folders()))
+
+
+def _stored_history(location: Location, timeline: str | None) -> StoredHistory:
+    secret = read_settings(ServerSettings, os.environ).backup_secret
+    cut = read_cut(location, choose_timeline(location, timeline), secret)
+    if secret is None:
+        click.echo(
+            f"warning: without EWALLET_BACKUP_SECRET_FILE, {location} is not authenticated. Whoever"
+            " can write to it may have changed its history.",
+            err=True,
+        )
+    return StoredHistory(location, cut)
 
 
 @asynccontextmanager

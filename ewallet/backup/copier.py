@@ -1,0 +1,234 @@
+"""Copies a wallet's journals into archive parts, from one consistent cut to the next.
+
+The parts have the bytes and boundaries that a leader would give them, so both may share a location.
+A copier resumes after the last stored part, and keeps at most one part per journal in memory.
+"""
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+from typing import Final
+
+from contracts.chain import Tip, tip_after
+from contracts.messages.frames import decode_events
+from contracts.partitions import COORDINATOR, all_partitions, partition_title
+from contracts.slot_map import SlotMap
+from contracts.subjects import journal_stream
+from ewallet.backup.cut import JournalReader, consistent_cut
+from ewallet.backup.stored_cuts import JournalCut
+from infra.broker.archive import Archive, copy_past, in_archive_thread
+from infra.broker.archive_locations import Location
+from infra.broker.high_water_mark import HighWaterMark
+from infra.broker.port import (
+    Broker,
+    BrokerError,
+    Consumer,
+    Extent,
+    FatalBrokerError,
+    StoredMessage,
+)
+from infra.broker.verifier import Link
+from infra.runtime.journal_check import checked_mark, is_anchored, journal_end
+from infra.storage.checked_file import CorruptFileError
+from infra.storage.daemon_threads import DaemonThreads
+
+_log = logging.getLogger(__name__)
+
+STORAGE_ERRORS: Final = (BrokerError, CorruptFileError, OSError)
+
+_MIRROR_THREAD: Final = DaemonThreads(1, "mirror")
+_MIRROR_S_MAX: Final = 3.0
+"""The archive's other location may hang, and must not delay a cut for longer."""
+
+
+class _Tail:
+    """A journal's messages beyond its last stored part."""
+
+    def __init__(
+        self,
+        partition: int,
+        name: str,
+        consumer: Consumer,
+        archived: StoredMessage | None,
+        *,
+        end: int,
+        mark: HighWaterMark | None,
+    ) -> None:
+        self.name = name
+        self.messages: list[StoredMessage] = []
+        """They end with the last frame that was taken."""
+        self.byte_count = 0
+        self._archived = archived
+        self._received: deque[StoredMessage] = deque()
+        after = None
+        if archived:
+            after = Link(tip_after(archived.data), decode_events(archived.data), archived)
+        self.reader = JournalReader(partition, self._recorded(consumer), after, end, mark)
+
+    def take(self) -> None:
+        """Add the reader's next frame, and the fenced messages before it."""
+        last = self.reader.take().message.sequence
+        while self._received and self._received[0].sequence <= last:
+            message = self._received.popleft().without_note()
+            self.messages.append(message)
+            self.byte_count += len(message.data)
+
+    def begin_part(self) -> None:
+        """Drop the messages, which have been stored as a part."""
+        self._archived = self.messages[-1]
+        self.messages = []
+        self.byte_count = 0
+
+    def cut(self) -> JournalCut:
+        """Return the journal's present end."""
+        messages = [self._archived, *self.messages] if self._archived else list(self.messages)
+        return JournalCut(
+            self.name,
+            self.reader.tip,
+            stream_sequence=messages[-1].sequence if messages else 0,
+            archived=self._archived.sequence if self._archived else 0,
+            messages=messages,
+        )
+
+    async def _recorded(self, consumer: Consumer) -> AsyncIterator[Sequence[StoredMessage]]:
+        async for messages in consumer:
+            self._received += messages
+            yield messages
+        raise BrokerError("the journal's consumer was closed")
+
+
+class JournalCopier:
+    """See `journal_copier`. After an error or a cancellation, open a new one."""
+
+    def __init__(
+        self, broker: Broker, target: Archive, mirrors: Sequence[Location], tails: dict[int, _Tail]
+    ) -> None:
+        self._broker = broker
+        self._target = target
+        self._mirrors = mirrors
+        self._mirroring: asyncio.Future[None] | None = None
+        self._tails = tails
+        self._anchored: dict[int, Tip] = {}
+
+    async def advance(self) -> dict[int, JournalCut]:
+        """Read up to a cut with all that was acknowledged; store full parts, and return the rest.
+
+        Raise FatalError, UnsupportedFormatError or one of STORAGE_ERRORS.
+        """
+        while True:
+            await self._read_to_cut()
+            ends = {partition: tail.cut() for partition, tail in self._tails.items()}
+            if all([await self._is_anchored(partition, end) for partition, end in ends.items()]):
+                return ends
+
+    def complete_ms(self, idle_until_ms: int) -> int:
+        """Return the last cut's `History.complete_ms`. See `JournalReader.complete_ms`."""
+        return min(
+            tail.reader.complete_ms(idle_until_ms)
+            for partition, tail in self._tails.items()
+            if partition != COORDINATOR
+        )
+
+    async def _read_to_cut(self) -> None:
+        for partition, tail in self._tails.items():
+            extent = await self._broker.extent(journal_stream(partition))
+            if extent.archived_as != tail.name:
+                raise BrokerError(f"The journal {tail.name} was replaced by {extent.archived_as}")
+            tail.reader.extend(extent.last)
+        readers = [tail.reader for tail in self._tails.values()]
+        async for reader in consistent_cut(self._broker, readers, may_close=True):
+            tail = self._tails[reader.partition]
+            # A part is permanent, so it waits until the next frame vouches for its last one.
+            if self._target.is_full(len(tail.messages), tail.byte_count):
+                await self._store(tail.name, tail.messages)
+                tail.begin_part()
+            tail.take()
+
+    async def _is_anchored(self, partition: int, end: JournalCut) -> bool:
+        """Return whether NATS vouches for a tip. One that only parts lead to may be forged."""
+        if self._anchored.get(partition) == end.tip:
+            return True
+        reader = self._tails[partition].reader
+        read = end.stream_sequence if reader.head else reader.position
+        tip = HighWaterMark(end.tip.sequence, end.tip.hash, end.stream_sequence)
+        if not await is_anchored(self._broker, partition, tip, read):
+            return False
+        self._anchored[partition] = end.tip
+        return True
+
+    async def _store(self, journal: str, part: Sequence[StoredMessage]) -> None:
+        for location in self._target.locations:
+            await in_archive_thread(self._target.store, location, journal, part)
+        _log.info("%s is copied up to stream sequence %s", journal, part[-1].sequence)
+        if self._mirrors and (self._mirroring is None or self._mirroring.done()):
+            loop = asyncio.get_running_loop()
+            self._mirroring = loop.run_in_executor(_MIRROR_THREAD, self._mirror, journal, part)
+            await asyncio.wait([self._mirroring], timeout=_MIRROR_S_MAX)
+
+    def _mirror(self, journal: str, part: Sequence[StoredMessage]) -> None:
+        for mirror in self._mirrors:
+            try:
+                self._target.store(mirror, journal, part)
+            except STORAGE_ERRORS as error:
+                _log.warning("The copy in %s is left to the writers: %s", mirror, error)
+
+
+@asynccontextmanager
+async def journal_copier(
+    broker: Broker,
+    target: Archive,
+    slots: SlotMap,
+    source: Archive | None = None,
+    data_dir: Path | None = None,
+) -> AsyncIterator[JournalCopier]:
+    """Yield a copier into all locations of `target`. Raise the errors of `JournalCopier.advance`.
+
+    `source` is the wallet's own archive, whose parts are copied without a replay. The journals must
+    reach the high-water marks in `data_dir`.
+    """
+    async with AsyncExitStack() as stack:
+        tails = {}
+        for partition in all_partitions(slots.partition_count):
+            stream = journal_stream(partition)
+            extent = await broker.extent(stream)
+            name = extent.archived_as
+            archived = await in_archive_thread(_resume_point, source, target, extent)
+            if archived and archived != await broker.stored_message(stream, archived.sequence):
+                raise FatalBrokerError(
+                    f"{partition_title(partition)}: NATS lacks message {archived.sequence}, with"
+                    f" which the parts in {target.locations[0]}/{name} end. If NATS runs on an"
+                    " older copy of its store, stop the wallet and restore this backup."
+                )
+            mark = await checked_mark(broker, partition, data_dir)
+            end = await journal_end(broker, partition, mark)
+            consumer = await broker.consume(stream, after=archived)
+            stack.push_async_callback(consumer.close)
+            tails[partition] = _Tail(partition, name, consumer, archived, end=end, mark=mark)
+        yield JournalCopier(broker, target, _mirrors(source, target), tails)
+
+
+def _resume_point(source: Archive | None, target: Archive, extent: Extent) -> StoredMessage | None:
+    """Give `target` the parts that NATS no longer has, and return its last message."""
+    last = _last_message(target, extent.archived_as)
+    if source is None or (last and last.sequence >= extent.first):
+        return last
+    for location in target.locations:
+        copy_past(source, location, extent.archived_as)
+    return _last_message(target, extent.archived_as)
+
+
+def _last_message(archive: Archive, journal: str) -> StoredMessage | None:
+    """Return the end of the journal's newest own part that all locations have."""
+    newest = min(max(each.parts(journal, refresh=True), default=0) for each in archive.locations)
+    return archive.messages(journal, newest)[-1] if newest else None
+
+
+def _mirrors(source: Archive | None, target: Archive) -> list[Location]:
+    """Return the archive's other location if one is shared: its scrub expects each part in both."""
+    locations = source.locations if source else ()
+    targets = set(map(str, target.locations))
+    others = [each for each in locations if str(each) not in targets]
+    return others if len(others) < len(locations) else []

@@ -1,0 +1,90 @@
+"""The history in a continuous backup: the journals' parts, up to a stored cut."""
+
+from collections.abc import AsyncIterator, Sequence
+
+from contracts.partitions import all_partitions, partition_title
+from contracts.slot_map import SlotMap
+from ewallet.backup.cut import JournalReader, by_time, own_frames
+from ewallet.backup.history import (
+    DamagedHistoryError,
+    Frame,
+    History,
+    Progress,
+    SplitChecker,
+    no_progress,
+)
+from ewallet.backup.stored_cuts import Cut, journal_messages
+from infra.broker.archive import in_archive_thread
+from infra.broker.archive_locations import Location
+from infra.broker.port import FatalBrokerError, StoredMessage
+from infra.runtime.process import FatalError
+
+
+class StoredHistory(History):
+    """A location's history. Only a reading that ends without error has proved its frames authentic.
+
+    Parts have no MAC: the cut vouches for them once their chains have reached its tips.
+    """
+
+    def __init__(self, location: Location, cut: Cut) -> None:
+        """`cut` comes from `read_cut`."""
+        self.location = location
+        self.cut = cut
+        self.partition_count = cut.slots.partition_count
+        self.complete_ms = cut.complete_ms
+        self.tips = {partition: journal.tip for partition, journal in cut.journals.items()}
+
+    async def check(self, progress: Progress = no_progress) -> None:
+        """Read everything once. Raise the errors of `History.frames`."""
+        async for _ in self.frames(progress=progress):
+            pass
+
+    async def first_slots(self) -> SlotMap:
+        """See History."""
+        return SlotMap(self.cut.slots.partition_counts[0])
+
+    def slots_at(self, at_ms: int | None) -> SlotMap:
+        """Return the slot map at the end, or after a complete reading that at a timestamp."""
+        return self.cut.slots if at_ms is None else self._checker.slots_at(at_ms)
+
+    async def _read(self, progress: Progress) -> AsyncIterator[Frame]:
+        ends = self.cut.journals
+        journals = {
+            each: JournalReader(each, self._messages(each), None, ends[each].stream_sequence, None)
+            for each in all_partitions(self.partition_count)
+        }
+        readers = list(journals.values())
+        checker = SplitChecker(self.partition_count)
+        try:
+            async for frame in own_frames(readers, by_time(readers), checker, progress, {}):
+                yield frame
+        except DamagedHistoryError as damage:  # its advice is meant for a running wallet
+            raise self._damaged(damage.partition, damage.sequence, damage.evidence) from damage
+        for partition, journal in journals.items():
+            if journal.tip != ends[partition].tip:
+                evidence = "the hash chain does not lead to the end that the cut records"
+                raise self._damaged(partition, journal.tip.sequence, evidence)
+        self._checker = checker
+
+    async def _messages(self, partition: int) -> AsyncIterator[Sequence[StoredMessage]]:
+        journal = self.cut.journals[partition]
+        parts = journal_messages(self.location, journal)
+        first = 1
+        try:
+            while messages := await in_archive_thread(lambda: next(parts, ())):
+                first += len(messages)
+                yield messages
+        except (FatalError, FatalBrokerError) as error:
+            evidence = f"the part {journal.name}/{first} is damaged or missing"
+            raise self._damaged(None, None, evidence) from error
+        raise self._damaged(None, None, f"the cut lacks the end of {journal.name}")
+
+    def _damaged(
+        self, partition: int | None, sequence: int | None, evidence: str
+    ) -> DamagedHistoryError:
+        place = "" if partition is None else f"{partition_title(partition)}, sequence {sequence}: "
+        message = (
+            f"{self.location}: {place}{evidence}. Restore the file from a copy or an earlier"
+            " version, or use another backup."
+        )
+        return DamagedHistoryError(partition, sequence, evidence, message)

@@ -1,0 +1,66 @@
+"""Journals that grow step by step, and a check of the continuous backup that follows them."""
+
+from dataclasses import dataclass
+from functools import cache
+from typing import Final
+
+from contracts.slot_map import SlotMap
+from ewallet.backup.follower import Follower, Limits
+from ewallet.backup.stored_cuts import choose_timeline, read_cut
+from ewallet.backup.stored_history import StoredHistory
+from infra.broker.archive import Archive
+from infra.broker.archive_locations import Location
+from infra.broker.port import Broker
+from infra.broker.slot_map import ensure_slot_map
+from tests.ewallet.backup.backup_world import (
+    PARTITIONS,
+    Frames,
+    by_partition,
+    frames_of,
+    history,
+    store,
+)
+
+SECRET: Final = "s" * 32
+SMALL: Final = Limits(part_bytes=1_000, increments=2, idle_ms=10**9)
+
+
+@cache
+def all_frames() -> Frames:
+    return history(1, transfers=80).written
+
+
+@dataclass
+class Wallet:
+    broker: Broker
+    count: int = 0
+    """The number of `all_frames` that the journals have."""
+
+    @classmethod
+    async def on(cls, broker: Broker) -> "Wallet":
+        await broker.ensure_streams(PARTITIONS)
+        await ensure_slot_map(broker, SlotMap(PARTITIONS))
+        return cls(broker)
+
+    async def grow(self, count: int = 10) -> None:
+        """Append frames. A duplicate of the last one follows, which the chain skips."""
+        frames = all_frames()[self.count : self.count + count]
+        assert len(frames) == count
+        await store(self.broker, [*frames, frames[-1]])
+        self.count += count
+
+    def follower(
+        self, location: Location, secret: str = SECRET, archive: Archive | None = None
+    ) -> Follower:
+        return Follower(self.broker, location, secret, archive=archive, limits=SMALL)
+
+
+def stored(location: Location, secret: str | None = SECRET) -> StoredHistory:
+    return StoredHistory(location, read_cut(location, choose_timeline(location, None), secret))
+
+
+async def backed_up(location: Location, secret: str | None = SECRET) -> int:
+    """Check that a location has exactly the first of `all_frames`, and return their number."""
+    frames = await frames_of(stored(location, secret))
+    assert by_partition(frames) == by_partition(all_frames()[: len(frames)])
+    return len(frames)

@@ -1,0 +1,364 @@
+"""A continuous backup in a folder loses and corrupts nothing, whatever happens to its follower."""
+
+import asyncio
+import os
+import shutil
+from collections.abc import AsyncIterator, Callable
+from itertools import count
+from pathlib import Path
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from contracts.chain import genesis
+from contracts.partitions import all_partitions
+from contracts.slot_map import SlotMap
+from contracts.subjects import journal_stream
+from ewallet.backup.follower import Follower
+from ewallet.backup.history import DamagedHistoryError
+from ewallet.backup.stored_cuts import choose_timeline, store_cut
+from ewallet.backup.stored_history import StoredHistory
+from infra.broker.archive import Archive
+from infra.broker.archive_locations import Folder
+from infra.broker.nats.broker import NatsBroker
+from infra.broker.port import FatalBrokerError
+from infra.broker.slot_map import ensure_slot_map
+from infra.runtime.process import FatalError
+from tests.ewallet.backup.backup_world import (
+    PARTITIONS,
+    by_partition,
+    check_recovers,
+    frames_of,
+    history,
+    restored,
+    store,
+)
+from tests.ewallet.backup.followed_wallet import SECRET, SMALL, Wallet, backed_up, stored
+from tests.ewallet.backup.split_world import twice_split
+from tests.full_disk import full_disk
+from tests.infra.broker.forged_frames import frames_after
+from tests.infra.broker.implementations import over_nats
+from writer.service.archiver import Archiver
+
+pytestmark = pytest.mark.server
+
+
+@pytest.fixture
+async def broker(tmp_path: Path) -> AsyncIterator[NatsBroker]:
+    async with over_nats(tmp_path / "nats") as connect:
+        yield await connect()
+
+
+@pytest.fixture
+async def wallet(broker: NatsBroker) -> Wallet:
+    return await Wallet.on(broker)
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Folder:
+    return new_folder(tmp_path / "location")
+
+
+def new_folder(path: Path) -> Folder:
+    path.mkdir()
+    return Folder(path)
+
+
+def cuts(folder: Folder) -> list[Path]:
+    return sorted(folder.path.glob("recent/*/cuts/*"))
+
+
+def parts(folder: Folder) -> dict[Path, bytes]:
+    return {each.relative_to(folder.path): each.read_bytes() for each in folder.path.glob("EVT*/*")}
+
+
+async def follow(wallet: Wallet, folder: Folder, steps: int, frames: int = 10) -> None:
+    async with wallet.follower(folder) as follower:
+        for _ in range(steps):
+            await wallet.grow(frames)
+            assert await follower.advance()
+
+
+async def test_each_cut_is_complete_and_only_superseded_ones_are_deleted(
+    wallet: Wallet, folder: Folder
+) -> None:
+    async with wallet.follower(folder) as follower:
+        for _ in range(11):
+            assert await follower.advance()
+            kept = parts(folder)
+            await follower.prune()
+            assert parts(folder) == kept
+            assert await backed_up(folder) == wallet.count
+            await wallet.grow()
+    assert [int(each.name) for each in cuts(folder)] == [7, 8, 9, 10, 11]
+    with pytest.raises(ValueError, match="must be kept"):
+        folder.delete(str(min(kept)))
+
+
+async def test_the_first_cut_of_an_old_wallet_holds_at_most_a_part_of_each_journal(
+    wallet: Wallet, folder: Folder
+) -> None:
+    await follow(wallet, folder, 1, frames=120)
+    assert await backed_up(folder) == 120
+    for journal in stored(folder).cut.journals.values():
+        assert sum(len(each.data) for each in journal.messages[1:-1]) < SMALL.part_bytes
+
+
+async def test_an_idle_wallet_gets_no_cuts_but_heartbeats(wallet: Wallet, folder: Folder) -> None:
+    await wallet.grow()
+    for idle_ms, expected in ((SMALL.idle_ms, 1), (0, 4)):
+        limits = SMALL._replace(idle_ms=idle_ms)
+        async with Follower(wallet.broker, folder, SECRET, limits=limits) as follower:
+            for _ in range(3):
+                assert await follower.advance()
+        assert len(cuts(folder)) == expected
+    cut = stored(folder).cut
+    assert cut.complete_ms == cut.taken_ms - 2_500
+
+
+@pytest.mark.slow
+async def test_a_wallet_recovers_from_each_cut_that_was_taken_while_it_wrote(
+    broker: NatsBroker, wallet: Wallet, folder: Folder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = history(1, transfers=80)
+    rng = Random(1)
+    extent = broker.extent
+    is_writing = False
+
+    async def racing_extent(stream: str) -> object:
+        nonlocal is_writing
+        if not is_writing and wallet.count < 120 and rng.random() < 0.3:
+            is_writing = True
+            await wallet.grow(6)
+            is_writing = False
+        return await extent(stream)
+
+    monkeypatch.setattr(broker, "extent", racing_extent)
+    async with wallet.follower(folder) as follower:
+        while wallet.count < 120:
+            await follower.advance()
+            journals = by_partition(await frames_of(stored(folder)))
+            check_recovers(restored(journals), world.transfers)
+
+
+@pytest.mark.slow
+async def test_a_follower_may_die_at_any_write(wallet: Wallet, folder: Folder) -> None:
+    """A copy of the folder at each system call is what `kill -9` would leave there."""
+    await follow(wallet, folder, 4, frames=5)
+    await wallet.grow(20)
+    numbers = count()
+    remains = []
+
+    def copying(call: Callable[..., None]) -> Callable[..., None]:
+        def copy_first(*arguments: object) -> None:
+            target = folder.path.with_name(f"killed-{next(numbers)}")
+            remains.append(Folder(shutil.copytree(folder.path, target)))
+            call(*arguments)
+
+        return copy_first
+
+    with pytest.MonkeyPatch.context() as patch:
+        for name in ("fsync", "unlink"):
+            patch.setattr(os, name, copying(getattr(os, name)))
+        async with wallet.follower(folder) as follower:
+            await follower.advance()
+            await follower.prune()
+    assert {await backed_up(each) for each in remains} == {20, 40}
+    for each in remains:
+        async with wallet.follower(each) as successor:
+            assert await successor.advance()
+        assert await backed_up(each) == 40
+
+
+@pytest.mark.parametrize("frames", [1, 50], ids=["at a cut", "at a part"])
+async def test_a_full_disk_only_delays_the_backup(
+    wallet: Wallet, folder: Folder, frames: int
+) -> None:
+    async with wallet.follower(folder) as follower:
+        await wallet.grow()
+        await follower.advance()
+        covered_ms = follower.covered_ms
+        await wallet.grow(frames)
+        with pytest.raises(OSError, match="File too large"), full_disk():
+            await follower.advance()
+        assert follower.covered_ms == covered_ms
+        assert await backed_up(folder) == 10
+        assert not list(folder.path.rglob("*.new"))
+        assert await follower.advance()
+    assert await backed_up(folder) == wallet.count
+
+
+async def test_two_followers_build_on_each_other(wallet: Wallet, folder: Folder) -> None:
+    async with wallet.follower(folder) as one, wallet.follower(folder) as other:
+        # In between, one of them sleeps until the cuts that it knows have been deleted.
+        for active in [(one, other)] * 4 + [(one,)] * 8 + [(other,), (one,), (other,)]:
+            await wallet.grow(8)
+            assert any(await asyncio.gather(*(each.advance() for each in active)))
+            await asyncio.gather(*(each.prune() for each in active))
+            assert await backed_up(folder) == wallet.count
+
+
+async def test_a_cut_is_never_replaced(wallet: Wallet, folder: Folder) -> None:
+    await follow(wallet, folder, 1)
+    with pytest.raises(FileExistsError):
+        store_cut(folder, stored(folder).cut, SECRET)
+
+
+@pytest.mark.parametrize("lost", ["recent/*/cuts/*1", "recent/*/cuts/*2", "**/*"])
+async def test_a_follower_replaces_cuts_that_vanish(
+    wallet: Wallet, folder: Folder, lost: str
+) -> None:
+    async with wallet.follower(folder) as follower:
+        for _ in range(2):
+            await wallet.grow(30)
+            await follower.advance()
+        for each in filter(Path.is_file, list(folder.path.glob(lost))):
+            each.unlink()
+        await follower.advance()
+    assert await backed_up(folder) == 60
+
+
+@pytest.mark.parametrize("has_cuts", [True, False])
+async def test_an_older_copy_of_nats_never_supersedes_the_backup(
+    tmp_path: Path, folder: Folder, *, has_cuts: bool
+) -> None:
+    async with over_nats(tmp_path / "nats") as connect:
+        wallet = await Wallet.on(await connect())
+        shutil.copytree(tmp_path / "nats", tmp_path / "older")
+        await follow(wallet, folder, 1, frames=60)
+    for each in folder.path.glob("EVT*" if has_cuts else "recent"):  # either evidence suffices
+        shutil.rmtree(each)
+    before = cuts(folder), parts(folder)
+    async with over_nats(tmp_path / "older") as connect:
+        older = Wallet(await connect())
+        await store(older.broker, history(2, transfers=80).written)  # it is longer by now
+        async with older.follower(folder) as follower:
+            for _ in range(2):
+                with pytest.raises((FatalError, FatalBrokerError), match="restore this backup"):
+                    await follower.advance()
+    assert (cuts(folder), parts(folder)) == before
+
+
+@pytest.mark.parametrize("is_shared", [True, False])
+async def test_an_archived_wallet_is_adopted_and_its_leaders_agree_on_the_parts(
+    broker: NatsBroker, tmp_path: Path, folder: Folder, *, is_shared: bool
+) -> None:
+    first = folder if is_shared else new_folder(tmp_path / "a")
+    second = new_folder(tmp_path / "b")
+    broker.archive = Archive((first, second), keep_bytes=2_000, part_bytes=SMALL.part_bytes)
+    wallet = await Wallet.on(broker)
+    faults = dict[str, str]()
+    archiver = Archiver(broker, broker.archive, faults)
+    async with wallet.follower(folder, archive=broker.archive) as follower:
+        for _ in range(2):
+            await wallet.grow(70)
+            for partition in all_partitions(PARTITIONS):
+                while await archiver.truncate_if_due(partition):
+                    pass
+            assert (await broker.extent(journal_stream(0))).first > 1
+            await follower.advance()
+            assert await backed_up(folder) == wallet.count
+    assert not faults
+    assert parts(first) == parts(second), "the scrub would report a lost copy"
+    assert parts(second).items() <= parts(folder).items()
+
+
+async def test_a_split_wallet_reads_like_its_backup_file(
+    broker: NatsBroker, tmp_path: Path, folder: Folder
+) -> None:
+    world, file = await twice_split(tmp_path)
+    await broker.ensure_streams(8)
+    await ensure_slot_map(broker, SlotMap(8, (2, 4)))
+    await store(broker, [(n, data) for n, frames in world.journals.items() for data in frames])
+    for _ in range(2):
+        async with Wallet(broker).follower(folder) as follower:
+            await follower.advance()
+    found = stored(folder)
+    assert await frames_of(found) == await frames_of(file)
+    assert await found.first_slots() == found.slots_at(0) == SlotMap(2)
+
+
+# --- whoever can write to the location ---
+
+
+@pytest.mark.parametrize(
+    ("attack", "message"),
+    [
+        (lambda path, _: path.write_bytes(path.read_bytes()[:-1]), "damaged or truncated"),
+        (lambda path, _: path.write_bytes(bytes(32) + path.read_bytes()[32:]), "forged"),
+        (lambda path, other: shutil.copy(other, path), "forged"),
+        (lambda _, other: other.unlink(), "is missing"),
+    ],
+)
+async def test_a_bad_cut_is_rejected_and_the_next_follower_supersedes_it(
+    wallet: Wallet, folder: Folder, attack: Callable[[Path, Path], object], message: str
+) -> None:
+    await follow(wallet, folder, 2)
+    attack(*reversed(cuts(folder)))
+    with pytest.raises(DamagedHistoryError, match=message):
+        stored(folder)
+    await follow(wallet, folder, 1)
+    assert await backed_up(folder) == 30
+
+
+async def test_a_lost_secret_can_be_replaced(
+    wallet: Wallet, folder: Folder, caplog: pytest.LogCaptureFixture
+) -> None:
+    await follow(wallet, folder, 2)
+    assert await backed_up(folder, None) == 20
+    async with wallet.follower(folder, "new") as follower:
+        await follower.advance()
+    assert "another secret" in caplog.text
+    assert await backed_up(folder, "new") == 20
+
+
+@pytest.mark.parametrize("attack", ["delete", "change", "end early"])
+async def test_parts_that_do_not_lead_to_the_cut_are_rejected(
+    wallet: Wallet, folder: Folder, attack: str
+) -> None:
+    await follow(wallet, folder, 1, frames=100)
+    cut = stored(folder).cut
+    name = cut.journals[0].name
+    archive = Archive((folder,))
+    first, second, *rest = archive.messages(name, 1)
+    (folder.path / name / "1").unlink()
+    if attack == "change":
+        archive.store(folder, name, [first, replace(second, data=first.data), *rest])
+    elif attack == "end early":
+        archive.store(folder, name, [first, replace(second, sequence=10**6), *rest])
+    with pytest.raises(DamagedHistoryError, match="Restore the file"):
+        await StoredHistory(folder, cut).check()
+
+
+async def test_a_forged_archive_that_fences_all_of_nats_is_never_sealed(
+    broker: NatsBroker, folder: Folder
+) -> None:
+    archive = broker.archive = Archive((folder,), keep_bytes=1_000, part_bytes=SMALL.part_bytes)
+    wallet = await Wallet.on(broker)
+    async with wallet.follower(folder, archive=archive) as follower:
+        await wallet.grow(100)
+        assert await Archiver(broker, archive, {}).truncate_if_due(0)
+        name = (await broker.extent(journal_stream(0))).archived_as
+        first, *rest = archive.messages(name, 1)
+        forged = replace(first, data=frames_after(genesis(0), *["Forged"] * 50)[-1])
+        (folder.path / name / "1").unlink()
+        archive.store(folder, name, [forged, *rest])
+        archive.store(folder, name, [replace(first, sequence=999), forged])  # where it resumes
+        with pytest.raises(FatalBrokerError, match="do not continue the archive"):
+            await follower.advance()
+    assert not cuts(folder)
+
+
+async def test_one_of_several_timelines_must_be_named(
+    wallet: Wallet, folder: Folder, tmp_path: Path
+) -> None:
+    with pytest.raises(FatalError, match="has no continuous backup"):
+        choose_timeline(folder, None)
+    await follow(wallet, folder, 1)
+    timeline = choose_timeline(folder, None)
+    async with over_nats(tmp_path / "rehearsal") as connect:
+        await follow(await Wallet.on(await connect()), folder, 1)
+    with pytest.raises(FatalError, match=f"--timeline:\n  {timeline}  began .*\n  "):
+        choose_timeline(folder, None)
+    assert choose_timeline(folder, timeline) == timeline
