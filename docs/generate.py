@@ -14,6 +14,7 @@ from docs.journal_format import journal_format_page
 from ewallet.backup import metrics as backup_metrics
 from ewallet.cli.events.lag import LAG_METRIC, LAG_SUMMARY
 from ewallet.cli.main import COMMANDS, main
+from ewallet.cli.operator.follower import FollowerSettings
 from infra.runtime.settings import JournalSettings, settings_of
 from proxy.config import ProxySettings, TokenSettings, TraceSettings
 from proxy.metrics.families import FAULTS, SECTIONS
@@ -33,6 +34,7 @@ SERVICES: Final = {
     "proxy": (ProxySettings, TokenSettings, TraceSettings),
     "writer": (WriterSettings,),
     "reader": (JournalSettings,),
+    "follower": (FollowerSettings,),
 }
 SETTINGS: Final = """\
 # Settings
@@ -191,6 +193,8 @@ def _command_options() -> Iterator[tuple[str, str, object, str]]:
 
 
 def _format_default(default: object) -> str:
+    if default is True:
+        default = 1
     if isinstance(default, Coordination):
         default = COORDINATION_NAMES[default]
     return f"`{default}`" if default and isinstance(default, str | int | float | Path) else ""

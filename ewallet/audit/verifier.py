@@ -41,6 +41,7 @@ from ewallet.audit.privileges import Privileges
 from ewallet.audit.refunds import Refunds
 from ewallet.audit.replay import totals_of
 from ewallet.audit.rules import Rules
+from ewallet.audit.snapshots import SnapshotAudit
 from ewallet.backup.history import (
     DamagedHistoryError,
     Frame,
@@ -67,22 +68,32 @@ class Verification(Struct):
     since_checkpoint: Privileges = field(default_factory=Privileges)
     totals_not_compared: list[int] = []
     """On a running wallet, the partitions whose readers had no totals at the cut."""
+    snapshots_compared: int = 0
 
 
 async def verify(
-    history: History, checkpoint: Checkpoint | None = None, progress: Progress = no_progress
+    history: History,
+    checkpoint: Checkpoint | None = None,
+    progress: Progress = no_progress,
+    snapshots: SnapshotAudit | None = None,
 ) -> Verification:
     """Verify a history. Raise the errors of `History.frames` if it can't be read."""
     with _opened(await history.first_slots(), history.partition_count, checkpoint) as verifier:
         try:
             async for frame in history.frames(progress=progress):
                 verifier.add(frame)
+                if snapshots is not None:
+                    snapshots.add_frame(frame)
             if verifier.needs_originals:
                 async for frame in history.frames(progress=progress):
                     verifier.add_again(frame)
         except DamagedHistoryError as damage:
             return Verification([finding_of(damage)])
-        return verifier.end()
+        result = verifier.end()
+    if snapshots is not None and not result.findings:
+        result.findings = snapshots.findings
+        result.snapshots_compared = snapshots.compared
+    return result
 
 
 def verify_frames(

@@ -38,7 +38,7 @@ from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import APPEND_S_MAX, Broker, StoredMessage
 from infra.broker.slot_map import read_cluster_version
 from infra.broker.verifier import BrokenChainError, ChainVerifier, Link, foreign_journal_error
-from infra.runtime.journal_check import JournalMismatchError, checked_mark, journal_end
+from infra.runtime.journal_check import JournalMismatchError, checked_mark, is_anchored, journal_end
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
 
@@ -87,6 +87,13 @@ class WalletHistory(History):
         """Return the version that the wallet has turned on. It needs the writers' password."""
         return await read_cluster_version(self._broker)
 
+    async def journal_names(self) -> dict[int, str]:
+        """Return each partition's `Extent.archived_as`."""
+        return {
+            partition: (await self._broker.extent(journal_stream(partition))).archived_as
+            for partition in all_partitions(self.partition_count)
+        }
+
     async def first_slots(self) -> SlotMap:
         """See History. The first fork's number is the original number of partitions."""
         for partition in range(1, self.partition_count):
@@ -117,11 +124,24 @@ class WalletHistory(History):
             order = consistent_cut(self._broker, journals, may_close=may_close)
             async for frame in own_frames(journals, order, checker, progress, self.last):
                 yield frame
+        for journal in journals:
+            await self._check_anchor(journal)
         self.complete_ms = min(
             each.complete_ms(begun_ms if each.partition in leaderless else 0)
             for each in journals
             if each.partition != COORDINATOR  # it has no balances, and never records the time
         )
+
+    async def _check_anchor(self, journal: "JournalReader") -> None:
+        """Raise DamagedHistoryError if NATS contradicts the archive. See `is_anchored`."""
+        if (last := self.last.get(journal.partition)) is None:
+            return
+        tip = HighWaterMark(last.tip.sequence, last.tip.hash, last.message.sequence)
+        read = tip.stream_sequence if journal.head else journal.position
+        try:
+            await is_anchored(self._broker, journal.partition, tip, read)
+        except BrokenChainError as error:
+            raise _damaged(journal.partition, error) from error
 
     async def _record_the_time(self) -> set[int]:
         """Have each partition journal its present time. Return those that have no leader."""

@@ -44,6 +44,8 @@ _log = logging.getLogger(__name__)
 
 _FLUSH_EVENTS: Final = 150_000
 """Bounds the memtable during a long replay."""
+_PRUNE_BACKOFF_MS: Final = 3_600_000
+"""Without the permission to delete, each attempt reads an ever longer list of manifests."""
 
 Messages = Callable[[int], AsyncGenerator[StoredMessage, None]]
 """Yields a journal's messages after a stream sequence."""
@@ -251,6 +253,11 @@ class SnapshotPublisher:
         self._published: dict[str, Cursor] = {}
         """Journal → where this process last published it."""
         self._account_counts: dict[str, int] = {}
+        self._next_prune_ms = 0
+
+    def is_due(self, cut: Cut) -> bool:
+        """Return whether `publish` has anything to do. The cut need not have its messages."""
+        return any(each.stream_sequence and self._is_due(each) for each in cut.journals.values())
 
     async def publish(self, cut: Cut, *, force: bool = False) -> None:
         """Publish the snapshots that are due at a stored cut, or with `force` all.
@@ -283,10 +290,17 @@ class SnapshotPublisher:
             PartitionStore(folder).discard()
             raise
         _log.info("%s: snapshot at sequence %s published", folder.name, journal.tip.sequence)
+        if cut.taken_ms < self._next_prune_ms:
+            return
         try:
             await in_snapshot_thread(self._snapshots.prune, journal.name, role)
         except OSError as error:
-            _log.warning("Superseded snapshots stay in the backup, and use space: %s", error)
+            self._next_prune_ms = cut.taken_ms + _PRUNE_BACKOFF_MS
+            _log.warning(
+                "Superseded snapshots can't be deleted, so they pile up while the backup continues."
+                " Allow deleting below recent/ (s3:DeleteObject). %s",
+                error,
+            )
 
     async def _build(self, cut: Cut, partition: int, role: Role, folder: Path) -> None:
         journal = cut.journals[partition]

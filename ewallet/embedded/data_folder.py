@@ -5,6 +5,7 @@
 - nats/version: the newest minor version of nats-server that has run on the store
 - nats-server.conf: written at every start, with new passwords
 - history/: files of the writers and readers, by partition; rebuilt from the journals if missing
+- follower/: the files that a continuous backup publishes; fetched or rebuilt if missing
 - high-water-marks/: each journal's high-water mark (its newest durable frame), to detect data loss
 - sql.duckdb, sql.duckdb.parquet/: the tables that `ewallet sql` queries; rebuilt if missing
 - logs/: one file for each child process
@@ -91,7 +92,7 @@ async def lock_folder(folder: DataFolder) -> int:
     descriptor = os.open(folder.lock, os.O_RDWR | os.O_CREAT, PRIVATE_FILE)
     try:
         async with asyncio.timeout(PREDECESSOR_GRACE_S):
-            while not _try_lock(descriptor):  # noqa: ASYNC110 - its holder is another process
+            while not try_lock(descriptor):  # noqa: ASYNC110 - its holder is another process
                 await asyncio.sleep(0.02)
     except TimeoutError:
         holder = os.read(descriptor, 32).decode("ascii", "replace").strip()
@@ -138,12 +139,12 @@ def is_locked(folder: DataFolder) -> bool:
     """Return whether a wallet or a nats-server runs on the folder."""
     try:
         with folder.lock.open("rb") as file:
-            return not _try_lock(file.fileno())
+            return not try_lock(file.fileno())
     except FileNotFoundError:
         return False
 
 
-def _try_lock(descriptor: int) -> bool:
+def try_lock(descriptor: int) -> bool:
     """Take the advisory lock on an open file without waiting. Return whether that worked."""
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

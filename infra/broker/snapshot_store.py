@@ -12,6 +12,7 @@ follower from pruning the files of an upload in progress. All calls block.
 
 import asyncio
 import logging
+import math
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -52,6 +53,8 @@ _DAY_MS: Final = 24 * _HOUR_MS
 _NEWEST_KEPT: Final = 2
 _PERIODS_KEPT: Final = {_HOUR_MS: 24, _DAY_MS: 7}
 """Length of a period → how many of the latest periods keep their first snapshot."""
+_CANDIDATES_MAX: Final = 40
+"""Manifests that are read per journal. There are more only if the follower may not delete."""
 
 _NAME: Final = re.compile("files/[0-9a-f]{64}|manifests/[0-9]{16}-[0-9a-f]{16}")
 _MANIFEST_BYTES_MAX: Final = 1_024 * 1_024
@@ -138,13 +141,13 @@ class SnapshotStore:
         """
         found = []
         ancestors = [(each.journal, each.last_shared) for each in self._ancestors(journal)]
-        for name, inherited in [(journal, None), *ancestors]:
-            limits = [each for each in (until, inherited) if each is not None]
+        for name, inherited in [(journal, math.inf), *ancestors]:
+            limit = min(inherited, math.inf if until is None else until)
             stored = self._stored(name, role)
-            for manifest in self._authentic(stored):
-                is_early = all(manifest.stream_sequence <= limit for limit in limits)
-                if is_early and manifest.release <= RELEASE and _is_complete(manifest, stored):
-                    found.append(manifest)
+            early = [each for each in _manifest_names(stored) if _stream_sequence(each) <= limit]
+            for manifest in self._authentic(early[-_CANDIDATES_MAX:]):
+                if manifest.release <= RELEASE and _is_complete(manifest, stored):
+                    found.append(manifest)  # noqa: PERF401
         return sorted(found, key=lambda each: each.stream_sequence, reverse=True)
 
     def fetch(
@@ -188,14 +191,43 @@ class SnapshotStore:
         if name in self._rejected:
             return False
         try:
-            with self.location.open(name) as source, new_file(path) as target:
-                _copy_verified(name, file, source, target)
+            with new_file(path) as target:
+                for chunk in self._read(name, file):
+                    target.write(chunk)
+                    target.flush()
+                    sync_file(target.fileno())  # per chunk: NATS may be waiting for the same disk
         except FileNotFoundError:
             return False
         except BrokenSealError as error:
             self._reject(name, error)
             return False
         return True
+
+    def scrub(self, manifests: Sequence[Manifest]) -> None:
+        """Read all files of these manifests, and report those that a download would reject."""
+        files = {each.name_of(file): file for each in manifests for file in each.files}
+        for name, file in files.items():
+            try:
+                for _ in self._read(name, file):
+                    pass
+            except FileNotFoundError:  # pruned since the listing
+                continue
+            except BrokenSealError as error:
+                self._reject(name, error)
+
+    def _read(self, name: str, file: StoredFile) -> Iterator[bytes]:
+        """Yield at most the file's size. Then raise BrokenSealError unless that was the file."""
+        digest = sha256()
+        missing_bytes = file.size_bytes
+        with self.location.open(name) as source:
+            while chunk := source.read(min(_CHUNK_BYTES, missing_bytes)):
+                digest.update(chunk)
+                missing_bytes -= len(chunk)
+                yield chunk
+        if missing_bytes:
+            raise BrokenSealError(f"{name} is truncated")
+        if digest.hexdigest() != file.sha256:
+            raise BrokenSealError(f"{name} is forged or damaged, as its SHA-256 shows")
 
     # --- publishing ---
 
@@ -229,7 +261,7 @@ class SnapshotStore:
     def prune(self, journal: str, role: Role) -> None:
         """Thin out a journal's snapshots, and delete whatever the remaining ones don't need."""
         stored = self._stored(journal, role)
-        manifests = list(self._authentic(stored))
+        manifests = list(self._authentic(_manifest_names(stored)))
         complete = [each for each in manifests if _is_complete(each, stored)]
         if not complete:
             return
@@ -258,9 +290,8 @@ class SnapshotStore:
         prefix = _prefix(journal, role)
         return {f"{prefix}/{name}" for name in self.location.names(prefix) if _NAME.fullmatch(name)}
 
-    def _authentic(self, stored: set[str]) -> Iterator[Manifest]:
-        """Yield the manifests among these objects, oldest first."""
-        for name in sorted(each for each in stored if "/manifests/" in each):
+    def _authentic(self, names: Sequence[str]) -> Iterator[Manifest]:
+        for name in names:
             try:
                 with self.location.open(name) as source:
                     content = unseal(self._secret, name, source.read(_MANIFEST_BYTES_MAX))
@@ -287,6 +318,15 @@ def _prefix(journal: str, role: Role) -> str:
     return f"{RECENT}/snapshots/{journal}/{role}"
 
 
+def _manifest_names(stored: set[str]) -> list[str]:
+    """Return the manifests among these objects, oldest first."""
+    return sorted(name for name in stored if name.split("/")[-2] == "manifests")
+
+
+def _stream_sequence(manifest_name: str) -> int:
+    return int(manifest_name.rpartition("/")[2].partition("-")[0])
+
+
 def _is_complete(manifest: Manifest, stored: set[str]) -> bool:
     return stored.issuperset(map(manifest.name_of, manifest.files))
 
@@ -299,20 +339,6 @@ def _retained(manifests: Sequence[Manifest]) -> Iterator[Manifest]:
         for manifest in manifests:
             firsts.setdefault(manifest.tip.at_ms // period_ms, manifest)
         yield from (first for period, first in firsts.items() if period > max(firsts) - count)
-
-
-def _copy_verified(name: str, file: StoredFile, source: BinaryIO, target: BinaryIO) -> None:
-    """Copy at most the file's size. Raise BrokenSealError unless that is the file."""
-    digest = sha256()
-    while chunk := source.read(min(_CHUNK_BYTES, file.size_bytes - target.tell())):
-        digest.update(chunk)
-        target.write(chunk)
-        target.flush()
-        sync_file(target.fileno())  # per chunk, because NATS may be waiting for the same disk
-    if target.tell() < file.size_bytes:
-        raise BrokenSealError(f"{name} is truncated")
-    if digest.hexdigest() != file.sha256:
-        raise BrokenSealError(f"{name} is forged or damaged, as its SHA-256 shows")
 
 
 def _describe(path: Path) -> StoredFile:

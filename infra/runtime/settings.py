@@ -260,7 +260,25 @@ class ServiceSettings(ServerSettings):
 
 
 @dataclass(frozen=True, kw_only=True)
-class JournalSettings(ServiceSettings):
+class FileSettings:
+    """The settings of processes that derive files from the journals."""
+
+    data_dir: Path = setting(
+        "EWALLET_DATA_DIR",
+        "Folder for the history and the high-water marks.",
+        Path,
+        default=Path(".ewallet"),
+    )
+    snapshot_events: int = setting(
+        "EWALLET_SNAPSHOT_EVENTS",
+        "Number of new events after which the next snapshot is written.",
+        number(1, 10**9),
+        default=SNAPSHOT_EVENTS_DEFAULT,
+    )
+
+
+@dataclass(frozen=True, kw_only=True)
+class JournalSettings(FileSettings, ServiceSettings):
     """The settings of writers and readers, which consume journals and store files.
 
     A proxy has no files, and reads the partition count from the wallet's slot map.
@@ -274,18 +292,6 @@ class JournalSettings(ServiceSettings):
         "Partitions that this process serves, such as 0-3 or 0,2,5-7. All if unset.",
         parse_ranges,
         default=None,
-    )
-    data_dir: Path = setting(
-        "EWALLET_DATA_DIR",
-        "Folder for the history and the high-water marks.",
-        Path,
-        default=Path(".ewallet"),
-    )
-    snapshot_events: int = setting(
-        "EWALLET_SNAPSHOT_EVENTS",
-        "Number of new events after which a writer or reader writes its next snapshot.",
-        number(1, 10**9),
-        default=SNAPSHOT_EVENTS_DEFAULT,
     )
 
     def __post_init__(self) -> None:

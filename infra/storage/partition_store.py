@@ -84,6 +84,12 @@ def read_snapshot(folder: Path) -> tuple[Files, Iterator[bytes]]:
     return files, chunks
 
 
+def read_chunks(folder: Path) -> Iterator[bytes]:
+    """Like `read_snapshot`, for the chunks alone."""
+    _, chunks = _open_snapshot(folder / SNAPSHOT)
+    return chunks
+
+
 def snapshot_files(folder: Path) -> list[Path]:
     """Return the files that a snapshot references, and then its own. Raise CorruptFileError."""
     salts, _ = _open_snapshot(folder / SNAPSHOT)

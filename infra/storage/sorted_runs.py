@@ -118,6 +118,12 @@ class Run:
                     yield fingerprint, records[at : at + self.width]
                 at = records.find(fingerprint, at + 1)
 
+    def parts(self) -> Iterator[Records]:
+        """Yield all records, a bounded number at a time. Raise CorruptFileError."""
+        step = _PART_RECORDS // _GRANULE_RECORDS
+        for first in range(0, len(self._fence_keys), step):
+            yield _rows(self._read(first, first + step), self.width)
+
     def between(self, low: int, high: int) -> Records:
         """Return the records with low <= key <= high, in order. Raise CorruptFileError."""
         lowest, highest = np.array([[low], [high]], np.uint64)

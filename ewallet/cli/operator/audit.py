@@ -1,5 +1,6 @@
 """`ewallet verify`, `ewallet checkpoint` and `ewallet replay`: audits of a wallet or a backup."""
 
+import asyncio
 import csv
 import heapq
 import os
@@ -26,9 +27,12 @@ from ewallet.audit.checkpoint import (
 from ewallet.audit.findings import FindingError
 from ewallet.audit.readers import compare_totals, compare_with_readers
 from ewallet.audit.replay import Replay, totals_of
-from ewallet.backup.history import DamagedHistoryError, proven_ms
+from ewallet.audit.snapshots import SnapshotAudit
+from ewallet.backup.cut import WalletHistory
+from ewallet.backup.history import DamagedHistoryError, History, proven_ms
+from ewallet.backup.stored_history import StoredHistory
 from ewallet.cli.escaping import csv_cell, escape_line, json_line
-from ewallet.cli.operator.connection import connected, run_command
+from ewallet.cli.operator.connection import connected, marks_folder, run_command
 from ewallet.cli.operator.history import (
     TIMESTAMP,
     history_options,
@@ -39,8 +43,12 @@ from ewallet.cli.operator.history import (
 )
 from ewallet.cli.operator.report import TOTAL_FIELDS, report_of, report_text, total_rows
 from ewallet.cli.tables import render_documents
-from infra.runtime.process import FatalError
+from infra.broker.archive_locations import location_at
+from infra.broker.snapshot_store import in_snapshot_thread
+from infra.runtime.process import FatalError, raise_open_file_limit
+from infra.runtime.settings import ServerSettings, read_settings
 from infra.runtime.wall_clock import unix_ms
+from infra.storage.partition_store import FILES_MAX
 from proxy.requests.timestamps import format_timestamp
 
 _FINDING: Final = 1
@@ -62,8 +70,9 @@ _BALANCE_FIELDS: Final = ("account_id", "currency", "balance", "held")
 def verify(*, checkpoint_file: Path | None, as_json: bool, **source: Any) -> None:
     """Check the hash chains, and replay every event against the money rules.
 
-    On a running wallet, also compare the result with what its readers serve. The exit status is 0
-    if the history is verified, 1 for a finding, and anything else if it could not be checked.
+    Also compare the result with the stored snapshots and, on a running wallet, with what its
+    readers serve. The exit status is 0 if the history is verified, 1 for a finding, and anything
+    else if it could not be checked.
     """
     with _only_findings_exit_with_1():
         committed = None if checkpoint_file is None else _read_checkpoint(checkpoint_file)
@@ -105,8 +114,9 @@ async def _verify(
 ) -> verifier.Verification:
     try:
         async with opened_history("verify", source) as history:
+            snapshots = await _stored_snapshots(history, source)
             with shown_progress("verifying") as progress:
-                result = await verifier.verify(history, committed, progress)
+                result = await verifier.verify(history, committed, progress, snapshots)
     except DamagedHistoryError as damage:
         return verifier.Verification([verifier.finding_of(damage)])
     if has_readers and not result.findings:
@@ -116,6 +126,31 @@ async def _verify(
             if not result.findings:
                 result.findings, result.totals_not_compared = await compare_totals(broker, result)
     return result
+
+
+async def _stored_snapshots(history: History, source: Mapping[str, Any]) -> SnapshotAudit:
+    """Open the snapshots in the wallet's data folder, and those in its continuous backup."""
+    raise_open_file_limit(FILES_MAX * (history.partition_count + 1))
+    snapshots = SnapshotAudit(await history.first_slots(), history.partition_count)
+    settings = read_settings(ServerSettings, os.environ)
+    location, secret = settings.backup, settings.backup_secret
+    if isinstance(history, StoredHistory):
+        location = location_at(source["backup"])
+        journals = {number: each.name for number, each in history.cut.journals.items()}
+    elif isinstance(history, WalletHistory):
+        journals = await history.journal_names()
+        if data_dir := marks_folder(source):
+            await asyncio.to_thread(snapshots.add_data_folder, data_dir)
+    else:
+        return snapshots
+    if location and secret:
+        await in_snapshot_thread(snapshots.add_backup, location, secret, journals)
+    elif location:
+        click.echo(
+            f"warning: snapshots in {location} are not checked. Set EWALLET_BACKUP_SECRET_FILE.",
+            err=True,
+        )
+    return snapshots
 
 
 # --- checkpoint ---

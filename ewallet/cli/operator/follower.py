@@ -3,9 +3,11 @@
 import asyncio
 import logging
 import os
-from collections.abc import Mapping
-from contextlib import AsyncExitStack
+from collections.abc import Iterator, Mapping
+from contextlib import AsyncExitStack, contextmanager
+from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 import click
@@ -13,23 +15,30 @@ import click
 from ewallet.backup.copier import STORAGE_ERRORS
 from ewallet.backup.follower import Follower
 from ewallet.backup.metrics import FollowerMetrics
+from ewallet.backup.snapshots import SnapshotPublisher
+from ewallet.backup.stored_cuts import read_cut
 from ewallet.cli.operator.connection import environment_of, marks_folder
+from ewallet.embedded.data_folder import PRIVATE_FOLDER, try_lock
 from ewallet.nats.permissions import Role
 from infra.broker.archive_locations import Folder, Location
 from infra.broker.slot_map import ObsoleteReleaseError
+from infra.broker.snapshot_store import SnapshotStore, in_snapshot_thread
 from infra.runtime.connection import connect
-from infra.runtime.ownership import check_owner
+from infra.runtime.ownership import SERVICE_FOLDERS, check_owner
 from infra.runtime.process import (
     FatalError,
     TransientError,
+    raise_open_file_limit,
     run_service,
     run_until,
     signal_ready,
     unless_stopped,
     until_closed,
 )
-from infra.runtime.settings import ServerSettings, read_settings
+from infra.runtime.settings import FileSettings, ServerSettings, read_settings, setting, switch
 from infra.runtime.waits import first_of
+from infra.storage.checked_file import make_folder
+from infra.storage.partition_store import FILES_MAX
 
 _log = logging.getLogger(__name__)
 
@@ -37,8 +46,22 @@ _INTERVAL_S: Final = 1.0
 _RETRY_S: Final = 3.0
 """Each attempt after a failure reads up to a part of every journal again."""
 _LAST_CUT_S_MAX: Final = 5.0
+_SNAPSHOT_RETRY_S: Final = 30.0
 _NICENESS: Final = 5
 """Leaves three quarters of a busy core to the wallet, should it run on the same machine."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class FollowerSettings(FileSettings, ServerSettings):
+    """The settings of `ewallet backup --follow`."""
+
+    publishes_snapshots: bool = setting(
+        "EWALLET_BACKUP_SNAPSHOTS",
+        "0: store no snapshots in the continuous backup. That saves the follower's disk and most of"
+        " its CPU time, but a restore or a lost disk then takes a full replay.",
+        switch,
+        default=True,
+    )
 
 
 def run_follower(options: Mapping[str, Any], metrics_host: str, metrics_port: int | None) -> None:
@@ -55,7 +78,7 @@ async def _serve(
     metrics_port: int | None,
     stop: asyncio.Event,
 ) -> None:
-    settings = read_settings(ServerSettings, environment)
+    settings = read_settings(FollowerSettings, environment)
     location, secret = _checked_target(settings)
     async with AsyncExitStack() as stack:
         broker = await unless_stopped(
@@ -74,6 +97,7 @@ async def _serve(
             asyncio.Event(),
             _store_cuts(follower, metrics, stop),
             _prune(follower, metrics),
+            _publish_snapshots(follower, metrics, settings),
             _limit_last_cut(stop),
             _watch_address(environment, options),
             until_closed(broker),
@@ -139,6 +163,41 @@ async def _prune(follower: Follower, metrics: FollowerMetrics) -> None:
                 " Allow deleting below recent/ (s3:DeleteObject). %s",
                 error,
             )
+
+
+async def _publish_snapshots(
+    follower: Follower, metrics: FollowerMetrics, settings: FollowerSettings
+) -> None:
+    """Publish snapshots behind the cuts. No failure here may stop those."""
+    failures = metrics.failures.labels("snapshot")
+    location, secret = _checked_target(settings)
+    folder = settings.data_dir.expanduser() / "follower"
+    publisher = SnapshotPublisher(SnapshotStore(location, secret), folder, settings.snapshot_events)
+    raise_open_file_limit(FILES_MAX)
+    while True:
+        await asyncio.sleep(_INTERVAL_S)
+        if not (settings.publishes_snapshots and follower.cut and publisher.is_due(follower.cut)):
+            continue
+        try:
+            with _locked(folder):
+                cut = await in_snapshot_thread(read_cut, location, follower.cut.timeline, secret)
+                await publisher.publish(cut)
+        except Exception as error:  # noqa: BLE001  # even a bug in a core
+            failures.inc()
+            is_bug = not isinstance(error, (FatalError, *STORAGE_ERRORS))
+            _log.warning("The backup's snapshots are falling behind: %s", error, exc_info=is_bug)
+            await asyncio.sleep(_SNAPSHOT_RETRY_S)
+
+
+@contextmanager
+def _locked(folder: Path) -> Iterator[None]:
+    """Create the follower's part of a data folder, and keep other followers out of it."""
+    check_owner(folder.parent, (*SERVICE_FOLDERS, folder.name))
+    make_folder(folder, PRIVATE_FOLDER)
+    with (folder / "lock").open("a") as file:
+        if not try_lock(file.fileno()):
+            raise FatalError(f"another follower uses {folder}. Give each its own --data-dir.")
+        yield
 
 
 def _reason(error: Exception) -> str:

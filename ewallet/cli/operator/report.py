@@ -70,6 +70,7 @@ def report_of(result: Verification, *, has_readers: bool) -> Document:
         "checkpoint_extended": bool(committed),
         "since_checkpoint": since if committed else None,
         "readers_compared": has_readers,
+        "snapshots_compared": result.snapshots_compared,
         "totals_not_compared": [*map(partition_name, result.totals_not_compared)],
     }
 
@@ -237,6 +238,8 @@ def _verdict(report: Document) -> Iterator[str]:
         )
     if since and (anonymous := _anonymous(since)):
         yield f"That includes {anonymous} since the checkpoint."
+    if compared := report["snapshots_compared"]:
+        yield f"The replay agrees with {counted(compared, 'stored snapshot')}."
     if skipped := ", ".join(report["totals_not_compared"]):
         yield (
             "The readers that responded serve the same accounts. Their totals could not be compared"

@@ -16,7 +16,7 @@ from contracts.subjects import journal_stream
 from contracts.versions import RELEASE
 from ewallet.backup.snapshots import SnapshotPublisher
 from ewallet.backup.stored_cuts import Cut, JournalCut
-from infra.broker.archive_locations import Folder, Location
+from infra.broker.archive_locations import Folder
 from infra.broker.snapshot_store import Manifest, Role, SnapshotStore
 from infra.storage.partition_store import PartitionStore
 from tests.ewallet.backup.split_world import started
@@ -31,12 +31,12 @@ DUE_EVENTS = 10
 class BackedUpWorld(World):
     """One partition, in which `bank` pays `ann`. `eve` has neither money nor an overdraft."""
 
-    def __init__(self, folder: Path, location: Location | None = None) -> None:
+    def __init__(self, folder: Path) -> None:
         super().__init__(folder / "data")
         self.folder = folder
         self.backup = folder / "backup"
         self.backup.mkdir()
-        self.store = SnapshotStore(location or Folder(self.backup), SECRET)
+        self.store = SnapshotStore(Folder(self.backup), SECRET)
         self.settings = replace(
             self.settings,
             backup=self.store.location,

@@ -13,6 +13,8 @@ from contracts.messages.commands import OpenAccount
 from contracts.messages.events import AccountOpened
 from contracts.messages.frames import CommandFrame
 from contracts.subjects import journal_stream
+from ewallet.backup.cut import WalletHistory
+from ewallet.backup.history import DamagedHistoryError
 from infra.broker.archive import Archive
 from infra.broker.archive_locations import Folder
 from infra.broker.lineage import Parent, store_lineage
@@ -22,6 +24,7 @@ from infra.runtime.process import causes
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import history_folder
 from reader.bootstrap import serve_on
+from tests.ewallet.backup.backup_world import frames_of
 from tests.ewallet.backup.snapshot_world import SECRET, BackedUpWorld, grant_overdraft
 from tests.writer import one_partition
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
@@ -181,6 +184,8 @@ async def test_a_forged_archive_cannot_make_a_replay_skip_the_frames_in_nats(
     with pytest.raises((BrokenChainError, ExceptionGroup)) as raised:
         await serve_on(broker, settings, asyncio.Event(), pytest.fail)
     assert "do not continue the archive" in str(*causes(raised.value))
+    with pytest.raises(DamagedHistoryError, match="do not continue the archive"):
+        await frames_of(WalletHistory(broker, 1, close_timeout_s=None, partitions=[0]))
 
 
 # --- the publisher ---
