@@ -111,13 +111,13 @@ async def _open_partition(
 ) -> Partition:
     """Open a partition's files. If it has no usable ones, try those of the backup."""
     folder = history_folder(settings.data_dir, number, ROLE)
-    open_files = partial(asyncio.to_thread, Partition, number, folder, shared, high_water_mark)
-    partition = await open_files()
+    open_files = partial(Partition, number, folder, shared, high_water_mark)
+    partition = await asyncio.to_thread(open_files)
     if partition.flusher.stored_sequence or settings.backup is None:
         return partition
     fetch = partial(fetch_snapshot, shared.broker, settings, number, "reader", folder)
     await retry_until_success(shared.broker, fetch, f"the journal {journal_stream(number)}")
-    return await open_files()
+    return await asyncio.to_thread(open_files)
 
 
 def _process_name() -> str:

@@ -305,12 +305,12 @@ class SnapshotPublisher:
     async def _build(self, cut: Cut, partition: int, role: Role, folder: Path) -> None:
         journal = cut.journals[partition]
         end = Cursor(journal.tip, journal.stream_sequence)
-        open_core = partial(asyncio.to_thread, _CORES[role], folder, partition, cut.slots)
-        core = await open_core()
+        open_core = partial(_CORES[role], folder, partition, cut.slots)
+        core = await asyncio.to_thread(open_core)
         if not core.cursor.stream_sequence:
             fetch = self._snapshots.fetch
             await in_snapshot_thread(fetch, journal.name, role, folder, end.stream_sequence)
-            core = await open_core()
+            core = await asyncio.to_thread(open_core)
         await _compact(core.files)
         messages = stored_messages(self._snapshots.location, journal)
         await _advance(core, partition, messages, end, self._flush_events)
