@@ -24,13 +24,13 @@ def error(status: int, code: str) -> Reply:
 
 @contextmanager
 def relay(s3: Seaweed, fault: Callable[[str], Reply | None]) -> Iterator[str]:
-    """Yield an endpoint. `fault` gets `list`, `get` or `put`, and returns None to pass it on."""
+    """Yield an endpoint. `fault` gets `list` or the method, and returns None to pass it on."""
 
     class Handler(BaseHTTPRequestHandler):
         def respond(self) -> None:
             body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-            reply = fault("list" if "list-type" in self.path else self.command.lower())
-            reply = reply or self.forward(body)
+            kind = "list" if "list-type" in self.path else self.command.lower()
+            reply = fault("delete" if "?delete" in self.path else kind) or self.forward(body)
             self.send_response(reply.status)
             for name, value in reply.headers:
                 self.send_header(name, value)
@@ -38,7 +38,7 @@ def relay(s3: Seaweed, fault: Callable[[str], Reply | None]) -> Iterator[str]:
             self.end_headers()
             self.wfile.write(reply.body)
 
-        do_GET = do_PUT = respond  # noqa: N815  # named by http.server
+        do_GET = do_PUT = do_POST = do_DELETE = respond  # noqa: N815  # named by http.server
 
         def forward(self, body: bytes) -> Reply:
             address = s3.variables["AWS_ENDPOINT_URL"].removeprefix("http://")

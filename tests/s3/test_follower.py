@@ -1,0 +1,211 @@
+"""A continuous backup in a real bucket survives outages, rivals, crashes and a ban on deleting."""
+
+import asyncio
+import re
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import contextmanager
+from io import BytesIO
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from ewallet.backup.metrics import FAILURES_METRIC, LAG_METRIC
+from ewallet.backup.stored_cuts import choose_timeline, cut_numbers
+from ewallet.embedded.ports import free_loopback_ports
+from infra.broker.archive_locations import Bucket, Folder
+from infra.broker.port import ArchiveUnavailableError
+from infra.runtime.wall_clock import unix_ms
+from infra.storage.s3 import S3Error
+from tests.ewallet.backup.followed_wallet import SECRET, Wallet, backed_up, stored
+from tests.infra.broker.implementations import over_nats
+from tests.s3.relay import error, relay
+from tests.s3.seaweed import WAIT_S_MAX, Seaweed, new_prefix, wait_until
+from tests.system.bank import PROTOCOLS, Bank, open_accounts
+from tests.system.commands import environment, ewallet, run
+from tests.system.embedded_stack import Stack
+
+pytestmark = pytest.mark.external
+
+
+@pytest.fixture
+async def wallet(tmp_path: Path) -> AsyncIterator[Wallet]:
+    async with over_nats(tmp_path / "nats") as connect:
+        yield await Wallet.on(await connect())
+
+
+@pytest.fixture
+def bucket() -> Bucket:
+    return Bucket(new_prefix())
+
+
+@pytest.fixture
+def stack(tmp_path: Path) -> Iterator[Stack]:
+    stack = Stack(tmp_path / "wallet")
+    yield stack
+    stack.end()
+
+
+def test_a_folder_and_a_bucket_treat_objects_alike(bucket: Bucket, tmp_path: Path) -> None:
+    for location in (bucket, Folder(tmp_path)):
+        assert location.names("recent") == location.folders("recent") == []
+        location.create("recent/a/1", b"one")
+        location.upload("recent/a/2", BytesIO(b"two"))
+        location.create("recent/b/c/3", b"three")
+        with pytest.raises(FileExistsError):
+            location.create("recent/a/1", b"other")
+        with pytest.raises(FileExistsError):
+            location.upload("recent/a/2", BytesIO(b"other"))
+        assert location.get("recent/a/2") == b"two"
+        with location.open("recent/a/1") as file:
+            assert file.read() == b"one"
+        assert location.names("recent") == ["a/1", "a/2", "b/c/3"]
+        assert location.names("recent/a", after="1") == ["2"]
+        assert sorted(location.folders("recent")) == ["a", "b"]
+        for _ in range(2):
+            location.delete("recent/a/1")
+        with pytest.raises(FileNotFoundError):
+            location.get("recent/a/1")
+
+
+async def test_two_followers_share_a_bucket(wallet: Wallet, bucket: Bucket) -> None:
+    async with wallet.follower(bucket) as one, wallet.follower(Bucket(bucket.prefix)) as other:
+        for _ in range(10):
+            await wallet.grow()
+            assert any(await asyncio.gather(one.advance(), other.advance()))
+            await asyncio.gather(one.prune(), other.prune())
+            assert await backed_up(Bucket(bucket.prefix)) == wallet.count
+    assert 1 not in cut_numbers(bucket, choose_timeline(bucket, None))
+
+
+@pytest.mark.parametrize("denied", ["list", "get", "put"])
+async def test_rejected_requests_only_delay_the_backup(
+    s3: Seaweed, set_aws: Callable[..., None], wallet: Wallet, bucket: Bucket, denied: str
+) -> None:
+    async with wallet.follower(bucket) as follower:
+        await wallet.grow()
+        await follower.advance()
+        await wallet.grow(50)
+        with relay(s3, {denied: error(403, "AccessDenied")}.get) as endpoint:
+            set_aws(AWS_ENDPOINT_URL=endpoint)
+            with pytest.raises((S3Error, ArchiveUnavailableError), match="AccessDenied"):
+                await follower.advance()
+        set_aws()
+        assert await backed_up(bucket) == 10
+        await follower.advance()
+    assert await backed_up(bucket) == 60
+
+
+class Process:
+    """`ewallet backup --follow` for an embedded wallet."""
+
+    def __init__(self, stack: Stack, bucket: Bucket, folder: Path) -> None:
+        (folder / "secret").write_text(SECRET)
+        self.secret = {"EWALLET_BACKUP_SECRET_FILE": str(folder / "secret")}
+        (port,) = free_loopback_ports(1)
+        self.url = f"http://127.0.0.1:{port}"
+        self.words = [
+            "backup",
+            "--follow",
+            bucket,
+            "--data-dir",
+            stack.data,
+            "--metrics-port",
+            port,
+        ]
+        self._bucket = bucket
+        self._log = folder / "log"
+
+    @contextmanager
+    def running(self, **variables: str) -> Iterator[subprocess.Popen[bytes]]:
+        """Run it, and end it with SIGKILL."""
+        command = [sys.executable, "-m", "ewallet", *map(str, self.words)]
+        env = environment(**self.secret, **variables)
+        with (
+            self._log.open("wb") as log,
+            subprocess.Popen(command, env=env, stdout=log, stderr=log) as process,
+        ):
+            try:
+                yield process
+            finally:
+                process.kill()
+        assert "Traceback" not in self._log.read_text(), self._log.read_text()
+
+    async def until(self, is_done: Callable[[], object]) -> None:
+        await asyncio.to_thread(wait_until, is_done, self._log.read_text)
+
+    async def logged(self, text: str) -> None:
+        await self.until(lambda: text in self._log.read_text())
+
+    async def caught_up(self) -> None:
+        await self.logged("is up to date")
+        now_ms = unix_ms()
+        await self.until(lambda: stored(self._bucket).cut.taken_ms > now_ms)
+
+    async def metric(self, name: str) -> float:
+        async with aiohttp.request("GET", f"{self.url}/metrics") as response:
+            return float(re.findall(f"\n{name} (.*)", await response.text())[0])
+
+    async def health(self) -> int:
+        async with aiohttp.request("GET", f"{self.url}/health") as response:
+            return response.status
+
+
+@pytest.fixture
+async def bank(stack: Stack) -> AsyncIterator[Bank]:
+    """A client that pays until the test ends."""
+    stack.configure(EWALLET_PARTITIONS="2", EWALLET_COORDINATION_CHOICES=",".join(PROTOCOLS))
+    await open_accounts(stack.start().url)
+    bank = Bank(stack.url, PROTOCOLS)
+    async with aiohttp.ClientSession() as session:
+        client = asyncio.create_task(bank.run_client(session, 0))
+        yield bank
+        client.cancel()
+        await asyncio.gather(client, return_exceptions=True)
+
+
+async def test_a_busy_wallet_is_backed_up_through_crashes_and_outages(
+    s3: Seaweed, stack: Stack, bank: Bank, bucket: Bucket, tmp_path: Path
+) -> None:
+    follower = Process(stack, bucket, tmp_path)
+    assert "EWALLET_BACKUP_SECRET_FILE must" in run(*follower.words).stderr
+    faults = {"delete": error(403, "AccessDenied"), "put": error(403, "AccessDenied")}
+    with relay(s3, faults.get) as endpoint:
+        with follower.running(AWS_ENDPOINT_URL=endpoint):
+            await follower.logged("is falling behind")
+            assert await follower.health() == 503
+            del faults["put"]
+            await follower.caught_up()
+        with follower.running():
+            await follower.caught_up()
+        with follower.running(AWS_ENDPOINT_URL=endpoint):
+            await follower.logged("cuts can't be deleted")
+            assert await follower.metric(FAILURES_METRIC + '{operation="delete"}') >= 1
+            await follower.caught_up()
+
+    checkpoint = tmp_path / "checkpoint"
+    with follower.running() as process:
+        await follower.until(lambda: 1 not in cut_numbers(bucket, choose_timeline(bucket, None)))
+        with s3.paused():
+            await bank.reach(len(bank.reported) + 10)  # no payment waits for the bucket
+            paused_ms = unix_ms()
+            await bank.reach(len(bank.reported) + 50)
+            outage_s = (unix_ms() - paused_ms) / 1_000
+            assert await follower.metric(LAG_METRIC) >= outage_s
+        stack.kill("nats-server")
+        await bank.reach(len(bank.reported) + 10)
+        await follower.caught_up()
+        assert await follower.health() == 200
+        checkpoint.write_text(ewallet("checkpoint", "--data-dir", stack.data))
+        process.terminate()
+        assert process.wait(WAIT_S_MAX) == 0
+    stack.kill_everything()
+
+    read_only = follower.secret | {"AWS_ACCESS_KEY_ID": "reader"}
+    ewallet("verify", "--backup", bucket, "--checkpoint", checkpoint, **read_only)
+    ewallet("export", tmp_path / "export", "--backup", f"{bucket}/", **read_only)
+    assert "is not authenticated" in run("replay", "--backup", bucket).stderr
+    (tmp_path / "secret").write_text(SECRET.upper())
+    assert "another secret" in run("verify", "--backup", bucket, **read_only).stdout
