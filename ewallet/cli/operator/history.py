@@ -4,7 +4,7 @@ import os
 import sys
 import time
 from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -101,7 +101,12 @@ def is_location(backup: Path | S3Path) -> bool:
     """Return whether an address names a continuous backup, not a file. Raise S3Error."""
     if isinstance(backup, Path):
         return backup.is_dir()
-    return backup.is_prefix or (not backup.exists() and bool(backup.folders()))
+    if backup.is_prefix:
+        return True
+    with suppress(FileNotFoundError), backup.opener()() as file:
+        if file.seek(0, os.SEEK_END):  # some stores show a prefix as an empty object
+            return False
+    return bool(backup.folders())
 
 
 def _stored_history(location: Location, timeline: str | None) -> StoredHistory:
