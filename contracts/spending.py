@@ -3,9 +3,9 @@
     counted    a debit, when it passes its check: as it is posted, reserved, held or voted on
     returned   if the payment fails, or as far as a hold is released
 
-An amount returns only to the window that it was counted in. Refunds and forced debits are not
-counted, and a transaction counts each payer's net debit. Windows follow the events' time, so
-writers and readers derive the same sums from a journal.
+An amount returns only to the window that it was counted in. A hold that was raised may have parts
+in several windows, and releases the newest first. `contracts.exemptions` says how much a payment
+spends. Windows follow the events' time, so writers and readers derive the same sums from a journal.
 """
 
 from collections.abc import Container, Iterator
@@ -17,12 +17,14 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from contracts.coordination import Step
-from contracts.messages.commands import Force, Period, Refund, SpendingLimit, net_debit_minor
+from contracts.exemptions import spending_minor
+from contracts.messages.commands import Period, SpendingLimit, net_debit_minor
 from contracts.messages.events import (
     Capture,
     Event,
     HoldExpired,
     HoldPlaced,
+    HoldReplaced,
     HoldVoided,
     SharePosted,
     ShareReleased,
@@ -38,7 +40,6 @@ from contracts.messages.events import (
 
 _UNITS: Final = {Period.DAY: "datetime64[D]", Period.MONTH: "datetime64[M]"}
 _FIRST_DEBITS: Final = frozenset({Step.DEBIT, Step.TRY_DEBIT, Step.PREPARE_DEBIT})
-_UNCOUNTED: Final = (Refund, Force)
 _CHUNK_ITEMS: Final = 1_024
 
 _RequestKey = tuple[str, str]
@@ -80,6 +81,7 @@ class Spending:
         self._payments: dict[_RequestKey, _Counted] = {}
         """Unfinished payments, except those in outboxes, whose events give their sequence."""
         self._holds: dict[_RequestKey, _Counted] = {}
+        """Each hold's newest part. The older ones belong to windows that have ended."""
         self.is_active = False
         """Whether any account has had a limit. Until then `apply` need not be called."""
 
@@ -124,39 +126,65 @@ class Spending:
                 self._begin(self._payments, key, event.amount_minor, sequence, at_ms)
             case TransferFinished():
                 key = event.from_account_id, event.transaction_id
-                self._end(self._payments, key, 0 if event.reason else None)
+                self._end(self._payments, key, is_undone=event.reason is not None)
+            case HoldReplaced():
+                self._replace_hold(event, sequence, at_ms)
             case HoldPlaced():
                 if event.replaced is not None:
-                    self._end(self._holds, (event.account_id, event.replaced.hold_id), 0)
+                    key = event.account_id, event.replaced.hold_id
+                    self._end(self._holds, key, is_undone=True)
                 key = event.account_id, event.hold_id
                 self._begin(self._holds, key, event.amount_minor, sequence, at_ms)
             case HoldVoided() | HoldExpired():
-                self._end(self._holds, (event.account_id, event.hold_id), 0)
+                self._end(self._holds, (event.account_id, event.hold_id), is_undone=True)
             case _:
                 self._apply_transaction(event, sequence, at_ms)
 
     def _apply_transaction(self, event: Event, sequence: int, at_ms: int) -> None:
         match event:
-            case TransactionCompleted() if not isinstance(event.terms, _UNCOUNTED):
-                self._capture(event.from_account_id, event.capture)
-                for payer_id in dict.fromkeys(each.from_account_id for each in event.transfers):
-                    if event.capture is None or payer_id != event.from_account_id:
-                        net_minor = net_debit_minor(event.transfers, payer_id)
-                        self.count(payer_id, net_minor, sequence, at_ms)
-            case TransactionBegun() | ShareReserved() if not isinstance(event.terms, _UNCOUNTED):
+            case TransactionCompleted():
+                self._complete(event, sequence, at_ms)
+            case TransactionBegun() | ShareReserved():
                 for each in event.reservations:
-                    key = each.account_id, event.transaction_id
-                    self._begin(self._payments, key, each.held_minor, sequence, at_ms)
+                    payer_id = each.account_id
+                    spent = spending_minor(event.terms, event.transfers, payer_id, each.held_minor)
+                    key = payer_id, event.transaction_id
+                    self._begin(self._payments, key, spent, sequence, at_ms)
             case SharePosted() | ShareReleased():
-                is_posted = isinstance(event, SharePosted)
                 for each in event.reservations:
                     if each.held_minor:  # a payee may use the same id for a payment of its own
                         key = each.account_id, event.transaction_id
-                        self._end(self._payments, key, None if is_posted else 0)
+                        self._end(self._payments, key, is_undone=type(event) is ShareReleased)
                 if isinstance(event, SharePosted):
                     self._capture(event.from_account_id, event.capture)
             case _:
                 pass
+
+    def _complete(self, event: TransactionCompleted, sequence: int, at_ms: int) -> None:
+        self._capture(event.from_account_id, event.capture)
+        for payer_id in dict.fromkeys(each.from_account_id for each in event.transfers):
+            if event.capture is None or payer_id != event.from_account_id:
+                net_minor = net_debit_minor(event.transfers, payer_id)
+                spent_minor = spending_minor(event.terms, event.transfers, payer_id, net_minor)
+                self.count(payer_id, spent_minor, sequence, at_ms)
+
+    def _replace_hold(self, event: HoldReplaced, sequence: int, at_ms: int) -> None:
+        assert event.replaced is not None, "a replacement names the old hold"
+        account_id = event.account_id
+        key = account_id, event.hold_id
+        if old := self._holds.pop((account_id, event.replaced.hold_id), None):
+            self._holds[key] = old
+        increase_minor = event.amount_minor - event.replaced.amount_minor
+        if increase_minor <= 0:
+            self._lower_hold(key, -increase_minor)
+        elif self.count(account_id, increase_minor, sequence, at_ms):
+            self._holds[key] = _Counted(self.counted_minor(*key, at_ms) + increase_minor, sequence)
+
+    def _lower_hold(self, key: _RequestKey, released_minor: int) -> None:
+        if part := self._holds.get(key):
+            returned_minor = min(released_minor, part.amount_minor)
+            self._return(key[0], returned_minor, part.sequence)
+            self._holds[key] = _Counted(part.amount_minor - returned_minor, part.sequence)
 
     def count(self, account_id: str, amount_minor: int, sequence: int, at_ms: int) -> bool:
         """Count a debit, in a new window if its time has come. Return False if it has no limit."""
@@ -180,16 +208,17 @@ class Spending:
             pending[key] = _Counted(amount_minor, sequence)
 
     def _end(
-        self, pending: dict[_RequestKey, _Counted], key: _RequestKey, paid_minor: int | None
+        self, pending: dict[_RequestKey, _Counted], key: _RequestKey, *, is_undone: bool
     ) -> None:
-        """End a debit of which only `paid_minor` was paid; None if all of it was."""
         counted = pending.pop(key, None)
-        if counted is not None and paid_minor is not None:
-            self._return(key[0], counted.amount_minor - paid_minor, counted.sequence)
+        if counted is not None and is_undone:
+            self._return(key[0], counted.amount_minor, counted.sequence)
 
     def _capture(self, account_id: str, capture: Capture | None) -> None:
         if capture is not None:
-            self._end(self._holds, (account_id, capture.hold_id), capture.captured_minor)
+            key = account_id, capture.hold_id
+            self._lower_hold(key, max(capture.held_minor - capture.captured_minor, 0))
+            self._end(self._holds, key, is_undone=False)
 
     def _return(self, account_id: str, amount_minor: int, debit_sequence: int) -> None:
         window = self.windows.get(account_id)

@@ -366,7 +366,8 @@ SPENDING_LIMIT_EXCEEDED: Final = ProblemKind(
 MAX_BALANCE_EXCEEDED: Final = ProblemKind(
     "max_balance_exceeded",
     422,
-    "The amount did not fit within the payee's maximum balance, so no money moved." + _ID_IS_USED,
+    "The amount did not fit within the payee's maximum balance, so no money moved. The payee's"
+    " unfinished payments, incoming and outgoing, count towards that maximum." + _ID_IS_USED,
 )
 BALANCE_LIMIT_EXCEEDED: Final = ProblemKind(
     "balance_limit_exceeded",

@@ -61,6 +61,13 @@ UP_TO_FUNDS: Final = "up-to transfer reduced to the funds"
 UP_TO_LIMIT: Final = "up-to transfer reduced to the allowance"
 UP_TO_RETRIED: Final = "reduced up-to transfer retried"
 HOLD_REPLACED: Final = "hold placed with the funds of the one that it replaces"
+FORCED_REFUND: Final = "refund forced below the overdraft limit"
+FORCED_CAPTURE: Final = "capture forced beyond its hold"
+REFUND_COUNTED: Final = "refund counted against a spending limit"
+REFUND_EXEMPT: Final = "refund exempt from a spending limit"
+ROOM_KEPT: Final = "credit rejected to keep room for a return"
+FORMAT_RAISED: Final = "journal format raised within an epoch"
+RETRIED_ACROSS_VERSIONS: Final = "refund retried under another cluster version"
 
 SPLIT: Final = "split"
 SPLIT_TWICE: Final = "split twice"
@@ -170,6 +177,13 @@ REQUIRED: Final = (
     UP_TO_LIMIT,
     UP_TO_RETRIED,
     HOLD_REPLACED,
+    FORCED_REFUND,
+    FORCED_CAPTURE,
+    REFUND_COUNTED,
+    REFUND_EXEMPT,
+    ROOM_KEPT,
+    FORMAT_RAISED,
+    RETRIED_ACROSS_VERSIONS,
     SPLIT,
     SPLIT_TWICE,
     SPLIT_REJECTED,

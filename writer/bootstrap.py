@@ -132,6 +132,7 @@ async def serve(stop: asyncio.Event) -> None:
                 name=settings.name,
                 needs_callers=settings.has_authentication,
                 owner_limits=OwnerLimits(settings.owner_accounts_max, settings.owner_holds_max),
+                cluster_version=cluster_version,
             )
             await serve_status(broker, writers)
             works = (
@@ -191,6 +192,7 @@ def make_writers(
     clock: Clock | None = None,
     outbox_capacity: int = OUTBOX_TRANSFERS_MAX,
     owner_limits: OwnerLimits = NO_OWNER_LIMITS,
+    cluster_version: ClusterVersion | None = None,
 ) -> Writers:
     """Create a writer for each partition in `led`. Closing `stack` closes their files."""
     shared = Shared(
@@ -204,6 +206,7 @@ def make_writers(
         needs_callers,
         outbox_capacity,
         owner_limits,
+        cluster_version or ClusterVersion(),
     )
     election = Election(broker, writer_id, sorted(led), SkewMonitor(shared.clock.read))
     restore_lock = asyncio.Lock()

@@ -211,7 +211,11 @@ _PerTransfer = Annotated[tuple[Limit, ...], Meta(max_length=TRANSACTION_TRANSFER
 
 
 class Refund(StrictStruct, frozen=True, tag=1):
-    """The terms of a transaction that returns money of an earlier payment, the original."""
+    """The terms of a transaction that returns money of an earlier payment, the original.
+
+    A refund with this tag spends nothing. From cluster version 1.2 on, proxies send a
+    `CountedRefund` instead.
+    """
 
     from_account_id: Id
     """The original's first payer."""
@@ -226,9 +230,30 @@ class Refund(StrictStruct, frozen=True, tag=1):
     that reserve or post debits.
     """
 
+    def uncited(self) -> "Refund":
+        """Return what the client requested, which is the same under every cluster version."""
+        kind = ForcedRefund if isinstance(self, ForcedRefund) else Refund
+        return kind(self.from_account_id, self.transaction_id, ())
+
+
+class CountedRefund(Refund, frozen=True, tag=4):
+    """The terms of a refund that counts against spending limits, beyond its exempt parts."""
+
+    exempt_minor: _PerTransfer = ()
+    """For each transfer, its `paid_minor` less all that its payer paid in the original, and at
+    least 0. Refunds between its two accounts use that up.
+    """
+
+
+class ForcedRefund(Refund, frozen=True, tag=5):
+    """The terms of a single transfer that is both a refund and a forced debit."""
+
 
 class Force(StrictStruct, frozen=True, tag=2):
-    """The terms of a single transfer that passes its payer's funds check, freeze and limit."""
+    """The terms of a single transfer that passes its payer's funds check, freeze and limit.
+
+    Since format 10 it may capture a hold, and exceed it.
+    """
 
 
 class UpTo(StrictStruct, frozen=True, tag=3):
@@ -241,8 +266,13 @@ class UpTo(StrictStruct, frozen=True, tag=3):
     requested_minor: Amount
 
 
-Terms = Refund | Force | UpTo
-"""What makes a transaction special. Terms exclude each other, and the capture of a hold."""
+Terms = Refund | CountedRefund | ForcedRefund | Force | UpTo
+"""What makes a transaction special: see `contracts.exemptions`. Only `Force` allows a hold."""
+
+
+def is_forced(terms: Terms | None) -> bool:
+    """Return whether the client set `force`."""
+    return isinstance(terms, Force | ForcedRefund)
 
 
 class OfTransaction(StrictStruct, frozen=True):
@@ -262,7 +292,7 @@ class Transaction(OfTransaction, frozen=True, tag=10):
 
     The transaction id is consumed for every payer that the caller may debit, in the namespace of
     transfers. A retry is a duplicate if it has the same transfers in the same order, and the same
-    hold or terms. `contracts.messages.events` describes the protocol.
+    hold and terms. `contracts.messages.events` describes the protocol.
     """
 
     hold_id: OptionalId = ""
@@ -294,6 +324,13 @@ class PlaceHold(_OfAccount, frozen=True, tag=11):
     """An open hold of the account that is voided in the same step; empty for none."""
 
 
+class ReplaceHold(PlaceHold, frozen=True, tag=13):
+    """Replace a hold, and spend only the increase. Proxies send it from cluster version 1.2 on.
+
+    It is a duplicate of a `PlaceHold` with the same fields, and vice versa.
+    """
+
+
 class VoidHold(_OfAccount, frozen=True, tag=12):
     """Release an open hold. It waits while a capture of the hold is undecided."""
 
@@ -303,7 +340,14 @@ class VoidHold(_OfAccount, frozen=True, tag=12):
 
 
 ClientCommand = (
-    DefineAsset | OpenAccount | Transfer | ChangeAccount | Transaction | PlaceHold | VoidHold
+    DefineAsset
+    | OpenAccount
+    | Transfer
+    | ChangeAccount
+    | Transaction
+    | PlaceHold
+    | ReplaceHold
+    | VoidHold
 )
 """Commands that clients can issue."""
 
@@ -315,7 +359,7 @@ def weight_of(command: Command) -> int:
 
     Writers drop a frame that weighs more than COMMAND_FRAME_COMMANDS_MAX.
     """
-    if type(command) is Transfer or type(command) is PlaceHold:
+    if type(command) is Transfer or isinstance(command, PlaceHold):
         return 2 if command.memo and is_long(command.memo) else 1
     if type(command) is Transaction:
         return 1 + len(command.transfers) + is_long(command.transfers[0].memo)

@@ -44,8 +44,11 @@ from contracts.messages.commands import (
 from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
 
-JOURNAL_FORMAT: Final = 9
+JOURNAL_FORMAT: Final = 10
 """The format that writers produce. Increase it with each new recording in `tests/journals`."""
+
+PREVIOUS_JOURNAL_FORMAT: Final = 9
+"""The format that they produce until the upgrade to this release is finalized."""
 
 
 class _OfKey(StrictStruct, frozen=True):
@@ -74,7 +77,17 @@ class EpochOpened(StrictStruct, frozen=True, tag=0):
     and every later epoch carries it forward.
     """
     journal_format: int = 0
-    """The format of the epoch's frames: JOURNAL_FORMAT. Formats 1 to 7 did not record it."""
+    """The format of the epoch's frames. Formats 1 to 7 did not record it."""
+
+
+class FormatRaised(StrictStruct, frozen=True, tag=71):
+    """The leader learned that an upgrade was finalized. The event has a frame of its own.
+
+    It changes no state. A writer or reader of the previous release stops here.
+    """
+
+    journal_format: int
+    """The format of the epoch's further frames."""
 
 
 class PartitionSplit(StrictStruct, frozen=True, tag=70):
@@ -363,7 +376,7 @@ class Reservation(StrictStruct, frozen=True):
     account_id: str
     currency: str
     held_minor: int
-    """Its net debit. 0 if it has none, or if a captured hold covers it."""
+    """Its net debit, less what a captured hold covers."""
     incoming_minor: int
     """The sum of its credits, not their net: they post before its debits."""
     passing_minor: int = 0
@@ -377,7 +390,7 @@ class Capture(StrictStruct, frozen=True):
     held_minor: int
     """The hold's amount, all of which stops being held."""
     captured_minor: int
-    """The first payer's net debit, from 0 to `held_minor`."""
+    """The first payer's net debit. Only a forced one may exceed `held_minor`."""
 
 
 class TransactionCompleted(OfTransaction, frozen=True, tag=30):
@@ -497,6 +510,13 @@ class HoldPlaced(_OfHold, frozen=True, tag=40):
     replaced: Replaced | None = None
 
 
+class HoldReplaced(HoldPlaced, frozen=True, tag=46):
+    """A hold took over from the one in `replaced`, and only an increase was counted as spent.
+
+    A `HoldPlaced` that replaces a hold releases all of the old one, and counts all of the new one.
+    """
+
+
 class HoldRejected(_OfHold, frozen=True, tag=41):
     """A hold was not placed. Its id is consumed, unless the reason is in HOLD_ID_NOT_CONSUMED."""
 
@@ -550,11 +570,18 @@ TransactionEvent = (
 )
 
 HoldEvent = (
-    HoldPlaced | HoldRejected | HoldDeduplicated | HoldVoided | HoldVoidRejected | HoldExpired
+    HoldPlaced
+    | HoldReplaced
+    | HoldRejected
+    | HoldDeduplicated
+    | HoldVoided
+    | HoldVoidRejected
+    | HoldExpired
 )
 
 Event = (
     EpochOpened
+    | FormatRaised
     | PartitionSplit
     | AccountOpened
     | AccountOpenDeduplicated

@@ -11,6 +11,7 @@ from contracts.messages.events import (
     AssetDefined,
     HoldExpired,
     HoldPlaced,
+    HoldReplaced,
     HoldVoided,
     TransactionBegun,
     TransactionCompleted,
@@ -37,6 +38,7 @@ PublicEvent = (
     | TransactionCompleted
     | TransactionRejected
     | HoldPlaced
+    | HoldReplaced
     | HoldVoided
     | HoldExpired
 )

@@ -472,7 +472,7 @@ class TransferResponse(Struct, frozen=True, array_like=True, tag=4):
     @property
     def is_refund(self) -> bool:
         """Whether it names an original."""
-        return self.transaction is not None and type(self.transaction.terms) is Refund
+        return self.transaction is not None and isinstance(self.transaction.terms, Refund)
 
     @property
     def is_refundable(self) -> bool:

@@ -41,6 +41,7 @@ from contracts.postings import (
 )
 from contracts.slot_map import SlotMap
 from ewallet.audit.findings import ViolationError
+from ewallet.audit.privileges import Excess
 
 _ID: Final = np.dtype(f"S{ID_LENGTH_MAX}")
 
@@ -102,6 +103,18 @@ class Books:
                 AccountStatus(self.statuses[number]),
                 self.limits.get(number, NO_LIMITS),
             )
+
+    def above_max_balance(self) -> Iterator[Excess]:
+        """Yield the accounts whose posted balance exceeds their maximum."""
+        for account_id, number in self.numbers.items():
+            max_minor = self.limits.get(number, NO_LIMITS).max_balance_minor
+            if max_minor is not None and self.posted_minor[number] > max_minor:
+                excess_minor = self.posted_minor[number] - max_minor
+                yield Excess(excess_minor, account_id, self.currency(number), max_minor)
+
+    def currency(self, number: int) -> str:
+        """Return the currency of an account."""
+        return [*self.currencies][self.currency_numbers[number]]
 
     def sums(self) -> Iterator[tuple[str, int, int]]:
         """Yield each currency with the sums of its positive and of its negative balances."""

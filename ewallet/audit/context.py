@@ -22,9 +22,14 @@ class Context(Struct, gc=False):
     """The earliest time in its frame. Only early writers put several times into one."""
     frame_ms: int
     """The latest, which dates the frame in a cut, and so dates the event as a cause."""
-    has_hybrid_clock: bool
-    """Whether the journal has recorded its format, and so was written with the hybrid clock."""
+    journal_format: int
+    """The highest format that the journal has recorded so far; 0 for none."""
     caller: Caller | None = None
+
+    @property
+    def has_hybrid_clock(self) -> bool:
+        """Whether the journal has recorded its format, and so was written with the hybrid clock."""
+        return self.journal_format > 0
 
     @property
     def partition(self) -> int:

@@ -2,7 +2,14 @@
 
 from typing import NamedTuple
 
-from contracts.messages.events import Capture, HoldExpired, HoldPlaced, HoldRejected, HoldVoided
+from contracts.messages.events import (
+    Capture,
+    HoldExpired,
+    HoldPlaced,
+    HoldRejected,
+    HoldReplaced,
+    HoldVoided,
+)
 from contracts.rejections import HOLD_ID_NOT_CONSUMED, Rejection
 from ewallet.audit.context import Context, check_amount
 from ewallet.audit.findings import ViolationError
@@ -33,6 +40,8 @@ class Holds:
         _consume(at, event)
         if event.replaced is not None:
             self._end(event.account_id, event.replaced.hold_id, event.replaced.amount_minor)
+        elif isinstance(event, HoldReplaced):
+            raise ViolationError("hold", f"{event.hold_id} of {event.account_id} replaces no hold")
         self._open[event.account_id, event.hold_id] = _Hold(event.amount_minor, event.expires_at_ms)
 
     def reject(self, at: Context, event: HoldRejected) -> None:
@@ -56,10 +65,13 @@ class Holds:
         if not 0 < hold.expires_at_ms <= at.at_ms:
             raise ViolationError("hold", f"{event.hold_id} of {event.account_id} expires early")
 
-    def capture(self, account_id: str, capture: Capture, net_debit_minor: int) -> None:
-        """End a hold that must cover its account's net debit in a transaction."""
+    def capture(
+        self, account_id: str, capture: Capture, net_debit_minor: int, *, is_forced: bool
+    ) -> None:
+        """End a hold that must cover its account's net debit unless that is forced."""
         self._end(account_id, capture.hold_id, capture.held_minor)
-        if not net_debit_minor == capture.captured_minor <= capture.held_minor:
+        is_allowed = is_forced or net_debit_minor <= capture.held_minor
+        if capture.captured_minor != net_debit_minor or not is_allowed:
             detail = f"the capture of {capture.hold_id} is not the debit, or exceeds the hold"
             raise ViolationError("hold", detail)
 

@@ -4,26 +4,29 @@ A limit may be set below what an account has or has spent, so exceeding one is n
 only accepting more is. A payment that is in flight when a limit is set does not count against it.
 """
 
-from collections import Counter
-from collections.abc import Iterator
+from collections import Counter, OrderedDict, defaultdict
+from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import Final
 
 import numpy as np
 from msgspec import Struct
 
-from contracts.coordination import CREDIT_STEPS, Coordination, Sides
+from contracts.coordination import CREDIT_STEPS, Coordination, Sides, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.messages import events
-from contracts.messages.commands import NO_LIMITS, Force, Limits, Period, Refund
-from ewallet.audit.batches import Changes
+from contracts.messages.batches import SentRange
+from contracts.messages.commands import NO_LIMITS, Limits, Period, Refund
+from ewallet.audit.batches import Batch, Changes
 from ewallet.audit.books import Books
 from ewallet.audit.branches import FIRST_CREDITS, FIRST_DEBITS, PAYING
 from ewallet.audit.context import Context
 from ewallet.audit.findings import ViolationError
-from ewallet.audit.transactions import Transactions, hold_of
+from ewallet.audit.transactions import Transactions
 
 _DAY_MS: Final = 86_400_000
+_KEEPS_ROOM_FORMAT: Final = 10
+"""The journal format from which a posted debit keeps its room until it is settled."""
 
 
 class _Window(Struct):
@@ -43,6 +46,8 @@ class _Account(Struct):
     window: _Window | None = None
     reserved_minor: int = 0
     """Credits that were accepted, and are neither posted nor released."""
+    unsettled_minor: int = 0
+    """Debits that were posted, and may still be returned."""
 
 
 class _Pending(Struct):
@@ -50,6 +55,11 @@ class _Pending(Struct):
 
     debits: list[tuple[_Window, int]] = []
     credits: list[tuple[_Account, int]] = []
+    unsettled: list[tuple[_Account, int]] = []
+
+
+_Parts = list[tuple[_Window | None, int]]
+"""The amounts by which a hold grew, oldest first, each with the window that counted it."""
 
 
 class AccountLimits:
@@ -61,15 +71,16 @@ class AccountLimits:
         self._accounts: dict[int, _Account] = {}
         """By number."""
         self._payments: dict[IdempotencyKey, _Pending] = {}
-        self._holds: dict[tuple[str, str], _Window] = {}
-        """The window in which each open hold counts."""
+        self._holds: dict[tuple[str, str], _Parts] = {}
+        self._sent = defaultdict[int, OrderedDict[int, tuple[_Account, int]]](OrderedDict)
+        """The unsettled debits in outboxes, by receiver and offset."""
 
     def inherited_by(self, books: Books, transactions: Transactions) -> "AccountLimits":
         """Return the limits of the accounts in some books after a split, with what they spent."""
         part, numbers = AccountLimits(books, transactions), books.numbers
         kept = (each for each in self._accounts.values() if each.account_id in numbers)
         part._accounts = {numbers[each.account_id]: each for each in kept}
-        part._holds = {key: window for key, window in self._holds.items() if key[0] in numbers}
+        part._holds = {key: parts for key, parts in self._holds.items() if key[0] in numbers}
         return part
 
     def change(self, account_id: str, limits: Limits) -> None:
@@ -88,16 +99,11 @@ class AccountLimits:
         match event:
             case events.TransferCompleted():
                 self._debit(at, event.from_account_id, event.amount_minor)
-                self._credit(event.to_account_id, event.amount_minor)
-            case events.TransferSent():
-                self._debit(at, event.from_account_id, event.amount_minor)
+                self._credit(at, event.to_account_id, event.amount_minor)
             case events.CreditApplied():
-                self._credit(event.to_account_id, event.amount_minor)
-            case events.TransferReturned():
-                account = self._find(event.from_account_id)
-                window = account.window if account else None
-                if window and window.first_sequence <= event.debit_sequence:
-                    window.spent_minor -= event.amount_minor
+                self._credit(at, event.to_account_id, event.amount_minor)
+            case events.TransferSent() | events.TransferReturned() | events.OutboxSettled():
+                self._take_outbox(at, event)
             case events.TransferStarted() | events.StepTaken() | events.TransferFinished():
                 self._step(at, event)
             case events.HoldPlaced():
@@ -106,6 +112,30 @@ class AccountLimits:
                 self._release(event.account_id, event.hold_id, event.amount_minor)
             case _:
                 self._take_transaction(at, event)
+
+    def _take_outbox(
+        self,
+        at: Context,
+        event: events.TransferSent | events.TransferReturned | events.OutboxSettled,
+    ) -> None:
+        sent = self._sent[event.receiver]
+        if isinstance(event, events.OutboxSettled):
+            while sent and next(iter(sent)) < event.end_offset:
+                _, (payer, amount_minor) = sent.popitem(last=False)
+                payer.unsettled_minor -= amount_minor
+            return
+        account = self._find(event.from_account_id)
+        if account is None:
+            return
+        if isinstance(event, events.TransferSent):
+            self._debit(at, event.from_account_id, event.amount_minor)
+            self._send(account, event.receiver, event.offset, event.amount_minor)
+        elif account.window and account.window.first_sequence <= event.debit_sequence:
+            account.window.spent_minor -= event.amount_minor  # its settlement follows at once
+
+    def _send(self, account: _Account, receiver: int, offset: int, amount_minor: int) -> None:
+        account.unsettled_minor += amount_minor
+        self._sent[receiver][offset] = account, amount_minor
 
     def _step(
         self,
@@ -120,8 +150,12 @@ class AccountLimits:
                 self._debit(at, event.from_account_id, event.amount_minor, key)
         elif event.step in FIRST_DEBITS:
             self._debit(at, event.from_account_id, event.amount_minor, key)
+            if event.step is Step.DEBIT and (account := self._find(event.from_account_id)):
+                account.unsettled_minor += event.amount_minor
+                pending = self._payments.setdefault(key, _Pending())
+                pending.unsettled.append((account, event.amount_minor))
         elif event.step in FIRST_CREDITS:
-            self._credit(event.to_account_id, event.amount_minor)
+            self._credit(at, event.to_account_id, event.amount_minor)
             if event.step not in PAYING:
                 self._reserve(event.to_account_id, event.amount_minor, key)
         elif event.step in CREDIT_STEPS:
@@ -158,33 +192,45 @@ class AccountLimits:
         for account_id, change_minor in changes.items():
             if change_minor > 0 and sides & Sides.CREDITS:
                 if not isinstance(transaction.terms, Refund):
-                    self._credit(account_id, change_minor)
+                    self._credit(at, account_id, change_minor)
                 if key is not None:
                     self._reserve(account_id, change_minor, key)
-            elif change_minor < 0 and sides & Sides.DEBITS:
-                is_held = hold_of(transaction) and account_id == transaction.from_account_id
-                if not (is_held or isinstance(transaction.terms, Refund | Force)):
-                    self._debit(at, account_id, -change_minor, key)
+            elif change_minor < 0 and sides & Sides.DEBITS and self._find(account_id):
+                exempted_minor = self._transactions.exempted_minor(transaction, account_id)
+                self._debit(at, account_id, max(-change_minor - exempted_minor, 0), key)
 
     def _end(self, key: IdempotencyKey, *, has_failed: bool) -> None:
         if (pending := self._payments.pop(key, None)) is None:
             return
         for account, amount_minor in pending.credits:
             account.reserved_minor -= amount_minor
+        for account, amount_minor in pending.unsettled:
+            account.unsettled_minor -= amount_minor
         for window, amount_minor in pending.debits if has_failed else ():
             window.spent_minor -= amount_minor
 
     # --- holds ---
 
     def _place(self, at: Context, event: events.HoldPlaced) -> None:
-        """Check a hold. It needs only the allowance that the one it replaces does not free."""
-        account, old = self._find(event.account_id), event.replaced
-        old_window = self._holds.pop((event.account_id, old.hold_id), None) if old else None
-        if account is None or (window := _window_at(account, at)) is None:
-            return
-        freed_minor = old.amount_minor if old and old_window is window else 0
-        self._debit(at, event.account_id, event.amount_minor - freed_minor)
-        self._holds[event.account_id, event.hold_id] = window
+        """Check a hold. It needs only the allowance that the one it replaces does not pass on."""
+        account = self._find(event.account_id)
+        window = _window_at(account, at) if account else None
+        parts: _Parts = []
+        increase_minor = event.amount_minor
+        if old := event.replaced:
+            parts = self._holds.pop((event.account_id, old.hold_id), [])
+            if isinstance(event, events.HoldReplaced):
+                increase_minor -= old.amount_minor
+            else:  # as in format 9: what other windows have counted is counted again
+                parts = [part for part in parts if part[0] is window]
+                increase_minor -= sum(amount_minor for _, amount_minor in parts)
+        if increase_minor > 0:
+            self._debit(at, event.account_id, increase_minor)
+            parts.append((window, increase_minor))
+        else:
+            _release_parts(parts, -increase_minor)
+        if window is not None:
+            self._holds[event.account_id, event.hold_id] = parts
 
     def _capture(self, event: events.TransactionCompleted | events.SharePosted) -> None:
         if (capture := event.capture) is not None:
@@ -192,8 +238,7 @@ class AccountLimits:
             self._release(event.from_account_id, capture.hold_id, rest_minor)
 
     def _release(self, account_id: str, hold_id: str, unspent_minor: int) -> None:
-        if window := self._holds.pop((account_id, hold_id), None):
-            window.spent_minor -= unspent_minor
+        _release_parts(self._holds.pop((account_id, hold_id), []), unspent_minor)
 
     # --- the two limits ---
 
@@ -214,9 +259,9 @@ class AccountLimits:
         if key is not None:
             self._payments.setdefault(key, _Pending()).debits.append((window, amount_minor))
 
-    def _credit(self, account_id: str, amount_minor: int) -> None:
+    def _credit(self, at: Context, account_id: str, amount_minor: int) -> None:
         account = self._find(account_id)
-        if account and (excess_minor := self._overfilled_minor(account, amount_minor)):
+        if account and (excess_minor := self._overfilled_minor(account, at, amount_minor)):
             detail = f"{account_id} passes its maximum balance by {excess_minor} minor units"
             raise ViolationError("limit", detail)
 
@@ -225,12 +270,14 @@ class AccountLimits:
             account.reserved_minor += amount_minor
             self._payments.setdefault(key, _Pending()).credits.append((account, amount_minor))
 
-    def _overfilled_minor(self, account: _Account, amount_minor: int) -> int:
+    def _overfilled_minor(self, account: _Account, at: Context, amount_minor: int) -> int:
         """Return by how much a credit would pass the maximum balance; 0 if it wouldn't."""
         max_minor = account.limits.max_balance_minor
         if max_minor is None or amount_minor <= 0:
             return 0
         posted_minor = self._books.posted_minor[self._books.numbers[account.account_id]]
+        if at.journal_format >= _KEEPS_ROOM_FORMAT:
+            posted_minor += account.unsettled_minor
         return max(posted_minor + account.reserved_minor + amount_minor - max_minor, 0)
 
     # --- batches ---
@@ -238,7 +285,7 @@ class AccountLimits:
     def allow(self, at: Context, changes: Changes) -> bool:
         """Return whether a batch's sums are within all limits, whatever its order."""
         return not any(
-            _overspent_minor(account, at, paid) or self._overfilled_minor(account, received)
+            _overspent_minor(account, at, paid) or self._overfilled_minor(account, at, received)
             for account, paid, received in self._limited(changes)
         )
 
@@ -248,11 +295,31 @@ class AccountLimits:
             if window := _window_at(account, at):
                 window.spent_minor += paid_minor
 
+    def send(self, batch: Batch, ranges: Iterable[SentRange]) -> None:
+        """Keep room for the debits that an allowed batch puts into outboxes."""
+        for receiver, first_offset, rows in ranges:
+            payers = batch.numbers[batch.columns.payers[rows]].tolist()
+            debits = zip(payers, batch.columns.amounts_minor[rows].tolist(), strict=True)
+            for offset, (number, amount_minor) in enumerate(debits, first_offset):
+                if account := self._accounts.get(number):
+                    self._send(account, receiver, offset, amount_minor)
+
     def _limited(self, changes: Changes) -> Iterator[tuple[_Account, int, int]]:
         columns = changes.numbers, changes.paid_minor, changes.received_minor
         for number, paid, received in zip(*(each.tolist() for each in columns), strict=True):
             if account := self._accounts.get(number):
                 yield account, paid, received
+
+
+def _release_parts(parts: _Parts, released_minor: int) -> None:
+    """Take an amount off a hold, the newest part first."""
+    while parts and released_minor > 0:
+        window, amount_minor = parts.pop()
+        if window is not None:
+            window.spent_minor -= min(amount_minor, released_minor)
+        if amount_minor > released_minor:
+            parts.append((window, amount_minor - released_minor))
+        released_minor -= amount_minor
 
 
 def _window_at(account: _Account, at: Context) -> _Window | None:

@@ -1,7 +1,7 @@
-"""Overdrafts and privileged callers, which break no rule but which an auditor must review.
+"""Overdrafts, lifted limits and privileged callers: they break no rule, but need a review.
 
 An overdraft creates money, so can a forced debit, and a privileged caller may debit any account.
-Journals record all three, but can't prove that they were authorised. Counts and sums are exact, and
+Journals record all this, but can't prove that it was authorised. Counts and sums are exact, and
 the lists are bounded.
 """
 
@@ -11,7 +11,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 from msgspec import Struct
 
-from contracts.messages.commands import Caller
+from contracts.messages.commands import Caller, Limits
 
 LISTED_MAX: Final = 1_000
 
@@ -45,7 +45,29 @@ class ForcedDebit(NamedTuple):
     caller: Caller | None
 
 
-_T = TypeVar("_T", Grant, ForcedDebit)
+class LiftedLimits(NamedTuple):
+    """A change that loosened an account's maximum balance or spending limit. They sort by time."""
+
+    at_ms: int
+    partition: int
+    sequence: int
+    account_id: str
+    currency: str
+    before: Limits
+    after: Limits
+    caller: Caller | None
+
+
+class Excess(NamedTuple):
+    """An account above its maximum balance, as a refund or a lowered maximum can leave it."""
+
+    excess_minor: int
+    account_id: str
+    currency: str
+    max_balance_minor: int
+
+
+_T = TypeVar("_T", Grant, ForcedDebit, Excess)
 
 
 class Largest(Generic[_T]):
@@ -92,6 +114,15 @@ class Privileges:
         """The requests of all further privileged callers."""
         self.grants = Largest[Grant]()
         self.forced_debits = Largest[ForcedDebit]()
+        self.lifted_count = 0
+        self.lifted: list[LiftedLimits] = []
+        """A heap of the LISTED_MAX newest."""
+
+    def lift(self, lifted: LiftedLimits) -> None:
+        """Record a change that loosened a limit."""
+        self.lifted_count += 1
+        push = heapq.heappush if len(self.lifted) < LISTED_MAX else heapq.heappushpop
+        push(self.lifted, lifted)
 
     def add_requests(self, caller: Caller | None, at_ms: int, debits: int, others: int) -> None:
         """Record accepted requests."""

@@ -21,7 +21,7 @@ from contracts.identifiers import IdempotencyKey
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages import events
 from contracts.messages.batches import COMPLETED, codes_of, columns_of
-from contracts.messages.commands import LinkedTransfer, OfTransaction, Refund
+from contracts.messages.commands import CountedRefund, LinkedTransfer, OfTransaction, Refund
 from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, ReceivedBatch
 from ewallet.audit import batches
 from ewallet.audit.branches import PAYING
@@ -38,7 +38,7 @@ CREATE TABLE totals (
     PRIMARY KEY (original_payer, original_id, payer, payee)
 ) WITHOUT ROWID;
 CREATE TABLE citations (
-    original_payer, original_id, payer, payee, journal, sequence, cited, paid
+    original_payer, original_id, payer, payee, journal, sequence, cited, paid, cited_exempt, exempt
 );
 CREATE INDEX by_pair ON citations (original_payer, original_id, payer, payee);
 """
@@ -66,19 +66,29 @@ class Refunds:
 
     def cite(self, at: Context, transaction: OfTransaction, refund: Refund) -> None:
         """Note what a new refund says of its original. One that cites a 0 can only be rejected."""
-        if len(refund.paid_minor) != len(transaction.transfers):
+        transfers = transaction.transfers
+        exempt = refund.exempt_minor if isinstance(refund, CountedRefund) else (0,) * len(transfers)
+        if not len(refund.paid_minor) == len(exempt) == len(transfers):
             raise ViolationError(_RULE, "a refund does not cite an amount for each transfer")
         if all(refund.paid_minor):
             self.journals.add(at.partition)
             self._database.executemany(
-                "INSERT INTO citations VALUES (?, ?, ?, ?, ?, ?, ?, 0)",
+                "INSERT INTO citations VALUES (?, ?, ?, ?, ?, ?, ?, 0, ?, 0)",
                 [
-                    (*_pair(refund, each), at.partition, at.sequence, cited_minor)
-                    for each, cited_minor in zip(
-                        transaction.transfers, refund.paid_minor, strict=True
-                    )
+                    (*_pair(refund, each), at.partition, at.sequence, *cited)
+                    for each, *cited in zip(transfers, refund.paid_minor, exempt, strict=True)
                 ],
             )
+
+    def exempted_minor(self, transaction: OfTransaction, refund: CountedRefund, payer: str) -> int:
+        """Return how much of a payer's debits the exempt parts cover, right after `reserve`."""
+        exempted_minor = 0
+        later = Counter[_Pair]()
+        for index, pair, amount_minor in reversed([*_legs(transaction, refund, {payer})]):
+            later[pair] += amount_minor
+            used_minor = sum(self._totals(pair)) - later[pair]
+            exempted_minor += min(max(refund.exempt_minor[index] - used_minor, 0), amount_minor)
+        return exempted_minor
 
     def reserve(self, transaction: OfTransaction, refund: Refund, payers: set[str]) -> None:
         """Check the debits of some payers, and count them as in flight."""
@@ -134,19 +144,26 @@ class Refunds:
         journals = partition_count, partition
         payments = _credited(frame) if isinstance(frame, EventFrame) else self._maybe_cited(frame)
         self._database.executemany(
-            f"UPDATE citations SET paid = ? WHERE {_OF_PAIR} AND journal % ? = ? AND sequence > ?",  # noqa: S608
+            f"UPDATE citations SET paid = ?, exempt = ? WHERE {_OF_PAIR}"  # noqa: S608
+            " AND journal % ? = ? AND sequence > ?",
             (
-                (min(paid_minor, AMOUNT_MINOR_MAX), *key, payee, payer, *journals, sequence)
+                (*_citable(sums, payer, payee), *key, payee, payer, *journals, sequence)
                 for sequence, key, sums in payments
-                for (payer, payee), paid_minor in sums.items()
+                for payer, payee in sums
             ),
         )
 
     def unsupported(self) -> Finding | None:
-        """Return a refund that cites more than its original paid, if there is one."""
-        query = "SELECT * FROM citations WHERE paid < cited ORDER BY rowid LIMIT 1"
-        for row in self._database.execute(query):
+        """Return a refund that cites more than its original paid or exempts, if there is one."""
+        query = "SELECT * FROM citations WHERE paid < cited OR exempt < cited_exempt ORDER BY rowid"
+        for *row, cited_exempt, exempt in self._database.execute(query):
             first_payer, original_id, payer, payee, partition, sequence, cited, paid = row
+            if paid >= cited:
+                detail = (
+                    f"a refund says that {payer} may return {cited_exempt} minor units of"
+                    f" {original_id} of {first_payer} to {payee} without spending, not {exempt}"
+                )
+                return Finding(partition, sequence, _RULE, detail)
             fact = f"it paid {paid}" if paid else "no such payment had completed, or it is a refund"
             detail = (
                 f"a refund says that {original_id} of {first_payer} paid {cited} minor units from"
@@ -176,6 +193,13 @@ class Refunds:
         while keys := rows.fetchmany(_CHUNK_KEYS):
             chunks.append(self._keys.fingerprints(*map(texts_of, zip(*keys, strict=True))))
         return np.sort(np.concatenate(chunks))
+
+
+def _citable(sums: dict[tuple[str, str], int], payer: str, payee: str) -> tuple[int, int]:
+    """Return what a payment paid between two accounts, and the exempt part of that."""
+    paid_minor = sums[payer, payee]
+    kept_minor = paid_minor - sum(sums[pair] for pair in sums if pair[0] == payee)
+    return min(paid_minor, AMOUNT_MINOR_MAX), min(max(kept_minor, 0), AMOUNT_MINOR_MAX)
 
 
 def _pair(refund: Refund, transfer: LinkedTransfer) -> _Pair:

@@ -10,7 +10,7 @@ from contracts.assets import ASSET_PARTITION
 from contracts.coordination import Step
 from contracts.messages import events
 from contracts.messages.batches import Numbers, ReceivedRange, SentRange, sent_ranges
-from contracts.messages.commands import NO_LIMITS, AccountStatus, Caller, Force
+from contracts.messages.commands import NO_LIMITS, AccountStatus, Caller, Limits, is_forced
 from contracts.messages.frames import DecidedBatch
 from contracts.money import asset_currency, currency_code
 from contracts.partitions import COORDINATOR
@@ -26,7 +26,7 @@ from ewallet.audit.findings import ViolationError
 from ewallet.audit.holds import Holds
 from ewallet.audit.limits import AccountLimits
 from ewallet.audit.outboxes import Debit, Debits, Outboxes
-from ewallet.audit.privileges import Grant
+from ewallet.audit.privileges import Grant, LiftedLimits
 from ewallet.audit.refunds import Refunds
 from ewallet.audit.transactions import Transactions
 
@@ -37,9 +37,10 @@ COORDINATOR_EVENTS: Final = frozenset(
         events.CoordinationTimedOut,
     }
 )
+_IN_EVERY_JOURNAL: Final = (events.EpochOpened, events.FormatRaised)
 WITHOUT_EFFECT: Final = frozenset(
     {
-        events.EpochOpened,
+        *_IN_EVERY_JOURNAL,
         events.TimestampClosed,
         events.AccountOpenDeduplicated,
         events.AccountOpenRejected,
@@ -54,7 +55,7 @@ WITHOUT_EFFECT: Final = frozenset(
         events.HoldVoidRejected,
     }
 )
-"""The events that change nothing. The coordinator's journal has only the first."""
+"""The events that change nothing."""
 
 _FirstDebit = events.TransferCompleted | events.TransferSent | events.TransferStarted
 _DEBITS: Final = frozenset(
@@ -72,6 +73,7 @@ _OTHER_REQUESTS: Final = frozenset(
         events.AccountChanged,
         events.AssetDefined,
         events.HoldPlaced,
+        events.HoldReplaced,
         events.HoldVoided,
     }
 )
@@ -121,6 +123,7 @@ class Rules:
             events.ShareReleased: transactions.release,
             events.TransactionFinished: transactions.finish,
             events.HoldPlaced: holds.place,
+            events.HoldReplaced: holds.place,
             events.HoldRejected: holds.reject,
             events.HoldVoided: holds.void,
             events.HoldExpired: holds.expire,
@@ -138,7 +141,7 @@ class Rules:
         """Check and book a journal's next event."""
         kind = type(event)
         is_coordinator = at.books.partition == COORDINATOR
-        if kind is events.EpochOpened or (kind in WITHOUT_EFFECT and not is_coordinator):
+        if kind in _IN_EVERY_JOURNAL or (kind in WITHOUT_EFFECT and not is_coordinator):
             return
         if is_coordinator != (kind in COORDINATOR_EVENTS):
             raise ViolationError("encoding", f"{kind.__name__} does not belong in this journal")
@@ -192,7 +195,13 @@ class Rules:
             _check_limit(books, event.account_id, number, event.overdraft_limit_minor)
         kept_minor = books.limit_minor[number] if event.owner == books.owners[number] else 0
         if (granted_minor := event.overdraft_limit_minor - kept_minor) > 0:
-            _grant(at, event, [*books.currencies][books.currency_numbers[number]], granted_minor)
+            _grant(at, event, books.currency(number), granted_minor)
+        before = books.limits.get(number, NO_LIMITS)
+        if _is_lifted(before, event.limits):
+            place = at.at_ms, at.partition, at.sequence
+            account = event.account_id, books.currency(number)
+            for privileges in at.privileges:
+                privileges.lift(LiftedLimits(*place, *account, before, event.limits, at.caller))
 
     def _set_limits(self, at: Context, event: events.AccountOpened | events.AccountChanged) -> None:
         if at.partition not in self._limits:
@@ -289,6 +298,8 @@ class Rules:
             batches.post(books, batch, changes)
             if limits:
                 limits.count(at, changes)
+                if isinstance(part, DecidedBatch):
+                    limits.send(batch, sent_ranges(part.outcomes))
         return is_taken
 
     def _decide(self, at: Context, decided: DecidedBatch, batch: batches.Batch) -> bool:
@@ -340,6 +351,19 @@ def _grant(
         privileges.grants.add(grant, granted_minor)
 
 
+def _is_lifted(before: Limits, after: Limits) -> bool:
+    """Return whether a limit is raised or removed, or restarts at 0 with another period."""
+    if before.max_balance_minor is not None and (
+        after.max_balance_minor is None or after.max_balance_minor > before.max_balance_minor
+    ):
+        return True
+    if before.spending is None:
+        return False
+    if after.spending is None or after.spending.per is not before.spending.per:
+        return True
+    return after.spending.amount_minor > before.spending.amount_minor
+
+
 def _check_postings(books: Books, event: events.Event, postings: Postings) -> None:
     """Check the accounts that an event has posted to."""
     for posting in postings:
@@ -361,7 +385,7 @@ def _may_leave_below_limit(event: events.Event, postings: Postings, account_id: 
     So an account that is below its limit can still pay what it had set aside, or pass money on.
     """
     if isinstance(event, events.TransactionCompleted | events.TransactionBegun) and (
-        isinstance(event.terms, Force) and event.from_account_id == account_id
+        is_forced(event.terms) and event.from_account_id == account_id
     ):
         return True
     own = (each for each in postings if each.account_id == account_id)

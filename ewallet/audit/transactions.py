@@ -13,7 +13,16 @@ from msgspec.structs import replace
 
 from contracts.coordination import Sides
 from contracts.identifiers import IdempotencyKey
-from contracts.messages.commands import Caller, Force, OfTransaction, Refund, Terms, UpTo
+from contracts.messages.commands import (
+    Caller,
+    CountedRefund,
+    Force,
+    OfTransaction,
+    Refund,
+    Terms,
+    UpTo,
+    is_forced,
+)
 from contracts.messages.events import (
     Reservation,
     SharePosted,
@@ -87,10 +96,19 @@ class Transactions:
         """Return the first event of a transaction in flight."""
         return self._transactions[key].begun
 
+    def exempted_minor(self, event: TransactionCompleted | TransactionBegun, payer: str) -> int:
+        """Return how much of a payer's debits, which were just checked, is no spending."""
+        if isinstance(event.terms, CountedRefund):
+            return self._refunds.exempted_minor(event, event.terms, payer)
+        is_held = hold_of(event) and payer == event.from_account_id
+        if is_held or isinstance(event.terms, Refund | Force):
+            return _net_debit_minor(event, payer)
+        return 0
+
     def complete(self, at: Context, event: TransactionCompleted) -> None:
         """Check a transaction within one partition."""
         for payer in dict.fromkeys(each.from_account_id for each in event.transfers):
-            at.check_payer(payer, at.caller, is_forced=isinstance(event.terms, Force))
+            at.check_payer(payer, at.caller, is_forced=is_forced(event.terms))
             at.consume(payer, event.transaction_id)
         self._capture(event)
         if event.terms is None:
@@ -100,12 +118,14 @@ class Transactions:
             payers = {each.from_account_id for each in event.transfers}
             self._refunds.reserve(event, event.terms, payers)
             self._refunds.end(event, event.terms, payers, is_posted=True)
-        elif isinstance(event.terms, Force):
+        if is_forced(event.terms):
             _list_forced(at, event, at.caller)
 
     def _check_terms(self, at: Context, event: TransactionCompleted | TransactionBegun) -> None:
         terms, amount_minor = event.terms, event.transfers[0].amount_minor
-        if hold_of(event) or (len(event.transfers) > 1 and not isinstance(terms, Refund)):
+        allows_hold = isinstance(terms, Force)
+        allows_several = isinstance(terms, Refund) and not is_forced(terms)
+        if (hold_of(event) and not allows_hold) or (event.transfers[1:] and not allows_several):
             detail = f"{_name(event)} has terms that exclude its hold or its further transfers"
             raise ViolationError(_RULE, detail)
         if isinstance(terms, Refund):
@@ -171,7 +191,7 @@ class Transactions:
         if not event.sides & Sides.DEBITS:
             return
         for payer in sorted(share.payers):
-            at.check_payer(payer, begun.caller, is_forced=isinstance(begun.terms, Force))
+            at.check_payer(payer, begun.caller, is_forced=is_forced(begun.terms))
             covered_minor = share.held_minor[payer]
             if payer != begun.from_account_id:
                 at.consume(payer, begun.transaction_id)
@@ -213,7 +233,7 @@ class Transactions:
         if isinstance(event.terms, Refund):
             payers = transaction.shares[at.partition].payers
             self._refunds.end(event, event.terms, payers, is_posted=True)
-        elif is_driver and isinstance(event.terms, Force):
+        if is_driver and is_forced(event.terms):
             _list_forced(at, event, transaction.begun.caller)
 
     def release(self, at: Context, event: ShareReleased) -> None:
@@ -261,7 +281,12 @@ class Transactions:
     def _capture(self, event: TransactionCompleted | SharePosted) -> None:
         if event.capture is not None:
             payer = event.from_account_id
-            self._holds.capture(payer, event.capture, _net_debit_minor(event, payer))
+            self._holds.capture(
+                payer,
+                event.capture,
+                _net_debit_minor(event, payer),
+                is_forced=is_forced(event.terms),
+            )
 
     def _find(self, event: _LaterEvent) -> _Transaction:
         transaction = self._transactions.get((event.from_account_id, event.transaction_id))
@@ -340,7 +365,7 @@ def _check_shortfall(
     at: Context, event: TransactionRejected | ShareReleased, hold_id: str, terms: Terms | None
 ) -> None:
     payer = _failed_payer(event)
-    if isinstance(terms, Force):
+    if is_forced(terms):
         raise ViolationError("rejection", f"{_name(event)} is forced, but rejected for funds")
     if hold_id and payer == event.from_account_id:
         raise ViolationError("rejection", f"{_name(event)} is rejected for funds that are on hold")

@@ -26,7 +26,7 @@ from msgspec import Struct, field
 from contracts.chain import Tip, genesis, split_in
 from contracts.limits import TIMESTAMP_MS_MAX
 from contracts.messages.commands import Caller
-from contracts.messages.events import EpochOpened, Event
+from contracts.messages.events import EpochOpened, Event, FormatRaised
 from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, decode_events
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.slot_map import SlotMap
@@ -202,8 +202,8 @@ class _Verifier:
         """The journals whose tips the second pass has reached."""
         self._extension = None if checkpoint is None else Extension(checkpoint, first_slots)
         self._privileges, self._since_checkpoint = Privileges(), Privileges()
-        self._hybrid: set[int] = set()
-        """The journals that have recorded a format. No later epoch takes that back."""
+        self._formats = defaultdict[int, int](int)
+        """The highest format that each journal has recorded. No later epoch takes that back."""
         self._waiting: dict[int, tuple[_Wait, Iterator[_Wait]]] = {}
         """By partition, the event that waits, and the suspended check of its frames."""
         self._findings: list[Finding] = []
@@ -242,7 +242,7 @@ class _Verifier:
             return [violation.at(*place).finding]
         self._books |= {books.partition: books for books in after}
         parent_count, partitions = slots.former_counts[-1], range(slots.partition_count)
-        self._hybrid |= {each for each in partitions if each % parent_count in self._hybrid}
+        self._formats |= {each: self._formats[each % parent_count] for each in partitions}
         return []
 
     @property
@@ -301,10 +301,11 @@ class _Verifier:
     def _context(self, books: Books, frame: JournalFrame) -> Context:
         partition, sequence, times = books.partition, frame.first_sequence, frame.times
         first = frame.events[0] if isinstance(frame, EventFrame) else None
-        if isinstance(first, EpochOpened) and first.journal_format:
-            self._hybrid.add(partition)
-        privileges, is_hybrid = self._privileges_of(partition, frame), partition in self._hybrid
-        return Context(books, self._keys, privileges, sequence, times[0], times[-1], is_hybrid)
+        if isinstance(first, EpochOpened | FormatRaised):
+            self._formats[partition] = max(self._formats[partition], first.journal_format)
+        privileges = self._privileges_of(partition, frame)
+        journal_format = self._formats[partition]
+        return Context(books, self._keys, privileges, sequence, times[0], times[-1], journal_format)
 
     def _privileges_of(self, partition: int, frame: JournalFrame) -> tuple[Privileges, ...]:
         if self._extension and self._extension.precedes(partition, frame.first_sequence):

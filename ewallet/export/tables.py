@@ -28,7 +28,7 @@ from contracts.messages.batches import (
     sent_ranges,
 )
 from contracts.messages.changes import Kind
-from contracts.messages.commands import AccountStatus, Force, Limits, Refund, UpTo
+from contracts.messages.commands import AccountStatus, Limits, Refund, UpTo, is_forced
 from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, ReceivedBatch
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from ewallet.export.batches import BatchColumns
@@ -369,7 +369,7 @@ def _transaction_rows(
             hold_id=hold_id or None,
             refund_of_account_id=refund.from_account_id if refund else None,
             refund_of_transaction_id=refund.transaction_id if refund else None,
-            force=isinstance(terms, Force),
+            force=is_forced(terms),
             requested_amount=terms.requested_minor if isinstance(terms, UpTo) else None,
         )
         for index, each in enumerate(event.transfers)
@@ -474,6 +474,7 @@ HANDLERS: Final[Mapping[type, Callable[[State, Any, _Context], None]]] = {
     events.ShareReleased: _reserve_and_clear,
     events.TransactionFinished: _transaction_finished,
     events.HoldPlaced: _hold_placed,
+    events.HoldReplaced: _hold_placed,
     events.HoldVoided: _hold_released,
     events.HoldExpired: _hold_released,
 }

@@ -6,11 +6,11 @@ opening an account with a limit, raising a limit, and giving an account with a l
 
 from contracts.messages.commands import (
     ChangeAccount,
-    Force,
     OpenAccount,
     Refund,
     Transaction,
     Transfer,
+    is_forced,
 )
 from contracts.messages.queries import AccountResponse
 from proxy.access.identity import Identity, Scope
@@ -43,16 +43,17 @@ def check_change(command: ChangeAccount, known: AccountResponse, identity: Ident
 def check_payment(command: Transfer | Transaction, identity: Identity) -> None:
     """Raise Problem if a client with the scope `transfer` or `refund` may not make this payment."""
     terms = command.terms if type(command) is Transaction else None
-    if Scope.TRANSFER not in identity.scopes and type(terms) is not Refund:
+    if Scope.TRANSFER not in identity.scopes and not isinstance(terms, Refund):
         raise Problem(
             INSUFFICIENT_SCOPE,
             "The scope `refund` only allows payments with `refund_of`. Use an API key or token that"
             " has the scope `transfer`.",
         )
-    if type(terms) is Force and Scope.FORCE not in identity.scopes:
+    if is_forced(terms) and not {Scope.TRANSFER, Scope.FORCE}.issubset(identity.scopes):
         raise Problem(
             INSUFFICIENT_SCOPE,
-            "A forced debit needs the scope `force`. Use an API key or token that has it.",
+            "A forced debit needs the scope `force`, as well as `transfer`. Use an API key or"
+            " token that has both.",
         )
 
 

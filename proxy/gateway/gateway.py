@@ -11,13 +11,24 @@ from typing import Final, TypeVar
 
 import msgspec
 import numpy as np
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from contracts.assets import ASSET_PARTITION, Assets
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import OUTCOMES_QUERY_KEYS_MAX, SEQUENCE_WAIT_MS
 from contracts.messages.batches import COMPLETED, DUPLICATE
-from contracts.messages.commands import Command, Refund, Transaction, Transfer, UpTo
+from contracts.messages.commands import (
+    Command,
+    CountedRefund,
+    Force,
+    ForcedRefund,
+    PlaceHold,
+    Refund,
+    ReplaceHold,
+    Transaction,
+    Transfer,
+    UpTo,
+)
 from contracts.messages.feed import CallerQuery
 from contracts.messages.queries import (
     AccountQuery,
@@ -170,6 +181,23 @@ class Gateway:
                 " with the same id after the operator has run `ewallet upgrade finalize`.",
             )
 
+    def _for_cluster_version(self, command: Command) -> Command:
+        """Return a command in the newest form that is turned on. Raise Problem if it has none."""
+        since = Version(1, 2)
+        is_on = self.cluster_version.active >= since
+        match command:
+            case Transaction(terms=ForcedRefund()):
+                self.require_version(since, "`force` with `refund_of`")
+            case Transaction(terms=Force()) if command.hold_id:
+                self.require_version(since, "`force` with `hold_id`")
+            case Transaction(terms=Refund(paid_minor=()) as refund) if is_on:
+                return replace(command, terms=CountedRefund(*astuple(refund)))
+            case PlaceHold() if command.replaces and is_on:
+                return ReplaceHold(*astuple(command))
+            case _:
+                pass
+        return command
+
     async def submit(
         self, command: Command, *, wait_ms: int, timing: Timing | None = None
     ) -> Result | None:
@@ -179,12 +207,14 @@ class Gateway:
         cite its original's amounts yet gets them here. `timing` records the timestamps of the
         stages. Raise Problem if nothing was sent.
         """
+        if type(command) is not Transfer:
+            command = self._for_cluster_version(command)
         if not isinstance(command, PAYMENTS):
             return await self._commands.enqueue(command, wait_ms, timing).waiter
         started_s = perf_counter()
         terms = command.terms if type(command) is Transaction else None
         try:
-            if type(terms) is Refund and not terms.paid_minor:
+            if isinstance(terms, Refund) and not terms.paid_minor:
                 assert isinstance(command, Transaction)
                 until_s = self._loop.time() + wait_ms / 1_000
                 command = await self.refunds.cite(command, terms, until_s)

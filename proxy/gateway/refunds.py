@@ -11,8 +11,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from contracts.exemptions import exempt_part_minor
 from contracts.limits import AMOUNT_MINOR_MAX
-from contracts.messages.commands import Refund, Transaction
+from contracts.messages.commands import CountedRefund, Refund, Transaction
 from contracts.messages.queries import (
     AccountQuery,
     Consistency,
@@ -65,6 +66,9 @@ class Refunds:
             if original.is_refundable:
                 paid = original.paid_minor
         cited = tuple(min(paid.get(pair, 0), AMOUNT_MINOR_MAX) for pair in pairs)
+        if isinstance(refund, CountedRefund):
+            exempt = (min(exempt_part_minor(paid, pair), AMOUNT_MINOR_MAX) for pair in pairs)
+            refund = replace(refund, exempt_minor=tuple(exempt))
         return replace(command, terms=replace(refund, paid_minor=cited))
 
     async def _is_payee(

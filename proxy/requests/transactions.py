@@ -9,6 +9,7 @@ from contracts.limits import TRANSACTION_TRANSFERS_MAX
 from contracts.messages.commands import (
     Caller,
     Force,
+    ForcedRefund,
     LinkedTransfer,
     PlaceHold,
     Refund,
@@ -44,7 +45,8 @@ _ERRORS_MAX: Final = 100
 """Field errors in one response, so that a small request cannot cause a huge response."""
 
 _EXCLUSIVE: Final = ("hold_id", "refund_of", "force", "up_to")
-"""A payment may have one of these fields."""
+_COMBINABLE: Final = {("hold_id", "force"), ("refund_of", "force")}
+"""A payment may have one of the exclusive fields, or one of these pairs."""
 
 
 class OriginalRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -69,7 +71,8 @@ class SingleTransferRequest(TransferRequest, frozen=True, forbid_unknown_fields=
             Meta(
                 description=(
                     "Debit the payer even if it lacks the funds, is frozen or has reached its"
-                    " spending limit. Requires the `force` scope."
+                    " spending limit. With `hold_id`, the amount may exceed the hold. With"
+                    " `refund_of`, it counts against that payment. Requires the `force` scope."
                 )
             ),
         ]
@@ -172,7 +175,9 @@ def _pop_terms(values: dict[str, Any], problems: list[FieldProblem]) -> Terms | 
     A refund's terms lack the original's amounts, which the gateway looks up.
     """
     given = [name for name in _EXCLUSIVE if values.get(name)]
-    problems += [conflict(name, given[0]) for name in given[1:]]
+    problems += [
+        conflict(name, given[0]) for name in given[1:] if (given[0], name) not in _COMBINABLE
+    ]
     original, is_forced, is_up_to = (values.pop(name, None) for name in _EXCLUSIVE[1:])
     key: dict[str, Any] = {}
     if isinstance(original, Members):
@@ -183,7 +188,8 @@ def _pop_terms(values: dict[str, Any], problems: list[FieldProblem]) -> Terms | 
     if problems:
         return None
     if key:
-        return Refund(**key, paid_minor=())
+        kind = ForcedRefund if is_forced else Refund
+        return kind(**key, paid_minor=())
     if is_forced:
         return Force()
     return UpTo(values["amount"]) if is_up_to else None

@@ -246,7 +246,7 @@ def _transaction(
             content["amount"] = content.get("requested_amount", content["amount"])
         return {"type": f"transfer_{status}", "kind": kind, **shared, **content}
     transfers: Fields = {"transfers": [*map(_content, event.transfers)], "leg": leg}
-    if type(event.terms) is Refund:
+    if isinstance(event.terms, Refund):
         transfers["refund_of"] = original_of(event.terms)
     return {"type": f"transaction_{status}", "kind": "transaction", **shared, **transfers}
 

@@ -16,7 +16,6 @@ from contracts.messages.changes import Kind
 from contracts.messages.commands import (
     ChangeAccount,
     DefineAsset,
-    Force,
     Limits,
     OpenAccount,
     Period,
@@ -24,6 +23,7 @@ from contracts.messages.commands import (
     Terms,
     Transfer,
     UpTo,
+    is_forced,
 )
 from contracts.messages.queries import (
     AccountResponse,
@@ -399,9 +399,12 @@ def terms_fields(terms: Terms | None, currency: str) -> TermsFields:
     """Return the fields that describe a single transfer's terms."""
     if type(terms) is UpTo:
         return {"requested_amount": format_amount(terms.requested_minor, currency)}
-    if type(terms) is Refund:
-        return {"refund_of": original_of(terms)}
-    return {"force": True} if type(terms) is Force else {}
+    fields: TermsFields = {}
+    if isinstance(terms, Refund):
+        fields["refund_of"] = original_of(terms)
+    if is_forced(terms):
+        fields["force"] = True
+    return fields
 
 
 def transfer_completed(

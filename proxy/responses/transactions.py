@@ -157,7 +157,7 @@ def _fields(
     }
     if hold_id:
         fields["hold_id"] = hold_id
-    if type(terms) is Refund:
+    if isinstance(terms, Refund):
         fields["refund_of"] = original_of(terms)
     return fields
 

@@ -19,6 +19,7 @@ from contracts.messages.events import (
     AccountOpened,
     AccountOpenRejected,
     EpochOpened,
+    FormatRaised,
     PartitionSplit,
     TimestampClosed,
     TransferAwaited,
@@ -87,6 +88,7 @@ class Projection:
         # A dict is the fastest way to dispatch on the event's type.
         self._appliers: dict[type, Applier] = {
             EpochOpened: self._epoch_opened,
+            FormatRaised: lambda *_: None,
             PartitionSplit: self._partition_split,
             AccountOpened: self._account_opened,
             AccountOpenDeduplicated: self._account_open_deduplicated,

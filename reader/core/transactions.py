@@ -23,6 +23,7 @@ from contracts.messages.events import (
     HoldExpired,
     HoldPlaced,
     HoldRejected,
+    HoldReplaced,
     HoldVoided,
     HoldVoidRejected,
     SharePosted,
@@ -88,6 +89,7 @@ class Transactions:
             ShareReleased: self._share_released,
             TransactionFinished: self._transaction_finished,
             HoldPlaced: self._hold_placed,
+            HoldReplaced: self._hold_placed,
             HoldRejected: self._hold_rejected,
             HoldDeduplicated: self._hold_deduplicated,
             HoldVoided: self._hold_voided,
@@ -183,8 +185,8 @@ class Transactions:
         """Return the state of a transaction after the event that its request caused."""
         balance_minor = self._posted_minor(event.from_account_id)
         terms = event.terms
-        if type(terms) is Refund:
-            terms = Refund(terms.from_account_id, terms.transaction_id, ())
+        if isinstance(terms, Refund):
+            terms = terms.uncited()
         head = (event.transaction_id, event.transfers, hold_id)
         return TransactionState(*head, sequence, context.at_ms, balance_minor, terms=terms)
 
@@ -193,7 +195,7 @@ class Transactions:
     ) -> Sequence[tuple[Pair, int]]:
         """If an event posts a refund's debits, index it and return the original's new totals."""
         refund = event.terms
-        if type(refund) is not Refund:
+        if not isinstance(refund, Refund):
             return ()
         totals: dict[Pair, int] = {}
         for each, before_minor in zip(event.transfers, refund.refunded_minor, strict=True):

@@ -27,10 +27,14 @@ from simulation.audit.records import (
     Spending,
     Transaction,
     Transfer,
-    hold_name,
     window_of,
 )
-from simulation.cases import RETURNED_ABOVE_MAXIMUM, RETURNED_TO_OLD_WINDOW, in_flight_across
+from simulation.cases import (
+    RETURNED_ABOVE_MAXIMUM,
+    RETURNED_TO_OLD_WINDOW,
+    ROOM_KEPT,
+    in_flight_across,
+)
 
 
 class InvariantError(Exception):
@@ -131,24 +135,35 @@ class Books:
         elif effect.to in SPENT and line.transaction_id not in account.spendings:
             account.spendings[line.transaction_id] = Spending(line.sequence, line.at_ms, amount)
         elif effect.to in {"paid", "kept"}:
-            kept_minor = amount if effect.to == "paid" else None
-            self.end_spending(account, line.transaction_id, line.sequence, line.at_ms, kept_minor)
+            has_failed = effect.to == "kept"
+            self.end_spending(
+                account, line.transaction_id, line.sequence, line.at_ms, has_failed=has_failed
+            )
             self._cases[RETURNED_ABOVE_MAXIMUM] += effect.posted > 0 and account.is_above_maximum
         account.note_funds(line.sequence)
         self.check_limits(account, line.sequence)
 
     def end_spending(
-        self, account: Account, name: str, sequence: int, at_ms: int, kept_minor: int | None
+        self, account: Account, name: str, sequence: int, at_ms: int, *, has_failed: bool
     ) -> None:
-        """End a payment or hold, of which `kept_minor` stays spent; None if a payment failed."""
-        spending, limit = account.spendings.get(name), account.settings.limits.spending
-        if spending is None:
-            return
-        spending.returned_sequence, spending.kept_minor = sequence, kept_minor or 0
-        spending.has_failed = kept_minor is None
-        if limit and window_of(limit.per, spending.at_ms) != window_of(limit.per, at_ms):
-            self._cases[in_flight_across(limit.per)] += 1
-            self._cases[RETURNED_TO_OLD_WINDOW] += spending.kept_minor < spending.amount_minor
+        """End a payment. It stays spent unless it has failed."""
+        if spending := account.spendings.get(name):
+            spending.has_failed = has_failed
+            returned_minor = spending.amount_minor if has_failed else 0
+            self.unspend(account, [spending], returned_minor, sequence, at_ms)
+
+    def unspend(
+        self, account: Account, parts: list[Spending], amount_minor: int, sequence: int, at_ms: int
+    ) -> None:
+        """Stop counting an amount of some spendings, the newest first."""
+        limit = account.settings.limits.spending
+        for part in reversed(parts):
+            returned_minor = min(amount_minor, part.minor_at(sequence))
+            part.returns.append((sequence, returned_minor))
+            amount_minor -= returned_minor
+            if limit and window_of(limit.per, part.at_ms) != window_of(limit.per, at_ms):
+                self._cases[in_flight_across(limit.per)] += 1
+                self._cases[RETURNED_TO_OLD_WINDOW] += returned_minor > 0
 
     def post(self, account_id: str, line: Line) -> None:
         """Post one of a transaction's transfers to an account, against the money in transit."""
@@ -175,8 +190,9 @@ class Books:
         """Release a hold's whole amount, which must happen only once."""
         check(hold.status is HoldStatus.OPEN, f"the hold is {hold.status.name.lower()}")
         hold.status, hold.closed_sequence, hold.closed_at_ms = status, sequence, at_ms
-        account, name = self.accounts[hold.command.account_id], hold_name(hold.command.hold_id)
-        self.end_spending(account, name, sequence, at_ms, hold.captured_minor)
+        account = self.accounts[hold.command.account_id]
+        rest_minor = max(hold.command.amount_minor - hold.captured_minor, 0)
+        self.unspend(account, hold.parts, rest_minor, sequence, at_ms)
         self.set_aside(account.account_id, sequence, -hold.command.amount_minor)
         self.outcomes[f"hold: {status.name.lower()}"] += 1
 
@@ -323,6 +339,12 @@ class Books:
             mismatch = reasons.get(Rejection.CURRENCY_MISMATCH, False)
             reasons[Rejection.CURRENCY_MISMATCH] = mismatch or account.opened.currency != currency
             reasons[Rejection.MAX_BALANCE_EXCEEDED] = account.exceeds_maximum(amount)
+            if given is Rejection.MAX_BALANCE_EXCEEDED:
+                max_minor = account.settings.limits.max_balance_minor or 0
+                reserved_minor = sum(account.reserved_credits.values())
+                self._cases[ROOM_KEPT] += (
+                    account.posted_minor + reserved_minor + amount <= max_minor
+                )
             reasons[Rejection.BALANCE_LIMIT_EXCEEDED] = amount > self.unpromised_headroom(account)
         return min((reason for reason, holds in reasons.items() if holds), default=None)
 

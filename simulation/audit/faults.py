@@ -53,7 +53,7 @@ def _of_payer(
     if account_id == transfer.to_account_id:
         yield Rejection.SAME_ACCOUNT
     yield from refund_faults(books, transaction, index)
-    debit_minor = transaction.net_debit_minor(account_id)
+    debit_minor = 0 if transaction.is_forced else transaction.net_debit_minor(account_id)
     if is_first and command.hold_id:
         yield from _of_hold(books, (account_id, command.hold_id), debit_minor, at_ms)
     if (account := books.accounts.get(account_id)) is None:

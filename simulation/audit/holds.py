@@ -3,13 +3,14 @@
 from collections import Counter
 
 from contracts.limits import AMOUNT_MINOR_MAX
-from contracts.messages.commands import AccountStatus, PlaceHold, VoidHold
+from contracts.messages.commands import AccountStatus, PlaceHold, ReplaceHold, VoidHold
 from contracts.messages.events import (
     Event,
     HoldDeduplicated,
     HoldExpired,
     HoldPlaced,
     HoldRejected,
+    HoldReplaced,
     HoldVoided,
     HoldVoidRejected,
     Replaced,
@@ -76,16 +77,26 @@ class Holds:
         check(not reasons, f"expected a rejection for {reasons}")
         self._books.check_no_debit_vote(account_id)
         account, replaced = self._books.accounts[account_id], None
+        hold = Hold(command, sequence, at_ms)
+        increase_minor = amount_minor
         if (old := self._replaced(command)) is not None:
+            if isinstance(command, ReplaceHold):
+                hold.parts, old.parts = old.parts, []
+                increase_minor -= old.command.amount_minor
             check(old.claimant is None, "a hold was replaced while its capture was undecided")
             replaced = Replaced(command.replaces, old.command.amount_minor)
             old.replaced_by = hold_id
             self._cases[HOLD_REPLACED] += amount_minor > account.available_minor
             self._books.close_hold(old, HoldStatus.VOIDED, sequence, at_ms)
         terms = amount_minor, account.opened.currency, command.expires_at_ms, command.memo
-        compare(event, HoldPlaced(*key, *terms, replaced))
-        self._books.holds[key] = Hold(command, sequence, at_ms)
-        account.spendings[hold_name(hold_id)] = Spending(sequence, at_ms, amount_minor)
+        kind = HoldReplaced if isinstance(command, ReplaceHold) else HoldPlaced
+        compare(event, kind(*key, *terms, replaced))
+        self._books.holds[key] = hold
+        if increase_minor > 0:
+            hold.parts.append(Spending(sequence, at_ms, increase_minor))
+            account.spendings[hold_name(hold_id)] = hold.parts[-1]
+        else:
+            self._books.unspend(account, hold.parts, -increase_minor, sequence, at_ms)
         self._books.set_aside(account_id, sequence, held_minor=amount_minor)
 
     def _is_forbidden(self, command: PlaceHold | VoidHold, retried: Hold | None) -> bool:
@@ -123,9 +134,11 @@ class Holds:
         amount_minor, old = command.amount_minor, self._replaced(command)
         if old is None:
             return Need(amount_minor, amount_minor)
+        increase_minor = amount_minor - old.command.amount_minor
+        if isinstance(command, ReplaceHold):
+            return Need(increase_minor, increase_minor)
         account = self._books.accounts[command.account_id]
-        counted_minor = account.counted_minor(hold_name(command.replaces), position.at_ms)
-        return Need(amount_minor - old.command.amount_minor, amount_minor - counted_minor)
+        return Need(increase_minor, amount_minor - account.counted_minor(old, position.at_ms))
 
     def void(self, command: VoidHold, event: Event, position: Position) -> None:
         """Check the event that a request to void a hold caused, and record it."""

@@ -8,7 +8,7 @@ from collections import Counter
 from dataclasses import dataclass
 
 from simulation.audit.books import Books, check
-from simulation.audit.records import Account, Funds, Need, hold_name
+from simulation.audit.records import Account, Funds, Need
 from simulation.cases import LIMITED_WHILE_IN_TRANSIT, SHORT_WHILE_IN_TRANSIT
 
 
@@ -44,8 +44,7 @@ class Phantoms:
         payer, overdue = self._books.accounts[payer_id], self._books.overdue(payer_id, at_ms)
         beyond_overdue = Need(
             need.funds_minor - sum(hold.command.amount_minor for hold in overdue),
-            need.spending_minor
-            - sum(payer.counted_minor(hold_name(hold.command.hold_id), at_ms) for hold in overdue),
+            need.spending_minor - sum(payer.counted_minor(hold, at_ms) for hold in overdue),
         )
         check(payer.shortfalls(beyond_overdue, at_ms), "only an overdue hold made the payer short")
         during = payer.funds[self._requested_at[payer_id, name] :]

@@ -71,21 +71,19 @@ class Need:
 
 @dataclass(eq=False)
 class Spending:
-    """A payment or hold that passed its check, and so counts if its payer has a spending limit."""
+    """A payment or a part of a hold that passed its check, and so counts under a spending limit."""
 
     sequence: int
     at_ms: int
     amount_minor: int
-    returned_sequence: int | None = None
-    kept_minor: int = 0
-    """What still counts from `returned_sequence` on: the captured part of a hold."""
+    returns: list[tuple[int, int]] = field(default_factory=list)
+    """Pairs of a sequence and an amount that stopped counting there."""
     has_failed: bool = False
     """Whether it is a payment that failed. Holds don't fail."""
 
     def minor_at(self, sequence: int) -> int:
         """Return the amount that counts as of a sequence."""
-        is_returned = self.returned_sequence is not None and self.returned_sequence <= sequence
-        return self.kept_minor if is_returned else self.amount_minor
+        return self.amount_minor - sum(minor for at, minor in self.returns if at <= sequence)
 
 
 @dataclass(frozen=True)
@@ -180,10 +178,9 @@ class Account:
         """Return what is spent as of a sequence, in a time's window."""
         return sum(each.minor_at(sequence) for each in self.counted(sequence, at_ms))
 
-    def counted_minor(self, name: str, at_ms: int) -> int:
-        """Return how much of one payment or hold counts in a time's window."""
-        spending = self.spendings[name]
-        return spending.minor_at(_NOW) if spending in self.counted(_NOW, at_ms) else 0
+    def counted_minor(self, hold: "Hold", at_ms: int) -> int:
+        """Return how much of a hold counts in a time's window."""
+        return sum(each.minor_at(_NOW) for each in self.counted(_NOW, at_ms) if each in hold.parts)
 
     def allowance_minor(self, at_ms: int) -> float:
         """Return what the account may still spend in a time's window; infinite without a limit."""
@@ -205,12 +202,19 @@ class Account:
         max_minor = self.settings.limits.max_balance_minor
         return max_minor is not None and self.posted_minor > max_minor
 
+    @property
+    def unsettled_minor(self) -> int:
+        """Return the sum of the debits that have left the balance, and may come back."""
+        transfers = (each for each in self.undecided.values() if isinstance(each, Transfer))
+        return sum(each.amount_minor for each in transfers if each.payer == "debited")
+
     def exceeds_maximum(self, gain_minor: int) -> bool:
-        """Return whether a gain would take the balance and reserved credits past the maximum."""
+        """Return whether a gain would take the balance and all that may arrive past the maximum."""
         max_minor = self.settings.limits.max_balance_minor
         if max_minor is None or gain_minor <= 0:
             return False
-        return self.posted_minor + sum(self.reserved_credits.values()) + gain_minor > max_minor
+        expected_minor = sum(self.reserved_credits.values()) + self.unsettled_minor
+        return self.posted_minor + expected_minor + gain_minor > max_minor
 
     @property
     def available_minor(self) -> int:
@@ -337,6 +341,10 @@ class Transaction:
     """The latest time of its events."""
     fault: tuple[Rejection, int] | None = None
     ending: Ending | None = None
+    held_minor: int = 0
+    """The amount of the hold that it names, when its first payer's debit was decided."""
+    exempted_minor: dict[str, int] = field(default_factory=dict)
+    """By payer, what it could refund without spending when its debit was decided."""
 
     @property
     def key(self) -> IdempotencyKey:
@@ -357,7 +365,7 @@ class Transaction:
     @property
     def is_forced(self) -> bool:
         """Return whether it is a forced debit."""
-        return isinstance(self.command.terms, commands.Force)
+        return isinstance(self.command.terms, commands.Force | commands.ForcedRefund)
 
     def credits_minor(self, account_id: str) -> int:
         """Return the sum of what an account receives."""
@@ -375,14 +383,16 @@ class Transaction:
         return max(0, -self.gain_minor(account_id))
 
     def reserved_debit_minor(self, account_id: str) -> int:
-        """Return an account's net debit, or 0 if a hold covers it."""
+        """Return an account's net debit. Of a capture, only a forced excess is reserved."""
         is_held = self.command.hold_id and account_id == self.command.from_account_id
+        if is_held and self.is_forced:
+            return max(self.net_debit_minor(account_id) - self.held_minor, 0)
         return 0 if is_held else self.net_debit_minor(account_id)
 
     def need(self, account_id: str) -> Need:
-        """Return what it needs of a payer. A refund needs no allowance, a forced debit nothing."""
+        """Return what it needs of a payer. A forced debit needs nothing."""
         debit_minor = 0 if self.is_forced else self.reserved_debit_minor(account_id)
-        return Need(debit_minor, 0 if self.original else debit_minor)
+        return Need(debit_minor, max(debit_minor - self.exempted_minor.get(account_id, 0), 0))
 
     def has_debited(self, partition: int) -> bool:
         """Return whether its debits in a partition are posted, or reserved and not released."""
@@ -436,6 +446,8 @@ class Hold:
     closed_at_ms: int | None = None
     captured_minor: int = 0
     replaced_by: str = ""
+    parts: list[Spending] = field(default_factory=list)
+    """Its first amount and each increase, including those of the holds that it replaced."""
 
     def is_due(self, at_ms: int) -> bool:
         """Return whether its expiry time has come."""

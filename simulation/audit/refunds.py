@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import AMOUNT_MINOR_MAX
-from contracts.messages.commands import LinkedTransfer, Refund
+from contracts.messages.commands import CountedRefund, LinkedTransfer, Refund
 from contracts.rejections import Rejection
 from simulation.audit.books import Books, check
 from simulation.audit.records import Transaction
@@ -55,6 +55,24 @@ def refund_faults(books: Books, refund: Transaction, index: int) -> Iterator[Rej
         yield Rejection.REFUND_EXCEEDED
 
 
+def exempted_minor(
+    books: Books, refund: Transaction, payer_id: str, rivals: Iterable[Transaction] = ()
+) -> int:
+    """Return what a payer can refund without spending, after the committed refunds and `rivals`."""
+    assert refund.original is not None
+    if not isinstance(refund.command.terms, CountedRefund):
+        return refund.net_debit_minor(payer_id)
+    paid = refundable(books, refund.original)
+    passed_on_minor = sum(each.amount_minor for each in paid if each.from_account_id == payer_id)
+    earlier = {*rivals, *(each for each in books.refunds[refund.original] if each.is_committed)}
+    total_minor = 0
+    for payee_id in {each.to_account_id for each in refund.command.transfers}:
+        part_minor = sum_minor(paid, payee_id, payer_id) - passed_on_minor
+        unused_minor = max(part_minor - refunded_minor(earlier, payer_id, payee_id), 0)
+        total_minor += min(unused_minor, refunded_minor([refund], payer_id, payee_id))
+    return total_minor
+
+
 def check_allowance(books: Books, refund: Transaction, partition: int) -> None:
     """Check that a share's debits fit even if every refund in flight completes."""
     assert refund.original is not None
@@ -69,3 +87,6 @@ def check_allowance(books: Books, refund: Transaction, partition: int) -> None:
             paid_minor = sum_minor(refundable(books, refund.original), *pair[::-1])
             total_minor = refunded_minor({refund, *rivals}, *pair)
             check(total_minor <= paid_minor, f"refunds may return {total_minor} of {paid_minor}")
+            if books.accounts[pair[0]].settings.limits.spending:
+                left_minor = exempted_minor(books, refund, pair[0], rivals)
+                check(left_minor == refund.exempted_minor[pair[0]], "an exempt part is used twice")

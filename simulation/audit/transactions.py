@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from contracts.coordination import Coordination, Sides
 from contracts.memos import memo_of, metadata_of, reference_of
 from contracts.messages.changes import Kind
-from contracts.messages.commands import Refund, Terms, UpTo
+from contracts.messages.commands import CountedRefund, Refund, Terms, UpTo
 from contracts.messages.commands import Transaction as Command
 from contracts.messages.events import (
     Capture,
@@ -48,7 +48,7 @@ from simulation.audit.records import (
     Spending,
     Transaction,
 )
-from simulation.audit.refunds import check_allowance
+from simulation.audit.refunds import check_allowance, exempted_minor
 
 
 class Transactions:
@@ -120,6 +120,8 @@ class Transactions:
             conflict = Rejection.IDEMPOTENCY_CONFLICT
             return TransactionRejected(key[1], *content, conflict, 0, (), command.terms)
         self._cases[cases.UP_TO_RETRIED] += known.command != known.request
+        is_same_kind = type(known.request.terms) is type(command.terms)
+        self._cases[cases.RETRIED_ACROSS_VERSIONS] += not is_same_kind
         if known.ending is None:
             return TransferAwaited(*key)
         return TransferDeduplicated(*key, known.ending.sequence)
@@ -254,10 +256,21 @@ class Transactions:
         here = transaction.shares[position.partition].account_ids
         faults: set[Fault] = set()
         if sides & Sides.DEBITS:
+            self._note_cover(transaction, here)
             faults |= payer_faults(self._books, transaction, here, position.at_ms)
         if sides & Sides.CREDITS:
             faults |= payee_faults(self._books, transaction, here)
         return faults
+
+    def _note_cover(self, transaction: Transaction, account_ids: set[str]) -> None:
+        """Note what a hold or a refund's exempt parts cover of the debits that are decided now."""
+        command = transaction.command
+        hold = self._books.holds.get((command.from_account_id, command.hold_id))
+        if hold is not None and command.from_account_id in account_ids:
+            transaction.held_minor = hold.command.amount_minor
+        if transaction.original:
+            for each in account_ids:
+                transaction.exempted_minor[each] = exempted_minor(self._books, transaction, each)
 
     def _justify(self, transaction: Transaction, fault: Fault, position: Position) -> None:
         """Check a rejection. Sides that were reserved can no longer cause one."""
@@ -296,10 +309,14 @@ class Transactions:
         if spending_minor := transaction.need(payer.account_id).spending_minor:
             spending = Spending(position.sequence, position.at_ms, spending_minor)
             payer.spendings[transaction.command.transaction_id] = spending
+        if isinstance(transaction.command.terms, CountedRefund) and payer.settings.limits.spending:
+            self._cases[cases.REFUND_COUNTED if spending_minor else cases.REFUND_EXEMPT] += 1
         if transaction.is_forced:
             payer.forced_sequence = position.sequence
-            debit_minor = transaction.net_debit_minor(payer.account_id)
-            self._cases[cases.FORCED_BELOW_LIMIT] += debit_minor > payer.available_minor
+            is_short = transaction.reserved_debit_minor(payer.account_id) > payer.available_minor
+            self._cases[cases.FORCED_BELOW_LIMIT] += is_short
+            self._cases[cases.FORCED_REFUND] += is_short and bool(transaction.original)
+            self._cases[cases.FORCED_CAPTURE] += bool(transaction.command.hold_id)
             self._cases[cases.FORCED_WHILE_FROZEN] += bool(payer.settings.status)
 
     def _consume(
@@ -358,9 +375,9 @@ class Transactions:
             account.undecided.pop(transaction.key, None)
             account.reserved_credits.pop(transaction.key, None)
             if held_minor:
-                name, kept_minor = transaction.key[1], None if share.fault else held_minor
+                name = transaction.command.transaction_id
                 self._books.end_spending(
-                    account, name, position.sequence, position.at_ms, kept_minor
+                    account, name, position.sequence, position.at_ms, has_failed=bool(share.fault)
                 )
             self._books.set_aside(account_id, position.sequence, -held_minor, -incoming_minor)
         share.end_sequence = position.sequence
@@ -482,5 +499,5 @@ def _check_terms(transaction: Transaction, terms: Terms | None) -> None:
 def as_sent(command: Command) -> Command:
     """Return a command without what a proxy adds to a client's request."""
     terms = command.terms
-    terms = replace(terms, paid_minor=()) if isinstance(terms, Refund) else terms
+    terms = terms.uncited() if isinstance(terms, Refund) else terms
     return replace(command, caller=None, terms=terms)

@@ -304,7 +304,7 @@ class Queries:
                 [TransferRecord(*astuple(transfer)) for transfer in command.transfers],
                 command.hold_id,
                 None if transaction.fault is None else transaction.fault[1],
-                replace(terms, paid_minor=()) if isinstance(terms, Refund) else terms,
+                terms.uncited() if isinstance(terms, Refund) else terms,
             ),
         )
         response = await self._query(gateway, TransferQuery(*transaction.key))

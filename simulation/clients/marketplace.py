@@ -21,6 +21,7 @@ from contracts.messages.commands import (
     ChangeAccount,
     ClientCommand,
     Force,
+    ForcedRefund,
     LinkedTransfer,
     PlaceHold,
     Refund,
@@ -88,10 +89,16 @@ class Marketplace:
         return [*refunds]
 
     def probes(self, change: ChangeAccount) -> list[ClientCommand]:
-        """Return debits to send after a change: one that passes a freeze, or two that may fail."""
+        """Return payments to send after a change: one that passes a freeze, or some that fail."""
         if change.status is AccountStatus.FROZEN:
             return [self._forced(change.account_id)] if self._rng.random() < 0.4 else []
-        return [self._drain(change.account_id) for _ in range(2)] if change.limits else []
+        if change.limits is None:
+            return []
+        drains = [self._drain(change.account_id) for _ in range(2)]
+        if change.limits.max_balance_minor is None:
+            return [*drains]
+        top_up = self._drain(self._ids[self._rng.choice(self._partitions), "issuer"])
+        return [*drains, replace(top_up, to_account_id=change.account_id)]
 
     def closers(self, hold: PlaceHold) -> list[ClientCommand]:
         """Return commands to send at the same time, after a hold was placed: they all want it."""
@@ -176,6 +183,9 @@ class Marketplace:
         rng, partitions = self._rng, self._some_partitions()
         amount = rng.choice((1, hold.amount_minor, hold.amount_minor, hold.amount_minor + 1))
         payee = self._account(partitions)
+        if rng.random() < 0.25:
+            overrun = self._transfer(hold.account_id, self._payee(), amount + rng.choice((0, 40)))
+            return self._labelled(f"x{next(self._numbers)}", [overrun], hold.hold_id, Force())
         transfers = [self._transfer(hold.account_id, payee, amount)]
         if rng.random() < 0.5:
             fee_payee = rng.choice((self._account(partitions), hold.account_id))
@@ -210,7 +220,8 @@ class Marketplace:
         transfers = [self._reversed(each) for each in rng.choices(paid, k=number)]
         if rng.random() < 0.25:  # it may fail in another partition, after reserving its allowance
             transfers.append(self._failing(self._partitions))
-        terms = Refund(original.from_account_id, original.transaction_id, ())
+        kind = ForcedRefund if len(transfers) == 1 and rng.random() < 0.3 else Refund
+        terms = kind(original.from_account_id, original.transaction_id, ())
         return self._labelled(f"x{next(self._numbers)}", transfers, terms=terms)
 
     def _reversed(self, paid: Transfer | LinkedTransfer) -> LinkedTransfer:

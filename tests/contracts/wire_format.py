@@ -21,7 +21,7 @@ from contracts.cursors import CURSOR_PATTERN, EventCursor
 from contracts.histogram import BOUNDS_US
 from contracts.memos import memo_of
 from contracts.messages import batches, frames, queries, status
-from contracts.messages.events import JOURNAL_FORMAT
+from contracts.messages.events import PREVIOUS_JOURNAL_FORMAT
 from contracts.messages.feed import Position
 from contracts.messages.results import format_decision_times
 from contracts.partitions import COORDINATOR
@@ -135,7 +135,7 @@ def _samples() -> dict[str, object]:
         "encoded query": bytes(queries.encode_query(queries.UnfinishedQuery(5))),
         "encoded response": bytes(queries.encode_response(queries.Overloaded())),
         "encoded slot map": SlotMap(4, (1, 2)).encode(),
-        "journal format before finalizing": JOURNAL_FORMAT,
+        "journal format before finalizing": PREVIOUS_JOURNAL_FORMAT,
         "stored slot map": slot_map.encode_slot_map(SlotMap(1), Version(1, 2)),
         "restore marker": slot_map.RESTORING,
         "header of a note": appends.NOTE,

@@ -24,6 +24,7 @@ from tests.e2e.cluster import (
 )
 from tests.polling import until
 from tests.system.bank import open_accounts
+from tests.system.market import Document, send_until_decided
 
 pytestmark = [pytest.mark.e2e, pytest.mark.server]
 
@@ -33,6 +34,21 @@ PREVIOUS_COMMIT: Final = "6bb991c636d985ec7b49c2e40f7cc1e72b8db72e"
 BACKENDS: Final = ("reader-1", "reader-2", "writer-1", "writer-2")
 PROXIES: Final = ("proxy-1", "proxy-2")
 FINALIZE: Final = ("ewallet", "upgrade", "finalize")
+
+SALE: Final[Document] = {
+    "from_account_id": "guest",
+    "to_account_id": "hotel",
+    "amount": "5.00",
+    "currency": "EUR",
+    "transaction_id": "stay",
+}
+REFUND: Final[Document] = SALE | {
+    "from_account_id": "hotel",
+    "to_account_id": "guest",
+    "amount": "2.00",
+    "refund_of": {"from_account_id": "guest", "transaction_id": "stay"},
+}
+CHARGEBACK: Final[Document] = REFUND | {"transaction_id": "dispute", "force": True}
 
 
 @pytest.fixture
@@ -92,6 +108,21 @@ async def cluster_version(cluster: Cluster, session: aiohttp.ClientSession) -> s
     return status.get("cluster_version")
 
 
+async def refund_and_replace(cluster: Cluster, session: aiohttp.ClientSession) -> None:
+    """Send or retry the requests whose commands depend on the cluster version."""
+    requests: list[tuple[str, str, Document]] = [
+        ("PUT", "accounts/guest", {"currency": "EUR", "overdraft_limit": "10.00"}),
+        ("PUT", "accounts/hotel", {"currency": "EUR"}),
+        ("POST", "transfer", SALE),
+        ("POST", "transfer", REFUND),
+        ("PUT", "accounts/guest/holds/old", {"amount": "1.00"}),
+        ("PUT", "accounts/guest/holds/new", {"amount": "2.00", "replaces": "old"}),
+    ]
+    for request in requests:
+        status, body = await send_until_decided(session, cluster.url, *request)
+        assert status == 201, body
+
+
 async def upgrade_services_first(cluster: Cluster, load: Load) -> None:
     """Kubernetes keeps no order, so new proxies meet old backends and old NATS permissions."""
     await replace(cluster, load, "entry", *PROXIES, errors=UNREACHABLE | STOPPED)
@@ -134,6 +165,9 @@ async def test_a_cluster_rolls_to_this_release_back_and_forward_again_under_load
             cluster.checkout = WORKING_TREE
             await upgrade_services_first(cluster, load)
             assert await cluster_version(cluster, session) == str(PREVIOUS_RELEASE)
+            await refund_and_replace(cluster, session)
+            async with session.post(f"{cluster.url}/wallet/transfer", json=CHARGEBACK) as gated:
+                assert (await gated.json(content_type=None))["code"] == "upgrade_not_finalized"
             await run_in(cluster, "writer-1", "ewallet", "backup", "/data/new.backup")
 
             cluster.checkout = previous
@@ -144,6 +178,11 @@ async def test_a_cluster_rolls_to_this_release_back_and_forward_again_under_load
             await upgrade_and_finalize(cluster, load)
             while await cluster_version(cluster, session) != str(RELEASE):
                 await load.settle()
+            _, forced = await send_until_decided(
+                session, cluster.url, "POST", "transfer", CHARGEBACK
+            )
+            assert forced["balance"] == "1.00"
+            await refund_and_replace(cluster, session)
             await load.settle()
         await check(session, books)
     cluster.verify()

@@ -98,3 +98,8 @@ def describe(thing: Any) -> Any:
             return {"is": type(thing).__name__, **fields}
         case _:
             return thing
+
+
+def format_of(path: Path) -> int:
+    """Return the journal format of a recording."""
+    return int(path.stem.partition("-")[2])

@@ -12,14 +12,17 @@ from contracts.messages.commands import (
     Caller,
     CloseTimestamp,
     Command,
+    CountedRefund,
     DefineAsset,
     Force,
+    ForcedRefund,
     Limits,
     LinkedTransfer,
     OpenAccount,
     Period,
     PlaceHold,
     Refund,
+    ReplaceHold,
     SpendingLimit,
     Transaction,
     Transfer,
@@ -27,6 +30,7 @@ from contracts.messages.commands import (
     VoidHold,
 )
 from contracts.messages.events import (
+    PREVIOUS_JOURNAL_FORMAT,
     AccountOpenRejected,
     AssetDefinitionRejected,
     Event,
@@ -48,7 +52,7 @@ BANK: Final = Caller("bank", may_debit_any=True)
 
 def play_scenario() -> World:
     """Play the scenario on a wallet with two partitions and the coordinator."""
-    world = World(2)
+    world = World(2, journal_format=PREVIOUS_JOURNAL_FORMAT)
     ids = {name: world.account(name, 0) for name in ("alice", "carol", "frank")}
     ids |= {name: world.account(name, 1) for name in ("bob", "dave", "full", "rich", "euro")}
     _open_accounts(world, ids)
@@ -67,6 +71,8 @@ def play_scenario() -> World:
     _place_holds(world, ids)
     _pay_with_terms(world, ids)
     _reach_limits(world, ids)
+    world.finalize()
+    _combine_rules(world, ids)
     world.command(CloseTimestamp(ids["alice"]))
     _add_what_machines_do_not_decide(world, ids)
     for partition in (0, 1, COORDINATOR):
@@ -316,6 +322,27 @@ def _reach_limits(world: World, ids: dict[str, str]) -> None:
             memo=memo_of("", {"kyc": "2"}),
         )
     )
+
+
+def _combine_rules(world: World, ids: dict[str, str]) -> None:
+    """Count refunds, and force refunds and captures, within a partition and across two."""
+    seller = world.account("seller", 0)
+    _run(world, OpenAccount(seller, "USD", 50, limits=Limits(None, SpendingLimit(16, Period.DAY))))
+    for name in ("carol", "bob"):
+        buyer = ids[name]
+        counted = CountedRefund(buyer, name, (10,), (), (7,))
+        forced = ForcedRefund(buyer, name, (10,))
+        overrun = _transaction(f"overrun-{name}", (seller, buyer, 9), hold_id=f"raised-{name}")
+        _run(
+            world,
+            _transaction(name, (buyer, seller, 10), (seller, ids["frank"], 3)),
+            replace(_transaction(f"counted-{name}", (seller, buyer, 9)), terms=counted),
+            replace(_transaction(f"forced-{name}", (seller, buyer, 1)), terms=forced, caller=BANK),
+            PlaceHold(seller, name, 4),
+            ReplaceHold(seller, f"raised-{name}", 6, replaces=name),
+            replace(overrun, terms=Force(), caller=BANK),
+        )
+    _run(world, transfer(seller, ids["carol"], 1, "all-spent"))
 
 
 def _add_what_machines_do_not_decide(world: World, ids: dict[str, str]) -> None:

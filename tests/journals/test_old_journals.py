@@ -14,7 +14,7 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Sides, Step
-from contracts.messages.commands import Transfer
+from contracts.messages.commands import Terms, Transfer
 from contracts.messages.events import (
     Event,
     TransferAwaited,
@@ -34,11 +34,11 @@ from contracts.partitions import COORDINATOR, all_partitions
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from tests.ewallet.backup.backup_world import restored
 from tests.journals.record import results_of
-from tests.journals.recorded import CODECS, FOLDER, Recording, describe, read
+from tests.journals.recorded import CODECS, FOLDER, Recording, describe, format_of, read
 from tests.reader.desk import Desk
 from tests.writer.world import World
 
-RECORDINGS = {path.stem: read(path) for path in sorted(FOLDER.glob("*.jsonl"))}
+RECORDINGS = {path.stem: read(path) for path in sorted(FOLDER.glob("*.jsonl"), key=format_of)}
 _NEVER_STORED = (Rejection.CANCELLED, Coordination.NONE, Coordination.CHOREOGRAPHY)
 """A choreography has events of its own, which name no protocol."""
 _RENAMED = {"reference": "memo", "references": "memos"}
@@ -142,7 +142,7 @@ def test_the_newest_recordings_match_the_current_format() -> None:
         frames.append(codec.decode(message.data))
         assert codec.encode(frames[-1]) == message.data
         frames.append(decode_event_frame(message.data))
-    kinds = get_args(Event) + get_args(JournalFrame)
+    kinds = get_args(Event) + get_args(Terms) + get_args(JournalFrame)
     wanted = {kind.__name__ for kind in kinds} | {
         *map(repr, (*Coordination, *Sides, *Step, *Rejection))
     }

@@ -16,11 +16,12 @@ from contracts.messages.commands import (
     AccountStatus,
     ChangeAccount,
     Command,
-    Force,
     OpenAccount,
     Transfer,
+    is_forced,
 )
 from contracts.messages.events import (
+    JOURNAL_FORMAT,
     Event,
     OutboxSettled,
     PartitionSplit,
@@ -69,6 +70,7 @@ class World:
     machines: dict[int, Machine] = field(default_factory=dict)
     decided_count: int = 0
     """Messages given to the machines, including those that resumed after a wait."""
+    journal_format: int = JOURNAL_FORMAT
     _numbers: int = 0
 
     def __post_init__(self) -> None:
@@ -88,6 +90,12 @@ class World:
     def restart(self, partition: int) -> None:
         """Forget a machine and replay its journal."""
         self._lead(partition, self._replayed(partition))
+
+    def finalize(self) -> None:
+        """Go on in this release's journal format."""
+        self.journal_format = JOURNAL_FORMAT
+        for partition, machine in self.machines.items():
+            self._written(partition, machine.raise_format(self.now_ms))
 
     def split(self, partition_count: int) -> None:
         """Finish what is in flight, fork the journals, and start the wallet again."""
@@ -253,7 +261,7 @@ class World:
             for number, currency in enumerate(map(accounts.currency, range(len(accounts)))):
                 sums[currency] = sums.get(currency, 0) + accounts.posted_minor[number]
                 assert accounts.available_minor(number) >= 0 or any(
-                    getattr(event, "terms", None) == Force()
+                    is_forced(getattr(event, "terms", None))
                     and getattr(event, "from_account_id", "") == accounts.account_ids[number]
                     for event in self.events(partition.number)
                 )
@@ -283,7 +291,9 @@ class World:
 
     def _lead(self, partition: int, machine: Machine) -> None:
         self.machines[partition] = machine
-        self._written(partition, machine.open_epoch("writer", KEY, self.now_ms))
+        self._written(
+            partition, machine.open_epoch("writer", KEY, self.now_ms, self.journal_format)
+        )
 
     def _number(self, count: int) -> int:
         first = self._numbers + 1

@@ -22,6 +22,7 @@ from contracts.messages.commands import (
     DefineAsset,
     OpenAccount,
     PlaceHold,
+    ReplaceHold,
     Transaction,
     Transfer,
     VoidHold,
@@ -41,6 +42,7 @@ from contracts.messages.events import (
     CreditRejected,
     EpochOpened,
     Event,
+    FormatRaised,
     HoldDeduplicated,
     HoldExpired,
     HoldPlaced,
@@ -182,6 +184,7 @@ class Partition:
                 transactions.after_response,
             ),
             PlaceHold: _Handler(holds.decide_place, self._hold_keys),
+            ReplaceHold: _Handler(holds.decide_place, self._hold_keys),
             VoidHold: _Handler(holds.decide_void, self._hold_keys),
             OpenAccount: _Handler(self.lifecycle.decide_opening, keys=self.lifecycle.opening_keys),
             ChangeAccount: _Handler(self.lifecycle.decide_change, keys=self.lifecycle.change_keys),
@@ -323,6 +326,7 @@ class Partition:
                 | AssetDefinitionDeduplicated()
                 | AssetDefinitionRejected()
                 | TimestampClosed()
+                | FormatRaised()
             ):
                 pass
             case CoordinationBegun() | StepResponseRecorded() | CoordinationTimedOut():
@@ -427,7 +431,7 @@ class Partition:
 
     def _hold_keys(self, command: PlaceHold | VoidHold) -> list[bytes]:
         hold_ids = [command.hold_id]
-        if type(command) is PlaceHold and command.replaces:
+        if isinstance(command, PlaceHold) and command.replaces:
             hold_ids.append(command.replaces)
         return [self.outcomes.hold_fingerprint(command.account_id, each) for each in hold_ids]
 

@@ -21,12 +21,15 @@ from contracts.messages.commands import (
     ChangeAccount,
     ClientCommand,
     Command,
+    CountedRefund,
     DefineAsset,
     Force,
+    ForcedRefund,
     LinkedTransfer,
     OpenAccount,
     PlaceHold,
     Refund,
+    ReplaceHold,
     Terms,
     Transaction,
     Transfer,
@@ -167,6 +170,8 @@ def _is_valid(command: Command) -> bool:
         return is_asset_code(command.code)
     if isinstance(command, Transaction):
         return _is_valid_transaction(command)
+    if isinstance(command, ReplaceHold) and not command.replaces:
+        return False
     return not isinstance(command, PlaceHold | ChangeAccount) or _are_memos([command.memo or ""])
 
 
@@ -185,10 +190,18 @@ def _is_valid_transaction(command: Transaction) -> bool:
     if any(map(is_long, others)) or not _are_memos(memos):
         return False
     terms = command.terms
-    return terms is None or (not command.hold_id and _has_valid_terms(command.transfers, terms))
+    if terms is None:
+        return True
+    if command.hold_id and not isinstance(terms, Force):
+        return False
+    return _has_valid_terms(command.transfers, terms)
 
 
 def _has_valid_terms(transfers: tuple[LinkedTransfer, ...], terms: Terms) -> bool:
+    if isinstance(terms, CountedRefund) and len(terms.exempt_minor) != len(transfers):
+        return False
+    if isinstance(terms, ForcedRefund) and len(transfers) > 1:
+        return False
     if isinstance(terms, Refund):
         return len(terms.paid_minor) == len(transfers) and not terms.refunded_minor
     return len(transfers) == 1 and terms in {Force(), UpTo(transfers[0].amount_minor)}

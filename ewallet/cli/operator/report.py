@@ -9,10 +9,19 @@ from typing import Any, Final
 
 from msgspec import to_builtins
 
+from contracts.messages.commands import Limits
 from contracts.money import currency_code, format_amount
 from contracts.partitions import partition_name
 from contracts.totals import Totals
-from ewallet.audit.privileges import LISTED_MAX, ForcedDebit, Grant, Largest, Privileges
+from ewallet.audit.privileges import (
+    LISTED_MAX,
+    Excess,
+    ForcedDebit,
+    Grant,
+    Largest,
+    LiftedLimits,
+    Privileges,
+)
 from ewallet.audit.verifier import Verification
 from ewallet.backup.history import proven_ms
 from ewallet.cli.escaping import escape_line
@@ -41,6 +50,8 @@ _FORCED_FIELDS: Final = (
     "caller",
     "at",
 )
+_LIFTED_FIELDS: Final = ("account_id", "currency", "before", "after", "caller", "at")
+_EXCESS_FIELDS: Final = ("account_id", "currency", "max_balance", "excess")
 _CALLER_FIELDS: Final = ("caller", "debits", "other_requests", "first_at")
 _CELL_LENGTH_MAX: Final = 100
 _CLOCK_SKEW_MS_MAX: Final = 60_000
@@ -62,6 +73,7 @@ def report_of(result: Verification, *, has_readers: bool) -> Document:
         "events": result.privileges.event_count,
         "accounts": sum(len(books.numbers) for books in result.books),
         **_privileges(result.privileges),
+        "above_max_balance": _above_max_balance(result),
         "journals": [
             {"partition": partition_name(each), "sequence": tip.sequence, "hash": tip.hash.hex()}
             for each, tip in tips.items()
@@ -92,6 +104,10 @@ def _privileges(found: Privileges) -> Document:
         "other_requests_without_caller": found.anonymous.other_requests,
         "overdrafts": _largest(found.grants, "granted", _grant_row),
         "forced_debits": _largest(found.forced_debits, "amount", _forced_row),
+        "lifted_limits": {
+            "count": found.lifted_count,
+            "newest": [*map(_lifted_row, sorted(found.lifted, reverse=True))],
+        },
         "privileged_callers": {
             "listed": [
                 {
@@ -139,7 +155,44 @@ def _forced_row(debit: ForcedDebit) -> Document:
     }
 
 
-def _origin(record: Grant | ForcedDebit) -> Document:
+def _lifted_row(lifted: LiftedLimits) -> Document:
+    return {
+        "account_id": lifted.account_id,
+        "currency": currency_code(lifted.currency),
+        "before": _limits(lifted.before, lifted.currency),
+        "after": _limits(lifted.after, lifted.currency),
+        **_origin(lifted),
+    }
+
+
+def _limits(limits: Limits, currency: str) -> Document:
+    found: Document = {"max_balance": None, "spending_limit": None}
+    if limits.max_balance_minor is not None:
+        found["max_balance"] = format_amount(limits.max_balance_minor, currency)
+    if limits.spending is not None:
+        amount = format_amount(limits.spending.amount_minor, currency)
+        found["spending_limit"] = {"amount": amount, "per": limits.spending.per.name.lower()}
+    return found
+
+
+def _above_max_balance(result: Verification) -> Document:
+    found = Largest[Excess]()
+    for books in result.books:
+        for excess in books.above_max_balance():
+            found.add(excess, excess.excess_minor)
+    return _largest(found, "excess", _excess_row)
+
+
+def _excess_row(excess: Excess) -> Document:
+    return {
+        "account_id": excess.account_id,
+        "currency": currency_code(excess.currency),
+        "max_balance": format_amount(excess.max_balance_minor, excess.currency),
+        "excess": format_amount(excess.excess_minor, excess.currency),
+    }
+
+
+def _origin(record: Grant | ForcedDebit | LiftedLimits) -> Document:
     return {
         "caller": record.caller.name if record.caller else None,
         "at": format_timestamp(record.at_ms),
@@ -159,6 +212,7 @@ def report_text(result: Verification, report: Document, now_ms: int) -> str:
     paragraphs = [
         render_documents(("partition", "sequence", "hash"), report["journals"]),
         render_documents(TOTAL_FIELDS, report["totals"]),
+        *_excess_text(report["above_max_balance"]),
         *_lists(report, ""),
         *(_lists(since, " since the checkpoint") if since else ()),
         "\n".join(_verdict(report)),
@@ -183,6 +237,13 @@ def _lists(part: Document, when: str) -> Iterator[str]:
         yield _largest_text(title, part["forced_debits"], "amount", _FORCED_FIELDS)
     else:
         yield f"No debit was forced{when}."
+    if count := part["lifted_limits"]["count"]:
+        rows = [
+            row | {"before": _limits_text(row["before"]), "after": _limits_text(row["after"])}
+            for row in part["lifted_limits"]["newest"]
+        ]
+        title = f"Limits were lifted {counted(count, 'time')}{when}, the newest first:"
+        yield f"{title}\n{_table(_LIFTED_FIELDS, rows, count)}"
     if listed := callers["listed"]:
         lines = [
             f"Privileged callers{when}, who may debit any account, the newest first:",
@@ -193,6 +254,21 @@ def _lists(part: Document, when: str) -> Iterator[str]:
         yield "\n".join(lines)
     else:
         yield f"No request of a privileged caller was accepted{when}."
+
+
+def _excess_text(found: Document) -> Iterator[str]:
+    if count := found["count"]:
+        title = f"{counted(count, 'account')} above the maximum balance:"
+        yield _largest_text(title, found, "excess", _EXCESS_FIELDS)
+
+
+def _limits_text(limits: Document) -> str:
+    parts = []
+    if max_balance := limits["max_balance"]:
+        parts.append(f"balance {max_balance}")
+    if spending := limits["spending_limit"]:
+        parts.append(f"{spending['amount']} a {spending['per']}")
+    return ", ".join(parts) or "none"
 
 
 def _largest_text(title: str, found: Document, sum_field: str, fields: Sequence[str]) -> str:

@@ -49,7 +49,8 @@ async def place_hold(app: App, request: Request) -> WholeResponse:
     found or is in another currency, or the hold that it `replaces` is missing or closed.
 
     With `replaces`, the old hold is voided and the new one placed in one step, so only the
-    difference has to be available. If the new hold is rejected, the old one stays as it is.
+    difference has to be available, and only an increase counts as spent. If the new hold is
+    rejected, the old one stays as it is.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
     key = account_id, _ = request.values["account_id"], request.values["hold_id"]

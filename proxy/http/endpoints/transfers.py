@@ -81,8 +81,11 @@ async def transfer(app: App, request: Request) -> WholeResponse:
 
     With `refund_of`, it returns money of that payment, and all its refunds together return at most
     what it paid. The `refund` scope allows only such transfers. With `force`, it may take the payer
-    below its limit. With `up_to`, it pays as much of `amount` as the payer can. These three exclude
-    each other and `hold_id`, and all four disregard `Wallet-Coordination`.
+    below its limit. With `up_to`, it pays as much of `amount` as the payer can. All four
+    disregard `Wallet-Coordination`.
+
+    `force` combines with `refund_of`, for a chargeback, or with `hold_id`, to capture more than was
+    held. Any other combination is invalid.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
     coordination = _coordination(app, request.http)
@@ -266,7 +269,11 @@ TRANSFERS: Final = EndpointSection(
                 ),
                 Reply(202, PENDING, (TransferPending,), PENDING_HEADERS),
             ),
-            problems=(*_REJECTED_TRANSFERS, problems.COORDINATION_TIMED_OUT),
+            problems=(
+                *_REJECTED_TRANSFERS,
+                problems.COORDINATION_TIMED_OUT,
+                problems.UPGRADE_NOT_FINALIZED,
+            ),
         ),
         Endpoint(
             "POST",

@@ -8,7 +8,9 @@ from msgspec.structs import replace
 from contracts.coordination import Coordination, Sides, Step
 from contracts.messages.commands import (
     AccountStatus,
+    CountedRefund,
     Force,
+    ForcedRefund,
     Limits,
     Period,
     Refund,
@@ -21,8 +23,11 @@ from contracts.messages.events import (
     Capture,
     CreditApplied,
     Event,
+    FormatRaised,
     HoldPlaced,
     HoldRejected,
+    HoldReplaced,
+    OutboxSettled,
     Replaced,
     Reservation,
     SharePosted,
@@ -36,9 +41,10 @@ from contracts.messages.events import (
     TransferSent,
 )
 from contracts.slot_map import SlotMap
-from ewallet.audit.verifier import verify
+from ewallet.audit.verifier import verify, verify_frames
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.history import Frame, History, Progress
+from ewallet.cli.operator.report import report_of, report_text
 from infra.runtime.process import FatalError
 from tests.ewallet.audit.consumer_history import DAY_MS
 from tests.ewallet.audit.forgery import Contents, frame_of, places, rechained
@@ -139,6 +145,22 @@ ONE_MORE, ONE_MORE_TO_X = paid(1, key="more"), paid(1, Y, X, "more")
 TRIED = [TCC, step(0, Step.TRY_DEBIT), step(1, Step.TRY_CREDIT)]
 PREPARED = [TWO_PC, step(0, Step.PREPARE_DEBIT), step(1, Step.PREPARE_CREDIT)]
 SAGA_PAID = [SAGA, step(0, Step.DEBIT), step(1, Step.CREDIT)]
+FINALIZED: Line = 0, FormatRaised(10)
+KEEPS_2 = made((A, B, 5), (B, A, 3), key="t")
+TOP_UP = paid(1, B, A, "top-up")
+
+
+def counted(amount: int, exempt: int, before: int = 0, key: str = "r") -> Line:
+    return made((B, A, amount), terms=CountedRefund(A, "t", (5,), (before,), (exempt,)), key=key)
+
+
+def changed_hold(amount: int) -> Line:
+    return 0, HoldReplaced(A, "new", amount, "USD", 0, "", Replaced("h", 6))
+
+
+def captured(amount: int, terms: Terms | None) -> Line:
+    return 0, TransactionCompleted("c", linked((A, B, amount)), Capture("h", 6, amount), terms)
+
 
 FORGERIES: dict[str, tuple[str, list[Line]]] = {
     # Each story is honest up to its last event, which breaks the rule.
@@ -217,7 +239,36 @@ FORGERIES: dict[str, tuple[str, list[Line]]] = {
         "rejection",
         [HELD, (0, HoldRejected(A, "new", 10, 0, FUNDS, "", "h"))],
     ),
+    "a replacement of nothing": ("hold", [(0, HoldReplaced(A, "new", 1, "USD", 0))]),
+    "overspending by an increase": ("limit", [HELD, limited(A, spends=1), changed_hold(8)]),
+    "allowance from lowering a hold that was not counted": (
+        "limit",
+        [HELD, SPENDS_4, paid(4), changed_hold(1), ONE_MORE],
+    ),
+    # combined rules
+    "a refund after a chargeback": (
+        "refund",
+        [paid(5), made((B, A, 5), terms=ForcedRefund(A, "t", (5,), (0,))), refunded(1, 5, 5, "s")],
+    ),
+    "a forced refund of two legs": (
+        "transaction",
+        [paid(5), made((B, A, 1), (B, A, 1), terms=ForcedRefund(A, "t", (5, 5), (0, 0)))],
+    ),
+    "an overrun without force": ("hold", [HELD, captured(7, None)]),
+    "an up-to capture": ("transaction", [HELD, captured(5, UpTo(5))]),
+    "allowance beyond a forced capture's hold": (
+        "limit",
+        [limited(A, spends=7), HELD, captured(8, Force()), paid(1), ONE_MORE],
+    ),
+    "an inflated exempt part": ("refund", [KEEPS_2, counted(1, 3)]),
+    "overspending by a refund": ("limit", [KEEPS_2, limited(B, spends=2), counted(5, 2)]),
+    "an exempt part that is used twice": (
+        "limit",
+        [KEEPS_2, limited(B, spends=0), counted(2, 2), counted(1, 2, 2, "s")],
+    ),
     # maximum balances
+    "room that an outbox keeps": ("limit", [FINALIZED, limited(A, 0), SENT, TOP_UP]),
+    "room that a saga keeps": ("limit", [FINALIZED, limited(A, 0), *SAGA_PAID, TOP_UP]),
     "a full payee": ("limit", [HOLDS_5, paid(5, Y, X), ONE_MORE_TO_X]),
     "a full payee of an outbox": ("limit", [HOLDS_4, SENT, CREDITED]),
     "a full payee of a saga": ("limit", [HOLDS_4, *SAGA_PAID]),
@@ -277,6 +328,16 @@ def test_a_forged_event_is_located(rule: str, lines: list[Line]) -> None:
     assert_located(rule, lines)
 
 
+def test_no_room_is_kept_before_format_10_or_after_a_settlement() -> None:
+    settled: Line = 0, OutboxSettled(1, 1, 3)
+    for lines in (
+        [SENT],
+        [FINALIZED, SENT, CREDITED, settled],
+        [FINALIZED, *SAGA_PAID, finished(Step.COMPLETE)],
+    ):
+        assert places(rechained(story([limited(A, 0), *lines, TOP_UP])), 2) == []
+
+
 def test_a_refund_before_its_original_is_located() -> None:
     assert places(rechained(story([refunded(1, 5), paid(5)])), 2) == [(0, 3, "refund")]
 
@@ -290,6 +351,28 @@ def test_allowance_returns_when_the_window_ends(per: Period, last_ms: int) -> No
         assert (
             places(rechained([*contents, (0, frame_of(ONE_MORE[1], at_ms=at_ms))]), 2) == expected
         )
+
+
+def test_the_report_lists_lifted_limits_and_accounts_above_their_maximum() -> None:
+    tightened = [limited(A, 9, 9), limited(A, 5, 5), limited(A, 5, 5)]
+    lifted = [
+        limited(A, 6, 5),
+        limited(A, 6, 6),
+        limited(A, 6, 6, Period.MONTH),
+        limited(A, 6),
+        limited(A),
+    ]
+    lines = [*tightened, *lifted, paid(5), limited(B, 3), limited(X, 0)]
+    result = verify_frames(2, [*chained(rechained(story(lines)))])
+    report = report_of(result, has_readers=False)
+    assert report["above_max_balance"]["largest"] == [
+        {"account_id": B, "currency": "USD", "max_balance": "0.03", "excess": "0.02"}
+    ]
+    assert [each["sequence"] for each in report["lifted_limits"]["newest"]] == [10, 9, 8, 7, 6]
+    text = report_text(result, report, 0)
+    assert "1 account above the maximum balance" in text
+    assert "Limits were lifted 5 times" in text
+    assert "balance 0.06, 0.06 a month" in text
 
 
 # --- batches ---
@@ -309,6 +392,7 @@ REMOTE: Contents = [(0, decided(TWO_SENT)), (1, received(TWO_CREDITED))]
         (SPENDS_5, [*LOCAL, (0, frame_of(ONE_MORE[1]))], (0, 6)),
         (limited(B, 4), LOCAL, (0, 5)),
         (HOLDS_4, REMOTE, (1, 5)),
+        (limited(A, 0), [(0, frame_of(FINALIZED[1])), *REMOTE, (0, frame_of(TOP_UP[1]))], (0, 7)),
     ],
 )
 def test_a_broken_limit_in_a_batch_is_located(

@@ -41,7 +41,7 @@ from simulation.broker.broker import MemoryBroker
 from tests.ewallet.audit.consumer_history import refund_of
 from tests.ewallet.backup.backup_world import PARTITIONS, history, store
 from tests.ewallet.export.exported import contents, new_broker
-from tests.journals.recorded import FOLDER, read
+from tests.journals.recorded import FOLDER, format_of, read
 from tests.reader.desk import Desk
 from tests.writer.transactions.market import Market
 
@@ -157,7 +157,10 @@ async def test_a_copy_of_another_or_a_later_wallet_is_rejected(
 
 @pytest.mark.slow
 async def test_sql_has_the_totals_of_readers_at_every_timestamp(tmp_path: Path) -> None:
-    recording, broker = read(max(FOLDER.glob("format-*.jsonl"))), new_broker(partitions=2)
+    recording, broker = (
+        read(max(FOLDER.glob("format-*.jsonl"), key=format_of)),
+        new_broker(partitions=2),
+    )
     totals_by_time: list[dict[int, dict[str, Totals]]] = [{}, {}]
     for partition, by_time in enumerate(totals_by_time):
         desk = Desk(tmp_path / str(partition), partition)

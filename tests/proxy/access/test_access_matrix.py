@@ -187,6 +187,19 @@ async def test_a_forced_debit_needs_its_scope_and_the_account(stage: Stage) -> N
     assert (await pay(stage, ANN, "ann", "issuer", force=True))[1] == "invalid_request"
 
 
+async def test_a_forced_refund_needs_the_scopes_of_a_forced_debit(stage: Stage) -> None:
+    original = {"from_account_id": "issuer", "transaction_id": "missing"}
+    for scopes, outcome in (
+        ("transfer refund", "insufficient_scope"),
+        ("refund force", "insufficient_scope"),
+        ("transfer force", "original_not_found"),
+    ):
+        key = stage.issuer.token(scope=f"{scopes} every-account")
+        assert (await pay(stage, key, "ann", "issuer", force=True, refund_of=original))[
+            0
+        ] == outcome
+
+
 async def test_every_kind_of_payment_names_the_client_that_first_sent_it(stage: Stage) -> None:
     http, ann, bank = stage.wallet.client, with_key("ann", ANN), with_key("bank", BANK)
     slots, names = SlotMap(PARTITIONS), [f"payee-{number}" for number in range(20)]

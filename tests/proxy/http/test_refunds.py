@@ -17,8 +17,11 @@ from contracts.messages.commands import (
     Transaction,
     Transfer,
 )
+from contracts.messages.events import AccountOpened, EpochOpened, FormatRaised
+from contracts.messages.frames import decode_event_frame
 from contracts.messages.queries import RefundedQuery, RefundedResponse
-from contracts.subjects import query_all_subject, query_subject
+from contracts.subjects import journal_stream, query_all_subject, query_subject
+from contracts.versions import PREVIOUS_RELEASE, RELEASE, Version
 from proxy.problems import UNAVAILABLE, Problem
 from reader.core.projection import COLUMNS_MIN
 from tests.proxy.conftest import Wallet, run_wallet
@@ -249,3 +252,97 @@ async def test_the_total_refunded_survives_flushes_and_a_restart(tmp_path: Path)
                 assert found == RefundedResponse((((ANN, SHOP), count),))
         async with world.reader():
             assert await gateway.query_partition(0, query) == found
+
+
+# --- rules that combine, and the upgrade that turns them on ---
+
+DAILY = {"spending_limit": {"amount": "10.00", "per": "day"}}
+
+
+async def hold(wallet: Wallet, hold_id: str, amount: str, **other: str) -> Response:
+    path = f"/wallet/accounts/{ANN}/holds/{hold_id}"
+    return await call(wallet, "PUT", path, {"amount": amount, **other})
+
+
+async def spent(wallet: Wallet, account_id: str) -> Any:
+    return (await call(wallet, "GET", f"/wallet/accounts/{account_id}")).body["spent"]
+
+
+async def test_a_chargeback_overdraws_its_payer_and_uses_up_the_payment(wallet: Wallet) -> None:
+    await pay(wallet, "order", leg(ANN, SHOP, "40.00"))
+    await pay(wallet, "payout", leg(SHOP, BANK, "40.00"))
+    back = leg(SHOP, ANN, "40.00")
+    first, again = [await pay(wallet, "c", back, refund_of=ORDER, force=True) for _ in "12"]
+    assert (first.status, again.body) == (201, first.body)
+    for shown in (first.body, *await reports(wallet, SHOP, "c")):
+        assert (shown["refund_of"], shown["force"]) == (ORDER, True)
+    assert (await pay(wallet, "r", back, refund_of=ORDER)).error[1] == "refund_exceeded"
+    assert (await record(wallet, ANN, "order"))["refunded"] == "40.00"
+    assert await books(wallet) == ["100.00", "-40.00", "0.00"]
+
+
+async def test_a_forced_capture_bills_more_than_was_held(wallet: Wallet) -> None:
+    await call(wallet, "PATCH", f"/wallet/accounts/{ANN}", DAILY)
+    await hold(wallet, "h", "1.00")
+    billed = await pay(wallet, "c", leg(ANN, SHOP, "1.01"), hold_id="h", force=True)
+    for shown in (billed.body, *await reports(wallet, ANN, "c")):
+        assert (shown["hold_id"], shown["force"]) == ("h", True)
+    assert (await hold(wallet, "h", "1.00")).body["captured_amount"] == "1.01"
+    assert (await books(wallet), await spent(wallet, ANN)) == (["98.99", "1.01", "0.00"], "1.00")
+
+
+async def test_force_combines_only_after_finalization_and_leaves_its_id_free(
+    wallet: Wallet,
+) -> None:
+    await pay(wallet, "order", leg(ANN, SHOP, "5.00"))
+    await hold(wallet, "h", "1.00")
+    for version, outcome in (
+        (PREVIOUS_RELEASE, (503, "upgrade_not_finalized")),
+        (RELEASE, (201, None)),
+    ):
+        wallet.gateway.cluster_version.active = version
+        refund = await pay(wallet, "r", leg(SHOP, ANN, "5.00"), refund_of=ORDER, force=True)
+        capture = await pay(wallet, "c", leg(ANN, SHOP, "2.00"), hold_id="h", force=True)
+        assert refund.error[:2] == capture.error[:2] == outcome
+
+
+@pytest.mark.parametrize(
+    ("versions", "counts"),
+    [
+        ((PREVIOUS_RELEASE, RELEASE), ["0.00", "6.00"]),
+        ((RELEASE, PREVIOUS_RELEASE), ["3.00", "0.00"]),
+    ],
+    ids=["decided before finalization", "retried through a proxy that lags"],
+)
+async def test_refunds_and_replacements_keep_the_rules_of_their_first_request(
+    wallet: Wallet, versions: tuple[Version, Version], counts: list[str]
+) -> None:
+    await pay(wallet, "order", leg(ANN, SHOP, "50.00"), leg(SHOP, FEES, "3.00"))
+    await pay(wallet, "stock", leg(BANK, SHOP, "3.00"))
+    await hold(wallet, "old", "8.00")
+    for account_id in (ANN, SHOP):
+        await call(wallet, "PATCH", f"/wallet/accounts/{account_id}", DAILY)
+    bodies = []
+    for version in versions:
+        wallet.gateway.cluster_version.active = version
+        refund = await pay(wallet, "r", leg(SHOP, ANN, "50.00"), refund_of=ORDER)
+        lowered = await hold(wallet, "new", "6.00", replaces="old")
+        assert refund.status == lowered.status == 201
+        assert [await spent(wallet, SHOP), await spent(wallet, ANN)] == counts
+        bodies.append((refund.body, lowered.body))
+    assert bodies[0] == bodies[1]
+
+
+async def test_a_leader_raises_its_journals_format_once_after_finalization(tmp_path: Path) -> None:
+    world = World(tmp_path)
+    world.writers_version.active = PREVIOUS_RELEASE
+    async with world.gateway() as gateway, world.reader(), world.writer():
+        for account_id in "abc":
+            await submit(gateway, OpenAccount(account_id, "USD", 0))
+            world.writers_version.active = RELEASE
+    messages = world.server.streams[journal_stream(0)].messages
+    opened, *later = (event for each in messages for event in decode_event_frame(each.data).events)
+    assert isinstance(opened, EpochOpened)
+    assert opened.journal_format == 9
+    a, b, c = (AccountOpened(each, "USD", 0) for each in "abc")
+    assert later == [a, FormatRaised(10), b, c]

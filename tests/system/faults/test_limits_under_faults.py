@@ -1,4 +1,4 @@
-"""Refunds, credits and debits race for their limits while every role is killed."""
+"""Forced and plain refunds, credits and debits race for their limits while every role is killed."""
 
 import asyncio
 import signal
@@ -68,7 +68,10 @@ async def test_no_race_and_no_crash_exceeds_a_payment_a_maximum_balance_or_a_spe
         # Payments that need this writer's partitions are under way when the writers die.
         stack.kill("writer", signal.SIGSTOP)
         await asyncio.gather(
-            *(race.post("refund", n, "transfer", refund) for n in range(RACERS)),
+            *(
+                race.post("refund", n, "transfer", refund | {"force": n % 2 == 0})
+                for n in range(RACERS)
+            ),
             *race.in_every_way("credit", [(peer, "capped") for peer in PEERS]),
             *race.in_every_way("debit", [("spender", peer) for peer in PEERS]),
         )

@@ -1,14 +1,19 @@
 """Requests for a `Market`: payments with terms, locks, and random ones."""
 
+from collections import Counter
 from random import Random
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from contracts.coordination import Coordination, Step
+from contracts.exemptions import exempt_part_minor
 from contracts.messages.commands import (
+    CountedRefund,
     Force,
+    ForcedRefund,
     PlaceHold,
     Refund,
+    ReplaceHold,
     Transaction,
     Transfer,
     UpTo,
@@ -25,6 +30,29 @@ def refund(market: Market, text: str, transaction_id: str = "r", of: str = "orde
     paid = tuple(PAID.get((part.split()[0], part.split()[1]), 0) for part in text.split(","))
     terms = Refund(market.ids["ann"], of, paid)
     return replace(market.transaction(text, transaction_id), terms=terms)
+
+
+def cited(command: Transaction, original: Transaction, *, is_finalized: bool = True) -> Transaction:
+    """Return a transaction as a refund of a completed one, as a proxy sends it."""
+    sums = Counter[tuple[str, str]]()
+    for each in original.transfers:
+        sums[each.from_account_id, each.to_account_id] += each.amount_minor
+    pairs = [(each.to_account_id, each.from_account_id) for each in command.transfers]
+    head = original.from_account_id, original.transaction_id, tuple(sums[each] for each in pairs)
+    if not is_finalized:
+        return replace(command, terms=Refund(*head))
+    exempt = tuple(exempt_part_minor(sums, each) for each in pairs)
+    return replace(command, terms=CountedRefund(*head, (), exempt))
+
+
+def chargeback(command: Transaction) -> Transaction:
+    """Return a refund with `force`."""
+    assert isinstance(command.terms, Refund)
+    return replace(command, terms=ForcedRefund(*astuple(command.terms)[:3]))
+
+
+def replacement(hold: PlaceHold) -> ReplaceHold:
+    return ReplaceHold(*astuple(hold))
 
 
 def forced(market: Market, text: str, transaction_id: str = "forced") -> Transaction:

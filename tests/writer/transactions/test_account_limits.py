@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from contracts.coordination import Step
+from contracts.coordination import Coordination, Step
 from contracts.messages.commands import (
     AccountStatus,
     Command,
@@ -27,7 +27,15 @@ from simulation.checks.states import state_of
 from tests.strategies import examples
 from tests.writer.snapshots import frozen, replayed, restored
 from tests.writer.transactions.market import Market, Outcome, outcome_of
-from tests.writer.transactions.requests import forced, lock, refund, up_to
+from tests.writer.transactions.requests import (
+    chargeback,
+    cited,
+    forced,
+    lock,
+    refund,
+    replacement,
+    up_to,
+)
 from tests.writer.world import changed, shake
 
 DAY_MS = 86_400_000
@@ -122,15 +130,44 @@ def test_money_may_pass_through_an_account_above_its_maximum(
     assert market.run(market.transaction(text)) == outcome
 
 
+@pytest.mark.parametrize("protocol", [Coordination.CHOREOGRAPHY, Coordination.ORCHESTRATION])
+@pytest.mark.parametrize(("payee", "later"), [("nobody", R.MAX_BALANCE_EXCEEDED), ("bob", None)])
+def test_a_posted_debit_keeps_its_room_until_it_is_settled(
+    protocol: Coordination, payee: str, later: Outcome
+) -> None:
+    market = Market(4)
+    market.run(market.transfer("bank amy 100"))
+    limit(market, "ann", balance=110)
+    market.command(market.transfer(f"ann {payee} 60", protocol=protocol))
+    while market.posted("ann") != [40]:
+        market.deliver()
+    market.machines[1] = restored(list(frozen(market, 1)), 1, market.slots)
+    (alone,) = market.command(market.transfer("amy ann 11", "alone"))
+    (batched,) = market.transfer_batch(market.transfer("amy ann 11", "batched"))
+    assert outcome_of(alone) is outcome_of(batched) is R.MAX_BALANCE_EXCEEDED
+    assert outcome_of(market.command(market.transfer("amy ann 10", "fits"))[0]) is None
+    market.settle()
+    assert market.run(market.transfer("amy ann 60", "later")) is later
+    assert market.posted("ann") == [110]
+
+
+def test_a_held_debit_takes_its_room_only_once() -> None:
+    market = Market(4)
+    market.run(market.transfer("bank amy 100"))
+    limit(market, "ann", balance=110)
+    market.command(market.transaction("ann nobody 60"))
+    assert outcome_of(market.command(market.transfer("amy ann 10"))[0]) is None
+
+
 def test_a_refund_and_a_returned_payment_always_fit() -> None:
     market = Market(4)
-    limit(market, "ann", balance=100)
     market.command(market.transfer("ann nobody 60"))
-    market.command(market.transfer("bank ann 60"))
-    market.deliver_to("ann")
+    market.command(
+        replace(changed(market, market.ids["ann"], AccountStatus.OPEN), limits=Limits(0))
+    )
     market.settle()
     assert market.run(refund(market, "bob ann 25")) is None
-    assert market.posted("ann") == [185]
+    assert market.posted("ann") == [125]
 
 
 @pytest.mark.parametrize(("rest", "room"), [("dan nobody 1", 0), ("amy nobody 30", 30)])
@@ -257,7 +294,7 @@ def test_a_hold_counts_in_its_own_window_until_it_is_released(
     assert spent(market) == after
 
 
-def test_only_net_debits_count_and_neither_refunds_nor_forced_ones(market: Market) -> None:
+def test_only_net_debits_count_and_neither_forced_ones_nor_refunds_of_1_1(market: Market) -> None:
     limit(market, "bob", spending=10)
     limit(market, "ann", spending=10)
     assert market.run(market.transaction("dan bob 50, bob cat 60")) is None
@@ -342,7 +379,7 @@ def test_concurrent_payments_pass_neither_limit_and_survive_a_snapshot(seed: int
 
 
 def replacing(market: Market, amount: int, old: str = "h") -> PlaceHold:
-    return replace(market.hold(amount, "new"), replaces=old)
+    return replacement(replace(market.hold(amount, "new"), replaces=old))
 
 
 @pytest.mark.parametrize(
@@ -385,3 +422,150 @@ def test_a_replacement_waits_for_an_undecided_capture(payee: str, held: int) -> 
     assert market.command(replacing(market, 5)) == []
     market.deliver_all()
     assert market.held() == held
+
+
+@pytest.mark.parametrize(
+    ("amounts", "counts"),
+    [([60], [0]), ([80], [0]), ([90, 100, 85], [10, 20, 5]), ([100, 60, 70], [20, 0, 10])],
+)
+def test_a_hold_of_yesterday_spends_only_its_increase(
+    market: Market, amounts: list[int], counts: list[int]
+) -> None:
+    limit(market, "ann", spending=100)
+    market.run(market.hold(80, "h0"))
+    market.now_ms = DAY_MS
+    limit(market, "ann", spending=max(counts))
+    home = market.slots.partition_of(market.ids["ann"])
+    for number, (amount, count) in enumerate(zip(amounts, counts, strict=True)):
+        command = replace(replacing(market, amount, f"h{number}"), hold_id=f"h{number + 1}")
+        assert (market.run(command), spent(market)) == (None, count)
+        market.machines[home] = restored(list(frozen(market, home)), home, market.slots)
+
+
+@pytest.mark.parametrize(
+    ("end", "count"), [("void", 0), ("expiry", 0), (90, 10), (83, 3), (80, 0), (1, 0)]
+)
+def test_a_hold_releases_its_newest_part_first(market: Market, end: str | int, count: int) -> None:
+    limit(market, "ann", spending=100)
+    market.run(market.hold(80))
+    market.now_ms = DAY_MS
+    market.run(market.transfer("ann bob 5", "today"))
+    market.run(replace(replacing(market, 90), expires_at_ms=DAY_MS + 60_000))
+    if end == "void":
+        market.run(market.void("new"))
+    elif end == "expiry":
+        market.pass_time(60_000)
+    else:
+        market.run(market.transaction(f"ann bob {end}", hold_id="new"))
+    assert (market.held(), spent(market)) == (0, 5 + count)
+
+
+def test_a_replacement_of_1_1_counts_its_whole_amount_anew(market: Market) -> None:
+    limit(market, "ann", spending=100)
+    market.run(market.hold(80))
+    market.now_ms = DAY_MS
+    market.run(replace(market.hold(60, "new"), replaces="h"))
+    assert isinstance(market.last_event(replacing(market, 60)), HoldDeduplicated)
+    assert spent(market) == 60
+
+
+# --- what a refund spends ---
+
+SALE = "ann bob 100, bob cat 3"
+
+
+@pytest.mark.parametrize(
+    ("paid", "story"),
+    [
+        pytest.param("ann bob 100", [("bob ann 100", 0)], id="all is exempt"),
+        pytest.param("ann bob 90, bob cat 90", [("bob ann 90", 90)], id="passed on"),
+        pytest.param("ann bob 90, bob ann 90", [("bob ann 90", 90)], id="a circle"),
+        pytest.param(SALE, [("bob ann 100", 3)], id="the fee"),
+        pytest.param(SALE, [("bob ann 100, cat bob 3", 0)], id="the fee returns"),
+        pytest.param(SALE, [("cat bob 2, bob ann 100", 1)], id="as the second payer"),
+        pytest.param(SALE, [("bob ann 97", 0), ("bob ann 1", 1), ("bob ann 2", 3)], id="in parts"),
+        pytest.param(
+            SALE, [("bob ann 50, cat bob 1", 0), ("bob ann 50, cat bob 2", 1)], id="halves"
+        ),
+        pytest.param(SALE, [("bob ann 50, bob ann 50", 3)], id="two legs share a part"),
+        pytest.param(
+            "ann bob 90, dan bob 40, bob cat 40",
+            [("bob ann 1, bob dan 40", 40), ("bob ann 50", 41)],
+            id="a part covers only its own pair",
+        ),
+    ],
+)
+def test_a_refund_spends_what_its_payer_did_not_keep(
+    market: Market, paid: str, story: list[tuple[str, int]]
+) -> None:
+    original = market.transaction(paid)
+    assert market.run(original) is None
+    for number, (text, count) in enumerate(story):
+        if count:
+            limit(market, "bob", spending=count - 1)
+            over = cited(market.transaction(text, f"over{number}"), original)
+            assert reason(market.run(over)) is R.SPENDING_LIMIT_EXCEEDED
+        limit(market, "bob", spending=count)
+        assert market.run(cited(market.transaction(text, f"r{number}"), original)) is None
+        market.restart(market.slots.partition_of(market.ids["bob"]))
+        assert spent(market, "bob") == count
+
+
+@pytest.mark.parametrize(("rest", "count"), [("", 30), (", dan nobody 1", 0)])
+def test_a_refund_waits_for_one_in_flight_that_has_its_exempt_part(rest: str, count: int) -> None:
+    market = Market(4)
+    original = market.transaction("ann bob 100, bob cat 60")
+    market.run(original)
+    limit(market, "bob", spending=30)
+    market.command(cited(market.transaction(f"bob ann 50{rest}", "first"), original))
+    assert spent(market, "bob") == 10
+    assert market.command(cited(market.transaction("bob ann 20", "second"), original)) == []
+    market.deliver_all()
+    assert (market.posted("ann"), spent(market, "bob")) == ([20 if rest else 70], count)
+
+
+# --- force with a refund or a hold ---
+
+
+def test_a_forced_refund_passes_funds_a_freeze_and_both_limits(market: Market) -> None:
+    market.run(market.transfer("bob bank 100"))
+    limit(market, "bob", spending=0)
+    limit(market, "ann", balance=0)
+    market.change("bob", AccountStatus.FROZEN)
+    assert market.run(chargeback(refund(market, "bob ann 20"))) is None
+    assert (market.posted("bob ann"), spent(market, "bob")) == ([-20, 120], 0)
+    assert market.run(refund(market, "bob ann 20")) == (R.IDEMPOTENCY_CONFLICT, 0)
+    assert market.run(chargeback(refund(market, "bob ann 6", "more"))) == (R.REFUND_EXCEEDED, 0)
+
+
+@pytest.mark.parametrize(("amount", "count"), [(19, 19), (20, 20), (21, 20), (150, 20)])
+def test_a_forced_capture_pays_all_once_and_spends_at_most_its_hold(
+    market: Market, amount: int, count: int
+) -> None:
+    def capture(payee: str, transaction_id: str) -> R | None:
+        command = forced(market, f"ann {payee} {amount}", transaction_id)
+        return reason(market.run(replace(command, hold_id="h")))
+
+    limit(market, "ann", spending=20)
+    limit(market, "cat", balance=0)
+    market.run(market.hold(20))
+    market.change("ann", AccountStatus.FROZEN)
+    assert (capture("cat", "full"), market.held(), spent(market)) == (
+        R.MAX_BALANCE_EXCEEDED,
+        20,
+        20,
+    )
+    assert [capture("bob", name) for name in "aab"] == [None, None, R.HOLD_CAPTURED]
+    market.restart(market.slots.partition_of(market.ids["ann"]))
+    assert (market.posted("ann bob"), spent(market)) == ([100 - amount, 100 + amount], count)
+    market.check_settled()
+
+
+def test_force_does_not_capture_a_hold_that_is_not_open(market: Market) -> None:
+    market.run(market.hold(20, "voided"))
+    market.run(market.void("voided"))
+    market.run(market.hold(20, "expired", market.now_ms + 1))
+    market.now_ms += 1
+    reasons = {"voided": R.HOLD_VOIDED, "expired": R.HOLD_EXPIRED, "missing": R.HOLD_NOT_FOUND}
+    for name, expected in reasons.items():
+        assert market.run(replace(forced(market, "ann bob 1", name), hold_id=name)) == (expected, 0)

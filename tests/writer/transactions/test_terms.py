@@ -9,7 +9,14 @@ from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Step
 from contracts.limits import AMOUNT_MINOR_MAX as MAX
-from contracts.messages.commands import AccountStatus, Force, Refund, UpTo
+from contracts.messages.commands import (
+    AccountStatus,
+    CountedRefund,
+    Force,
+    ForcedRefund,
+    Refund,
+    UpTo,
+)
 from contracts.messages.events import TransferDeduplicated, TransferForbidden
 from contracts.messages.frames import COMMAND_FRAME, CommandFrame
 from contracts.rejections import Rejection as R  # noqa: N817  # keeps the tables readable
@@ -18,7 +25,7 @@ from infra.storage.sorted_runs import by_fingerprint
 from tests.strategies import examples
 from tests.writer.snapshots import frozen, restored
 from tests.writer.transactions.market import BOB, Market, Outcome, outcome_of
-from tests.writer.transactions.requests import forced, lock, refund, up_to
+from tests.writer.transactions.requests import chargeback, forced, lock, refund, replacement, up_to
 from tests.writer.world import changed, shake
 from writer.service.queue import queued_frame
 
@@ -110,6 +117,8 @@ def test_concurrent_refunds_use_up_the_payment_and_no_more(seed: int) -> None:
     texts = ["bob ann 4", "cat ann 1, bob ann 4", "bob ann 4, dan ann 1", "bob ann 4, cat ann 9"]
     commands = [refund(market, rng.choice(texts), f"r{number}") for number in range(12)]
     commands += [refund(market, "bob ann 4", f"last{number}") for number in range(6)]
+    commands += [chargeback(refund(market, "bob ann 4", f"forced{number}")) for number in range(3)]
+    rng.shuffle(commands)
     for command in commands:
         market.command(command)
         shake(market, rng, 4)
@@ -240,7 +249,12 @@ def test_a_writer_drops_terms_that_no_proxy_would_send() -> None:
         valid,
         replace(one, terms=UpTo(6)),
         replace(two, terms=Force()),
-        replace(one, terms=Force(), hold_id="h"),
+        replace(one, terms=UpTo(5), hold_id="h"),
+        replace(two, terms=Force(), hold_id="h"),
+        replace(one, terms=ForcedRefund("a", "t", (5,)), hold_id="h"),
+        replace(two, terms=ForcedRefund("a", "t", (5, 5))),
+        replace(one, terms=CountedRefund("a", "t", (5,))),
+        replacement(market.hold(5)),
         replace(two, terms=Refund("a", "t", (5,))),
         replace(one, terms=Refund("a", "t", (5,), (0,))),
         replace(one, terms=Refund("a\0", "t", (5,))),

@@ -195,14 +195,16 @@ class Checks:
             ]
         return is_fine
 
-    def payer(self, account_id: str, currency: str, *, is_forced: bool = False) -> Rejection | None:
+    def payer(
+        self, account_id: str, currency: str, *, passes_freeze: bool = False
+    ) -> Rejection | None:
         """Run the first part of `debit`, which depends on no balance."""
         accounts = self._accounts
         number = accounts.numbers.get(account_id)
         if number is None:
             return Rejection.FROM_ACCOUNT_NOT_FOUND
         status = accounts.statuses[number]
-        if status != _OPEN and (status == _CLOSED or not is_forced):
+        if status != _OPEN and (status == _CLOSED or not passes_freeze):
             return Rejection.FROM_ACCOUNT_NOT_OPEN
         return None if accounts.currency(number) == currency else Rejection.CURRENCY_MISMATCH
 
@@ -275,7 +277,8 @@ class Checks:
     def _has_room(self, number: int, gain_minor: int) -> bool:
         """Return whether a limited account can gain an amount without exceeding its maximum.
 
-        It keeps no room for payments that may come back, since those always fit.
+        A posted debit keeps its room until it is settled, because its return can't be rejected. A
+        held debit is still in the posted balance.
         """
         max_minor = self._accounts.current_limits[number].max_balance_minor
         if max_minor is None or gain_minor <= 0:
@@ -283,6 +286,8 @@ class Checks:
         reserved = self._reservations.reserved_minor
         reserved_minor = reserved(ReservationKind.CREDIT, number)
         reserved_minor += reserved(ReservationKind.CREDIT_VOTE, number)
+        reserved_minor += reserved(ReservationKind.POSTED_DEBIT, number)
+        reserved_minor += self._reservations.sent_minor[number]
         return self._accounts.posted_minor[number] + reserved_minor + gain_minor <= max_minor
 
     def _fits(self, number: int, amount_minor: int, kind: ReservationKind) -> bool:

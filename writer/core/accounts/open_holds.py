@@ -14,7 +14,7 @@ from msgspec import Struct, msgpack
 
 from contracts.accounts import Accounts
 from contracts.limits import ACCOUNT_HOLDS_MAX, PARTITION_HOLDS_MAX
-from contracts.messages.events import HoldPlaced
+from contracts.messages.events import HoldPlaced, HoldReplaced
 from writer.core.accounts.ownership import OwnerCount
 from writer.core.accounts.reservations import ReservationKind, Reservations
 from writer.core.rules import Awaits, AwaitsExpiries, AwaitsHold
@@ -28,7 +28,7 @@ _CHUNK_HOLDS: Final = 1_024
 class Hold(Struct, frozen=True, array_like=True):
     """An open hold."""
 
-    placed: HoldPlaced
+    placed: HoldPlaced | HoldReplaced
     sequence: int
 
 

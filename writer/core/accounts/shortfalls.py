@@ -45,7 +45,7 @@ class Debit(Struct, frozen=True, gc=False):
     currency: str
     amount_minor: int
     spending_minor: int
-    """What it needs of a spending limit. A refund needs nothing."""
+    """What it needs of a spending limit: see `contracts.exemptions`."""
     request_id: str
     namespace: Namespace = Namespace.TRANSACTION
 

@@ -32,6 +32,7 @@ from contracts.messages.events import (
     CoordinationTimedOut,
     EpochOpened,
     Event,
+    FormatRaised,
     StepResponseRecorded,
 )
 from contracts.messages.steps import (
@@ -170,6 +171,8 @@ class Coordinator:
         match event:
             case EpochOpened():
                 self.outcomes.set_key(event.fingerprint_key)
+            case FormatRaised():
+                pass
             case CoordinationBegun():
                 self._begin(event, at_ms)
             case StepResponseRecorded():

@@ -17,9 +17,10 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from contracts.coordination import Sides
+from contracts.exemptions import exemptions_of
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import DESTINATION_TRANSFERS_MAX, SHARE_RESEND_TICKS_MAX
-from contracts.messages.commands import Force, OfTransaction, Refund, Transaction, UpTo
+from contracts.messages.commands import OfTransaction, Refund, Transaction, UpTo
 from contracts.messages.events import (
     Event,
     SharePosted,
@@ -127,9 +128,8 @@ class Transactions:
             payer_id = transfer.from_account_id
             if payer_id != first_id and self._owners.is_here(payer_id):
                 keys.append(outcomes.fingerprint(payer_id, transaction_id))
-        if (
-            isinstance(transaction, Transaction | ReserveShare)
-            and type(transaction.terms) is Refund
+        if isinstance(transaction, Transaction | ReserveShare) and isinstance(
+            transaction.terms, Refund
         ):
             keys += self._refunds.keys(transaction.transfers, transaction.terms)
         if hold_id:
@@ -238,8 +238,8 @@ class Transactions:
     def _content(self, transaction: _Request, hold_id: str) -> bytes:
         """Return the content fingerprint of what the client sent, not of what was decided."""
         transfers, terms = transaction.transfers, transaction.terms
-        if type(terms) is Refund:
-            terms = Refund(terms.from_account_id, terms.transaction_id, ())
+        if isinstance(terms, Refund):
+            terms = terms.uncited()
         elif type(terms) is UpTo:
             transfers = (replace(transfers[0], amount_minor=terms.requested_minor),)
         return self._outcomes.content_of(transfers, hold_id, *filter(None, [terms]))
@@ -316,8 +316,8 @@ class Transactions:
     def evolve(self, event: TransactionEvent, sequence: int, at_ms: int) -> None:
         """Apply an event of a transaction."""
         key = key_of(event)
-        is_forced = type(getattr(event, "terms", None)) is Force
-        self._accounts.post(transaction_postings(event), is_forced=is_forced)
+        exemptions = exemptions_of(getattr(event, "terms", None))
+        self._accounts.post(transaction_postings(event), is_forced=exemptions.funds)
         match event:
             case ShareReserved():
                 self._reserve(key, event, sequence)
@@ -339,7 +339,7 @@ class Transactions:
     def _complete(self, event: TransactionCompleted, sequence: int) -> None:
         if hold_id := event.capture.hold_id if event.capture else "":
             self._holds.close((event.from_account_id, hold_id), Rejection.HOLD_CAPTURED)
-        if type(event.terms) is Refund:
+        if isinstance(event.terms, Refund):
             self._refunds.reserve(event.transfers, event.terms)
             self._refunds.end(event.transfers, event.terms, is_posted=True)
         self.shares.consume(key_of(event), payer_ids_of(event), sequence)

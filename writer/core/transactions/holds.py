@@ -11,7 +11,7 @@ the rejection, or what a later capture is told.
 
 from typing import Final
 
-from contracts.messages.commands import PlaceHold, VoidHold
+from contracts.messages.commands import PlaceHold, ReplaceHold, VoidHold
 from contracts.messages.events import (
     Event,
     HoldDeduplicated,
@@ -19,6 +19,7 @@ from contracts.messages.events import (
     HoldExpired,
     HoldPlaced,
     HoldRejected,
+    HoldReplaced,
     HoldVoided,
     HoldVoidRejected,
     Replaced,
@@ -135,7 +136,8 @@ class Holds:
             return _rejected(command, Rejection.EXPIRY_IN_PAST)
         if old is None and holds.is_full(account_id):
             return self._decide_full(command)
-        return HoldPlaced(
+        kind = HoldReplaced if isinstance(command, ReplaceHold) else HoldPlaced
+        return kind(
             account_id,
             command.hold_id,
             command.amount_minor,
@@ -151,6 +153,9 @@ class Holds:
         spending_minor = amount_minor
         if old is not None:
             amount_minor -= old.amount_minor
+        if isinstance(command, ReplaceHold):
+            spending_minor = amount_minor
+        elif old is not None:
             spending, now_ms = self._accounts.spending, self._holds.due_ms
             spending_minor -= spending.counted_minor(account_id, old.hold_id, now_ms)
         return Debit(

@@ -6,7 +6,8 @@ checks. What has been refunded is a running total in the idempotency store, and 
 carry that total, because a replay looks nothing up.
 
 A refund in flight counts as used. One that needs its allowance waits until it has ended, as a debit
-waits for money that may come back.
+waits for money that may come back. So does one that competes with it for an exempt part. What a
+refund spends thus follows from the completed refunds alone, and never depends on one that fails.
 """
 
 from collections.abc import Iterator
@@ -14,7 +15,7 @@ from collections.abc import Iterator
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from contracts.messages.commands import LinkedTransfer, Refund
+from contracts.messages.commands import CountedRefund, LinkedTransfer, Refund
 from contracts.rejections import Rejection
 from writer.core.accounts.layer import AccountLayer
 from writer.core.rules import AwaitsRefund
@@ -59,7 +60,19 @@ class Refunds:
                 return Rejection.REFUND_EXCEEDED, index
             if sum_minor > left_minor - pair.in_flight_minor:
                 awaits = awaits or AwaitsRefund(key)
+            unused_minor = self._unused_exempt_minor(transfers, refund, index, pair)
+            if pair.in_flight_minor and 0 < unused_minor < pair.in_flight_minor + sum_minor:
+                awaits = awaits or AwaitsRefund(key)
         return awaits
+
+    def _unused_exempt_minor(
+        self, transfers: Transfers, refund: Refund, index: int, pair: _Pair
+    ) -> int:
+        """Return what completed refunds left of a transfer's exempt part; 0 if it needs none."""
+        has_limit = transfers[index].from_account_id in self._layer.accounts.spending.windows
+        if has_limit and isinstance(refund, CountedRefund):
+            return max(refund.exempt_minor[index] - pair.refunded_minor, 0)
+        return 0
 
     def with_totals(self, transfers: Transfers, refund: Refund) -> Refund:
         """Return a refund's terms for an event: with what is refunded so far."""

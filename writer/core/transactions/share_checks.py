@@ -11,9 +11,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from contracts.coordination import Sides
+from contracts.exemptions import exemptions_of, spending_minor
 from contracts.messages.commands import (
     Caller,
-    Force,
     LinkedTransfer,
     OfTransaction,
     Refund,
@@ -111,7 +111,7 @@ class ShareChecks:
         )
 
     def capture(self, transaction: OfTransaction, hold_id: str) -> Capture | None:
-        """Return the capture by a transaction whose debits passed; None if it names no hold."""
+        """Return the capture by a transaction whose hold is open; None if it names no hold."""
         if not hold_id:
             return None
         payer_id = transaction.from_account_id
@@ -133,24 +133,28 @@ class ShareChecks:
                 return Failure(reason, index)
         if hold_id and (failure := self._check_hold(request, hold_id)):
             return failure
-        if type(terms) is Refund:
+        if isinstance(terms, Refund):
             if found := self._refunds.check(request.transfers, terms):
                 return Failure(*found) if isinstance(found, tuple) else found
             terms = self._refunds.with_totals(request.transfers, terms)
-        return self._check_funds(request, payers, terms, has_hold=bool(hold_id))
+        return self._check_funds(request, payers, terms, self.capture(request, hold_id))
 
     def _check_payer(self, transfer: LinkedTransfer, terms: Terms | None) -> Rejection | None:
         if transfer.from_account_id == transfer.to_account_id:
             return Rejection.SAME_ACCOUNT
         return self._layer.checks.payer(
-            transfer.from_account_id, transfer.currency, is_forced=type(terms) is Force
+            transfer.from_account_id, transfer.currency, passes_freeze=exemptions_of(terms).freeze
         )
 
-    def _check_hold(self, transaction: OfTransaction, hold_id: str) -> Failure | Awaits | None:
+    def _check_hold(
+        self, transaction: Transaction | ReserveShare, hold_id: str
+    ) -> Failure | Awaits | None:
         transfers, payer_id = transaction.transfers, transaction.from_account_id
         hold = self._holds.find((payer_id, hold_id))
         if not isinstance(hold, HoldPlaced):
             return Failure(hold, 0) if isinstance(hold, Rejection) else hold
+        if exemptions_of(transaction.terms).funds:
+            return None
         if net_debit_minor(transfers, payer_id) <= hold.amount_minor:
             return None
         index = _first_uncovered(transfers, payer_id, hold.amount_minor)
@@ -161,8 +165,7 @@ class ShareChecks:
         transaction: OfTransaction,
         payers: dict[str, int],
         terms: Terms | None,
-        *,
-        has_hold: bool,
+        capture: Capture | None,
     ) -> ShareVerdict:
         """Check every payer even if one must wait, so that no debit queues behind a funded one."""
         accounts, checks, transfers = self._accounts, self._layer.checks, transaction.transfers
@@ -170,16 +173,18 @@ class ShareChecks:
         wait: Blocked | Awaits | None = None
         reservations = []
         for payer_id, index in payers.items():
-            net_minor = 0 if has_hold and not index else net_debit_minor(transfers, payer_id)
+            net_minor = net_debit_minor(transfers, payer_id)
+            if capture is not None and not index:
+                net_minor = max(net_minor - capture.held_minor, 0)
             currency = transfers[index].currency
             reservations.append(Reservation(payer_id, currency, net_minor, 0))
             if not net_minor:
                 continue
-            spending_minor = 0 if type(terms) is Refund else net_minor
-            debit = Debit(payer_id, currency, net_minor, spending_minor, transaction.transaction_id)
+            spent_minor = spending_minor(terms, transfers, payer_id, net_minor)
+            debit = Debit(payer_id, currency, net_minor, spent_minor, transaction.transaction_id)
             found = (
                 checks.forced_debit(debit, waits_for=RESERVATIONS_WAIT_FOR)
-                if type(terms) is Force
+                if exemptions_of(terms).funds
                 else checks.debit(
                     debit, ReservationKind.HELD_DEBIT, waits_for=RESERVATIONS_WAIT_FOR
                 )
@@ -209,7 +214,7 @@ class ShareChecks:
             if payee_id in found:
                 sum_minor += found[payee_id].incoming_minor
             passing_minor = min(_paid_minor(transfers, payee_id), sum_minor)
-            exempt_minor = sum_minor if type(terms) is Refund else passing_minor
+            exempt_minor = sum_minor if exemptions_of(terms).max_balance else passing_minor
             if reason := self._layer.checks.credit(
                 payee_id, currency, sum_minor, ReservationKind.CREDIT, exempt_minor=exempt_minor
             ):

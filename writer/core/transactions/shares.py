@@ -86,7 +86,7 @@ class Shares:
         """Return the event that posts a reserved share."""
         share = self.reserved[key_of(transaction)]
         terms = share.terms
-        if type(terms) is Refund:
+        if isinstance(terms, Refund):
             terms = self._refunds.with_totals(transaction.transfers, terms)
         return SharePosted(
             transaction.transaction_id,
@@ -203,4 +203,4 @@ class Shares:
 def _debits_refund(share: Share | ReserveShare | TransactionBegun | ShareReserved) -> Refund | None:
     """Return the terms of a refund if these sides of a share include its debits."""
     terms = share.terms
-    return terms if type(terms) is Refund and share.sides is not Sides.CREDITS else None
+    return terms if isinstance(terms, Refund) and share.sides is not Sides.CREDITS else None

@@ -1,0 +1,102 @@
+"""What each kind of payment is exempt from, for the checks, the spending counter and the guide.
+
+No payment is exempt from ownership, a closed account, a currency or the 64-bit range of balances.
+"""
+
+from collections import Counter
+from collections.abc import Mapping
+from enum import Enum, auto
+from types import NoneType
+from typing import Final
+
+from msgspec import Struct
+
+from contracts.messages.commands import (
+    CountedRefund,
+    Force,
+    ForcedRefund,
+    LinkedTransfer,
+    Refund,
+    Terms,
+    UpTo,
+)
+
+
+class Spends(Enum):
+    """What a payment counts against its payer's spending limit, besides a hold that it captures."""
+
+    NET_DEBIT = auto()
+    BEYOND_EXEMPT_PART = auto()
+    NOTHING = auto()
+
+
+class Exemptions(Struct, frozen=True):
+    """The checks that a kind of payment skips."""
+
+    spends: Spends
+    funds: bool = False
+    """It may exceed its payer's available funds, or the hold that it captures."""
+    freeze: bool = False
+    max_balance: bool = False
+
+
+_EXEMPTIONS: Final[dict[type, Exemptions]] = {
+    NoneType: Exemptions(Spends.NET_DEBIT),
+    UpTo: Exemptions(Spends.NET_DEBIT),
+    CountedRefund: Exemptions(Spends.BEYOND_EXEMPT_PART, max_balance=True),
+    Force: Exemptions(Spends.NOTHING, funds=True, freeze=True),
+    ForcedRefund: Exemptions(Spends.NOTHING, funds=True, freeze=True, max_balance=True),
+    Refund: Exemptions(Spends.NOTHING, max_balance=True),  # as 1.1 decided refunds
+}
+"""Journals are replayed with this table, so a released row never changes."""
+
+
+def exemptions_of(terms: Terms | None) -> Exemptions:
+    """Return the exemptions of a payment with these terms."""
+    return _EXEMPTIONS[type(terms)]
+
+
+def spending_minor(
+    terms: Terms | None, transfers: tuple[LinkedTransfer, ...], payer_id: str, debit_minor: int
+) -> int:
+    """Return what a payer spends, given the part of its net debit that no hold covers.
+
+    The terms of a refund must have their `refunded_minor`.
+    """
+    match exemptions_of(terms).spends:
+        case Spends.NET_DEBIT:
+            return debit_minor
+        case Spends.NOTHING:
+            return 0
+        case Spends.BEYOND_EXEMPT_PART:
+            assert isinstance(terms, CountedRefund), "only it cites exempt parts"
+            return max(debit_minor - _exempted_minor(terms, transfers, payer_id), 0)
+
+
+def exempt_part_minor(paid_minor: Mapping[tuple[str, str], int], pair: tuple[str, str]) -> int:
+    """Return how much of what it got from a payer a payee may refund without spending.
+
+    `paid_minor` has the original's sums by (payer, payee). Whatever the payee paid in the original
+    was netted against this credit, and so may not have been counted. It is deducted here, so that
+    an account's exempt parts together never exceed what it gained.
+    """
+    _, payee_id = pair
+    passed_on_minor = sum(minor for (payer, _), minor in paid_minor.items() if payer == payee_id)
+    return max(paid_minor.get(pair, 0) - passed_on_minor, 0)
+
+
+def _exempted_minor(
+    refund: CountedRefund, transfers: tuple[LinkedTransfer, ...], payer_id: str
+) -> int:
+    """Return how much of a payer's transfers the unused exempt parts cover.
+
+    A part covers only the transfers of its own pair, because only those use it up.
+    """
+    returned = Counter[str]()
+    unused = {}
+    for index, transfer in enumerate(transfers):
+        if transfer.from_account_id == payer_id:
+            payee_id = transfer.to_account_id
+            returned[payee_id] += transfer.amount_minor
+            unused[payee_id] = max(refund.exempt_minor[index] - refund.refunded_minor[index], 0)
+    return sum(min(returned[payee_id], unused[payee_id]) for payee_id in returned)

@@ -1,0 +1,33 @@
+"""The guide shows the table of exemptions that the wallet decides by."""
+
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from contracts.exemptions import Spends, exemptions_of
+from contracts.messages.commands import CountedRefund, Force, ForcedRefund, Terms, UpTo
+
+GUIDE: Final = Path(__file__).parents[2] / "docs/guide/accounts.md"
+SPENDS: Final = {
+    Spends.NET_DEBIT: "its net debit",
+    Spends.BEYOND_EXEMPT_PART: "its net debit less its exempt part",
+    Spends.NOTHING: "nothing",
+}
+
+
+@pytest.mark.parametrize(
+    ("name", "terms"),
+    [
+        ("plain", None),
+        ("`up_to`", UpTo(1)),
+        ("`refund_of`", CountedRefund("a", "t", ())),
+        ("`force`", Force()),
+        ("`force` and `refund_of`", ForcedRefund("a", "t", ())),
+    ],
+)
+def test_the_guide_states_the_exemptions_of_each_payment(name: str, terms: Terms | None) -> None:
+    found = exemptions_of(terms)
+    checks = found.funds, found.freeze, found.max_balance
+    cells = [name, *("exempt" if each else "checked" for each in checks), SPENDS[found.spends]]
+    assert f"| {' | '.join(cells)} |" in GUIDE.read_text().splitlines()

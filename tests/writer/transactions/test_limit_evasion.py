@@ -1,0 +1,211 @@
+"""An owner of several accounts searches for sequences of requests that beat a limit.
+
+A spending limit is beaten if an account's net outflow exceeds all that was counted. A maximum
+balance is beaten if a credit other than a refund or a return is accepted without room.
+"""
+
+from collections import Counter
+from collections.abc import Iterator
+from itertools import pairwise
+from random import Random
+from typing import Final
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from contracts.coordination import Step
+from contracts.messages import events
+from contracts.messages.commands import (
+    AccountStatus,
+    Command,
+    Limits,
+    Period,
+    PlaceHold,
+    Refund,
+    SpendingLimit,
+    Transaction,
+)
+from ewallet.audit.books import Books
+from tests.strategies import examples
+from tests.writer.transactions.market import Market
+from tests.writer.transactions.requests import PROTOCOLS, cited, replacement
+from tests.writer.world import changed
+
+NAMES: Final = ("ann", "bob", "cat")
+AMOUNTS: Final = (1, 10, 30, 100)
+START: Final = 100
+"""Each account's balance at first, and its maximum if it has one."""
+ALLOWANCE: Final = 30
+DAY_MS: Final = 86_400_000
+
+
+class Owner:
+    """Sends random requests, and delivers only some of the partitions' messages in between."""
+
+    def __init__(self, partition_count: int, seed: int, *, is_finalized: bool = True) -> None:
+        self._market = market = Market(partition_count)
+        self._rng = rng = Random(seed)
+        self._is_finalized = is_finalized
+        self._originals: dict[str, Transaction] = {}
+        self._completed: list[Transaction] = []
+        self._holds: list[PlaceHold] = []
+        self._spent_before = Counter[str]()
+        """In the days that have ended."""
+        daily = SpendingLimit(ALLOWANCE, Period.DAY)
+        choices = Limits(None, daily), Limits(START, None), Limits(START, daily)
+        self._limits = {market.ids[name]: rng.choice(choices) for name in NAMES}
+        for account_id, limits in self._limits.items():
+            change = changed(market, account_id, AccountStatus.OPEN, 10_000)
+            market.command(replace(change, limits=limits))
+
+    def search(self) -> set[str]:
+        """Return the limits that were beaten."""
+        market, rng = self._market, self._rng
+        moves = self._chain, self._refund, self._doomed, self._top_up, self._hold, self._capture
+        weights = [rng.choice((1, 5)) for _ in moves]  # swarm testing: Groce et al., 2012
+        beaten: set[str] = set()
+        for number, move in enumerate(rng.choices(moves, weights, k=30)):
+            self._note(market.command(move(f"t{number}")))
+            for _ in range(rng.choice((0, 2, 30))):
+                if market.bag:
+                    sent = market.bag.pop(rng.randrange(len(market.bag)))
+                    self._note(market.step(sent.partition, sent.message))
+            beaten.update(self._overspent())
+            if rng.random() < 0.05:
+                self._spent_before.update(self._spent())
+                market.now_ms += DAY_MS
+        market.settle()
+        beaten.update(self._overspent())
+        for account_id, limits in self._limits.items():
+            if limits.max_balance_minor and _is_overfilled(market, account_id):
+                beaten.add("max_balance")
+        return beaten
+
+    def _note(self, caused: list[events.Event]) -> None:
+        for event in caused:
+            if isinstance(event, events.TransactionCompleted | events.TransactionFinished):
+                original = self._originals.get(event.transaction_id)
+                if original and getattr(event, "reason", None) is None:
+                    self._completed.append(original)
+
+    def _spent(self) -> dict[str, int]:
+        return {
+            account_id: window.spent_at(self._market.now_ms)
+            for partition in self._market.partitions()
+            for account_id, window in partition.accounts.spending.windows.items()
+        }
+
+    def _overspent(self) -> Iterator[str]:
+        for account_id, spent in self._spent().items():
+            outflow = START - self._market.columns(account_id)[0]
+            if spent > ALLOWANCE or outflow > self._spent_before[account_id] + spent:
+                yield "spending_limit"
+
+    # --- moves: each takes a new id ---
+
+    def _chain(self, name: str) -> Transaction:
+        """Pass money along, perhaps in circles. Accounts keep some of it, or add their own."""
+        rng = self._rng
+        path = [rng.choice((*NAMES, "bank"))]
+        for _ in range(rng.randint(1, 5)):
+            path.append(rng.choice([each for each in (*NAMES, "bank") if each != path[-1]]))
+        amounts = rng.choices(AMOUNTS, k=rng.choice((1, 2)))
+        text = ",".join(f"{payer} {payee} {rng.choice(amounts)}" for payer, payee in pairwise(path))
+        self._originals[name] = self._market.transaction(text, name)
+        return self._originals[name]
+
+    def _refund(self, name: str) -> Command:
+        """Reverse any legs, so that a payer may also receive, or pay one account twice."""
+        rng = self._rng
+        if not self._completed:
+            return self._chain(name)
+        original = rng.choice(self._completed[-2:])
+        legs = [
+            replace(
+                leg,
+                from_account_id=leg.to_account_id,
+                to_account_id=leg.from_account_id,
+                amount_minor=min(leg.amount_minor, rng.choice(AMOUNTS)),
+            )
+            for leg in rng.choices(original.transfers, k=rng.randint(1, 3))
+        ]
+        if rng.random() < 0.2:  # it fails last, when the other debits are reserved
+            legs += self._market.transaction("dan nobody 1").transfers
+        return cited(Transaction(name, tuple(legs)), original, is_finalized=self._is_finalized)
+
+    def _doomed(self, name: str) -> Command:
+        return self._payment(f"{self._rng.choice(NAMES)} nobody", name)
+
+    def _top_up(self, name: str) -> Command:
+        return self._payment(f"bank {self._rng.choice(NAMES)}", name)
+
+    def _payment(self, accounts: str, name: str) -> Command:
+        text = f"{accounts} {self._rng.choice(AMOUNTS)}"
+        if protocol := self._rng.choice([*PROTOCOLS, None]):
+            return self._market.transfer(text, name, protocol)
+        return self._market.transaction(text, name)
+
+    def _hold(self, name: str) -> Command:
+        rng, market = self._rng, self._market
+        expires_at_ms = rng.choice((0, 0, market.now_ms + 1))
+        hold = market.hold(rng.choice((1, 10, 30, 50)), name, expires_at_ms, name=rng.choice(NAMES))
+        if self._holds and rng.random() < 0.6:
+            old = rng.choice(self._holds[-3:])
+            hold = replace(hold, account_id=old.account_id, replaces=old.hold_id)
+            if self._is_finalized:
+                hold = replacement(hold)
+        self._holds.append(hold)
+        return hold
+
+    def _capture(self, name: str) -> Command:
+        rng, market = self._rng, self._market
+        if not self._holds:
+            return self._hold(name)
+        hold = rng.choice(self._holds[-3:])
+        holder = next(each for each in NAMES if market.ids[each] == hold.account_id)
+        if rng.random() < 0.2:
+            return market.void(hold.hold_id, name=holder)
+        payee = rng.choice((*NAMES, "bank", "nobody"))
+        amount = rng.choice((1, hold.amount_minor, hold.amount_minor + 1))
+        text = f"{holder} {payee} {amount + 100}, bank {holder} 100"
+        self._originals[name] = market.transaction(text, name, hold.hold_id)
+        return self._originals[name]
+
+
+def _is_overfilled(market: Market, account_id: str) -> bool:
+    """Return whether a credit took the room of a debit that failed later, or had none at all."""
+    books = Books(market.slots.partition_of(account_id))
+    balance = 0
+    """As if no failed payment had ever left."""
+    refunded = 0
+    failed = {key for key, (_, reason) in market.decided().items() if reason}
+    for event in market.events(books.partition):
+        postings = books.apply(event)
+        gain = sum(each.posted_minor for each in postings if each.account_id == account_id)
+        if (account_id, getattr(event, "transaction_id", "")) in failed:
+            continue
+        balance += gain
+        if isinstance(getattr(event, "terms", None), Refund):
+            refunded += max(gain, 0)
+            continue
+        # A refund may arrive between the acceptance of a reserved credit and its posting.
+        is_confirmed = getattr(event, "step", None) in {Step.CONFIRM_CREDIT, Step.COMMIT_CREDIT}
+        was_reserved = is_confirmed or isinstance(event, events.SharePosted)
+        if gain > 0 and balance > START + (refunded if was_reserved else 0):
+            return True
+    return False
+
+
+@pytest.mark.parametrize("partition_count", [1, 4])
+@examples(100)
+@given(st.integers(0, 2**32))
+def test_no_sequence_of_requests_beats_a_limit(partition_count: int, seed: int) -> None:
+    assert Owner(partition_count, seed).search() == set()
+
+
+@pytest.mark.parametrize("partition_count", [1, 4])
+def test_the_search_beats_a_spending_limit_with_the_refunds_of_1_1(partition_count: int) -> None:
+    owners = (Owner(partition_count, seed, is_finalized=False) for seed in range(20))
+    assert any("spending_limit" in owner.search() for owner in owners)
