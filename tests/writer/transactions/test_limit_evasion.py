@@ -39,6 +39,14 @@ START: Final = 100
 """Each account's balance at first, and its maximum if it has one."""
 ALLOWANCE: Final = 30
 DAY_MS: Final = 86_400_000
+STRATEGIES: Final = (
+    (1, 1, 1, 1, 1, 1),
+    (1, 5, 0, 0, 0, 0),
+    (0, 1, 0, 0, 0, 0),
+    (0, 0, 1, 1, 0, 0),
+    (0, 1, 1, 0, 3, 2),
+)
+"""The weights of the moves. Most omit some, because income hides a leak (swarm testing)."""
 
 
 class Owner:
@@ -64,11 +72,12 @@ class Owner:
         """Return the limits that were beaten."""
         market, rng = self._market, self._rng
         moves = self._chain, self._refund, self._doomed, self._top_up, self._hold, self._capture
-        weights = [rng.choice((1, 5)) for _ in moves]  # swarm testing: Groce et al., 2012
+        weights = rng.choice(STRATEGIES)
+        deliveries = rng.choice(((0, 1, 2, 3), (0, 2, 30), (30,)))
         beaten: set[str] = set()
         for number, move in enumerate(rng.choices(moves, weights, k=30)):
             self._note(market.command(move(f"t{number}")))
-            for _ in range(rng.choice((0, 2, 30))):
+            for _ in range(rng.choice(deliveries)):
                 if market.bag:
                     sent = market.bag.pop(rng.randrange(len(market.bag)))
                     self._note(market.step(sent.partition, sent.message))
@@ -109,10 +118,12 @@ class Owner:
         """Pass money along, perhaps in circles. Accounts keep some of it, or add their own."""
         rng = self._rng
         path = [rng.choice((*NAMES, "bank"))]
-        for _ in range(rng.randint(1, 5)):
+        for _ in range(rng.choice((1, 2, 3, 5))):
             path.append(rng.choice([each for each in (*NAMES, "bank") if each != path[-1]]))
         amounts = rng.choices(AMOUNTS, k=rng.choice((1, 2)))
         text = ",".join(f"{payer} {payee} {rng.choice(amounts)}" for payer, payee in pairwise(path))
+        if rng.random() < 0.5:  # a second source, so that an account has two exempt parts
+            text += f", dan {path[1]} 100"
         self._originals[name] = self._market.transaction(text, name)
         return self._originals[name]
 
@@ -122,6 +133,11 @@ class Owner:
         if not self._completed:
             return self._chain(name)
         original = rng.choice(self._completed[-2:])
+        paid = rng.choices(original.transfers, k=rng.randint(1, 3))
+        if rng.random() < 0.7:  # drain one account
+            payee_id = original.transfers[0].to_account_id
+            paid = [leg for leg in original.transfers if leg.to_account_id == payee_id]
+            paid = rng.sample(paid, rng.randint(1, len(paid)))
         legs = [
             replace(
                 leg,
@@ -129,7 +145,7 @@ class Owner:
                 to_account_id=leg.from_account_id,
                 amount_minor=min(leg.amount_minor, rng.choice(AMOUNTS)),
             )
-            for leg in rng.choices(original.transfers, k=rng.randint(1, 3))
+            for leg in paid
         ]
         if rng.random() < 0.2:  # it fails last, when the other debits are reserved
             legs += self._market.transaction("dan nobody 1").transfers
