@@ -3,7 +3,6 @@
 No payment is exempt from ownership, a closed account, a currency or the 64-bit range of balances.
 """
 
-from collections import Counter
 from collections.abc import Mapping
 from enum import Enum, auto
 from types import NoneType
@@ -78,7 +77,7 @@ def exempt_part_minor(paid_minor: Mapping[tuple[str, str], int], pair: tuple[str
 
     `paid_minor` has the original's sums by (payer, payee). Whatever the payee paid in the original
     was netted against this credit, and so may not have been counted. It is deducted here, so that
-    an account's exempt parts together never exceed what it gained.
+    an account never refunds more without spending than it gained.
     """
     _, payee_id = pair
     passed_on_minor = sum(minor for (payer, _), minor in paid_minor.items() if payer == payee_id)
@@ -88,15 +87,10 @@ def exempt_part_minor(paid_minor: Mapping[tuple[str, str], int], pair: tuple[str
 def _exempted_minor(
     refund: CountedRefund, transfers: tuple[LinkedTransfer, ...], payer_id: str
 ) -> int:
-    """Return how much of a payer's transfers the unused exempt parts cover.
-
-    A part covers only the transfers of its own pair, because only those use it up.
-    """
-    returned = Counter[str]()
-    unused = {}
-    for index, transfer in enumerate(transfers):
-        if transfer.from_account_id == payer_id:
-            payee_id = transfer.to_account_id
-            returned[payee_id] += transfer.amount_minor
-            unused[payee_id] = max(refund.exempt_minor[index] - refund.refunded_minor[index], 0)
-    return sum(min(returned[payee_id], unused[payee_id]) for payee_id in returned)
+    """Return the sum of a payer's unused exempt parts, one for each account that it pays."""
+    unused = {
+        transfer.to_account_id: max(refund.exempt_minor[index] - refund.refunded_minor[index], 0)
+        for index, transfer in enumerate(transfers)
+        if transfer.from_account_id == payer_id
+    }
+    return sum(unused.values())

@@ -81,14 +81,12 @@ class Refunds:
             )
 
     def exempted_minor(self, transaction: OfTransaction, refund: CountedRefund, payer: str) -> int:
-        """Return how much of a payer's debits the exempt parts cover, right after `reserve`."""
-        exempted_minor = 0
-        later = Counter[_Pair]()
-        for index, pair, amount_minor in reversed([*_legs(transaction, refund, {payer})]):
-            later[pair] += amount_minor
-            used_minor = sum(self._totals(pair)) - later[pair]
-            exempted_minor += min(max(refund.exempt_minor[index] - used_minor, 0), amount_minor)
-        return exempted_minor
+        """Return the exempt parts that other refunds have left a payer, right after `reserve`."""
+        unused: dict[_Pair, int] = {}
+        for index, pair, amount_minor in _legs(transaction, refund, {payer}):
+            unused.setdefault(pair, refund.exempt_minor[index] - sum(self._totals(pair)))
+            unused[pair] += amount_minor  # the totals include this refund
+        return sum(max(each, 0) for each in unused.values())
 
     def reserve(self, transaction: OfTransaction, refund: Refund, payers: set[str]) -> None:
         """Check the debits of some payers, and count them as in flight."""

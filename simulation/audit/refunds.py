@@ -66,11 +66,11 @@ def exempted_minor(
     passed_on_minor = sum(each.amount_minor for each in paid if each.from_account_id == payer_id)
     earlier = {*rivals, *(each for each in books.refunds[refund.original] if each.is_committed)}
     total_minor = 0
-    for payee_id in {each.to_account_id for each in refund.command.transfers}:
+    legs = (each for each in refund.command.transfers if each.from_account_id == payer_id)
+    for payee_id in {each.to_account_id for each in legs}:
         part_minor = sum_minor(paid, payee_id, payer_id) - passed_on_minor
-        unused_minor = max(part_minor - refunded_minor(earlier, payer_id, payee_id), 0)
-        total_minor += min(unused_minor, refunded_minor([refund], payer_id, payee_id))
-    return total_minor
+        total_minor += max(part_minor - refunded_minor(earlier, payer_id, payee_id), 0)
+    return min(total_minor, refund.net_debit_minor(payer_id))
 
 
 def check_allowance(books: Books, refund: Transaction, partition: int) -> None:

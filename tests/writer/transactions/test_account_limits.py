@@ -490,8 +490,8 @@ SALE = "ann bob 100, bob cat 3"
         pytest.param(SALE, [("bob ann 50, bob ann 50", 3)], id="two legs share a part"),
         pytest.param(
             "ann bob 90, dan bob 40, bob cat 40",
-            [("bob ann 1, bob dan 40", 40), ("bob ann 50", 41)],
-            id="a part covers only its own pair",
+            [("bob ann 1, bob dan 40", 0), ("bob ann 49", 0), ("bob ann 40", 40)],
+            id="two pairs exempt no more than was gained",
         ),
     ],
 )

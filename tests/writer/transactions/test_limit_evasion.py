@@ -55,6 +55,7 @@ class Owner:
     def __init__(self, partition_count: int, seed: int, *, is_finalized: bool = True) -> None:
         self._market = market = Market(partition_count)
         self._rng = rng = Random(seed)
+        self._pumped = rng.choice(("ann", "cat"))
         self._is_finalized = is_finalized
         self._originals: dict[str, Transaction] = {}
         self._completed: list[Transaction] = []
@@ -79,7 +80,7 @@ class Owner:
             self._note(market.command(move(f"t{number}")))
             for _ in range(rng.choice(deliveries)):
                 if market.bag:
-                    sent = market.bag.pop(rng.randrange(len(market.bag)))
+                    sent = market.bag.pop(rng.choice((-1, rng.randrange(len(market.bag)))))
                     self._note(market.step(sent.partition, sent.message))
             beaten.update(self._overspent())
             if rng.random() < 0.05:
@@ -152,10 +153,10 @@ class Owner:
         return cited(Transaction(name, tuple(legs)), original, is_finalized=self._is_finalized)
 
     def _doomed(self, name: str) -> Command:
-        return self._payment(f"{self._rng.choice(NAMES)} nobody", name)
+        return self._payment(f"{self._pumped} nobody", name)
 
     def _top_up(self, name: str) -> Command:
-        return self._payment(f"bank {self._rng.choice(NAMES)}", name)
+        return self._payment(f"bank {self._pumped}", name)
 
     def _payment(self, accounts: str, name: str) -> Command:
         text = f"{accounts} {self._rng.choice(AMOUNTS)}"

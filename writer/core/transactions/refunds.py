@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from contracts.messages.commands import CountedRefund, LinkedTransfer, Refund
+from contracts.messages.commands import CountedRefund, LinkedTransfer, Refund, net_debit_minor
 from contracts.rejections import Rejection
 from writer.core.accounts.layer import AccountLayer
 from writer.core.rules import AwaitsRefund
@@ -60,19 +60,22 @@ class Refunds:
                 return Rejection.REFUND_EXCEEDED, index
             if sum_minor > left_minor - pair.in_flight_minor:
                 awaits = awaits or AwaitsRefund(key)
-            unused_minor = self._unused_exempt_minor(transfers, refund, index, pair)
-            if pair.in_flight_minor and 0 < unused_minor < pair.in_flight_minor + sum_minor:
+            if pair.in_flight_minor and self._competes_for_exempt_part(
+                transfers, refund, index, pair
+            ):
                 awaits = awaits or AwaitsRefund(key)
         return awaits
 
-    def _unused_exempt_minor(
+    def _competes_for_exempt_part(
         self, transfers: Transfers, refund: Refund, index: int, pair: _Pair
-    ) -> int:
-        """Return what completed refunds left of a transfer's exempt part; 0 if it needs none."""
-        has_limit = transfers[index].from_account_id in self._layer.accounts.spending.windows
-        if has_limit and isinstance(refund, CountedRefund):
-            return max(refund.exempt_minor[index] - pair.refunded_minor, 0)
-        return 0
+    ) -> bool:
+        """Return whether what a transfer's payer spends may depend on the refunds in flight."""
+        payer_id = transfers[index].from_account_id
+        has_limit = payer_id in self._layer.accounts.spending.windows
+        if not (has_limit and isinstance(refund, CountedRefund)):
+            return False
+        unused_minor = refund.exempt_minor[index] - pair.refunded_minor
+        return 0 < unused_minor < pair.in_flight_minor + net_debit_minor(transfers, payer_id)
 
     def with_totals(self, transfers: Transfers, refund: Refund) -> Refund:
         """Return a refund's terms for an event: with what is refunded so far."""
