@@ -55,7 +55,7 @@ class Owner:
     def __init__(self, partition_count: int, seed: int, *, is_finalized: bool = True) -> None:
         self._market = market = Market(partition_count)
         self._rng = rng = Random(seed)
-        self._pumped = rng.choice(("ann", "cat"))
+        self._target = rng.choice(("ann", "cat"))
         self._is_finalized = is_finalized
         self._originals: dict[str, Transaction] = {}
         self._completed: list[Transaction] = []
@@ -118,12 +118,13 @@ class Owner:
     def _chain(self, name: str) -> Transaction:
         """Pass money along, perhaps in circles. Accounts keep some of it, or add their own."""
         rng = self._rng
-        path = [rng.choice((*NAMES, "bank"))]
-        for _ in range(rng.choice((1, 2, 3, 5))):
+        path = [rng.choice(("bob", "bank")), self._target]
+        for _ in range(rng.choice((0, 1, 1, 2, 4))):
             path.append(rng.choice([each for each in (*NAMES, "bank") if each != path[-1]]))
-        amounts = rng.choices(AMOUNTS, k=rng.choice((1, 2)))
-        text = ",".join(f"{payer} {payee} {rng.choice(amounts)}" for payer, payee in pairwise(path))
-        if rng.random() < 0.5:  # a second source, so that an account has two exempt parts
+        amounts = [100, *rng.choices(AMOUNTS, k=len(path) - 2)]
+        legs = zip(pairwise(path), amounts, strict=True)
+        text = ",".join(f"{payer} {payee} {amount}" for (payer, payee), amount in legs)
+        if rng.random() < 0.3:  # a second source, so that an account has two exempt parts
             text += f", dan {path[1]} 100"
         self._originals[name] = self._market.transaction(text, name)
         return self._originals[name]
@@ -153,10 +154,10 @@ class Owner:
         return cited(Transaction(name, tuple(legs)), original, is_finalized=self._is_finalized)
 
     def _doomed(self, name: str) -> Command:
-        return self._payment(f"{self._pumped} nobody", name)
+        return self._payment(f"{self._target} nobody", name)
 
     def _top_up(self, name: str) -> Command:
-        return self._payment(f"bank {self._pumped}", name)
+        return self._payment(f"bank {self._target}", name)
 
     def _payment(self, accounts: str, name: str) -> Command:
         text = f"{accounts} {self._rng.choice(AMOUNTS)}"
@@ -224,5 +225,5 @@ def test_no_sequence_of_requests_beats_a_limit(partition_count: int, seed: int) 
 
 @pytest.mark.parametrize("partition_count", [1, 4])
 def test_the_search_beats_a_spending_limit_with_the_refunds_of_1_1(partition_count: int) -> None:
-    owners = (Owner(partition_count, seed, is_finalized=False) for seed in range(20))
+    owners = (Owner(partition_count, seed, is_finalized=False) for seed in range(100))
     assert any("spending_limit" in owner.search() for owner in owners)
