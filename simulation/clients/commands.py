@@ -20,6 +20,7 @@ from proxy.responses.outcomes import PENDING, code_of
 from simulation.audit.books import Books, InvariantError, check
 from simulation.checks.queries import Queries
 from simulation.clients.batches import BatchClient
+from simulation.clients.seller import seller_rounds
 from simulation.clients.watcher import Watcher
 from simulation.clients.workload import Workload
 from simulation.processes import unless_gone
@@ -77,6 +78,7 @@ class Clients:
         self.watching = asyncio.create_task(watcher.run(self._workload.watched()))
         async with asyncio.TaskGroup() as clients:
             clients.create_task(batches.run())
+            clients.create_task(self._sell())
             for hold in self._workload.overnight_holds():
                 clients.create_task(self._settle(hold))
             for _ in range(count):
@@ -85,6 +87,11 @@ class Clients:
     async def send_all(self, commands: Iterable[Command]) -> None:
         """Send commands at the same time, and wait for their outcomes."""
         await asyncio.gather(*map(self._send, commands))
+
+    async def _sell(self) -> None:
+        for commands in seller_rounds(self._rng):
+            await self.send_all(commands)
+            await asyncio.sleep(self._rng.choice(_SEQUEL_DELAYS_S))
 
     async def after_split(self) -> None:
         """Retry, refund and close some of what happened before a split."""

@@ -89,16 +89,10 @@ class Marketplace:
         return [*refunds]
 
     def probes(self, change: ChangeAccount) -> list[ClientCommand]:
-        """Return payments to send after a change: one that passes a freeze, or some that fail."""
+        """Return debits to send after a change: one that passes a freeze, or two that may fail."""
         if change.status is AccountStatus.FROZEN:
             return [self._forced(change.account_id)] if self._rng.random() < 0.4 else []
-        if change.limits is None:
-            return []
-        drains = [self._drain(change.account_id) for _ in range(2)]
-        if change.limits.max_balance_minor is None:
-            return [*drains]
-        top_up = self._drain(self._ids[self._rng.choice(self._partitions), "issuer"])
-        return [*drains, replace(top_up, to_account_id=change.account_id)]
+        return [self._drain(change.account_id) for _ in range(2)] if change.limits else []
 
     def closers(self, hold: PlaceHold) -> list[ClientCommand]:
         """Return commands to send at the same time, after a hold was placed: they all want it."""

@@ -154,8 +154,11 @@ export interface paths {
          *
          *     With `refund_of`, it returns money of that payment, and all its refunds together return at most
          *     what it paid. The `refund` scope allows only such transfers. With `force`, it may take the payer
-         *     below its limit. With `up_to`, it pays as much of `amount` as the payer can. These three exclude
-         *     each other and `hold_id`, and all four disregard `Wallet-Coordination`.
+         *     below its limit. With `up_to`, it pays as much of `amount` as the payer can. All four
+         *     disregard `Wallet-Coordination`.
+         *
+         *     `force` combines with `refund_of`, for a chargeback, or with `hold_id`, to capture more than was
+         *     held. Any other combination is invalid.
          */
         post: operations["create_transfer"];
         delete?: never;
@@ -295,7 +298,8 @@ export interface paths {
          *     found or is in another currency, or the hold that it `replaces` is missing or closed.
          *
          *     With `replaces`, the old hold is voided and the new one placed in one step, so only the
-         *     difference has to be available. If the new hold is rejected, the old one stays as it is.
+         *     difference has to be available, and only an increase counts as spent. If the new hold is
+         *     rejected, the old one stays as it is.
          */
         put: operations["place_hold"];
         post?: never;
@@ -1141,7 +1145,7 @@ export interface components {
             /** @description The payer's hold to capture. */
             hold_id?: string;
             refund_of?: components["schemas"]["OriginalRequest"];
-            /** @description Debit the payer even if it lacks the funds, is frozen or has reached its spending limit. Requires the `force` scope. */
+            /** @description Debit the payer even if it lacks the funds, is frozen or has reached its spending limit. With `hold_id`, the amount may exceed the hold. With `refund_of`, it counts against that payment. Requires the `force` scope. */
             force?: boolean;
             /** @description Pay the least of `amount`, the payer's `available` and what is left of its spending limit. The transfer is rejected if that is nothing. */
             up_to?: boolean;
@@ -3458,7 +3462,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `max_balance_exceeded`: The amount did not fit within the payee's maximum balance, so no money moved. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, so no money moved. This transaction id stays rejected: use a new one to try again. `coordination_timed_out`: A partition did not respond in time and the transfer was rolled back, so no money moved. This transaction id stays rejected: use a new one to try again. */
+            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `max_balance_exceeded`: The amount did not fit within the payee's maximum balance, so no money moved. The payee's unfinished payments, incoming and outgoing, count towards that maximum. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, so no money moved. This transaction id stays rejected: use a new one to try again. `coordination_timed_out`: A partition did not respond in time and the transfer was rolled back, so no money moved. This transaction id stays rejected: use a new one to try again. */
             422: {
                 headers: {
                     [name: string]: unknown;
@@ -3479,6 +3483,18 @@ export interface operations {
                          * @example refund_exceeded
                          * @example coordination_timed_out
                          */
+                        code?: string;
+                    };
+                };
+            };
+            /** @description `upgrade_not_finalized`: The request needs a release that is installed but not turned on, so nothing was done. Retry with the same id after the operator has run `ewallet upgrade finalize`. */
+            503: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example upgrade_not_finalized */
                         code?: string;
                     };
                 };
@@ -3581,7 +3597,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `max_balance_exceeded`: The amount did not fit within the payee's maximum balance, so no money moved. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, so no money moved. This transaction id stays rejected: use a new one to try again. */
+            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `max_balance_exceeded`: The amount did not fit within the payee's maximum balance, so no money moved. The payee's unfinished payments, incoming and outgoing, count towards that maximum. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, so no money moved. This transaction id stays rejected: use a new one to try again. */
             422: {
                 headers: {
                     [name: string]: unknown;
