@@ -156,7 +156,9 @@ def refunded_too_much(event: Event, partition: int) -> Event | None:
 
 def forced_debit_rejected(event: Event, _partition: int) -> Event | None:
     if isinstance(event, TransactionBegun) and isinstance(event.terms, Force):
-        return TransactionRejected(*head(event), "", SHORT, 0, event.payer_ids, event.terms)
+        return TransactionRejected(
+            *head(event), event.hold_id, SHORT, 0, event.payer_ids, event.terms
+        )
     return None
 
 
@@ -207,7 +209,7 @@ def replaced_hold_left_open(event: Event, _partition: int) -> Event | None:
         (less_than_available_paid, "the request was"),
         (spending_limit_ignored, "expected .*SPENDING_LIMIT_EXCEEDED"),
         (maximum_balance_ignored, "expected .*MAX_BALANCE_EXCEEDED"),
-        (replaced_hold_left_open, "expected HoldPlaced.*Replaced"),
+        (replaced_hold_left_open, "expected Hold.*replaced=Replaced"),
     ],
 )
 def test_the_auditor_objects_to_a_wrong_event(forger: Forger, objection: str) -> None:
