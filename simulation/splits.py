@@ -1,7 +1,7 @@
 """Splits the wallet in the middle of a run, along the path that `ewallet split` takes.
 
-All processes crash, the journals and the archive are backed up together with the split, and the
-backup is restored into a new server. Clients keep their pending requests and their cursors.
+All processes crash, and the journals of a new server continue the old ones through their archive.
+Clients keep their pending requests and their cursors.
 """
 
 import asyncio
@@ -10,14 +10,11 @@ from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from contracts.partitions import COORDINATOR, all_partitions
+from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
-from ewallet.backup.backup import take_backup
-from ewallet.backup.cut import WalletHistory
-from ewallet.backup.file import Backup, BackupWriter, Header
-from ewallet.backup.restore import restore_into
-from ewallet.backup.split import PaymentsInFlightError, SplitHistory
+from ewallet.backup.continuation import Origin, continuing
+from ewallet.backup.split import PaymentsInFlightError, Split
 from infra.storage.partition_store import history_folder
 from simulation.audit.books import Books
 from simulation.cases import HISTORY_COPIED, SPLIT_REJECTED
@@ -47,18 +44,23 @@ class Splitter:
         slots = SlotMap(partition_count, world.slots.partition_counts)
         if self._rng.random() >= _ABRUPT_SHARE:
             await self._drain()
-        while (backup := await self._stop_and_back_up(slots)) is None:
+        while (origin := await self._stop(slots)) is None:
             await self._drain()
         world.server.on_stored = None
-        lengths, former = self._lengths(), world.processes
+        former = world.processes
         server = world.new_server()
+        server.generation = world.server.generation + 1
         broker = server.connect()
-        await restore_into(broker, backup)
+        async with continuing(broker, origin, world.archive, world.archive):
+            for partition in origin.partitions:  # audits see whole journals, as after a truncation
+                child = server.streams[journal_stream(partition)]
+                parent = world.server.streams[journal_stream(origin.parent_of(partition))]
+                child.messages[: child.first - 1] = parent.messages[: child.first - 1]
         await broker.close()
         world.trace.record(f"split into {partition_count} partitions")
         world.deploy(server, slots)
         if self._rng.random() < _COPIED_SHARE:
-            self._copy_histories(former, lengths)
+            self._copy_histories(former, origin)
         for stream in map(journal_stream, reversed(range(partition_count))):
             world.announce(stream, server.streams[stream].messages[-1])
         world.start()
@@ -70,18 +72,17 @@ class Splitter:
         while self._books.in_flight():  # noqa: ASYNC110  # as an operator polls the status
             await asyncio.sleep(0.2 * self._rng.random())
 
-    async def _stop_and_back_up(self, slots: SlotMap) -> Backup | None:
-        """Return the backup of the split wallet, or None if it has to run again first."""
-        world, path = self._world, self._world.folder / "split.backup"
+    async def _stop(self, slots: SlotMap) -> Origin | None:
+        """Return the origin of the split wallet, or None if it has to run again first."""
+        world = self._world
         world.keep_down(world.processes)
         await asyncio.sleep(0.1)
         lengths, broker = self._lengths(), world.server.connect()
         broker.archive = world.archive
-        stopped = WalletHistory(broker, world.slots.partition_count, close_timeout_s=None)
+        data_dir = self._rng.choice(world.writers).settings.data_dir
+        split = Split(broker, slots, world.folder / "scratch", data_dir, now_ms=world.now_ms)
         try:
-            with path.open("wb") as file:
-                sink = BackupWriter(file, Header("2026-01-01T00:00:00Z", slots.partition_count))
-                await take_backup(SplitHistory(stopped, slots, world.now_ms), sink)
+            origin = await split.origin(world.archive)
         except PaymentsInFlightError:
             world.trace.record("no split: payments are in flight")
             world.cases[SPLIT_REJECTED] += 1
@@ -89,21 +90,18 @@ class Splitter:
         finally:
             await broker.close()
         # The last appends of a crashed writer may have been delayed.
-        return Backup(path) if lengths == self._lengths() else None
+        return origin if lengths == self._lengths() else None
 
     def _lengths(self) -> dict[int, int]:
         """Return the number of messages in each journal."""
         streams, count = self._world.server.streams, self._world.slots.partition_count
         return {each: len(streams[journal_stream(each)].messages) for each in all_partitions(count)}
 
-    def _copy_histories(self, former: Sequence[Process], former_lengths: dict[int, int]) -> None:
-        """Give processes the files of the parents whose stream sequences are unchanged."""
+    def _copy_histories(self, former: Sequence[Process], origin: Origin) -> None:
+        """Give processes the files of their partitions' parents."""
         world = self._world
-        for partition, length in self._lengths().items():
-            is_split = partition != COORDINATOR
-            parent = partition % world.slots.former_counts[-1] if is_split else partition
-            if length != former_lengths[parent] + is_split:  # the backup has left out messages
-                continue
+        for partition in origin.partitions:
+            parent = origin.parent_of(partition)
             for process in (each for each in world.processes if each.has(partition)):
                 role = process.role
                 folders = [history_folder(each.settings.data_dir, parent, role) for each in former]

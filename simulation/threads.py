@@ -48,7 +48,7 @@ class Threads:
         method = work.args[0] if isinstance(work, partial) else work  # to_thread has wrapped it
         method = method.func if isinstance(method, partial) else method
         self._case = _CASES.get(getattr(method, "__func__", None), "")
-        if not self._case:
+        if not self._case or CURRENT_PROCESS.get(None) is None:  # a split is no process
             return work(*arguments)
         self._has_changed = self._is_dead = False
         Threads.working = self

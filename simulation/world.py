@@ -131,6 +131,7 @@ class World:
         self._seed = seed
         self.folder = folder
         self._stopped: Sequence[Process] = ()
+        self.archive = self._make_archive(folder, Random(f"{seed} archive"))
         self.deploy(self.new_server(), slots)
 
     def new_server(self) -> _Server:
@@ -143,7 +144,6 @@ class World:
         server.network_model, server.on_stored = self.network_model, self._note_stored
         server.crash((), self.network_model)  # a restart, after which its disks take time
         seed, folder, count = self._named(str(self._seed)), self.folder, slots.partition_count
-        self.archive = self._make_archive(folder, Random(f"{seed} archive"))
         rng = Random(f"{seed} processes")
         layout = self._rng.choice(_layouts(count))
         groups: Sequence[Sequence[int]] = [range(count)]
@@ -333,7 +333,7 @@ class World:
 
     def _make_archive(self, folder: Path, rng: Random) -> Archive:
         """Return an archive with tiny parts, so that archiving happens often."""
-        folders = folder / self._named("archive-1"), folder / self._named("archive-2")
+        folders = folder / "archive-1", folder / "archive-2"
         for copy in folders:
             copy.mkdir()
         self._archive_folder = folders[0]

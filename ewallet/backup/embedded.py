@@ -30,7 +30,7 @@ async def locked_server(
     binary: Path, folder: DataFolder, lock: int, partitions: int, *, is_durable: bool = True
 ) -> AsyncIterator[None]:
     """Like `server_on`, for a caller that holds the `lock`. See `NatsSettings.is_durable`."""
-    may_truncate = bool(read_settings(ServerSettings, os.environ).archive)
+    may_truncate = bool(read_settings(ServerSettings, folder.with_archive(os.environ)).archive)
     program, _ = nats_program(
         binary, folder, lock, partitions, may_truncate=may_truncate, is_durable=is_durable
     )

@@ -22,11 +22,6 @@ class Outboxes:
         self._received = Counter[tuple[int, int]]()
         self._settled = Counter[tuple[int, int]]()
 
-    @property
-    def unsettled_count(self) -> int:
-        """The number of transfers that are still in outboxes."""
-        return self._sent.total() - self._settled.total()
-
     def add(self, partition: int, frame: JournalFrame) -> None:
         """Add the next frame of a partition. Raise FatalError like `check` at a split."""
         if split_in(frame):

@@ -1,16 +1,18 @@
-"""Restore the journals of a backup into an empty broker, whole or up to a point in time.
+"""The steps of every restore, and the restore that appends each frame to NATS.
 
 The slot map is stored last, and no service starts without it. To resume an interrupted restore, run
 it again.
 
-A backup has the past that split partitions share only once. Each of them gets a copy here.
+Only a backup file, which lacks the stream sequences, and a cluster without an archive need every
+frame appended. All others take `ewallet.backup.continuation`.
 """
 
 import asyncio
 import logging
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Mapping
-from typing import Final
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from hashlib import sha256
+from typing import Final, TypeVar
 
 from contracts.chain import Tip, split_in
 from contracts.messages.events import (
@@ -23,14 +25,15 @@ from contracts.messages.events import (
     TransferFinished,
     TransferStarted,
 )
-from contracts.messages.frames import EventFrame
+from contracts.messages.frames import EventFrame, JournalFrame
 from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, SLOT_MAP_SUBJECT, journal_stream, journal_subject
-from contracts.versions import RELEASE
+from contracts.versions import RELEASE, Version
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup
-from ewallet.backup.history import Frame, Progress, no_progress
+from ewallet.backup.history import Frame, History, Progress, no_progress
+from ewallet.backup.stored_history import StoredHistory
 from infra.broker.port import AppendRejectedError, AppendTimeoutError, Broker, DisconnectedError
 from infra.broker.slot_map import RESTORING, ObsoleteReleaseError, encode_slot_map
 from infra.runtime.process import FatalError
@@ -57,99 +60,96 @@ _STEP_EVENTS: Final = (
 """The only events that had causes or effects in other partitions before journal format 7."""
 
 
-async def check_restorable(backup: Backup, until_ms: int, progress: Progress = no_progress) -> None:
-    """Raise FatalError unless the backup has a consistent state at a timestamp.
+_T = TypeVar("_T")
+
+
+class OccupiedError(FatalError):
+    """The broker is neither empty nor left by an interruption of the same restore."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "There is a wallet already, or a part of another backup or point in time. Nothing was"
+            " changed. Restore into a new data folder, or into empty NATS servers."
+        )
+
+
+class EarliestTime:
+    """Finds the earliest timestamp at which a history has a consistent state.
 
     Early writers dated events by their own clocks alone, so a timestamp could separate a debit from
     its credit. It can't if all their steps precede it. Format 7 is treated alike, because a journal
     does not tell it from earlier ones.
     """
-    backup.check_covers(until_ms)
-    formats: dict[int, int] = {}
-    safe_ms, first_ms = 0, backup.complete_ms
-    async for partition, tip, frame, _ in backup.frames(progress=progress):
-        first_ms = min(first_ms, tip.at_ms)
+
+    def __init__(self, complete_ms: int) -> None:
+        self._first_ms = complete_ms
+        self._safe_ms = 0
+        self._is_early: dict[int, bool] = {}
+
+    def skip_to(self, partition: int, tip: Tip) -> None:
+        """Omit a journal's frames up to a tip that a continuous backup recorded before the time."""
+        self._first_ms = min(self._first_ms, tip.at_ms)
+        self._is_early[partition] = False
+
+    def add(self, partition: int, tip: Tip, frame: JournalFrame) -> None:
+        """Take a journal's next frame."""
+        self._first_ms = min(self._first_ms, tip.at_ms)
         if not isinstance(frame, EventFrame):
-            continue
+            return
         if isinstance(opened := frame.events[0], EpochOpened):
-            formats[partition] = opened.journal_format
-        if not formats.get(partition) and any(type(each) in _STEP_EVENTS for each in frame.events):
-            safe_ms = max(safe_ms, tip.at_ms)
-    if until_ms < first_ms:
-        raise FatalError(
-            f"The wallet's history begins at {format_timestamp(first_ms)}. Name a later time."
-        )
-    if until_ms < safe_ms:
-        raise FatalError(
-            f"Until {format_timestamp(safe_ms)}, an early version of ewallet wrote this history. It"
-            " may have dated a credit before its debit, so restoring to an earlier time could"
-            " create money. Name a later time, or restore an older backup whole."
-        )
+            self._is_early[partition] = not opened.journal_format
+        is_early = self._is_early.get(partition, True)
+        if is_early and any(type(each) in _STEP_EVENTS for each in frame.events):
+            self._safe_ms = max(self._safe_ms, tip.at_ms)
+
+    def check(self, until_ms: int) -> None:
+        """Raise FatalError if a timestamp is too early."""
+        if until_ms < self._first_ms:
+            raise FatalError(
+                f"The wallet's history begins at {format_timestamp(self._first_ms)}. Name a later"
+                " time."
+            )
+        if until_ms < self._safe_ms:
+            raise FatalError(
+                f"Until {format_timestamp(self._safe_ms)}, an early version of ewallet wrote this"
+                " history. It may have dated a credit before its debit, so restoring to an earlier"
+                " time could create money. Name a later time, or restore an older backup whole."
+            )
 
 
-async def restore_into(
-    broker: Broker, backup: Backup, until_ms: int | None = None, progress: Progress = no_progress
-) -> None:
-    """Store a backup's journals up to a timestamp, verify them, and then allow services to start.
+async def mark_restoring(broker: Broker, identity: str, firsts: Mapping[int, int]) -> int:
+    """Create the streams, store a restore marker as the slot map, and return its revision.
 
-    Call `check_restorable` for the timestamp first. Raise FatalError or FatalBrokerError if the
-    broker holds other data. After a BrokerError, calling again resumes.
+    `firsts` has the stream sequence at which each journal begins, with the coordinator's. Only a
+    restore with the same `identity` may resume. Raise OccupiedError.
     """
-    cluster_version = backup.header.cluster_version
-    if cluster_version > RELEASE:
-        raise ObsoleteReleaseError(cluster_version)
-    slots = backup.slots_at(until_ms)
-    revision = await _mark_restoring(broker, backup, until_ms)
-    tips, lengths = await _append_all(broker, backup, until_ms, progress)
-    await _check_stored(broker, slots.partition_count, tips, lengths)
-    if backup.header.api_keys:
-        await broker.put(API_KEYS_SUBJECT, backup.header.api_keys.encode())
-    await broker.put(
-        SLOT_MAP_SUBJECT, encode_slot_map(slots, cluster_version), expected_revision=revision
-    )
-
-
-async def _mark_restoring(broker: Broker, backup: Backup, until_ms: int | None) -> int:
-    """Store a restore marker as the slot map and return its revision.
-
-    Raise FatalError if the broker holds other data.
-    """
-    marker = RESTORING + f"{backup.checksum.hex()} until {until_ms}".encode()
+    marker = RESTORING + identity.encode()
     found = await broker.value(SLOT_MAP_SUBJECT)
-    if found is None:
-        partition_count = backup.slots_at(until_ms).partition_count
-        partitions = all_partitions(partition_count)
-        await broker.ensure_streams(partition_count)
-        if not any(
-            [await broker.last_sequence(journal_stream(partition)) for partition in partitions]
-        ):
-            return await broker.put(SLOT_MAP_SUBJECT, marker, expected_revision=0)
-    elif found.data == marker:  # it was interrupted
+    if found is not None:
+        if found.data != marker:
+            raise OccupiedError
         return found.sequence
-    raise FatalError(
-        "There is a wallet already, or a part of another backup or point in time. Nothing was"
-        " changed. Restore into a new data folder, or into empty NATS servers."
-    )
+    await broker.ensure_streams(len(firsts) - 1, firsts)
+    for partition, first in firsts.items():
+        extent = await broker.extent(journal_stream(partition))
+        if extent.byte_count or extent.last != first - 1:
+            raise OccupiedError
+    return await broker.put(SLOT_MAP_SUBJECT, marker, expected_revision=0)
 
 
-async def _append_all(
-    broker: Broker, backup: Backup, until_ms: int | None, progress: Progress
-) -> tuple[dict[int, Tip], Counter[int]]:
-    """Append the frames that are not stored yet, and resume after an election.
+async def with_resumed_appends(
+    broker: Broker, partitions: Sequence[int], append: Callable[[Mapping[int, int]], Awaitable[_T]]
+) -> _T:
+    """Call `append` with each journal's last stream sequence, and again after an election.
 
-    Each frame is accepted only at its own stream sequence, so a late append does no harm. Return
-    each journal's tip and its number of frames.
+    Each frame is accepted only at its own stream sequence, so a late append does no harm.
     """
-    clock, slots = asyncio.get_running_loop().time, backup.slots_at(until_ms)
+    clock = asyncio.get_running_loop().time
     before, deadline = None, 0.0
     while True:
-        stored = {
-            partition: await broker.last_sequence(journal_stream(partition))
-            for partition in all_partitions(slots.partition_count)
-        }
+        stored = {each: await broker.last_sequence(journal_stream(each)) for each in partitions}
         try:
-            frames = _with_copies(backup.frames(until_ms, progress), slots)
-            return await _append_missing(broker, frames, stored)
+            return await append(stored)
         except (AppendRejectedError, AppendTimeoutError, DisconnectedError) as error:
             if stored != before:
                 before, deadline = stored, clock() + _STALL_S_MAX
@@ -157,6 +157,65 @@ async def _append_all(
             elif clock() >= deadline:
                 raise
         await asyncio.sleep(_RETRY_S)
+
+
+async def open_wallet(
+    broker: Broker, revision: int, slots: SlotMap, cluster_version: Version, api_keys: str
+) -> None:
+    """Replace the restore marker, which has this revision, so that services may start."""
+    if api_keys:
+        await broker.put(API_KEYS_SUBJECT, api_keys.encode())
+    value = encode_slot_map(slots, cluster_version)
+    await broker.put(SLOT_MAP_SUBJECT, value, expected_revision=revision)
+
+
+# --- frame by frame ---
+
+
+async def check_restorable(
+    backup: History, until_ms: int, progress: Progress = no_progress
+) -> None:
+    """Raise FatalError unless the backup has a consistent state at a timestamp."""
+    backup.check_covers(until_ms)
+    earliest = EarliestTime(backup.complete_ms)
+    async for partition, tip, frame, _ in backup.frames(progress=progress):
+        earliest.add(partition, tip, frame)
+    earliest.check(until_ms)
+
+
+async def restore_into(
+    broker: Broker,
+    backup: Backup | StoredHistory,
+    until_ms: int | None = None,
+    progress: Progress = no_progress,
+) -> None:
+    """Store a backup's journals up to a timestamp, verify them, and then allow services to start.
+
+    Call `check_restorable` for the timestamp first. Raise FatalError or FatalBrokerError if the
+    broker holds other data. After a BrokerError, calling again resumes.
+    """
+    if isinstance(backup, Backup):
+        cluster_version = backup.header.cluster_version
+        identity = backup.checksum.hex()
+        api_keys = backup.header.api_keys
+    else:
+        cluster_version = backup.cut.cluster_version
+        identity = sha256(b"".join(tip.hash for tip in backup.tips.values())).hexdigest()
+        api_keys = ""
+    if cluster_version > RELEASE:
+        raise ObsoleteReleaseError(cluster_version)
+    slots = backup.slots_at(until_ms)
+    partitions = all_partitions(slots.partition_count)
+    firsts = dict.fromkeys(partitions, 1)
+    revision = await mark_restoring(broker, f"{identity} until {until_ms}", firsts)
+
+    async def append(stored: Mapping[int, int]) -> tuple[dict[int, Tip], Counter[int]]:
+        frames = _with_copies(backup.frames(until_ms, progress), slots)
+        return await _append_missing(broker, frames, stored)
+
+    tips, lengths = await with_resumed_appends(broker, partitions, append)
+    await _check_stored(broker, slots.partition_count, tips, lengths)
+    await open_wallet(broker, revision, slots, cluster_version, api_keys)
 
 
 async def _with_copies(frames: AsyncIterator[Frame], slots: SlotMap) -> AsyncIterator[Frame]:

@@ -178,7 +178,7 @@ async def _advance(
 ) -> None:
     frames = 0
     try:
-        async with aclosing(_links(partition, messages, core.cursor, end)) as links:
+        async with aclosing(links_between(partition, messages, core.cursor, end)) as links:
             async for link in links:
                 if core.new_events >= events_between_snapshots(flush_events, core.account_count):
                     await asyncio.to_thread(core.flush)
@@ -196,7 +196,7 @@ async def _advance(
     _log.info("%s: replayed %s frames", core.files.folder.name, frames)
 
 
-async def _links(
+async def links_between(
     partition: int, messages: Messages, start: Cursor, end: Cursor
 ) -> AsyncGenerator[Link, None]:
     """Yield the frames after `start`. Raise BrokenChainError unless they lead to `end`."""

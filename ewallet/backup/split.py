@@ -1,45 +1,47 @@
-"""A split, as a history: that of a stopped wallet, followed by one `PartitionSplit` per partition.
+"""A split: the history of a stopped wallet, followed by one `PartitionSplit` per partition.
 
     before   partition 0   ─────────────────┬─ split ──▶
-    after    partition 1   (a copy)         └─ split ──▶
+    after    partition 1   (inherited)      └─ split ──▶
 
-Nothing is migrated. A backup of this history, once restored, is the wallet with more partitions:
-each fork has its parent's journal byte for byte, and so its keys, statements and hash chain. Neon,
-HBase and Elasticsearch also split by sharing the past. `contracts.slot_map` numbers the forks.
+Nothing is migrated. Each fork has its parent's journal byte for byte, and so its keys, statements
+and hash chain. Neon, HBase and Elasticsearch also split by sharing the past. `contracts.slot_map`
+numbers the forks.
 """
 
-from collections.abc import AsyncIterator, Callable
+import shutil
+from collections.abc import AsyncIterator, Callable, Mapping
+from dataclasses import dataclass
 from datetime import UTC, datetime
+from itertools import permutations
 from pathlib import Path
 from typing import BinaryIO
 
 from contracts.chain import Tip, advance_tip
-from contracts.identifiers import IdempotencyKey
 from contracts.limits import TIMESTAMP_MS_MAX
-from contracts.messages.events import (
-    CoordinationBegun,
-    CoordinationTimedOut,
-    PartitionSplit,
-    StepResponseRecorded,
-    TransactionBegun,
-    TransactionFinished,
-    TransferFinished,
-    TransferStarted,
-)
+from contracts.messages.events import PartitionSplit
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
-from contracts.protocols import PROTOCOLS
-from contracts.protocols.lifecycle import Phase, Protocol
+from contracts.partitions import COORDINATOR, partition_name, partition_title
 from contracts.slot_map import SlotMap
-from contracts.subjects import API_KEYS_SUBJECT
+from contracts.subjects import API_KEYS_SUBJECT, journal_stream
 from ewallet.backup.backup import take_backup
+from ewallet.backup.continuation import Origin, tail_at
+from ewallet.backup.copier import journal_copier
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import BackupWriter, Header
 from ewallet.backup.history import Frame, History, Progress
-from ewallet.backup.outboxes import Outboxes
+from ewallet.backup.snapshots import advance_writer, journal_messages
+from ewallet.backup.stored_cuts import JournalCut
+from ewallet.embedded.split_draft import link_files
+from infra.broker.archive import Archive, in_archive_thread
 from infra.broker.port import Broker
 from infra.broker.slot_map import read_cluster_version
+from infra.broker.snapshot_store import SnapshotStore, in_snapshot_thread
+from infra.broker.verifier import foreign_journal_error
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
+from infra.storage.partition_store import SNAPSHOT
+from reader.core.lineage import Cursor
+from writer.core.machine import Machine
 
 
 class PaymentsInFlightError(FatalError):
@@ -53,64 +55,159 @@ class PaymentsInFlightError(FatalError):
         )
 
 
-async def write_split_backup(
-    broker: Broker, slots: SlotMap, data_dir: Path | None, file: BinaryIO, progress: Progress
-) -> None:
-    """Write the backup of a stopped wallet as it is after a split into `slots`, with its API keys.
+@dataclass(frozen=True)
+class Split:
+    """The split of the wallet in a broker, which it only reads.
 
-    See `WalletHistory` for `data_dir`. If this raises, discard the file.
-    """
-    keys = await broker.value(API_KEYS_SUBJECT)
-    begun_at = datetime.now(UTC).isoformat(timespec="seconds")
-    api_keys = keys.data.decode() if keys else ""
-    header = Header(begun_at, slots.partition_count, api_keys, await read_cluster_version(broker))
-    stopped = WalletHistory(broker, slots.former_counts[-1], data_dir, close_timeout_s=None)
-    await take_backup(SplitHistory(stopped, slots), BackupWriter(file, header), progress)
-    if await broker.value(API_KEYS_SUBJECT) != keys:  # `ewallet keys` needs no writer
-        raise FatalError(
-            "An API key was created or revoked during the split, and the new wallet would lack that"
-            " change. The wallet was not split. Run the command again."
-        )
-
-
-class SplitHistory(History):
-    """The history of a stopped wallet, extended by a split.
-
-    Reading it raises PaymentsInFlightError or FatalError if the wallet can't be split.
+    Its methods raise FatalError, such as PaymentsInFlightError, BrokerError or OSError.
     """
 
-    def __init__(
-        self, stopped: History, slots: SlotMap, now_ms: Callable[[], int] = unix_ms
-    ) -> None:
-        """`slots` is the wallet's slot map after the split."""
-        self.partition_count = slots.partition_count
-        self.complete_ms = TIMESTAMP_MS_MAX
-        self._stopped = stopped
-        self._slots = slots
-        self._now_ms = now_ms
+    broker: Broker
+    slots: SlotMap
+    """The slot map after the split."""
+    scratch: Path
+    """A folder for one writer's files, which the split creates and deletes."""
+    data_dir: Path | None = None
+    """The data folder of a writer, for its snapshots and high-water marks."""
+    snapshots: SnapshotStore | None = None
+    """Has the snapshots that `data_dir` lacks. Without either, the journals are replayed."""
+    now_ms: Callable[[], int] = unix_ms
 
-    async def first_slots(self) -> SlotMap:
-        """See History."""
-        return await self._stopped.first_slots()
+    @property
+    def former_slots(self) -> SlotMap:
+        """The slot map before the split."""
+        return SlotMap.of(self.slots.former_counts)
 
-    async def _read(self, progress: Progress) -> AsyncIterator[Frame]:
-        in_flight = _InFlight()
-        async for frame in self._stopped.frames(progress=progress):
-            in_flight.add(frame)
-            yield frame
-        if in_flight.count:
-            raise PaymentsInFlightError(in_flight.count)
-        tips = self._stopped.tips
-        if not all(tips[each].sequence for each in range(self._stopped.partition_count)):
+    async def prepare(self, archive: Archive) -> dict[int, JournalCut]:
+        """Store the full parts that an archive lacks, and return the rest. The wallet may run."""
+        copying = journal_copier(self.broker, archive, self.former_slots, archive, self.data_dir)
+        async with copying as copier:
+            return await copier.advance()
+
+    async def origin(self, archive: Archive) -> Origin:
+        """Return the stopped wallet as it is after the split. Its past is then in the archive."""
+        journals = await self.prepare(archive)
+        ends = {number: Cursor(each.tip, each.stream_sequence) for number, each in journals.items()}
+        frames = {frame.partition: frame.data for frame in await self.frames(ends)}
+        tails = {
+            each: await in_archive_thread(tail_at, archive, journals[each], ends[each])
+            for each in journals
+        }
+        return Origin(self.slots, tails, frames, await self._api_keys())
+
+    async def write_backup(self, file: BinaryIO, progress: Progress) -> None:
+        """Like `origin`, as a backup file with the whole past. If this raises, discard the file."""
+        api_keys = await self._api_keys()
+        begun_at = datetime.now(UTC).isoformat(timespec="seconds")
+        cluster_version = await read_cluster_version(self.broker)
+        header = Header(begun_at, self.slots.partition_count, api_keys, cluster_version)
+        await take_backup(SplitHistory(self), BackupWriter(file, header), progress)
+        if await self._api_keys() != api_keys:  # `ewallet keys` needs no writer
+            raise FatalError(
+                "An API key was created or revoked during the split, and the new wallet would lack"
+                " that change. The wallet was not split. Run the command again."
+            )
+
+    async def frames(self, ends: Mapping[int, Cursor]) -> list[Frame]:
+        """Return the frames that follow the journals' ends, in the order of `History.frames`."""
+        ends = {partition: end for partition, end in ends.items() if end.stream_sequence}
+        if not all(each in ends for each in range(self.former_slots.partition_count)):
             raise FatalError(
                 "A partition has never had a leader. Start the wallet once, and retry."
             )
+        await self._check_settled(ends)
         # Later than every event, so that no timestamp has a part of the split.
-        at_ms = max(self._now_ms(), *(tip.at_ms + 1 for tip in tips.values()))
-        self.complete_ms = at_ms - 1
-        for partition in reversed(range(self.partition_count)):
-            event = PartitionSplit(partition, self._slots.partition_counts)
-            yield split_frame(event, tips[event.parent], at_ms)
+        at_ms = max(self.now_ms(), *(end.tip.at_ms + 1 for end in ends.values()))
+        partitions = reversed(range(self.slots.partition_count))
+        events = (PartitionSplit(each, self.slots.partition_counts) for each in partitions)
+        return [split_frame(event, ends[event.parent].tip, at_ms) for event in events]
+
+    async def _check_settled(self, ends: Mapping[int, Cursor]) -> None:
+        """Raise FatalError unless the writers' states have nothing in flight, and agree."""
+        partitions = range(self.former_slots.partition_count)
+        started = coordinated = 0
+        is_busy = False
+        sent = dict[tuple[int, int], int]()
+        received = dict[tuple[int, int], int]()
+        for partition, end in ends.items():
+            machine = await self._machine_at(partition, end)
+            if not machine.has_all_splits:
+                raise foreign_journal_error(partition, end.tip.sequence)
+            if partition == COORDINATOR:
+                coordinated = machine.rules.unfinished_count
+                continue
+            started += machine.partition.unfinished_count
+            is_busy |= machine.partition.is_busy
+            for other in partitions:
+                sent[partition, other] = machine.partition.outboxes.next_offset(other)
+                received[other, partition] = machine.partition.inboxes.next_offset(other)
+        if is_busy or coordinated:
+            raise PaymentsInFlightError(max(started, coordinated, 1))
+        for pair in permutations(partitions, 2):
+            if sent[pair] != received[pair]:
+                sender, receiver = map(partition_title, pair)
+                raise FatalError(
+                    f"The journals contradict each other. {sender} settled {sent[pair]} transfers"
+                    f" to {receiver}, but {received[pair]} were received. The wallet was not split."
+                    " Check the NATS servers and retry; if the error persists, keep a copy of its"
+                    " data."
+                )
+
+    async def _machine_at(self, partition: int, end: Cursor) -> Machine:
+        """Load the newest writer's snapshot into the scratch folder, and replay the rest."""
+        stream = journal_stream(partition)
+        last = end.stream_sequence
+        folder = self.scratch / f"{partition_name(partition)}-writer"
+        shutil.rmtree(self.scratch, ignore_errors=True)  # an interrupted split may have left it
+        try:
+            if local := self._local_history(partition):
+                link_files(local, folder)
+            elif self.snapshots:
+                journal = (await self.broker.extent(stream)).archived_as
+                await in_snapshot_thread(self.snapshots.fetch, journal, "writer", folder, last)
+            messages = journal_messages(self.broker, partition)
+            return await advance_writer(
+                folder, partition, self.former_slots, messages, end.tip, last
+            )
+        finally:
+            shutil.rmtree(self.scratch, ignore_errors=True)
+
+    def _local_history(self, partition: int) -> Path | None:
+        """Return the history folder of the writer that took the latest snapshot."""
+        if self.data_dir is None:
+            return None
+        name = partition_name(partition)
+        found = self.data_dir.glob(f"history/{name}-*/{SNAPSHOT}")
+        writers = [path for path in found if path.parent.name != f"{name}-reader"]
+        return max(writers, key=lambda path: path.stat().st_mtime).parent if writers else None
+
+    async def _api_keys(self) -> str:
+        keys = await self.broker.value(API_KEYS_SUBJECT)
+        return keys.data.decode() if keys else ""
+
+
+class SplitHistory(History):
+    """The history of a stopped wallet, extended by a split."""
+
+    def __init__(self, split: Split) -> None:
+        self.partition_count = split.slots.partition_count
+        self.complete_ms = TIMESTAMP_MS_MAX
+        self._split = split
+
+    async def first_slots(self) -> SlotMap:
+        """See History."""
+        return SlotMap(self._split.slots.partition_counts[0])
+
+    async def _read(self, progress: Progress) -> AsyncIterator[Frame]:
+        split = self._split
+        former_count = split.former_slots.partition_count
+        stopped = WalletHistory(split.broker, former_count, split.data_dir, close_timeout_s=None)
+        async for frame in stopped.frames(progress=progress):
+            yield frame
+        ends = {each: Cursor(at.tip, at.message.sequence) for each, at in stopped.last.items()}
+        for frame in await split.frames(ends):
+            self.complete_ms = frame.tip.at_ms - 1
+            yield frame
 
 
 def split_frame(event: PartitionSplit, parent_tip: Tip, at_ms: int) -> Frame:
@@ -125,49 +222,3 @@ def split_frame(event: PartitionSplit, parent_tip: Tip, at_ms: int) -> Frame:
     )
     data = EVENT_FRAME.encode(frame)
     return Frame(event.partition, advance_tip(parent_tip, frame, data), frame, data)
-
-
-class _InFlight:
-    """The payments of a history that some partition, or the coordinator, has yet to finish.
-
-    A transaction finishes after all its shares, and the coordinator after both branches.
-    """
-
-    def __init__(self) -> None:
-        self._outboxes = Outboxes()
-        self._started: set[IdempotencyKey] = set()
-        self._coordinated: dict[IdempotencyKey, tuple[Protocol, Phase]] = {}
-
-    @property
-    def count(self) -> int:
-        return self._outboxes.unsettled_count + len(self._started.union(self._coordinated))
-
-    def add(self, frame: Frame) -> None:
-        self._outboxes.add(frame.partition, frame.content)
-        for event in frame.content.events if isinstance(frame.content, EventFrame) else ():
-            match event:
-                case TransferStarted() | TransactionBegun():
-                    self._started.add((event.from_account_id, event.transaction_id))
-                case TransferFinished() | TransactionFinished():
-                    self._started.discard((event.from_account_id, event.transaction_id))
-                case CoordinationBegun() | StepResponseRecorded() | CoordinationTimedOut():
-                    self._coordinate(event)
-                case _:
-                    pass
-
-    def _coordinate(
-        self, event: CoordinationBegun | StepResponseRecorded | CoordinationTimedOut
-    ) -> None:
-        key = event.from_account_id, event.transaction_id
-        phase: Phase | None
-        if isinstance(event, CoordinationBegun):
-            protocol = PROTOCOLS[event.coordination]
-            phase = protocol.first_phase(event.from_account_id, event.to_account_id)
-        else:
-            protocol, phase = self._coordinated.pop(key)
-            if isinstance(event, CoordinationTimedOut):
-                phase = protocol.timed_out(phase)
-            else:
-                phase = protocol.after_response(phase, event.step, is_taken=event.reason is None)
-        if phase is not None and phase.awaited:
-            self._coordinated[key] = protocol, phase

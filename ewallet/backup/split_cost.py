@@ -4,15 +4,18 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from contracts.partitions import COORDINATOR
+from infra.broker.archive import PART_BYTES
 from infra.broker.port import Extent
 
 FIXED_S: Final = 5.0
 """Stopping and starting the wallet, and the command's two servers."""
 S_PER_PARTITION: Final = 0.03
-"""Creating the streams of a partition, and the consumer that reads its journal back."""
+"""Creating the streams of a partition."""
 S_PER_BYTE: Final = 14e-9
-S_PER_MESSAGE: Final = 150e-6
-"""Both count the old journals and the new ones. See "Pause and disk use" in the guide."""
+S_PER_APPEND: Final = 150e-6
+"""For each frame of the old journals and the new ones, if all go through NATS."""
+S_PER_READ: Final = 45e-6
+"""For each frame that is copied from NATS to the archive."""
 
 _CROSSING_COST: Final = 1.8
 """The extra CPU time of a single transfer that crosses partitions, relative to one that doesn't.
@@ -24,47 +27,43 @@ In docs/benchmarks.md, `transfer` takes 2.3 times as much with 4 partitions, whe
 class SplitCost(NamedTuple):
     """An estimate for one replica of the journals."""
 
-    journal_bytes: int
-    """The new journals, before any of them is archived."""
-    file_bytes: int
-    """The split backup."""
-    history_bytes: int
-    """The new history files, once they are no longer shared with the old ones."""
+    read_bytes: int
+    """What is copied out of NATS: to the archive, or without one to a backup file."""
+    written_bytes: int
+    """What the new journals don't inherit: their first parts, or without an archive everything."""
     duration_s: float
-    cpu_factor: float
-    """CPU time of a single transfer between random accounts, relative to the present."""
-
-    @property
-    def store_bytes(self) -> int:
-        """Free space for the new journals. nats-server uses at most three quarters of it."""
-        return self.journal_bytes * 4 // 3
-
-    @property
-    def needed_bytes(self) -> int:
-        """Free space for an embedded wallet's split."""
-        return self.store_bytes + self.file_bytes + self.history_bytes
 
 
-def estimate(extents: Mapping[int, Extent], partition_count: int, history_bytes: int) -> SplitCost:
-    """Return the cost of growing to `partition_count`. `extents` has all present journals."""
-    before = len(extents) - 1
-    factor = partition_count // before
-    old_bytes = new_bytes = messages = 0
+def estimate(
+    extents: Mapping[int, Extent], partition_count: int, archived: Mapping[int, int] | None
+) -> SplitCost:
+    """Return the cost of growing to `partition_count`. `extents` has all present journals.
+
+    `archived` has the number of each one's messages that are in parts already, and is None if the
+    split has no archive.
+    """
+    factor = partition_count // (len(extents) - 1)
+    read_bytes = written_bytes = 0
+    duration_s = FIXED_S + partition_count * S_PER_PARTITION
     for partition, extent in extents.items():
         copies = 1 if partition == COORDINATOR else factor
+        messages = max(extent.last - (archived[partition] if archived else 0), 0)
         # Archived messages are assumed to be as large as those that are still in NATS.
-        size = extent.byte_count * extent.last // max(extent.last - extent.first + 1, 1)
-        old_bytes += size
-        new_bytes += copies * size
-        messages += (1 + copies) * extent.last
-    copying_s = (old_bytes + new_bytes) * S_PER_BYTE + messages * S_PER_MESSAGE
-    return SplitCost(
-        journal_bytes=new_bytes,
-        file_bytes=old_bytes,
-        history_bytes=factor * history_bytes,
-        duration_s=FIXED_S + partition_count * S_PER_PARTITION + copying_s,
-        cpu_factor=_transfer_cost(partition_count) / _transfer_cost(before),
-    )
+        size = extent.byte_count * messages // max(extent.last - extent.first + 1, 1)
+        read_bytes += size
+        if archived is None:
+            written_bytes += copies * size
+            duration_s += (1 + copies) * messages * S_PER_APPEND
+        else:
+            written_bytes += copies * min(size, PART_BYTES)
+            duration_s += messages * S_PER_READ
+    duration_s += (read_bytes + written_bytes) * S_PER_BYTE
+    return SplitCost(read_bytes, written_bytes, duration_s)
+
+
+def cpu_factor(before: int, after: int) -> float:
+    """Return how a split multiplies the CPU time of a single transfer between random accounts."""
+    return _transfer_cost(after) / _transfer_cost(before)
 
 
 def crossing_share(partition_count: int) -> float:

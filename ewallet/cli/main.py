@@ -43,7 +43,7 @@ SECTIONS: Final = {
     "For operators": {
         "keys": "ewallet.cli.operator.keys",
         "backup": "ewallet.cli.operator.backup",
-        "restore": "ewallet.cli.operator.backup",
+        "restore": "ewallet.cli.operator.restore",
         "split": "ewallet.cli.operator.split",
         "upgrade": "ewallet.cli.operator.upgrade",
         "cluster-config": "ewallet.cli.operator.cluster_config",

@@ -4,11 +4,13 @@
 - nats/: nats-server's store with the journals and the slot map
 - nats/version: the newest minor version of nats-server that has run on the store
 - nats-server.conf: written at every start, with new passwords
+- journal-parts/: the archive of a wallet that was split or restored without EWALLET_ARCHIVE
 - history/: files of the writers and readers, by partition; rebuilt from the journals if missing
 - follower/: the files that a continuous backup publishes; fetched or rebuilt if missing
 - high-water-marks/: each journal's high-water mark (its newest durable frame), to detect data loss
 - sql.duckdb, sql.duckdb.parquet/: the tables that `ewallet sql` queries; rebuilt if missing
 - logs/: one file for each child process
+- split.parts/: the journals' past as `ewallet split --prepare` has copied it; may be deleted
 - split.draft/, split.committed/: the new wallet of `ewallet split`, until it is in place
 - before-split-<partitions>/: the data folder as it was before a split, for a rollback
 """
@@ -17,7 +19,7 @@ import asyncio
 import fcntl
 import os
 import shutil
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
@@ -25,6 +27,7 @@ from typing import BinaryIO
 from contracts.subjects import JOURNAL_STREAM_PREFIX
 from infra.runtime.ownership import SERVICE_FOLDERS, check_owner
 from infra.runtime.process import FatalError
+from infra.runtime.settings import EMBEDDED_ARCHIVE
 from infra.storage.checked_file import make_folder, new_file, sync_folder
 
 LOG_BYTES_MAX = 10 * 1024 * 1024
@@ -44,8 +47,10 @@ class DataFolder:
         self.store = root / "nats"
         self.nats_version = self.store / "version"
         self.nats_configuration = root / "nats-server.conf"
+        self.archive = root / EMBEDDED_ARCHIVE
         self.history = root / "history"
         self.high_water_marks = root / "high-water-marks"
+        self.split_parts = root / "split.parts"
         self.split_draft = root / "split.draft"
         self.committed_split = root / "split.committed"
 
@@ -53,6 +58,21 @@ class DataFolder:
     def partitions(self) -> int:
         """The number of partitions of the wallet in this folder, 0 if there is none yet."""
         return _journal_count(DataFolder(self.committed_split).store) or _journal_count(self.store)
+
+    def with_archive(self, environment: Mapping[str, str]) -> dict[str, str]:
+        """Return a service's environment, with the folder's own archive if it has one.
+
+        Raise FatalError if the environment names another archive.
+        """
+        if not self.archive.exists():
+            return dict(environment)
+        if environment.get("EWALLET_ARCHIVE", "") not in {"", str(self.archive)}:
+            raise FatalError(
+                f"The past of this wallet's journals is in {self.archive}, so unset"
+                " EWALLET_ARCHIVE. To move the past, stop the wallet, copy the folders in there to"
+                " each location of EWALLET_ARCHIVE, and then move that folder away."
+            )
+        return {**environment, "EWALLET_ARCHIVE": str(self.archive)}
 
     def before_split(self, partitions: int) -> Path:
         """The folder that keeps the wallet as it was with this number of partitions."""
@@ -121,8 +141,10 @@ def finish_split(folder: DataFolder) -> None:
             rollback = folder.before_split(_journal_count(folder.store))
             make_folder(rollback, PRIVATE_FOLDER)
             derived = [folder.high_water_marks, *folder.root.glob("sql.duckdb*")]
-            _move([*derived, folder.history, folder.store], rollback)
-        _move([new.history, new.store], folder.root)
+            _move([*derived, folder.archive, folder.history, folder.store], rollback)
+        if folder.split_parts.exists():
+            shutil.rmtree(folder.split_parts)
+        _move([new.archive, new.history, new.store], folder.root)
     for leftover in filter(Path.exists, [folder.committed_split, folder.split_draft]):
         shutil.rmtree(leftover)
 

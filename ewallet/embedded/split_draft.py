@@ -1,13 +1,13 @@
 """The new wallet of a split, which is built inside the data folder and committed by one rename.
 
-    split.draft/  ── rename ──▶  split.committed/  ── `finish_split` ──▶  nats/, history/
+    split.draft/  ── rename ──▶  split.committed/  ── `finish_split` ──▶  nats/, history/, …
 
 Before the rename the wallet is the old one, and after it the new one.
 """
 
 import os
 import shutil
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -30,7 +30,7 @@ def new_draft(folder: DataFolder) -> Iterator[DataFolder]:
             f"{rollback} exists already, and a split keeps the old wallet there. Move it away or"
             " delete it."
         )
-    for path in (folder.store, folder.history, folder.high_water_marks):
+    for path in (folder.store, folder.history, folder.archive, folder.high_water_marks):
         if path.is_symlink() or path.is_mount():  # `finish_split` must be able to move it
             raise FatalError(
                 f"{path} is a symbolic link or a mount point, and a split replaces it. Nothing was"
@@ -44,19 +44,24 @@ def new_draft(folder: DataFolder) -> Iterator[DataFolder]:
         shutil.rmtree(folder.split_draft, ignore_errors=True)
 
 
-def share_history(old: DataFolder, new: DataFolder, parent: int, partitions: Iterable[int]) -> None:
-    """Give partitions of the new wallet a parent's history files, so that none replays the past.
-
-    The files name stream sequences, so these must be the same in the new journals. Hard links are
-    safe, because a finished file is only ever unlinked, or repaired to what it was. An unfinished
-    one (`*.new`) is overwritten in place, so it is left out.
-    """
+def share_history(old: DataFolder, new: DataFolder, parent: int, partition: int) -> None:
+    """Give a partition of the new wallet its parent's history files, to save it a replay."""
     prefix = f"{partition_name(parent)}-"
-    finished = [path for path in old.history.glob(f"{prefix}*/*") if not path.suffix]
-    for partition in partitions:
-        for path in finished:
-            target = history_folder(new.root, partition, path.parent.name.removeprefix(prefix))
-            target.mkdir(parents=True, exist_ok=True)
+    for folder in old.history.glob(f"{prefix}*/"):
+        link_files(folder, history_folder(new.root, partition, folder.name.removeprefix(prefix)))
+
+
+def link_files(source: Path, target: Path) -> None:
+    """Share the finished files of a history folder or an archive, at any depth.
+
+    Hard links are safe, because a finished file is only ever unlinked, or repaired to what it was.
+    An unfinished one (`*.new`) is overwritten in place, so it is left out.
+    """
+    target.mkdir(parents=True, exist_ok=True)
+    for path in source.iterdir():
+        if path.is_dir():
+            link_files(path, target / path.name)
+        elif not path.suffix:
             try:
                 os.link(path, target / path.name)
             except OSError:  # some file systems have no hard links
@@ -67,7 +72,7 @@ def _sync_tree(root: Path) -> None:
     for path in root.iterdir():
         if path.is_dir():
             _sync_tree(path)
-        else:
+        elif path.stat().st_nlink == 1:  # a file that the old wallet shares is durable already
             with path.open("rb") as file:
                 sync_file(file.fileno())
     sync_folder(root)

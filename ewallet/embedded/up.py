@@ -138,7 +138,8 @@ async def _preflight(settings: UpSettings) -> Plan:
     folder = open_data_folder(settings.data_dir)
     lock = await lock_folder(folder)  # held until this process ends
     http_port = reserve_http_port(proxy.host, settings.http_port)
-    may_truncate = bool(proxy.archive)
+    settings = replace(settings, services=folder.with_archive(settings.services))
+    may_truncate = bool(settings.services.get("EWALLET_ARCHIVE"))
     server, nats = nats_program(binary, folder, lock, partitions, may_truncate=may_truncate)
     return Plan(
         settings=settings,

@@ -139,11 +139,6 @@ class Archive(Struct, frozen=True):
             raise outage
         return owners
 
-    def last_message(self, journal: str) -> StoredMessage | None:
-        """Return the message after which the next part begins. Raise the errors of `messages`."""
-        owners = self.parts(journal)
-        return self._read(owners[max(owners)], max(owners))[-1] if owners else None
-
     def lineage(self, journal: str) -> Sequence[Parent]:
         """Return a journal's ancestors, nearest first, and rewrite lost copies of their record.
 

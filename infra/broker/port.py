@@ -13,7 +13,7 @@ BrokerError
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Final, Protocol
 
 from msgspec import Struct
@@ -176,11 +176,15 @@ class Broker(Protocol):
         """
         ...
 
-    async def ensure_streams(self, partition_count: int) -> None:
+    async def ensure_streams(
+        self, partition_count: int, firsts: Mapping[int, int] | None = None
+    ) -> None:
         """Create any missing journals, queues and key-value buckets.
 
         A wallet exists once it has a slot map. From then on, a missing journal counts as lost and
         is not recreated. Raise FatalBrokerError if a stream is misconfigured.
+
+        `firsts` has, by partition, the stream sequence at which a new journal begins, if not 1.
         """
         ...
 

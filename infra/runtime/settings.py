@@ -29,6 +29,9 @@ _ADDRESS: Final = re.compile(
 )
 """The address of a NATS server, optionally with a user and a password."""
 
+EMBEDDED_ARCHIVE: Final = "journal-parts"
+"""The name of the archive in an embedded wallet's data folder."""
+
 _COPIES: Final = 2
 _BACKUP_SECRET_LENGTH_MIN: Final = 32
 
@@ -168,6 +171,8 @@ def _backup(address: str) -> Location:
 
 
 def _archive(text: str) -> Archive:
+    if Path(text).name == EMBEDDED_ARCHIVE and Path(text).with_name("nats").is_dir():
+        return Archive((Folder(Path(text)),))  # beside the only NATS store, one copy risks no more
     locations, disks = list[Location](), set[object]()
     for address in map(str.strip, text.split(",")):
         if "://" in address:

@@ -6,7 +6,7 @@ may be lost, delayed or duplicated, and a dead process's last messages may still
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -116,9 +116,11 @@ class MemoryBroker(ArchivedJournals, MemoryMessages):
         )
         return future
 
-    async def ensure_streams(self, partition_count: int) -> None:
+    async def ensure_streams(
+        self, partition_count: int, firsts: Mapping[int, int] | None = None
+    ) -> None:
         """See the port."""
-        await self._call(self._ensure_streams, partition_count)
+        await self._call(self._ensure_streams, partition_count, firsts or {})
 
     async def restore_queue(self, stream: str) -> None:
         """See the port."""
@@ -212,11 +214,15 @@ class MemoryBroker(ArchivedJournals, MemoryMessages):
         finally:
             timer.cancel()
 
-    def _ensure_streams(self, partition_count: int) -> None:
+    def _ensure_streams(self, partition_count: int, firsts: Mapping[int, int]) -> None:
         is_new = not self._server.is_wallet
         for partition in all_partitions(partition_count):
             if is_new:
-                self._server.add_stream(journal_stream(partition), journal_subject(partition))
+                self._server.add_stream(
+                    journal_stream(partition),
+                    journal_subject(partition),
+                    first=firsts.get(partition, 1),
+                )
             self._server.add_stream(queue_stream(partition), *queue_subjects(partition))
         self._server.add_stream(LEASES_STREAM)
         self._server.add_stream(WALLET_STREAM)

@@ -89,6 +89,8 @@ class JetStream:
     def __init__(self, now_ns: Callable[[], int], network_model: NetworkModel | None) -> None:
         self.now_ns = now_ns
         self.network_model = network_model
+        self.generation = 0
+        """If set, tells servers apart in an archive, like the streams' creation time."""
         self.streams: dict[str, Stream] = {}
         self.on_stored: Callable[[Stream, StoredMessage], None] | None = None
         """Called with every stored message, before any consumer gets it."""
@@ -97,12 +99,14 @@ class JetStream:
         self.leaderless: set[str] = set()
         """Queues that accept nothing now, like streams without a leader."""
 
-    def add_stream(self, name: str, *subjects: str) -> None:
-        """Create a stream with these subjects, unless there is one."""
+    def add_stream(self, name: str, *subjects: str, first: int = 1) -> None:
+        """Create a stream with these subjects and this first sequence, unless there is one."""
         self._subjects[name] = subjects
         if name not in self.streams:
             stream = self.streams[name] = Stream(name, subjects, DelayedActions(self.network_model))
             self._by_subject.update(dict.fromkeys(subjects, stream))
+            stream.first = first
+            stream.messages += (StoredMessage(each, 0, "", b"") for each in range(1, first))
 
     def lose_stream(self, name: str) -> None:
         """Delete a stream, as a server restart does to memory streams."""
@@ -143,7 +147,7 @@ class JetStream:
         if not 1 <= sequence <= len(stream.messages):
             return None
         stream.reject_truncated(sequence)
-        return stream.messages[sequence - 1]
+        return stream.messages[sequence - 1].without_note()
 
     def extent(self, name: str) -> Extent:
         """Return which messages a stream has."""
@@ -155,7 +159,7 @@ class JetStream:
             sum(len(each.data) for each in messages),
             messages[-1].at_ns - messages[0].at_ns if messages else 0,
             may_truncate=True,
-            archived_as=name,
+            archived_as=f"{name}-{self.generation}" if self.generation else name,
         )
 
     def truncate(self, name: str, first: int) -> None:

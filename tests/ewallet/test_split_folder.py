@@ -34,6 +34,7 @@ def fill(folder: DataFolder, partition_count: int, *others: str) -> DataFolder:
     streams = map(journal_stream, all_partitions(partition_count))
     journals = (f"nats/jetstream/wallet/streams/{each}/1.blk" for each in streams)
     write(folder, f"of {partition_count}", *journals, "history/0-writer/snapshot", *others)
+    write(folder, f"of {partition_count}", "journal-parts/EVT_0-1/1")
     return folder
 
 
@@ -117,7 +118,7 @@ def test_a_split_never_replaces_an_earlier_rollback(tmp_path: Path) -> None:
         split(folder)
 
 
-@pytest.mark.parametrize("name", ["nats", "history", "high-water-marks"])
+@pytest.mark.parametrize("name", ["nats", "history", "journal-parts", "high-water-marks"])
 def test_a_wallet_with_a_part_on_another_disk_is_not_split(tmp_path: Path, name: str) -> None:
     folder = old_wallet(tmp_path / "wallet")
     (folder.root / name).symlink_to((folder.root / name).rename(tmp_path / name))
@@ -135,7 +136,8 @@ def test_forks_get_the_finished_history_files_of_their_parent(
     write(old, "not shared", "history/1-reader/snapshot.new", "history/11-reader/snapshot")
     if not has_links:
         monkeypatch.setattr(os, "link", lambda *_: os.close(-1))
-    share_history(old, new, 1, [1, 13])
+    for partition in (1, 13):
+        share_history(old, new, 1, partition)
     assert files_of(new) == {
         f"history/{partition}-{name}": "parent's"
         for partition in (1, 13)
@@ -144,12 +146,13 @@ def test_forks_get_the_finished_history_files_of_their_parent(
     assert (new.history / "13-reader/snapshot").stat().st_nlink == (3 if has_links else 1)
 
 
-def test_the_estimate_counts_archived_messages_and_copies_all_but_the_coordinator() -> None:
+def test_the_estimate_counts_only_what_the_new_journals_do_not_inherit() -> None:
     def extent(first: int, last: int) -> Extent:
         return Extent(first, last, 100 * (last - first + 1), 0, may_truncate=True, archived_as="")
 
-    cost = estimate({0: extent(91, 100), 1: extent(1, 0), COORDINATOR: extent(1, 5)}, 6, 70)
-    assert (cost.file_bytes, cost.journal_bytes, cost.history_bytes) == (10_500, 30_500, 210)
+    extents = {0: extent(91, 100), 1: extent(1, 0), COORDINATOR: extent(1, 5)}
+    assert estimate(extents, 6, None)[:2] == (10_500, 30_500)
+    assert estimate(extents, 6, {0: 98, 1: 0, COORDINATOR: 0})[:2] == (700, 1_100)
 
 
 @pytest.mark.parametrize(

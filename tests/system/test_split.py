@@ -3,6 +3,7 @@
 import asyncio
 import os
 import resource
+import shutil
 import subprocess
 import sys
 import time
@@ -30,7 +31,7 @@ BANK, ANN, BOB = map(SlotMap(4, (1, 2)).any_account_of, (0, 3, 2))
 PAYMENTS = 100
 MEMO = "x" * 140
 FULL_AT_BYTES = 20_000
-"""More than nats-server's configuration, and less than the backup of these payments."""
+"""More than nats-server's configuration, and less than any snapshot or part."""
 
 
 def test_a_wallet_is_split_twice_despite_a_full_disk_and_a_kill(
@@ -49,7 +50,7 @@ def test_a_wallet_is_split_twice_despite_a_full_disk_and_a_kill(
         cursor = client.events("now")["cursor"]
         client.transfer(ANN, BOB, "1.00", "USD", "before", up_to=True)
     (checkpoint := tmp_path / "checkpoint").write_text(ewallet("checkpoint", *on_wallet))
-    estimate = run("split", "--partitions", 2, "--dry-run", *on_wallet)
+    estimate = run("split", "--partitions", 2, "--prepare", *on_wallet)
     assert (estimate.returncode, folder.partitions) == (0, 1)
     assert "50% of those between random accounts will cross" in estimate.stderr
     as_cluster = ("--nats-url", stack.nats_url(Role.WRITER), "--output", tmp_path / "file")
@@ -59,9 +60,13 @@ def test_a_wallet_is_split_twice_despite_a_full_disk_and_a_kill(
     _fail_to_split(folder)
     ewallet("split", "--partitions", 2, *on_wallet, EWALLET_PARTITIONS="1")
     asyncio.run(_duplicate_first_frame(folder))
-    assert "fenced or duplicate frames" in run("split", "--partitions", 4, *on_wallet).stderr
-    assert {each.name for each in folder.history.glob("*-writer")} == {"1-writer", "3-writer"}
+    ewallet("split", "--partitions", 4, *on_wallet)
     assert [DataFolder(folder.before_split(each)).partitions for each in (1, 2)] == [1, 2]
+    for rollback in map(folder.before_split, (1, 2)):
+        ewallet("verify", "--checkpoint", checkpoint, "--data-dir", rollback)
+        shutil.rmtree(rollback)
+    elsewhere = run("verify", *on_wallet, EWALLET_ARCHIVE="s3://another")
+    assert "so unset EWALLET_ARCHIVE" in elsewhere.stderr
 
     with _client(stack.start(), key) as client:
         assert "Partition 3: snapshot at sequence" in folder.log("writer").read_text()

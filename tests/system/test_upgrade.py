@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import pytest
 
-from contracts.versions import RELEASE, UNRECORDED
+from contracts.versions import RELEASE
 from ewallet.backup.file import Backup
 from ewallet_client import RejectedError, WalletClient
 from ewallet_client.types import RefundOf
@@ -117,7 +117,7 @@ def test_clients_of_an_upgraded_wallet_continue_where_they_were(
 
 def test_a_wallet_is_split_without_being_upgraded_first(old_wallet: Stack, release: Path) -> None:
     ewallet("split", "--partitions", 4, "--data-dir", old_wallet.data)
-    assert backed_up(old_wallet, release / "split.backup").header.cluster_version == UNRECORDED
+    assert backed_up(old_wallet, release / "split.backup").header.cluster_version == RELEASE
     naming_partitions = "partition", "to_partition", "sequences"
     check_wallet(old_wallet, release, partitions=4, ignored=naming_partitions)
 

@@ -13,10 +13,8 @@ from tests.proxy.world import World, submit
 from writer.service.archiver import Archiver
 
 
-async def archive_all(world: World, partition: int) -> int:
+async def archive_all(world: World, partition: int, folder: Path) -> int:
     """Archive and scrub most of a journal, and return the first stream sequence left in NATS."""
-    folder = world.settings.data_dir / "archive"
-    folder.mkdir()
     messages = world.server.streams[journal_stream(partition)].messages
     keep_bytes = max(len(each.data) for each in messages)  # NATS keeps a part's last message
     world.archive = archive = Archive((Folder(folder),), keep_bytes, part_bytes=500)
@@ -25,7 +23,7 @@ async def archive_all(world: World, partition: int) -> int:
         pass
     assert not faults
     extent = await broker.extent(journal_stream(partition))
-    parts = range(len([*(folder / extent.archived_as).iterdir()]))
+    parts = range(len(archive.parts(extent.archived_as)))
     *_, newest = filter(
         None, (archive.check(extent.archived_as, minute, world.slots) for minute in parts)
     )
@@ -35,17 +33,18 @@ async def archive_all(world: World, partition: int) -> int:
 
 async def test_journals_are_archived_on_both_sides_of_a_split(tmp_path: Path) -> None:
     world = World(tmp_path)
+    (tmp_path / "archive").mkdir()
     async with started(world) as gateway:
         await submit(gateway, *(OpenAccount(each, "USD", 10_000) for each in IDS))
         sent = await trade(gateway, "first")
-    assert await archive_all(world, 0) > 1
+    assert await archive_all(world, 0, tmp_path / "archive") > 1
 
     world = await split(world, 2, tmp_path)
     split_at = await world.connect().last_sequence(journal_stream(1))
     async with started(world) as gateway:
         sent += await trade(gateway, "second") + await trade(gateway, "third")
         feed, _ = await feed_after(gateway, gateway.feed.start())
-    assert await archive_all(world, 1) > split_at
+    assert await archive_all(world, 1, tmp_path / "archive") > split_at
     assert await stopped(world).first_slots() == SlotMap(1)
 
     (tmp_path / "empty/high-water-marks").mkdir(parents=True)

@@ -209,6 +209,12 @@ class Partition:
         return len(self.layer.keys.claims)
 
     @property
+    def is_busy(self) -> bool:
+        """Whether it takes part in a payment that is in flight, wherever that began."""
+        shares = self.transactions.shares
+        return bool(self.unfinished_count or self.branches.payees or shares.reserved)
+
+    @property
     def needs_ticks(self) -> bool:
         """Whether anything may have to be resent, forgotten or expired."""
         return bool(
@@ -336,8 +342,7 @@ class Partition:
 
     def _split(self, event: PartitionSplit) -> None:
         """Keep only the accounts that stay. The others' idempotency records remain, unused."""
-        is_busy = self.unfinished_count or self.branches.payees or self.transactions.shares.reserved
-        assert not is_busy, "nothing is in flight during a split"
+        assert not self.is_busy, "nothing is in flight during a split"
         self._start_engines(event.partition, SlotMap.of(event.partition_counts))
         holds = self.layer.holds
         for key in [key for key in holds.open if not self.layer.owners.is_here(key[0])]:

@@ -1,41 +1,31 @@
-"""`ewallet backup` and `ewallet restore`."""
+"""`ewallet backup`."""
 
 import secrets
 import sys
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, AsyncExitStack, contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 import click
 
-from contracts.chain import UnsupportedFormatError
 from ewallet.backup.backup import take_backup
-from ewallet.backup.embedded import server_on
-from ewallet.backup.file import Backup, BackupWriter, End, Header
-from ewallet.backup.history import proven_ms
-from ewallet.backup.restore import APPEND_TIMEOUT_S, check_restorable, restore_into
-from ewallet.cli.operator.connection import connected, exit_fatal, nats_options, run_command
+from ewallet.backup.file import BackupWriter, End, Header
+from ewallet.cli.operator.connection import nats_options, run_command
 from ewallet.cli.operator.follower import run_follower
 from ewallet.cli.operator.history import (
-    BACKUP,
-    TIMESTAMP,
     PathOrS3,
-    checked_backup,
     opened_wallet,
     shown_progress,
-    warn_if_unproven,
 )
-from ewallet.cli.options import setting
 from ewallet.cli.tables import counted
 from ewallet.embedded.data_folder import new_private_file
 from infra.runtime.process import FatalError
 from infra.storage.checked_file import sync_folder, sync_output
 from infra.storage.s3 import S3Path
 from proxy.requests.timestamps import format_timestamp
-from writer.config import REPLICAS_MAX
 
 _MIB: Final = 1_024 * 1_024
 
@@ -76,51 +66,6 @@ def backup(
         raise click.UsageError("--metrics-port needs --follow.")
     else:
         run_command(_back_up(target, servers))
-
-
-@click.command()
-@click.argument("file", type=BACKUP)
-@click.option("--check", "only_check", is_flag=True, help="Only check FILE; restore nothing.")
-@click.option(
-    "--until",
-    "until_ms",
-    type=TIMESTAMP,
-    help="Restore the state at this time (RFC 3339), and discard all later events.",
-)
-@nats_options
-@setting(
-    "--replicas",
-    type=click.IntRange(1, REPLICAS_MAX),
-    default=1,
-    help="Number of replicas of each journal on the servers at --nats-url.",
-)
-@setting("--nats-server", help="The nats-server to run, instead of one on the PATH.")
-def restore(
-    file: Path | S3Path,
-    *,
-    only_check: bool,
-    until_ms: int | None,
-    replicas: int,
-    nats_server: str | None,
-    **servers: Any,
-) -> None:
-    """Restore the backup FILE, whole or up to a point in time.
-
-    FILE may be s3://bucket/key. It needs a new data folder (--data-dir), or empty servers
-    (--nats-url).
-    """
-    found = _checked(file)
-    if until_ms is not None:
-        run_command(_check_point_in_time(found, until_ms))
-    if only_check:
-        click.echo(
-            f"{file} is undamaged. `ewallet verify` checks the money rules and a checkpoint."
-        )
-    else:
-        run_command(_restore(found, until_ms, servers, replicas, nats_server))
-
-
-# --- backup ---
 
 
 async def _back_up(target: Path | S3Path, servers: Mapping[str, Any]) -> None:
@@ -189,64 +134,3 @@ def _print_summary(where: str, end: End, events: int, byte_count: int, elapsed_s
         f" {elapsed_s:.1f} s",
         err=True,
     )
-
-
-# --- restore ---
-
-
-def _checked(file: Path | S3Path) -> Backup:
-    """Return the verified backup. Exit if it is corrupt or unreadable."""
-    started_s = time.monotonic()
-    try:
-        found = checked_backup(file)
-    except (FatalError, UnsupportedFormatError) as why:
-        exit_fatal(f"{file} can't be restored, and nothing was changed. {why}")
-    except OSError as error:
-        sys.exit(f"ewallet: {error}")
-    click.echo(
-        f"checked: {counted(found.partition_count, 'partition')}, complete through"
-        f" {format_timestamp(proven_ms(found.tips))}, --until accepts up to"
-        f" {format_timestamp(found.complete_ms)}, {time.monotonic() - started_s:.1f} s"
-    )
-    if found.header.api_keys:  # no checkpoint covers them
-        click.echo(
-            "warning: this backup has API keys, which only `ewallet split` includes. The restored"
-            " wallet accepts them, even if they were revoked since. Review them with `ewallet keys"
-            " list` before you start the proxies.",
-            err=True,
-        )
-    return found
-
-
-async def _check_point_in_time(found: Backup, until_ms: int) -> None:
-    with shown_progress("checking the time") as progress:
-        await check_restorable(found, until_ms, progress)
-    warn_if_unproven(found, until_ms)
-    click.echo(
-        f"warning: a restore to {format_timestamp(until_ms)} discards all later events and forgets"
-        " their idempotency keys. A client that retries one of those transfers makes it again."
-        " Cursors and page tokens that point to later events are rejected.",
-        err=True,
-    )
-
-
-async def _restore(
-    found: Backup,
-    until_ms: int | None,
-    servers: Mapping[str, Any],
-    replicas: int,
-    nats_server: str | None,
-) -> None:
-    started_s = time.monotonic()
-    async with AsyncExitStack() as stack:
-        if servers["nats_url"] is None:
-            partition_count = found.slots_at(until_ms).partition_count
-            alone = server_on(servers["data_dir"], partition_count, nats_server)
-            await stack.enter_async_context(alone)
-        connecting = connected(
-            "restore", servers, replicas=replicas, append_timeout_s=APPEND_TIMEOUT_S
-        )
-        broker = await stack.enter_async_context(connecting)
-        with shown_progress("restoring") as progress:
-            await restore_into(broker, found, until_ms, progress)
-    click.echo(f"restored in {time.monotonic() - started_s:.1f} s; now start the wallet")

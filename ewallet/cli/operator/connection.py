@@ -36,6 +36,7 @@ from infra.broker.port import (
 from infra.runtime.connection import connect as connect_to
 from infra.runtime.process import FatalError, run_until
 from infra.runtime.settings import JournalSettings, ServerSettings, read_settings
+from infra.storage.checked_file import CorruptFileError
 
 _DATA_DIR: Final = Path(".ewallet")
 _STDOUT: Final = 1
@@ -44,7 +45,7 @@ _OUTAGE_S_MAX: Final = 30.0
 """How long a request waits for a reconnect or an election. NATS drops a client that stalls for 6 s,
 and takes up to 9 s to replace a lost leader.
 """
-_NICENESS: Final = 10
+NICENESS: Final = 10
 """Leaves nine tenths of a busy core to the wallet, should it run on the same machine."""
 
 _T = TypeVar("_T")
@@ -88,6 +89,10 @@ def environment_of(role: Role, options: Mapping[str, Any]) -> dict[str, str]:
             f"No NATS servers are named, and no embedded wallet runs on {root}: set"
             " EWALLET_NATS_URL, or start a wallet with `ewallet up`"
         ) from error
+    try:
+        environment = folder.with_archive(environment)
+    except FatalError as error:
+        raise click.UsageError(str(error)) from error
     return environment | {
         "EWALLET_NATS_URL": nats_url,
         "EWALLET_NATS_PASSWORD_FILE": "",
@@ -142,7 +147,7 @@ def run_command(work: Coroutine[Any, Any, _T]) -> _T:
         advice = "Check that NATS and a writer run, and that the password suits this command."
         click.echo(f"ewallet: {error}. {advice}", err=True)
         sys.exit(1)
-    except (BrokerError, OSError) as error:
+    except (BrokerError, CorruptFileError, OSError) as error:
         click.echo(f"ewallet: {error}", err=True)
         sys.exit(1)
 
@@ -175,7 +180,7 @@ async def read_as_reader(
 
     `name` is the connection's name. `restart_hint` says what to do if the wallet restarts.
     """
-    os.nice(_NICENESS)
+    os.nice(NICENESS)
     settings = reader_settings(servers)
     async with connected(name, servers, Role.READER) as broker:
         await _check_partition_count(broker, settings.partition_count)

@@ -1,5 +1,6 @@
 """Options and progress for commands that read a wallet's history, running or from a backup."""
 
+import logging
 import os
 import sys
 import time
@@ -59,8 +60,6 @@ class PathOrS3(click.Path):
             self.fail(f"{path} is a prefix. Name an object.", param, ctx)
         return path
 
-
-BACKUP: Final = PathOrS3(path_type=Path, exists=True, dir_okay=False)
 
 TIMELINE: Final = click.option(
     "--timeline", metavar="ID", help="The timeline to read, if a continuous backup has several."
@@ -167,6 +166,12 @@ def warn_if_unproven(history: History, until_ms: int | None) -> None:
             " machine that read it from the wallet had a wrong clock.",
             err=True,
         )
+
+
+def show_copying() -> None:
+    """Let a command log the parts and snapshots that it copies, and the frames that it replays."""
+    for name in ("ewallet.backup", "infra.broker.snapshot_store"):
+        logging.getLogger(name).setLevel(logging.INFO)
 
 
 @contextmanager

@@ -1,9 +1,13 @@
-"""`ewallet split`: a backup that ends with the split, and for an embedded wallet its restore."""
+"""`ewallet split`: in place for an embedded wallet, and through a file for a cluster."""
 
 import asyncio
+import os
+import secrets
 import shutil
+import tempfile
 import time
 from collections.abc import Mapping
+from enum import Enum, auto
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple
@@ -11,16 +15,25 @@ from typing import Any, BinaryIO, Final, NamedTuple
 import click
 
 from contracts.limits import PARTITION_COUNT_MAX
-from contracts.partitions import COORDINATOR, all_partitions, partition_title
+from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import LEASES_STREAM, journal_stream
+from contracts.versions import Version
+from ewallet.backup.continuation import continuing
 from ewallet.backup.embedded import locked_server
-from ewallet.backup.restore import APPEND_TIMEOUT_S, restore_into
-from ewallet.backup.split import write_split_backup
-from ewallet.backup.split_cost import SplitCost, crossing_share, estimate
+from ewallet.backup.restore import APPEND_TIMEOUT_S
+from ewallet.backup.split import Split
+from ewallet.backup.split_cost import SplitCost, cpu_factor, crossing_share, estimate
+from ewallet.backup.split_file import encode_split_file
 from ewallet.cli.operator.backup import opened_target
-from ewallet.cli.operator.connection import connected, marks_folder, nats_options, run_command
-from ewallet.cli.operator.history import PathOrS3, checked_backup, shown_progress
+from ewallet.cli.operator.connection import (
+    NICENESS,
+    connected,
+    marks_folder,
+    nats_options,
+    run_command,
+)
+from ewallet.cli.operator.history import PathOrS3, show_copying, shown_progress
 from ewallet.cli.options import setting
 from ewallet.cli.tables import counted
 from ewallet.embedded.data_folder import (
@@ -30,31 +43,44 @@ from ewallet.embedded.data_folder import (
     lock_folder,
     open_data_folder,
 )
-from ewallet.embedded.split_draft import new_draft, share_history
+from ewallet.embedded.split_draft import link_files, new_draft, share_history
 from ewallet.nats.binary import find_nats_server
+from infra.broker.archive import Archive, in_archive_thread
+from infra.broker.archive_locations import Folder
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import Broker, BrokerError, Extent, FatalBrokerError, JournalLostError
-from infra.broker.slot_map import read_slot_map
+from infra.broker.slot_map import read_cluster_version, read_slot_map
+from infra.broker.snapshot_store import SnapshotStore
+from infra.runtime.ownership import check_owner
 from infra.runtime.process import FatalError
+from infra.runtime.settings import ServerSettings, read_settings
+from infra.storage.checked_file import CorruptFileError, make_folder
 from infra.storage.s3 import S3Path
 from writer.leadership.leases import LEASE_MS
 
 _LISTED_COUNTS: Final = 4
 
+_FIRST_WITH_PARENTS: Final = Version(1, 2)
+"""Earlier releases can't read a journal that continues another."""
+_NEEDS_ARCHIVE: Final = (
+    "Only a cluster with EWALLET_ARCHIVE and a finalized upgrade is split without copying its past."
+)
+
 _say: Final = partial(click.echo, err=True)
-"""Prints to stderr, because the split backup may go to stdout."""
+"""Prints to stderr, because the file may go to stdout."""
+
+
+class _Mode(Enum):
+    SPLIT = auto()
+    PREPARE = auto()
+    DRY_RUN = auto()
 
 
 class _Plan(NamedTuple):
-    slots: SlotMap
-    """The slot map after the split."""
-    extents: Mapping[int, Extent]
-    """The journals before it, with the coordinator's."""
+    split: Split
+    archive: Archive | None
+    """Where the past goes. Without one, all of it goes through a backup file."""
     cost: SplitCost
-
-    @property
-    def old_count(self) -> int:
-        return self.slots.former_counts[-1]
 
 
 @click.command()
@@ -69,6 +95,12 @@ class _Plan(NamedTuple):
     "--dry-run", "is_dry_run", is_flag=True, help="Only show the cost. The wallet may be running."
 )
 @click.option(
+    "--prepare",
+    "is_preparation",
+    is_flag=True,
+    help="Only copy the past out of NATS, which shortens the pause. The wallet may be running.",
+)
+@click.option(
     "--output",
     type=PathOrS3(path_type=Path, allow_dash=True),
     help="With --nats-url: a new file, s3://bucket/key, or - for stdout.",
@@ -79,6 +111,7 @@ def split(
     *,
     partition_count: int,
     is_dry_run: bool,
+    is_preparation: bool,
     output: Path | S3Path | None,
     nats_server: str | None,
     **servers: Any,
@@ -86,15 +119,19 @@ def split(
     """Grow a stopped wallet to more partitions.
 
     An embedded wallet is split in its data folder, which keeps the old wallet for a rollback. For a
-    cluster (--nats-url), the command writes a backup of the new wallet to --output, which you
-    restore into empty servers. If it is interrupted, run it again.
+    cluster (--nats-url), the command writes a file to --output, which you restore into
+    empty servers. If it is interrupted, run it again.
     """
+    show_copying()
+    mode = _Mode.PREPARE if is_preparation else _Mode.SPLIT
+    if is_dry_run:
+        mode = _Mode.DRY_RUN
     if not servers["nats_url"]:
         if output is not None:
             raise click.UsageError("--output needs --nats-url: a data folder is split in place.")
-        run_command(_split_embedded(partition_count, servers, nats_server, is_dry_run=is_dry_run))
-    elif is_dry_run:
-        run_command(_show_plan(partition_count, servers, None))
+        run_command(_split_embedded(partition_count, servers, nats_server, mode))
+    elif mode is not _Mode.SPLIT:
+        run_command(_look_ahead(partition_count, servers, None, mode))
     elif output is None:
         raise click.UsageError("With --nats-url, name the backup to write with --output.")
     else:
@@ -105,7 +142,7 @@ def split(
 
 
 async def _split_embedded(
-    partition_count: int, servers: Mapping[str, Any], nats_server: str | None, *, is_dry_run: bool
+    partition_count: int, servers: Mapping[str, Any], nats_server: str | None, mode: _Mode
 ) -> None:
     started_s = time.monotonic()
     folder = DataFolder(servers["data_dir"].expanduser().absolute())
@@ -117,17 +154,17 @@ async def _split_embedded(
     if is_locked(folder):
         if not _is_due(folder.partitions, partition_count):
             return
-        if is_dry_run:
-            await _show_plan(partition_count, servers, folder)
+        if mode is not _Mode.SPLIT:
+            await _look_ahead(partition_count, servers, folder, mode)
             return
     open_data_folder(folder.root)  # its logs may have been deleted
     lock = await _lock_stopped(folder)  # which finishes or deletes an interrupted split
     if not _is_due(folder.partitions, partition_count):
         return
     binary = find_nats_server(nats_server, folder)
-    if is_dry_run:
+    if mode is not _Mode.SPLIT:
         async with locked_server(binary, folder, lock, folder.partitions):
-            await _show_plan(partition_count, servers, folder)
+            await _look_ahead(partition_count, servers, folder, mode)
         return
     rollback = folder.before_split(folder.partitions)
     try:
@@ -135,7 +172,7 @@ async def _split_embedded(
             await _build(draft, folder, partition_count, binary, lock)
     except FatalBrokerError:
         raise
-    except (BrokerError, OSError) as error:
+    except (BrokerError, CorruptFileError, OSError) as error:
         raise FatalError(
             f"The split failed, and the wallet is unchanged: {error}. Check that the disk has room,"
             " and run the command again."
@@ -155,7 +192,7 @@ async def _lock_stopped(folder: DataFolder) -> int:
     except FatalError:
         raise FatalError(
             f"The wallet in {folder.root} is running, or another command uses it. Stop it first."
-            " With --dry-run, it may keep running."
+            " With --prepare or --dry-run, it may keep running."
         ) from None
 
 
@@ -163,35 +200,24 @@ async def _build(
     draft: DataFolder, old: DataFolder, partition_count: int, binary: Path, lock: int
 ) -> None:
     """Fill the draft with the new wallet. Both servers inherit the lock of the old one."""
-    path = draft.root / "split.backup"
     async with (
         locked_server(binary, old, lock, old.partitions),
         connected("split", {"data_dir": old.root}) as broker,
     ):
-        plan = await _plan(broker, partition_count, old)
-        with path.open("wb") as file:
-            await _write_backup(broker, plan, old.root, file)
-    backup = checked_backup(path)
+        plan = await _plan(broker, partition_count, old, old.root)
+        origin = await plan.split.origin(_opened_archive(plan, old))
+    archive = read_settings(ServerSettings, os.environ).archive
+    if archive is None:
+        make_folder(draft.store)
+        link_files(old.archive if old.archive.exists() else old.split_parts, draft.archive)
+        archive = Archive((Folder(draft.archive),))
     async with (
         locked_server(binary, draft, lock, partition_count, is_durable=False),
         connected("split", {"data_dir": draft.root}, append_timeout_s=APPEND_TIMEOUT_S) as broker,
+        continuing(broker, origin, archive, archive),
     ):
-        with shown_progress("writing the new journals") as progress:
-            await restore_into(broker, backup, None, progress)
-        extents = await _extents(broker, plan.old_count)
-    path.unlink()
-    for parent, extent in plan.extents.items():
-        if parent == COORDINATOR:
-            partitions, split_frames = [parent], 0
-        else:
-            partitions, split_frames = [*range(parent, partition_count, plan.old_count)], 1
-        if extents[parent].last == extent.last + split_frames:
-            share_history(old, draft, parent, partitions)
-        else:
-            _say(
-                f"{partition_title(parent)}: its journal had fenced or duplicate frames, which were"
-                " left out. The first start takes longer, because it rebuilds the history files."
-            )
+        for partition in origin.partitions:
+            share_history(old, draft, origin.parent_of(partition), partition)
 
 
 # --- a cluster ---
@@ -206,20 +232,31 @@ async def _split_cluster(
         renewal_count = await _renewal_count(broker)
         await asyncio.sleep(2 * LEASE_MS / 1_000)
         await _check_no_writer(broker, renewal_count)
-        plan = await _plan(broker, partition_count, None)
+        plan = await _plan(broker, partition_count, None, marks_folder(servers))
+        if plan.split.data_dir:
+            check_owner(plan.split.data_dir)
         where, opened = opened_target(output)
-        if isinstance(where, Path):
-            _check_room(where.parent, plan.cost.file_bytes)
+        if isinstance(where, Path) and plan.archive is None:
+            _check_room(where.parent, plan.cost.read_bytes)
         with opened as file:
-            await _write_backup(broker, plan, marks_folder(servers), file)
+            await _write(plan, file)
             await _check_no_writer(broker, renewal_count)  # one may have started meanwhile
     _say(
         f"{where}: the wallet with {partition_count} partitions, and its API keys. Next:\n"
         "1. Stop the old NATS servers. Their data is unchanged: keep it for a rollback.\n"
         f"2. Start empty NATS servers, configured with EWALLET_PARTITIONS={partition_count}.\n"
-        "3. Run `ewallet restore` with this backup.\n"
+        "3. Run `ewallet restore` with this file, and the same archive, backup and secret.\n"
         f"4. Start all services with EWALLET_PARTITIONS={partition_count} and empty data folders."
     )
+
+
+async def _write(plan: _Plan, file: BinaryIO) -> None:
+    if plan.archive is None:
+        with shown_progress("reading the journals") as progress:
+            await plan.split.write_backup(file, progress)
+    else:
+        secret = read_settings(ServerSettings, os.environ).backup_secret
+        file.write(encode_split_file(await plan.split.origin(plan.archive), secret))
 
 
 async def _renewal_count(broker: Broker) -> int:
@@ -234,7 +271,8 @@ async def _check_no_writer(broker: Broker, renewal_count: int) -> None:
     if await _renewal_count(broker) > renewal_count:
         raise FatalError(
             "A writer is running, and the new wallet would lack its payments. Stop the proxies,"
-            " then all writers, and run the command again. With --dry-run, they may keep running."
+            " then all writers, and run the command again. With --prepare or --dry-run, they may"
+            " keep running."
         )
 
 
@@ -259,51 +297,105 @@ def _is_due(present: int, wanted: int) -> bool:
     return True
 
 
-async def _show_plan(
-    partition_count: int, servers: Mapping[str, Any], folder: DataFolder | None
+async def _look_ahead(
+    partition_count: int, servers: Mapping[str, Any], folder: DataFolder | None, mode: _Mode
 ) -> None:
+    """Show the plan, and prepare the split if that is the `mode`."""
     async with connected("split", servers) as broker:
-        if _is_due((await read_slot_map(broker)).partition_count, partition_count):
-            await _plan(broker, partition_count, folder)
+        if not _is_due((await read_slot_map(broker)).partition_count, partition_count):
+            return
+        plan = await _plan(broker, partition_count, folder, marks_folder(servers))
+        if mode is _Mode.PREPARE:
+            started_s = time.monotonic()
+            os.nice(NICENESS)
+            await plan.split.prepare(_opened_archive(plan, folder))
+            _say(
+                f"prepared in {time.monotonic() - started_s:.1f} s; now stop the wallet, and run"
+                " the command without --prepare"
+            )
 
 
-async def _plan(broker: NatsBroker, partition_count: int, folder: DataFolder | None) -> _Plan:
+def _opened_archive(plan: _Plan, folder: DataFolder | None) -> Archive:
+    if plan.archive is None:
+        raise FatalError(f"There is nothing to prepare. {_NEEDS_ARCHIVE}")
+    if folder:
+        open_data_folder(folder.root)  # which checks its owner
+        make_folder(folder.split_parts)
+    return plan.archive
+
+
+async def _plan(
+    broker: NatsBroker, partition_count: int, folder: DataFolder | None, data_dir: Path | None
+) -> _Plan:
     """Print the cost of a split. Raise FatalError if it can't begin. A cluster has no `folder`."""
     old = await read_slot_map(broker)
     extents = await _extents(broker, old.partition_count)
     if extents[0].may_truncate and broker.archive is None:
         raise FatalError("This wallet has an archive. Set EWALLET_ARCHIVE as for its writers.")
-    history = folder.history.glob("*/*") if folder else ()
-    cost = estimate(extents, partition_count, sum(map(_size_of, history)))
-    _say(f"split    from {counted(old.partition_count, 'partition')} to {partition_count}")
+    archive = broker.archive
+    snapshots = None
     if folder:
-        _say(
-            f"disk     {_size(cost.journal_bytes)} of new journals, {_size(cost.file_bytes)} for a"
-            f" temporary file, and later up to {_size(cost.history_bytes)} of history files"
-        )
-        _say(f"pause    about {_duration(cost.duration_s)}")
+        archive = archive or Archive((Folder(folder.split_parts),))
     else:
+        settings = read_settings(ServerSettings, os.environ)
+        if settings.backup and settings.backup_secret:
+            snapshots = SnapshotStore(settings.backup, settings.backup_secret, archive)
+        if await read_cluster_version(broker) < _FIRST_WITH_PARENTS:
+            archive = None
+    archived = None
+    if archive:
+        archived = await in_archive_thread(_archived_counts, archive, extents)
+    if data_dir:
+        scratch = DataFolder(data_dir).split_draft / "scratch"
+    else:
+        scratch = Path(tempfile.gettempdir(), f"ewallet-split-{secrets.token_hex(8)}")
+    slots = SlotMap(partition_count, old.partition_counts)
+    cost = estimate(extents, partition_count, archived)
+    plan = _Plan(Split(broker, slots, scratch, data_dir, snapshots), archive, cost)
+    _show(plan, folder)
+    return plan
+
+
+def _archived_counts(archive: Archive, extents: Mapping[int, Extent]) -> dict[int, int]:
+    """Return the number of each journal's messages before its newest part."""
+    names = {partition: extent.archived_as for partition, extent in extents.items()}
+    return {partition: max(archive.parts(name), default=1) - 1 for partition, name in names.items()}
+
+
+def _show(plan: _Plan, folder: DataFolder | None) -> None:
+    """Print a plan. Raise FatalError if a data folder lacks the room for it."""
+    cost = plan.cost
+    before, after = plan.split.slots.partition_counts[-2:]
+    part_bytes = cost.read_bytes + cost.written_bytes
+    has_own_archive = folder is not None and not os.environ.get("EWALLET_ARCHIVE")
+    _say(f"split    from {counted(before, 'partition')} to {after}")
+    if plan.archive is None:
+        store_bytes = cost.written_bytes * 4 // 3  # nats-server uses three quarters of a disk
         _say(
-            f"disk     {_size(cost.file_bytes)} for the backup, and {_size(cost.journal_bytes)} of"
-            f" journals on each new NATS server, which needs {_size(cost.store_bytes)}"
-            f" free; writers and readers need {partition_count // old.partition_count} times their"
-            " present space"
+            f"disk     {_size(cost.read_bytes)} for the file, {_size(store_bytes)} per NATS server"
         )
-        _say(
-            f"pause    at least {_duration(cost.duration_s)}, plus replication, plus the time that"
-            " writers and readers take to replay the journals"
-        )
-    if broker.archive:
-        names = ", ".join(each.archived_as for each in extents.values())
-        _say(f"archive  grows by up to {_size(cost.journal_bytes)}; the old wallet keeps {names}")
+        _say(f"pause    at least {_duration(cost.duration_s)}, plus a replay. {_NEEDS_ARCHIVE}")
+    else:
+        _say(f"disk     up to {_size(part_bytes)} of journal parts")
+        pause = f"pause    about {_duration(cost.duration_s)}"
+        if folder is None:
+            pause += ", plus fetching snapshots" if plan.split.snapshots else ", plus a replay"
+        if cost.read_bytes > 2 * before * plan.archive.part_bytes:
+            pause += "; less after --prepare"
+        _say(pause)
+        if not has_own_archive:
+            _say("archive  never delete the old wallet's folders: the new journals continue them")
     _say(
-        f"CPU      about {cost.cpu_factor:.1f} times as much per single transfer:"
-        f" {crossing_share(partition_count):.0%} of those between random accounts will cross"
-        f" partitions, instead of {crossing_share(old.partition_count):.0%}"
+        f"history  writers and readers will need up to {after // before} times their present space"
+    )
+    _say(
+        f"CPU      about {cpu_factor(before, after):.1f} times as much per single transfer:"
+        f" {crossing_share(after):.0%} of those between random accounts will cross"
+        f" partitions, instead of {crossing_share(before):.0%}"
     )
     if folder:
-        _check_room(folder.root, cost.needed_bytes)
-    return _Plan(SlotMap(partition_count, old.partition_counts), extents, cost)
+        history_bytes = after // before * sum(map(_size_of, folder.history.glob("*/*")))
+        _check_room(folder.root, history_bytes + (part_bytes if has_own_archive else 0))
 
 
 async def _extents(broker: Broker, partition_count: int) -> dict[int, Extent]:
@@ -319,11 +411,6 @@ def _check_room(folder: Path, needed_bytes: int) -> None:
             " free. Nothing was changed. Free up space, or choose fewer partitions."
         )
     _say(f"room     {_size(needed_bytes)} needed, {_size(free_bytes)} free")
-
-
-async def _write_backup(broker: Broker, plan: _Plan, marks: Path | None, file: BinaryIO) -> None:
-    with shown_progress("reading the journals") as progress:
-        await write_split_backup(broker, plan.slots, marks, file, progress)
 
 
 def _size_of(path: Path) -> int:

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from random import shuffle
@@ -183,11 +184,18 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         except nats.errors.Error as error:
             raise DisconnectedError(f"not sent to {subject}: {error!r}") from error
 
-    async def ensure_streams(self, partition_count: int) -> None:
+    async def ensure_streams(
+        self, partition_count: int, firsts: Mapping[int, int] | None = None
+    ) -> None:
         """See the port."""
         is_new = await self.value(SLOT_MAP_SUBJECT) is None
         self._queue_configs = await ensure_streams(
-            self.api, partition_count, self._replicas, is_new=is_new, archive=self.archive
+            self.api,
+            partition_count,
+            self._replicas,
+            is_new=is_new,
+            archive=self.archive,
+            firsts=firsts,
         )
 
     async def restore_queue(self, stream: str) -> None:

@@ -6,7 +6,7 @@ snapshot, so its requests are retried.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Final, TypeVar
 
@@ -64,9 +64,11 @@ class RetryingBroker(NatsBroker):
         """See the port."""
         return await self._retried(partial(super().value, subject))
 
-    async def ensure_streams(self, partition_count: int) -> None:
+    async def ensure_streams(
+        self, partition_count: int, firsts: Mapping[int, int] | None = None
+    ) -> None:
         """See the port."""
-        await self._retried(partial(super().ensure_streams, partition_count))
+        await self._retried(partial(super().ensure_streams, partition_count, firsts))
 
     async def last_sequence(self, stream: str) -> int:
         """See the port."""

@@ -2,7 +2,7 @@
 
 import base64
 import datetime as dt
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
 from nats.aio.client import ServerVersion
@@ -113,6 +113,7 @@ async def ensure_streams(
     *,
     is_new: bool = True,
     archive: Archive | None = None,
+    firsts: Mapping[int, int] | None = None,
 ) -> dict[str, dict[str, Any]]:
     """Create the missing streams, and return the configurations of those in memory.
 
@@ -125,6 +126,8 @@ async def ensure_streams(
     for partition in all_partitions(partition_count):
         if is_new or not is_missing(await api(f"STREAM.INFO.{journal_stream(partition)}")):
             config = journal_config(partition, replicas, may_truncate=bool(archive))
+            if firsts and firsts[partition] > 1:
+                config["first_seq"] = firsts[partition]
             _check_journal(await ensure_stream(api, config), archive)
         queue = queue_config(partition, replicas)
         await ensure_stream(api, queue)

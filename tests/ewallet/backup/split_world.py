@@ -17,11 +17,14 @@ from contracts.messages.queries import (
 )
 from contracts.slot_map import SlotMap
 from ewallet.backup.backup import take_backup
+from ewallet.backup.continuation import Origin, continuing
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup, BackupWriter, Header
 from ewallet.backup.history import History
 from ewallet.backup.restore import restore_into
-from ewallet.backup.split import SplitHistory
+from ewallet.backup.split import Split
+from infra.broker.archive import Archive
+from infra.broker.archive_locations import Folder
 from infra.broker.slot_map import read_slot_map
 from proxy.gateway.gateway import Gateway
 from proxy.requests.feed_cursor import FeedCursor
@@ -33,6 +36,7 @@ from tests.proxy.world import World, submit
 from tests.writer.world import transfer
 
 IDS = [SlotMap(8, (1, 2)).any_account_of(partition) for partition in range(8)]
+_GENERATIONS = count(2)
 
 
 @asynccontextmanager
@@ -60,11 +64,28 @@ async def restored(backup: Backup, folder: Path, until_ms: int | None = None) ->
     return world
 
 
+def archive_in(folder: Path) -> Archive:
+    """Return an archive with small parts."""
+    folder.mkdir(exist_ok=True)
+    return Archive((Folder(folder),), keep_bytes=1_000, part_bytes=500)
+
+
+def empty_world(origin: Origin, folder: Path, archive: Archive) -> World:
+    world = World(folder, origin.slots.partition_count)
+    world.server.generation = next(_GENERATIONS)
+    world.slots = origin.slots
+    world.archive = archive
+    return world
+
+
 async def split(world: World, partition_count: int, tmp_path: Path) -> World:
     slots = SlotMap(partition_count, world.slots.partition_counts)
-    history = SplitHistory(stopped(world), slots, world.now_ms)
-    backup = await backed_up(history, tmp_path / f"{partition_count}.backup")
-    return await restored(backup, tmp_path / str(partition_count))
+    archive = world.archive or archive_in(tmp_path / "archive")
+    stopped = Split(world.connect(), slots, tmp_path / "scratch", now_ms=world.now_ms)
+    origin = await stopped.origin(archive)
+    new = empty_world(origin, tmp_path / str(partition_count), archive)
+    async with continuing(new.connect(), origin, archive, archive):
+        return new
 
 
 async def trade(gateway: Gateway, name: str) -> list[Transfer]:

@@ -34,7 +34,7 @@ from ewallet.backup.backup import take_backup
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup, BackupWriter, Header
 from ewallet.backup.history import DamagedHistoryError, no_progress
-from ewallet.backup.split import PaymentsInFlightError, SplitHistory, write_split_backup
+from ewallet.backup.split import PaymentsInFlightError, Split, SplitHistory
 from ewallet.cli.main import main
 from infra.broker.port import Broker
 from infra.broker.slot_map import ensure_slot_map
@@ -61,6 +61,13 @@ from tests.ewallet.backup.split_world import (
 from tests.proxy.world import World, submit
 from tests.writer.world import COORDINATED, opened, transfer
 
+SCRATCH = Path("scratch")
+
+
+@pytest.fixture(autouse=True)
+def _in_own_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
 
 async def past(gateway: Gateway, at_ms: int) -> object:
     """Return all that queries say about a timestamp, except where accounts are now."""
@@ -77,7 +84,7 @@ async def past(gateway: Gateway, at_ms: int) -> object:
 
 async def check_audit(world: World) -> None:
     """Verify a running wallet, and compare it with its readers."""
-    broker = world.server.connect()
+    broker = world.connect()
     result = await verify(WalletHistory(broker, world.slots.partition_count))
     assert result.findings == []
     assert await compare_with_readers(broker, result) == []
@@ -175,8 +182,7 @@ async def split_in_four(written: backup_world.Frames, now_ms: int = 0) -> SplitH
     broker = MemoryServer(count().__next__).connect()
     await broker.ensure_streams(2)
     await store(broker, written)
-    history = WalletHistory(broker, 2, close_timeout_s=None)
-    return SplitHistory(history, SlotMap(4, (2,)), lambda: now_ms)
+    return SplitHistory(Split(broker, SlotMap(4, (2,)), SCRATCH, now_ms=lambda: now_ms))
 
 
 async def check_is_split_only_once_settled(world: backup_world.History) -> None:
@@ -232,6 +238,18 @@ async def test_a_rejected_split_counts_the_payments_in_flight() -> None:
         await frames_of(await split_in_four(world.written))
 
 
+@pytest.mark.parametrize("cut_off", [0, 1])
+async def test_a_wallet_is_not_split_if_a_journal_has_lost_its_end(cut_off: int) -> None:
+    world = backup_world.History(2)
+    ids = opened(world, ann=0, bob=1)
+    before = list(world.written)
+    world.command(transfer(ids["ann"], ids["bob"], 5))
+    world.settle()
+    written = [each for each in world.written if each[0] != cut_off or each in before]
+    with pytest.raises(FatalError, match="contradict each other"):
+        await frames_of(await split_in_four(written))
+
+
 async def test_a_wallet_is_not_split_if_a_partition_has_never_had_a_leader() -> None:
     written = [(n, data) for n, data in backup_world.History(2).written if n != 1]
     with pytest.raises(FatalError, match="never had a leader"):
@@ -256,7 +274,7 @@ async def test_a_later_split_starts_from_the_latest_partitions(tmp_path: Path) -
     world = await restored(backup, tmp_path / "new")
     slots = SlotMap(16, (2, 4, 8))
     with (tmp_path / "split").open("wb") as file:
-        await write_split_backup(world.server.connect(), slots, None, file, no_progress)
+        await Split(world.server.connect(), slots, SCRATCH).write_backup(file, no_progress)
     frames = await frames_of(Backup(tmp_path / "split"))
     assert sorted(frames[:-16]) == sorted(old.written)
 
@@ -275,7 +293,7 @@ async def stopped_with_keys() -> Broker:
 async def test_a_split_does_not_revive_a_key_that_is_revoked_while_it_runs() -> None:
     broker, file = await stopped_with_keys(), BytesIO()
     writing = asyncio.create_task(
-        write_split_backup(broker, SlotMap(2, (1,)), None, file, no_progress)
+        Split(broker, SlotMap(2, (1,)), SCRATCH).write_backup(file, no_progress)
     )
     while not (file.tell() or writing.done()):  # noqa: ASYNC110 - until the header is written
         await asyncio.sleep(0)
@@ -287,10 +305,10 @@ async def test_a_split_does_not_revive_a_key_that_is_revoked_while_it_runs() -> 
 async def test_a_restore_warns_only_of_a_backup_that_has_api_keys(tmp_path: Path) -> None:
     broker = await stopped_with_keys()
     with (tmp_path / "split").open("wb") as file:
-        await write_split_backup(broker, SlotMap(2, (1,)), None, file, no_progress)
+        await Split(broker, SlotMap(2, (1,)), SCRATCH).write_backup(file, no_progress)
     await backed_up(WalletHistory(broker, 1, close_timeout_s=None), tmp_path / "ordinary")
     for name, has_keys in (("split", True), ("ordinary", False)):
-        result = CliRunner().invoke(main, ["restore", "--check", str(tmp_path / name)])
+        result = await asyncio.to_thread(CliRunner().invoke, main, ["restore", "--check", name])
         assert (result.exit_code, "has API keys" in result.stderr) == (0, has_keys)
 
 
