@@ -9,6 +9,9 @@ const DEADLINE_MS = 20000;
 /** Statuses that leave the outcome unknown: timeout and too many requests. */
 const UNSETTLED = new Set([408, 429]);
 
+/** The one server error that retrying won't cure: nothing was sent, and an operator has to act. */
+const NOT_FINALIZED = "upgrade_not_finalized";
+
 /** Paths of the reads that take a `consistency`. */
 const LEDGER_READ = /^\/wallet\/(accounts|assets|transfers(\?|$))/;
 
@@ -50,7 +53,7 @@ export async function request(method, path, { body, headers = {}, signal } = {})
     throw new UnreachableError("The wallet is not responding.", { cause: error });
   }
   if (response.status === 401) dispatchEvent(new Event("unauthenticated")); // session.js prompts for a key
-  if (UNSETTLED.has(response.status) || response.status >= 500) {
+  if (UNSETTLED.has(response.status) || (response.status >= 500 && read.code !== NOT_FINALIZED)) {
     throw new UnreachableError(problemText(read));
   }
   return {
@@ -88,12 +91,25 @@ export async function retryUntilResponse(work, onLost = () => {}, isWanted = () 
   return null;
 }
 
-/** Return the response. Throw UnreachableError if it depends on the caller's identity, because an earlier
+/** Yield the response for each page of a listing, until one is rejected or they are no longer wanted. */
+export async function* pagesOf(path, parameters, isWanted) {
+  const query = new URLSearchParams({ ...parameters, limit: 500 });
+  for (;;) {
+    const response = await retryUntilResponse(() => request("GET", `${path}?${query}`), undefined, isWanted);
+    if (!isWanted()) return;
+    yield response;
+    if (!response.body.next_page_token) return;
+    query.set("page_token", response.body.next_page_token);
+  }
+}
+
+/** Return the response. Throw UnreachableError if it depends on the caller or the proxy, because an earlier
  * attempt may have succeeded. */
 async function bySameCaller(work, isRetry) {
   const response = await work();
   if (response.status === 401) throw new UnreachableError("You are signed out.");
   if (response.status === 403 && isRetry) throw new UnreachableError("Your key may not pay from this account.");
+  if (response.body.code === NOT_FINALIZED && isRetry) throw new UnreachableError(problemText(response.body));
   return response;
 }
 

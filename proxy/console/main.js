@@ -26,9 +26,9 @@ const VIEWS = {
   "find/1": SearchView,
   "transfers/0": TransfersView, "transfers/2": ReceiptView, "transfers/4": ReceiptView,
   "new/0": NewTransferView, "new/1": NewTransferView, "new/4": NewTransferView,
-  "refund/0": RefundView, "refund/2": RefundView, "refund/5": RefundView,
+  "refund/0": RefundView, "refund/2": RefundView, "refund/6": RefundView,
   "holds/2": HoldView,
-  "totals/0": TotalsView, "totals/1": TotalsView,
+  "totals/0": TotalsView, "totals/1": TotalsView, "totals/2": TotalsView,
   "system/0": SystemView,
 };
 

@@ -49,7 +49,7 @@ def test_every_view_is_accessible_and_never_wider_than_the_screen(
         f"refund/{payer}/long-transaction-{'x' * 47}": "1.00 USD left",
         f"new/{payer}": "available",
         "find/long=yes": "1.00 USD",
-        "totals": "In transit",
+        f"totals/now/{payer}": "Net",
         "system": "intact, at",
     }.items():
         page = visit.go(address)

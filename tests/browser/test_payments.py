@@ -41,6 +41,7 @@ def test_a_transaction_shows_every_leg_and_the_one_that_failed(
     legs = receipt(page).get_by_role("listitem")
     both = [f"{buyer} → {shop} 10.00 USD", f"{shop} → {fees} 0.30 USD"]
     expect(legs).to_have_text(both)
+    expect_paid(page, "10.00 USD")
     expect(receipt(page)).to_contain_text(f"New balance of {buyer}")
     expect(receipt(page)).to_contain_text("cartc-1")
     statement(visit.go(f"accounts/{fees}")).click()
@@ -164,6 +165,28 @@ def test_a_transaction_is_refunded_for_each_pair_of_accounts(
     assert balance(wallet, buyer) == "-2.20"
 
 
+def test_a_refund_of_money_that_was_paid_out_is_forced_and_carries_the_metadata(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    diner, cook = wallet.open("meal-diner", "100"), wallet.open("meal-cook")
+    fees = wallet.open("meal-fees")
+    transact(wallet, "meal-1", leg(diner, cook, "20.00"), leg(diner, fees, "1.00"))
+    wallet.pay(cook, fees, "20.00", "meal-payout")
+    visit.expected = "status of 4"
+    page = visit.go(f"refund/{diner}/meal-1")
+    refund(page)
+    expect(page.locator(".feedback:visible")).to_contain_text("can force the refund")
+    page.get_by_label("If the account is short").select_option("force")
+    refund(page)
+    expect(page.locator("main")).to_contain_text("Only one transfer can be forced")
+    page.get_by_label(f"{fees} → {diner}").fill("0")
+    refund(page)
+    expect_paid(page, "20.00 USD")
+    expect(receipt(page)).to_contain_text("cartc-1")
+    assert balance(wallet, cook) == "-20.00"
+    expect(statement(visit.go(f"accounts/{diner}")).first).to_contain_text("Forced refund")
+
+
 def test_a_payment_that_the_console_of_release_1_0_refunded_is_not_refunded_again(
     visit: Visit, wallet: BrowsedWallet
 ) -> None:
@@ -209,11 +232,11 @@ def test_a_statement_is_downloaded_for_days_in_the_time_zone_that_the_console_na
     expect(page.locator("footer")).to_contain_text("Times are in Asia/Tokyo")
     visit.expected = "status of 4"
     page.get_by_role("button", name="Download statement").click()
-    page.get_by_label("Last day").fill(str(day - timedelta(days=2)))
+    page.get_by_role("dialog").get_by_label("Last day").fill(str(day - timedelta(days=2)))
     page.get_by_role("button", name="Download CSV").click()
     expect(page.get_by_role("dialog")).to_contain_text("The account was not open yet.")
-    page.get_by_label("First day").fill(str(day))
-    page.get_by_label("Last day").fill(str(day))
+    page.get_by_role("dialog").get_by_label("First day").fill(str(day))
+    page.get_by_role("dialog").get_by_label("Last day").fill(str(day))
     with page.expect_download() as started:
         page.get_by_role("button", name="Download CSV").click()
     opening, entry, closing = csv.DictReader(started.value.path().read_text().splitlines())

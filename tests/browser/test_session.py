@@ -70,7 +70,7 @@ def test_a_user_signs_in_makes_the_first_transfer_and_signs_out(
     page.get_by_role("dialog").get_by_role("button", name="Open").click()
     expect(page.get_by_role("region", name="Balance now")).to_contain_text("0.00 EUR")
 
-    def call_api(method: str, path: str, **fields: str) -> dict[str, Any]:
+    def call_api(method: str, path: str, **fields: object) -> dict[str, Any]:
         headers = {"Authorization": f"Bearer {key}"}
         response = page.request.fetch(path, method=method, data=fields or None, headers=headers)
         found: dict[str, Any] = response.json()
@@ -208,7 +208,7 @@ def test_a_payee_opens_the_receipt_of_a_payment_and_refunds_it_without_the_scope
     visit.expected = "status of 4"
     page = visit.page
 
-    def send(name: str, method: str, path: str, **fields: str) -> None:
+    def send(name: str, method: str, path: str, **fields: object) -> None:
         headers = {"Authorization": f"Bearer {keys[name]}"}
         assert page.request.fetch(path, method=method, data=fields, headers=headers).status == 201
 
@@ -216,7 +216,15 @@ def test_a_payee_opens_the_receipt_of_a_payment_and_refunds_it_without_the_scope
     send("buyer", "PUT", "/wallet/accounts/card", currency="JPY", overdraft_limit="900")
     form = {"from_account_id": "card", "to_account_id": "till", "currency": "JPY"}
     for name, amount in (("tea", "700"), ("cake", "50")):
-        send("buyer", "POST", "/wallet/transfer", **form, amount=amount, transaction_id=name)
+        send(
+            "buyer",
+            "POST",
+            "/wallet/transfer",
+            **form,
+            amount=amount,
+            transaction_id=name,
+            metadata={"item": name},
+        )
     page.goto("/console#/accounts/till")
     sign_in(page, keys["shop"])
     page.get_by_role("link", name="Receipt of tea").click()
@@ -225,8 +233,10 @@ def test_a_payee_opens_the_receipt_of_a_payment_and_refunds_it_without_the_scope
         expect(receipt).to_contain_text(text)
     receipt.get_by_role("link", name="Refund").click()
     page.get_by_label("Amount").fill("200")
+    expect(page.get_by_label("If the account is short")).to_have_count(0)
     page.get_by_role("button", name="Refund").click()
     expect(receipt).to_contain_text("New balance of till550 JPY")
+    expect(receipt).to_contain_text("itemtea")
     expect(page.get_by_role("link", name="New transfer")).to_have_count(0)
     page.goto("/console#/transfers/card/tea")
     expect(page.get_by_role("main")).to_contain_text("Only the owner of card can look up")

@@ -1,6 +1,7 @@
 // Form fields, with the wallet's validation rules.
 
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
+import { today } from "./format.js";
 
 const ID = "[A-Za-z0-9_\\-]{1,64}";
 
@@ -27,6 +28,17 @@ export function amountField({ label, name, value = "", like = "", ifEmpty = "", 
 export function currencyField(value = "USD") {
   return html`<label class="short">Currency <input name="currency" value=${value} .value=${value}
     list="known-assets" required maxlength="8" pattern="[A-Z0-9]{3,8}" title="a code such as USD"></label>`;
+}
+
+/** The optional fields `from` and `until`: a range of days in the browser's time zone. */
+export function dayFields() {
+  const earliest = "1970-01-02";
+  const keepInOrder = ({ target }) => {
+    target.form.elements.until.min = target.value || earliest;
+  };
+  return html`<label class="day">First day
+      <input name="from" type="date" min=${earliest} max=${today()} @input=${keepInOrder}></label>
+    <label class="day">Last day <input name="until" type="date" min=${earliest} max=${today()}></label>`;
 }
 
 /** A form's `keydown` listener, so that a key that is held down counts once. */

@@ -14,12 +14,13 @@ export const money = (text, currency) => `${amount(text)} ${currency}`;
 
 export const isZero = (text) => !/[1-9]/.test(text);
 
-/** Subtract an amount from one that is no smaller and has as many decimals. */
-export function difference(larger, smaller) {
-  const places = larger.split(".")[1]?.length ?? 0;
-  const minor = (text) => BigInt(text.replace(".", ""));
-  const digits = String(minor(larger) - minor(smaller)).padStart(places + 1, "0");
-  return places ? `${digits.slice(0, -places)}.${digits.slice(-places)}` : digits;
+/** Add signed amounts exactly. The result has as many decimals as the most precise of them. */
+export function sum(...texts) {
+  const parts = texts.map((text) => text.split("."));
+  const places = Math.max(...parts.map(([, fraction = ""]) => fraction.length));
+  const minor = parts.reduce((total, [whole, fraction = ""]) => total + BigInt(whole + fraction.padEnd(places, "0")), 0n);
+  const digits = String(minor).replace("-", "").padStart(places + 1, "0");
+  return (minor < 0n ? "-" : "") + (places ? `${digits.slice(0, -places)}.${digits.slice(-places)}` : digits);
 }
 
 /** Return a signed amount, as a statement shows it. */
@@ -66,6 +67,12 @@ export function today() {
 
 /** Return the last millisecond of a past local day as a timestamp. For no day or any other, return "". */
 export const endOf = (day) => (day && day < today() ? new Date(midnight(day, 1) - 1).toISOString() : "");
+
+/** Turn the local days `from` and `until` among a form's values into timestamps, and drop empty values. */
+export function queryOf({ from, until, ...others }) {
+  const values = { ...others, from: from && midnight(from).toISOString(), until: endOf(until) };
+  return Object.fromEntries(Object.entries(values).filter(([, value]) => value));
+}
 
 const CLOCK = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" }); // slow to make
 export const clock = (date) => CLOCK.format(date);

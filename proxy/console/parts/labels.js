@@ -50,12 +50,24 @@ const REJECTIONS = {
 
 export const reason = (code) => REJECTIONS[code]?.[0] ?? code.replaceAll("_", " ");
 
+/** The rejections that a forced refund passes. An overdraft would be bad advice: its account could spend it. */
+const FORCEABLE = {
+  insufficient_funds: (payer) => `${payer} doesn't have this much available.`,
+  spending_limit_exceeded: (payer) => `Part of this refund counts against the spending limit of ${payer}.`,
+  from_account_not_open: (payer) => `If ${payer} is closed, an operator must open it first.`,
+};
+
 /** Return what to do about a rejection, or an empty text. */
-export const advice = (code, transfer) => REJECTIONS[code]?.[1](transfer) ?? "";
+export function advice(code, transfer) {
+  if (transfer?.refund_of && code in FORCEABLE) {
+    return `${FORCEABLE[code](transfer.from_account_id)} A key with the scopes transfer and force can force the refund.`;
+  }
+  return REJECTIONS[code]?.[1](transfer) ?? "";
+}
 
 /** The kinds of payments and statement entries, other than a plain transfer. */
 export const KINDS = {
-  transaction: "Transaction", capture: "Capture", return: "Returned", refund: "Refund", forced: "Forced",
+  transaction: "Transaction", capture: "Capture", return: "Returned", refund: "Refund",
 };
 
 /** The commit protocols that users may choose. */

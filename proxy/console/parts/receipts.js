@@ -1,8 +1,8 @@
 // The parts of a receipt, which several views show.
 
-import { problemText } from "../api.js";
+import { accountPath, pagesOf, problemText } from "../api.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
-import { money } from "./format.js";
+import { money, sum } from "./format.js";
 import { advice, reason } from "./labels.js";
 import { holdAddress, outcome, transferAddress } from "./tables.js";
 
@@ -14,13 +14,41 @@ export const transferLink = (record) =>
 
 export const holdLink = (accountId, holdId) => html`<a class="id" href=${holdAddress(accountId, holdId)}>${holdId}</a>`;
 
+/** Return what a transaction moves: the net debits in each currency, so that money that is passed on counts once. */
+function moved(transfers) {
+  return [...new Set(transfers.map((each) => each.currency))].map((currency) => {
+    const debits = new Map();
+    const add = (accountId, amount) => debits.set(accountId, sum(debits.get(accountId) ?? "0", amount));
+    for (const leg of transfers.filter((each) => each.currency === currency)) {
+      add(leg.from_account_id, leg.amount);
+      add(leg.to_account_id, `-${leg.amount}`);
+    }
+    return money(sum(...[...debits.values()].filter((each) => !each.startsWith("-"))), currency);
+  }).join(" and ");
+}
+
+/** Return an account's entries for a payment at a time, oldest first, with the fields of transfers. */
+export async function entriesOf({ from_account_id: payer, transaction_id: id }, accountId, at, isWanted) {
+  const found = [];
+  // The entries of a batch share one time, and may fill several pages.
+  for await (const { ok, body } of pagesOf(`${accountPath(accountId)}/entries`, { from: at, until: at }, isWanted)) {
+    if (!ok) return [];
+    for (const entry of body.entries.filter((each) => each.transaction_id === id)) {
+      const [from, to] = entry.direction === "debit" ? [accountId, entry.counterparty_id] : [entry.counterparty_id, accountId];
+      found.unshift({ ...entry, account_id: accountId, from_account_id: from, to_account_id: to, currency: body.currency });
+    }
+  }
+  const sequence = found.find((each) => each.from_account_id === payer)?.sequence; // others may use the id too
+  return found.filter((each) => each.sequence === sequence);
+}
+
 /** Show who paid whom how much: for a transaction, in every leg, marking the one that failed. */
 export function summary(record) {
   const { transfers, leg: failed } = record;
   if (!transfers) {
     return html`<p class="total">${money(record.amount, record.currency)}</p><p class="who">${accounts(record)}</p>`;
   }
-  return html`<p class="total">Transaction</p>
+  return html`<p class="total">${moved(transfers)}</p><p class="who">Transaction</p>
     <ol class="legs" aria-label="Transfers">${transfers.map((each, index) => html`<li>
       <span class="who">${accounts(each)} ${index === failed ? outcome(record) : nothing}
         <small>${each.reference}</small></span>

@@ -1,7 +1,7 @@
 // What has been refunded of a payment, and what is left.
 
 import { request, retryUntilResponse, transferPath } from "../api.js";
-import { difference, isZero } from "./format.js";
+import { isZero, sum } from "./format.js";
 
 /** Return whether the user's key may make refunds, and void holds. */
 export const mayRefund = (session) => session.may("refund") || session.may("transfer");
@@ -11,7 +11,7 @@ export const mayRefund = (session) => session.may("refund") || session.may("tran
 export function refundsOf(record) {
   if (isLegacyRefund(record)) return [];
   const pairs = record.refunds ?? (record.refunded ? [record] : []);
-  return pairs.map((each) => ({ ...each, left: difference(each.amount, each.refunded) }));
+  return pairs.map((each) => ({ ...each, left: sum(each.amount, `-${each.refunded}`) }));
 }
 
 /** Return the pairs of accounts between which something is left to refund. */

@@ -22,8 +22,12 @@ export const transferAddress = (record) => `#/transfers/${paymentKey(record)}`;
 
 export const holdAddress = (accountId, holdId) => `#/holds/${accountId}/${holdId}`;
 
-/** Return a tag for a `kind`, or nothing for a plain transfer. */
-export const kindTag = (kind) => (KINDS[kind] ? html`<span class="tag">${KINDS[kind]}</span>` : nothing);
+/** Return a tag that says what a payment or an entry of some `kind` was, or nothing for a plain transfer. */
+export function kindTag({ refund_of: original, force }, kind) {
+  const name = KINDS[original ? "refund" : kind] ?? "";
+  if (force) return html`<span class="tag warn">Forced ${name.toLowerCase()}</span>`;
+  return name ? html`<span class="tag">${name}</span>` : nothing;
+}
 
 /** Return a reference and metadata on one line, with the pairs as the search field takes them. */
 export function memo({ reference, metadata = {} }) {
@@ -42,8 +46,7 @@ export function transferTable(label, transfers) {
 /** A transaction is one row, with a line for each of its transfers. */
 function transferRow(record) {
   const lines = (text) => (record.transfers ?? [record]).map((leg, index) => html`<div>${text(leg, index)}</div>`);
-  const tag = kindTag((record.refund_of && "refund") || (record.force && "forced")
-    || (record.transfers ? "transaction" : record.hold_id && "capture"));
+  const tag = kindTag(record, record.transfers ? "transaction" : record.hold_id && "capture");
   return html`<tr>
     <td class="when"><a href=${transferAddress(record)}
       aria-label="Receipt of ${record.transaction_id}">${timestamp(record.at)}</a></td>

@@ -1,8 +1,8 @@
 // The receipt of a transfer or a transaction. How the wallet carried it out is in a folded section.
 
-import { accountPath, request, problemText, transferPath, retryUntilResponse, UnreachableError } from "../api.js";
+import { request, problemText, transferPath, retryUntilResponse, UnreachableError } from "../api.js";
 import { count, exactTimestamp, isZero, money } from "../parts/format.js";
-import { facts, holdLink, metadataFacts, summary, transferLink } from "../parts/receipts.js";
+import { entriesOf, facts, holdLink, metadataFacts, summary, transferLink } from "../parts/receipts.js";
 import { isLegacyRefund, mayRefund, refundable, refundsOf } from "../parts/refunds.js";
 import { outcome, paymentKey } from "../parts/tables.js";
 import { advice, PROTOCOLS } from "../parts/labels.js";
@@ -49,7 +49,7 @@ export class ReceiptView {
     for (;;) {
       let response = await this.#get(transferPath(named));
       if (accountId && NO_RECORD.includes(response?.body.code)) {
-        const entries = await this.#readEntries(accountId, at);
+        const entries = await entriesOf(named, accountId, at, () => this.#isOpen);
         response = await this.#readUnderOtherPayers(entries) ?? response;
         if (!response.ok) this.#entries = entries;
       }
@@ -90,27 +90,6 @@ export class ReceiptView {
     return retryUntilResponse(() => request("GET", path), undefined, () => this.#isOpen);
   }
 
-  /** Return an account's entries for this transfer or transaction, oldest first, with the fields of transfers. */
-  async #readEntries(accountId, at) {
-    const { from_account_id: payer, transaction_id: id } = this.#named;
-    const query = new URLSearchParams({ from: at, until: at, limit: 500 });
-    const found = [];
-    for (;;) { // the entries of a batch share one time, and may fill several pages
-      const response = await this.#get(`${accountPath(accountId)}/entries?${query}`);
-      if (!response?.ok) return [];
-      const { entries, currency, next_page_token: token } = response.body;
-      for (const entry of entries.filter((each) => each.transaction_id === id)) {
-        const [from, to] = entry.direction === "debit"
-          ? [accountId, entry.counterparty_id] : [entry.counterparty_id, accountId];
-        found.unshift({ ...entry, account_id: accountId, from_account_id: from, to_account_id: to, currency });
-      }
-      if (!token) break;
-      query.set("page_token", token);
-    }
-    const sequence = found.find((each) => each.from_account_id === payer)?.sequence; // others may use the id too
-    return found.filter((each) => each.sequence === sequence);
-  }
-
   /** A transaction is recorded under its first payer, which entries don't name. Try those that they do. */
   async #readUnderOtherPayers(entries) {
     const payers = new Set(entries.map((each) => each.from_account_id));
@@ -144,8 +123,7 @@ export class ReceiptView {
       Time: exactTimestamp(at),
       Reference: transfer.reference || null,
       Hold: transfer.hold_id ? holdLink(payer, transfer.hold_id) : null,
-      "Refund of": transfer.refund_of ? transferLink(transfer.refund_of) : null,
-      Debit: transfer.force ? html`<span class="tag warn">Forced</span>` : null,
+      ...termsRows(transfer),
       Requested: transfer.requested_amount ? `up to ${money(transfer.requested_amount, currency)}` : null,
       ...refundedRows(transfer),
       "Made by": this.#caller,
@@ -155,7 +133,7 @@ export class ReceiptView {
     return html`<section class="card" aria-label="Receipt">${summary(transfer)}
       ${facts(rows)}
       ${status === "rejected" ? html`<p class="feedback">No money moved.
-        ${advice(transfer.code, transfers[transfer.leg ?? 0])}</p>` : nothing}
+        ${advice(transfer.code, { ...transfer, ...transfers[transfer.leg ?? 0] })}</p>` : nothing}
       ${metadataFacts(transfer)}
       <p class="actions">
         ${this.#session.may("transfer") ? html`<a class="button" href="#/new">New transfer</a>` : nothing}
@@ -193,6 +171,14 @@ function eventLabel({ status, coordination }) {
   return status === "completed" && coordination === "choreography" ? "Debited by" : "Decided by";
 }
 
+/** Return whether a record or an entry is a refund or was forced. An entry may not name its original's payer. */
+function termsRows({ refund_of: original, force }) {
+  return {
+    "Refund of": original?.from_account_id ? transferLink(original) : original?.transaction_id ?? null,
+    Debit: force ? html`<span class="tag warn">Forced</span>` : null,
+  };
+}
+
 /** Return how much has been refunded, if the record says; for a transaction, of each pair of accounts. */
 function refundedRows(record) {
   const pairs = refundsOf(record);
@@ -219,13 +205,15 @@ function nextAction(record, session) {
 function fromEntries(entries, session) {
   const last = entries.at(-1);
   const isTransaction = entries.length > 1 || last.kind === "transaction";
-  const isRefundable = !isTransaction && last.direction === "credit" && !isLegacyRefund(last);
+  const isRefundable = !isTransaction && last.direction === "credit" && !last.refund_of && !isLegacyRefund(last);
+  const credit = [last.account_id, last.amount, last.currency, encodeURIComponent(last.at)].join("/");
   return html`<section class="card" aria-label="Receipt">
     ${summary(isTransaction ? { transfers: entries } : last)}
     ${facts({
       Outcome: outcome({ status: "completed" }),
       Time: exactTimestamp(last.at),
       Reference: (!isTransaction && last.reference) || null,
+      ...termsRows(last),
       [`New balance of ${last.account_id}`]: money(last.balance, last.currency),
       Transaction: html`<span class="id">${last.transaction_id}</span>`,
     })}
@@ -233,7 +221,7 @@ function fromEntries(entries, session) {
     ${isTransaction ? html`<p class="note">These are only the transfers of ${last.account_id}. The statement of
       the transaction's first payer leads to all of them.</p>` : nothing}
     ${isRefundable && mayRefund(session) ? html`<p class="actions">${action(
-      "Refund", `#/refund/${paymentKey(last)}/${last.account_id}/${last.amount}/${last.currency}`)}</p>` : nothing}
+      "Refund", `#/refund/${paymentKey(last)}/${credit}`)}</p>` : nothing}
     </section>`;
 }
 

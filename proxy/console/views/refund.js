@@ -4,9 +4,9 @@ import { request, problemText, retryUntilResponse, transferPath } from "../api.j
 import { amountField, currencyField, idField, ignoreHeldEnter } from "../parts/fields.js";
 import { isZero, money } from "../parts/format.js";
 import { advice } from "../parts/labels.js";
-import { rejection, transferLink } from "../parts/receipts.js";
+import { entriesOf, metadataFacts, rejection, transferLink } from "../parts/receipts.js";
 import { findLegacyRefund, isLegacyRefund, refundable, refundsOf } from "../parts/refunds.js";
-import { transferAddress } from "../parts/tables.js";
+import { paymentKey, transferAddress } from "../parts/tables.js";
 import { forget, newTransactionId, send, showUnseen } from "../submission.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
@@ -17,6 +17,8 @@ export class RefundView {
   title = "Refund";
   area = "transfers";
   #update;
+  #mayForce;
+  #credit = null; // the payee's entry, if the record can't be read
   #given; // values of fields, from the address
   #original = null; // the payment's record
   #isTyped; // whether the user describes the payment, because there is no record to take it from
@@ -24,10 +26,11 @@ export class RefundView {
   #isSending = false; // stays true after a success, so that a double click sends nothing more
   #isOpen = true;
 
-  constructor({ update }, payer = "", id = "", payee = "", amount = "", currency = "USD") {
+  constructor({ session, update }, payer = "", id = "", payee = "", amount = "", currency = "USD", at = "") {
     showUnseen();
     this.#update = update;
-    this.#given = { payer, id, payee, amount, currency };
+    this.#mayForce = session.may("transfer", "force");
+    this.#given = { payer, id, payee, amount, currency, at };
     this.#isTyped = !id;
     if (id) this.#read({ from_account_id: payer, transaction_id: id });
   }
@@ -41,6 +44,8 @@ export class RefundView {
     const response = await retryUntilResponse(() => request("GET", transferPath(named)), undefined, () => this.#isOpen);
     if (!response) return;
     const { ok, body } = response;
+    const { payee, at } = this.#given;
+    if (!ok && at) [this.#credit] = await entriesOf(named, payee, at, () => this.#isOpen);
     if (ok && refundable(body).length > 0) this.#original = body;
     this.#isTyped = !ok && UNREADABLE.includes(body.code);
     if (this.#original || this.#isTyped) this.#showFeedback(nothing);
@@ -57,6 +62,10 @@ export class RefundView {
         ${this.#isTyped ? typedFields(this.#given) : recordedFields(this.#original)}
         <label>Reference, for both statements <input name="reference"
           value=${this.#given.id && `Refund of ${this.#given.id}`}></label>
+        ${this.#mayForce ? html`<label>If the account is short, frozen or over its limit
+          <select name="force"><option value="">reject the refund</option>
+            <option value="force">force the refund</option></select></label>` : nothing}
+        ${metadataFacts(this.#original ?? this.#credit ?? {})}
         <button aria-disabled=${this.#isSending}>${this.#isSending ? "Refunding …" : "Refund"}</button>
         ${feedback}
       </form>
@@ -64,6 +73,8 @@ export class RefundView {
         <p>A payment can be refunded in several parts. Together they never exceed it, whoever makes them.</p>
         ${this.#original?.transfers ? html`<p>These transfers all happen, or none does. Enter 0 to leave one
           out.</p>` : nothing}
+        ${this.#mayForce ? html`<p>A forced refund can leave the account below zero. It then can't spend, or be
+          paid out, until it has made up for that.</p>` : nothing}
         ${this.#isTyped ? html`<p>Your key can't read the payment, so this page can't tell how much of it is
           left.</p>` : nothing}
       </section></div>`;
@@ -72,9 +83,14 @@ export class RefundView {
   #submit = async (event) => {
     event.preventDefault();
     if (this.#isSending || showUnseen()) return;
-    const { original, transfers } = this.#entered(new FormData(event.target));
+    const { original, transfers, isForced } = this.#entered(new FormData(event.target));
     if (transfers.length === 0) {
       this.#showFeedback(html`<p class="bad">Enter an amount above 0.</p>`);
+      return;
+    }
+    if (isForced && transfers.length > 1) {
+      this.#showFeedback(html`<p class="bad">Only one transfer can be forced at a time. Enter 0 for the others, and
+        refund them afterwards.</p>`);
       return;
     }
     this.#isSending = true;
@@ -88,12 +104,13 @@ export class RefundView {
     }
     const refund = {
       ...(transfers.length > 1 ? { transfers } : transfers[0]), transaction_id: newTransactionId(), refund_of: original,
+      metadata: this.#metadataOf(original), ...(isForced && { force: true }),
     };
     const response = await send(refund, { onDelay: (text) => this.#showFeedback(html`<p>${text}</p>`) });
     if (!this.#isOpen) return; // the user has opened another view meanwhile
     forget(refund);
     if (response.ok) location.replace(transferAddress(refund));
-    else this.#reject(rejection(response.body, transfers[response.body.leg ?? 0]));
+    else this.#reject(rejection(response.body, { ...refund, ...transfers[response.body.leg ?? 0] }));
     if (response.body.code === "refund_exceeded" && this.#original) this.#reread(original);
   };
 
@@ -108,7 +125,14 @@ export class RefundView {
     return {
       original: { from_account_id: payer, transaction_id: id },
       transfers: transfers.filter((each) => !isZero(each.amount)),
+      isForced: Boolean(form.get("force")),
     };
+  }
+
+  /** A refund carries its payment's metadata, so that one search finds both. The user may have typed another key. */
+  #metadataOf(original) {
+    const known = this.#original ?? this.#credit;
+    return known && paymentKey(known) === paymentKey(original) ? known.metadata : {};
   }
 
   /** Show what is left now: someone else may have made a refund since the form was opened. */

@@ -2,6 +2,7 @@
 
 import { accountPath } from "../api.js";
 import { idField } from "../parts/fields.js";
+import { Filters } from "../parts/filters.js";
 import { amount, change, timestamp } from "../parts/format.js";
 import { reason } from "../parts/labels.js";
 import { PagedList } from "../parts/paged_list.js";
@@ -11,13 +12,23 @@ import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
 const PAGE = 20;
 
+/** The file has the columns of the wallet's own statement, but no opening and closing balance. */
+const listingOf = (accountId) => ({
+  path: `${accountPath(accountId)}/entries`,
+  name: `entries-${accountId}.csv`,
+  columns: ["at", "kind", "amount", "balance", "currency", "counterparty_id", "transaction_id", "reference",
+    "metadata", "force", "refund_of_account_id", "refund_of_transaction_id"],
+  rowsOf: ({ entries, currency }) => entries.map(
+    (entry) => ({ ...entry, currency, amount: (entry.direction === "debit" ? "-" : "") + entry.amount })),
+});
+
 export class Statement {
   #id;
   #app;
   #onLoad;
   #returns;
   #list;
-  #filters; // query parameters
+  #filters;
   #sequence = 0;
 
   /** `onLoad(entries)` is called whenever entries have been read. */
@@ -26,7 +37,11 @@ export class Statement {
     this.#app = app;
     this.#onLoad = onLoad;
     this.#returns = new Returns(accountId, app.update);
-    this.#open({});
+    this.#filters = new Filters(listingOf(accountId), () => {
+      this.#open();
+      this.refresh(this.#sequence);
+    }, app.update);
+    this.#open();
   }
 
   /** Show the entries up to a sequence of the account's partition, or later. */
@@ -36,11 +51,13 @@ export class Statement {
   }
 
   close() {
+    this.#filters.close();
     this.#list.close();
   }
 
-  #open(filters) {
-    this.#filters = filters;
+  #open() {
+    const filters = this.#filters.query;
+    this.#list?.close();
     const path = (sequence) => `${accountPath(this.#id)}/entries?${
       new URLSearchParams({ ...filters, limit: PAGE, min_sequence: sequence, consistency: "stale" })}`;
     this.#list = new PagedList(path, "entries", () => {
@@ -53,34 +70,22 @@ export class Statement {
     });
   }
 
-  #filter = (event) => {
-    event.preventDefault();
-    const form = event.currentTarget;
-    const filters = Object.fromEntries([...new FormData(form)].filter(([, value]) => value));
-    // Leaving the text field reports a change that Enter has applied already.
-    if (!form.reportValidity() || JSON.stringify(filters) === JSON.stringify(this.#filters)) return;
-    this.close();
-    this.#open(filters);
-    this.refresh(this.#sequence);
-    this.#app.update();
-  };
-
   template() {
     const list = this.#list;
-    const { counterparty_id: other, direction, order } = this.#filters;
+    const { order, ...conditions } = this.#filters.query;
     return html`<section class="card list" aria-labelledby="statement">
       <h2 id="statement">Statement <span class="follows">${order ? "oldest" : "newest"} first</span></h2>
-      <form class="row filters" aria-label="Filters" autocomplete="off" @change=${this.#filter} @submit=${this.#filter}>
+      ${this.#filters.template(html`
         ${idField({ label: "Other account", name: "counterparty_id", suggests: true, ifEmpty: "any" })}
         <label>Direction <select name="direction"><option value="">in and out</option>
           <option value="credit">money in</option><option value="debit">money out</option></select></label>
         <label>Order <select name="order"><option value="">newest first</option>
-          <option value="asc">oldest first</option></select></label></form>
+          <option value="asc">oldest first</option></select></label>`)}
       ${list.items?.length ? html`<table class="statement lines" aria-label="Statement">
         <thead><tr><th>Time<th>With<th class="wide memo">Reference, metadata<th class="widest">Transaction
           <th class="num">Amount<th class="num">Balance</tr></thead>
         <tbody>${list.items.map((each) => this.#entry(each))}</tbody></table>` : nothing}
-      ${listEnd(list, other || direction ? "No entries match." : "No entries yet.")}</section>`;
+      ${listEnd(list, Object.keys(conditions).length > 0 ? "No entries match." : "No entries yet.")}</section>`;
   }
 
   #entry(entry) {
@@ -89,7 +94,7 @@ export class Statement {
     const rejection = this.#returns.codeOf(entry);
     const payer = isDebit || kind === "return" ? this.#id : other;
     const tag = rejection ? html`<span class="tag warn">
-      ${isDebit ? "Rejected, see its return" : `Returned: ${reason(rejection)}`}</span>` : kindTag(kind);
+      ${isDebit ? "Rejected, see its return" : `Returned: ${reason(rejection)}`}</span>` : kindTag(entry, kind);
     // A payee may not be allowed to read the payer's record, and a transaction's may be under another payer.
     // Then the link also names this entry.
     const hasRecord = kind === "return"

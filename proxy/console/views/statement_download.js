@@ -2,12 +2,9 @@
 
 import { accountPath, request, problemText, UnreachableError, urlOf } from "../api.js";
 import { formDialog } from "../parts/dialog.js";
-import { endOf, midnight, TIME_ZONE, today } from "../parts/format.js";
+import { dayFields } from "../parts/fields.js";
+import { queryOf, TIME_ZONE } from "../parts/format.js";
 import { html } from "../vendor/lit-html/lit-html.js";
-
-function keepInOrder({ target: { form } }) {
-  form.elements.until.min = form.elements.from.value;
-}
 
 export class StatementDownload {
   #path;
@@ -23,9 +20,7 @@ export class StatementDownload {
     return formDialog({
       title: "Download statement", button: "Download CSV", feedback: this.#feedback, onSubmit: this.#download,
       onClose: () => this.#showFeedback(""),
-      fields: html`<div class="row" @input=${keepInOrder}>
-          <label>First day <input name="from" type="date" min="1970-01-02" max=${today()}></label>
-          <label>Last day <input name="until" type="date" max=${today()}></label></div>
+      fields: html`<div class="row">${dayFields()}</div>
         <p class="note">Days are in ${TIME_ZONE}; the times in the file are UTC. Leave both empty for the whole
           statement.</p>`,
     });
@@ -33,11 +28,10 @@ export class StatementDownload {
 
   #download = async (event) => {
     event.preventDefault();
-    const { from, until } = Object.fromEntries(new FormData(event.target));
-    const end = endOf(until); // empty means now
-    const obstacle = await this.#obstacle(end);
+    const range = queryOf(Object.fromEntries(new FormData(event.target)));
+    const obstacle = await this.#obstacle(range.until);
     if (obstacle) return this.#showFeedback(obstacle);
-    const query = new URLSearchParams({ ...(from && { from: midnight(from).toISOString() }), ...(end && { until: end }) });
+    const query = new URLSearchParams(range);
     // A link lets the browser stream the file to disk, and report a download that breaks off.
     const href = urlOf(`${this.#path}/statement?${query}`);
     Object.assign(document.createElement("a"), { href, download: "" }).click();

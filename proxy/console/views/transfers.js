@@ -1,5 +1,6 @@
-// All transfers, newest first.
+// All transfers, newest first, with filters.
 
+import { Filters } from "../parts/filters.js";
 import { count } from "../parts/format.js";
 import { unfinishedIn } from "../parts/health.js";
 import { PagedList } from "../parts/paged_list.js";
@@ -8,18 +9,42 @@ import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
 const PAGE = 25;
 
+/** In the file, a transaction has a row for each of its transfers. */
+const LISTING = {
+  path: "/wallet/transfers",
+  name: "transfers.csv",
+  columns: ["at", "status", "code", "from_account_id", "to_account_id", "amount", "currency", "transaction_id",
+    "transfer_index", "reference", "metadata", "hold_id", "force", "refund_of_account_id", "refund_of_transaction_id"],
+  rowsOf: (page) => page.transfers.flatMap(
+    (record) => record.transfers?.map((leg, index) => ({ ...record, ...leg, transfer_index: index })) ?? record),
+};
+
 export class TransfersView {
   title = "Transfers";
   area = "transfers";
   #status;
+  #update;
+  #filters;
   #list;
 
   constructor({ status, update }) {
     this.#status = status;
-    this.#list = new PagedList(() => `/wallet/transfers?limit=${PAGE}`, "transfers", update);
+    this.#update = update;
+    this.#filters = new Filters(LISTING, () => {
+      this.#open();
+      this.refresh();
+    }, update);
+    this.#open();
+  }
+
+  #open() {
+    const query = new URLSearchParams({ limit: PAGE, ...this.#filters.query });
+    this.#list?.close();
+    this.#list = new PagedList(() => `${LISTING.path}?${query}`, "transfers", this.#update);
   }
 
   close() {
+    this.#filters.close();
     this.#list.close();
   }
 
@@ -33,8 +58,10 @@ export class TransfersView {
       <section class="card list" aria-labelledby="all">
         <h2 id="all">All transfers <span class="follows">newest first</span>
           ${unfinishedLink(this.#status.report)}</h2>
+        ${this.#filters.template(html`<label>Outcome <select name="status"><option value="">any</option>
+          <option>completed</option><option>rejected</option></select></label>`)}
         ${list.items?.length ? transferTable("All transfers", list.items) : ""}
-        ${listEnd(list, "None yet.")}</section>`;
+        ${listEnd(list, Object.keys(this.#filters.query).length > 0 ? "No transfers match." : "None yet.")}</section>`;
   }
 }
 
