@@ -26,7 +26,15 @@ OUTPUTS: Final = {
         "hold_voided: balance 26.50, available 26.50",
     ],
     "partial_refund": ["claim-2: refund_exceeded", "buyer 70.00", "seller 29.10", "fees 0.90"],
-    "chargeback": ["order-2: insufficient_funds", "available -40.00"],
+    "chargeback": ["order-2: insufficient_funds", "available -45.00"],
+    "card_top_up": [
+        "charge-1 is not confirmed: to_account_not_found",
+        "503",
+        "200",
+        "200",
+        "ann 50.00",
+    ],
+    "metered_usage": ["user -0.15", "revenue 2.15"],
     "tip": ["order-1 25.00", "order-1 25.00", "order-2 20.00", "available 2.00"],
     "promotional_credit": [
         *("order-1 declined", "order-2 paid", "order-2 paid", "order-3 paid"),
@@ -40,8 +48,8 @@ OUTPUTS: Final = {
     "reconciliation": ["discrepancies: []", "the shop closed with 30.00"],
 }
 
-SHOW_PASSING_STATES: Final = {"authorise_and_capture", "reconciliation"}
-"""These print balances on the way, which a second run no longer sees."""
+SHOW_PASSING_STATES: Final = {"authorise_and_capture", "card_top_up", "reconciliation"}
+"""These print states on the way, which a second run no longer sees."""
 
 
 @pytest.mark.server
@@ -52,6 +60,7 @@ def test_a_recipe_moves_the_money_that_it_promises_once(
     wallet: Stack, name: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("EWALLET_URL", wallet.url)
+    monkeypatch.syspath_prepend(RECIPES)  # as for a script
     program = runpy.run_path(str(RECIPES / f"{name}.py"), run_name="__main__")
     assert capsys.readouterr().out.splitlines() == OUTPUTS[name]
     if name not in SHOW_PASSING_STATES:
@@ -68,6 +77,6 @@ def test_a_recipe_sends_the_key_from_the_environment(name: str) -> None:
 def test_the_guide_quotes_every_recipe_verbatim() -> None:
     guide = (ROOT / "docs" / "guide" / "recipes.md").read_text()
     quotes = dict(re.findall(r"(?s)recipes/(\w+)\.py\)\n\n```python\n(.*?)```", guide))
-    assert set(quotes) == set(OUTPUTS) == {path.stem for path in RECIPES.glob("*.py")}
+    assert set(quotes) == {"attempts", *OUTPUTS} == {path.stem for path in RECIPES.glob("*.py")}
     for name, quote in quotes.items():
         assert quote in (RECIPES / f"{name}.py").read_text(), name
