@@ -216,9 +216,10 @@ PAGE_ENTRIES_MAX: Final = 500
 ENTRY_BYTES_MAX: Final = 3 * (ID_LENGTH_MAX + 2) + 131 + MEMO_BYTES_MAX
 """Size of a statement entry, and of a row in a listing of transfers."""
 
-CHANGE_BYTES_MAX: Final = 4 * (ID_LENGTH_MAX + 2) + 67 + MEMO_BYTES_MAX
+CHANGE_BYTES_MAX: Final = 5 * (ID_LENGTH_MAX + 2) + 56 + MEMO_BYTES_MAX
+"""Size of a change. That of a refund is the largest."""
 
-CHANGE_FRAME_CHANGES_MAX: Final = 720
+CHANGE_FRAME_CHANGES_MAX: Final = 700
 """Changes that a reader pushes in one frame."""
 
 LISTEN_INTERVAL_MS: Final = 2_000
@@ -285,7 +286,7 @@ assert CHANGE_FRAME_CHANGES_MAX * CHANGE_BYTES_MAX + 1_024 <= FRAME_BYTES_MAX
 assert 3 * LISTEN_INTERVAL_MS < LISTEN_TIMEOUT_MS
 assert REPLAY_CHANGES_MAX < CHANGES_RESPONSE_CHANGES_MAX
 assert (
-    CHANGES_RESPONSE_CHANGES_MAX * (CHANGE_BYTES_MAX - _ENCODED_METADATA_BYTES_MAX)
+    REPLAY_CHANGES_MAX * (CHANGE_BYTES_MAX - _ENCODED_METADATA_BYTES_MAX)
     + CHANGES_QUERY_ACCOUNTS_MAX * (CALLER_LENGTH_MAX + 64)
     <= FRAME_BYTES_MAX
 ), "only metadata can make a replay too large"

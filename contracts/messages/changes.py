@@ -5,11 +5,14 @@ that detects a gap fills it with a `ChangesQuery`.
 """
 
 from enum import IntEnum
-from typing import Annotated
+from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
-from contracts.limits import CHANGE_FRAME_CHANGES_MAX
+from contracts.messages.commands import Refund, Terms, is_forced
+
+_ACCEPTED_CHANGES_MAX: Final = 720
+"""What readers of 1.1 push in one frame, which is more than CHANGE_FRAME_CHANGES_MAX."""
 
 
 class Direction(IntEnum):
@@ -42,6 +45,27 @@ class Kind(IntEnum):
     EXPIRY = 7
 
 
+class EntryTerms(Struct, frozen=True, array_like=True, gc=False):
+    """What a debit or a credit shows of a payment that is forced, a refund, or both."""
+
+    is_forced: bool = False
+    original_payer_id: str = ""
+    """The first payer of a refund's original, which not every client may see."""
+    original_id: str = ""
+    """The transaction id of a refund's original."""
+
+
+UNKNOWN_TERMS: Final = EntryTerms()
+"""Stands for terms that a reader of 1.1 didn't store. The payment's record has them."""
+
+
+def entry_terms(terms: Terms | None) -> EntryTerms | None:
+    """Return what a payment's entries show of its terms; None for a plain payment."""
+    if isinstance(terms, Refund):
+        return EntryTerms(is_forced(terms), terms.from_account_id, terms.transaction_id)
+    return EntryTerms(is_forced=True) if is_forced(terms) else None
+
+
 class Change(Struct, frozen=True, array_like=True):
     """An effect of one event on one account, and its balances just after."""
 
@@ -64,6 +88,7 @@ class Change(Struct, frozen=True, array_like=True):
     """The client's hold that this change places or closes, if any."""
     remaining: int = 0
     """Number of further changes that the same event makes to this account."""
+    terms: EntryTerms | None = None
 
 
 class ChangeFrame(Struct, frozen=True, array_like=True):
@@ -78,5 +103,5 @@ class ChangeFrame(Struct, frozen=True, array_like=True):
     """Sequence of the event before the first one."""
     tip_sequence: int
     """Sequence of the last one."""
-    changes: Annotated[list[Change], Meta(max_length=CHANGE_FRAME_CHANGES_MAX)]
+    changes: Annotated[list[Change], Meta(max_length=_ACCEPTED_CHANGES_MAX)]
     """Ordered by sequence."""

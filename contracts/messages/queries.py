@@ -14,7 +14,7 @@ from contracts.limits import (
     OUTCOMES_QUERY_KEYS_MAX,
     TRANSACTION_TRANSFERS_MAX,
 )
-from contracts.messages.changes import Change, Kind
+from contracts.messages.changes import Change, EntryTerms, Kind
 from contracts.messages.commands import NO_LIMITS, AccountStatus, Limits, Refund, Terms
 from contracts.messages.feed import CallerQuery, CallerResponse, FeedQuery, FeedResponse, TipQuery
 from contracts.rejections import Rejection
@@ -373,6 +373,7 @@ class Entry(Struct, frozen=True, array_like=True, gc=False):
     """Posted balance after this entry."""
     memo: str = ""
     kind: Kind = Kind.TRANSFER
+    terms: EntryTerms | None = None
 
 
 class EntriesResponse(Struct, frozen=True, array_like=True, tag=3):

@@ -184,6 +184,10 @@ def change_text(update: AccountUpdate) -> str:
         if counterparty_id := update["counterparty_id"]:
             change += f" {'from' if update['direction'] == 'credit' else 'to'} {counterparty_id}"
         name = update["transaction_id"] or update["hold_id"]
+        if original := update.get("refund_of"):
+            name += f", refund of {original['transaction_id']}"
+        if update.get("force"):
+            name += ", forced"
         metadata = f" ({metadata_text(update['metadata'])})" if update.get("metadata") else ""
         return f"{change}, {update['kind']} {name}{metadata}{reference}"
     status = update.get("status", "open")

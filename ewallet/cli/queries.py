@@ -12,7 +12,7 @@ from ewallet_client.types import Statement, WalletTotals
 
 ENTRY_FIELDS: Final = (
     *("sequence", "at", "amount", "balance"),
-    *("kind", "counterparty_id", "transaction_id", "reference", "metadata"),
+    *("kind", "counterparty_id", "transaction_id", "refund_of", "force", "reference", "metadata"),
 )
 
 

@@ -116,7 +116,10 @@ _REFUND_OF: Final = _single_option(
 @click.option(
     "--force",
     is_flag=True,
-    help="Debit FROM despite its funds, a freeze or its spending limit, as for a chargeback.",
+    help=(
+        "Debit FROM despite its funds, a freeze or its spending limit, as for a chargeback."
+        " Combines with --refund-of, or with --hold-id to capture more than the hold."
+    ),
 )
 @click.option("--up-to", is_flag=True, help="Pay as much of AMOUNT as FROM can.")
 @setting(

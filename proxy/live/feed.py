@@ -174,7 +174,10 @@ class Feed(Generic[L]):
                 watch.settings = settings
                 del self._waiting[watch]
         is_conflated = gap.after_sequence is not None and after < found.complete_after
-        missed = [change_message(self.partition, settings, each) for each in found.changes]
+        missed = [
+            change_message(self.partition, settings, each, reads_all=gap.owner is None)
+            for each in found.changes
+        ]
         return [*missed, state_message(gap.account_id, found, response, is_conflated=is_conflated)]
 
     def _reject(self, watches: list[Watch[L]], missing: Missing) -> list[AccountMessage]:
@@ -196,8 +199,16 @@ class Feed(Generic[L]):
         settings = live[0].settings if live else None
         if settings is None:  # no listener is live, or all wait for new settings
             return []
-        message = change_message(self.partition, settings, change)
-        return [([each.listener for each in live], message)]
+        listeners = [each.listener for each in live]
+        if change.terms is None:
+            return [(listeners, change_message(self.partition, settings, change))]
+        audiences = defaultdict[bool, list[L]](list)
+        for listener in listeners:
+            audiences[self._owner_of(listener) is None].append(listener)
+        return [
+            (audience, change_message(self.partition, settings, change, reads_all=reads_all))
+            for reads_all, audience in audiences.items()
+        ]
 
     def _wait_again(self, watches: Iterable[Watch[L]], seen: int) -> None:
         """Move live subscriptions back to waiting. They have all changes up to `seen`."""

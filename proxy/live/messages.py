@@ -20,10 +20,12 @@ from proxy.responses.representations import (
     ENTRY_KINDS,
     KIND_NAMES,
     AccountLimits,
+    EntryTermsFields,
     PartitionNumber,
     Text,
     Timestamp,
     account_limits,
+    add_entry_terms,
 )
 
 _NAMES: Final = {
@@ -84,7 +86,7 @@ class StateMessage(_AccountUpdate, AccountLimits):
     status: Status
 
 
-class ChangeMessage(_AccountUpdate):
+class ChangeMessage(_AccountUpdate, EntryTermsFields):
     """One change to an account, with the resulting balances.
 
     A transaction makes one change for each of its transfers, all with the same `sequence`. So does
@@ -174,11 +176,13 @@ def state_message(
     }
 
 
-def change_message(partition: int, settings: AccountChanges, change: Change) -> ChangeMessage:
-    """Describe a change of an account."""
-    return {
+def change_message(
+    partition: int, settings: AccountChanges, change: Change, *, reads_all: bool = False
+) -> ChangeMessage:
+    """Describe a change of an account, to its owner or to a client that reads all accounts."""
+    message: ChangeMessage = {
         "type": "change",
-        **_account_update(partition, settings, change, is_conflated=False),
+        **_account_update(partition, settings, change, is_conflated=False),  # type: ignore[typeddict-item]  # mypy wants the optional terms in it
         "kind": KIND_NAMES[change.kind],
         "transaction_id": change.transaction_id,
         "hold_id": change.hold_id,
@@ -188,6 +192,8 @@ def change_message(partition: int, settings: AccountChanges, change: Change) -> 
         "reference": reference_of(change.memo),
         "metadata": metadata_of(change.memo),
     }
+    add_entry_terms(message, change.account_id, change, reads_all=reads_all)
+    return message
 
 
 def _account_update(

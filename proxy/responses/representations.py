@@ -12,7 +12,7 @@ from msgspec import Meta
 from contracts.assets import Asset
 from contracts.coordination import COORDINATION_NAMES
 from contracts.memos import metadata_of, reference_of
-from contracts.messages.changes import Kind
+from contracts.messages.changes import Change, Kind
 from contracts.messages.commands import (
     ChangeAccount,
     DefineAsset,
@@ -29,6 +29,7 @@ from contracts.messages.queries import (
     AccountResponse,
     EntriesQuery,
     EntriesResponse,
+    Entry,
     TransferResponse,
     UnfinishedTransfer,
 )
@@ -294,7 +295,31 @@ ENTRY_KINDS: Final = (
 )
 
 
-class StatementEntry(TypedDict):
+class EntryOriginal(TypedDict):
+    """The payment that a refund returns money of."""
+
+    from_account_id: NotRequired[
+        Annotated[
+            AccountId,
+            Meta(
+                description=(
+                    "Its first payer. Without the scope `every-account`, it is absent unless it is"
+                    " this account or the counterparty."
+                )
+            ),
+        ]
+    ]
+    transaction_id: TransactionId
+
+
+class EntryTermsFields(TypedDict, total=False):
+    """The fields that only the debits and credits of a refund or a forced payment have."""
+
+    refund_of: EntryOriginal
+    force: Annotated[bool, Meta(description="True if the payer's debit was forced, or absent.")]
+
+
+class StatementEntry(EntryTermsFields):
     """A line of a statement: one change of the posted balance."""
 
     sequence: Annotated[int, Meta(description="The entries of one transaction share it.")]
@@ -454,31 +479,56 @@ def account_state(account_id: str, found: AccountResponse, now_ms: int) -> Accou
     }
 
 
+def add_entry_terms(
+    fields: EntryTermsFields, account_id: str, entry: Entry | Change, *, reads_all: bool
+) -> None:
+    """Add what makes an account's entry special, for a client that may read that account.
+
+    A refund reverses a transfer of its original, so the client has seen these two accounts there.
+    Any other first payer may be a stranger, and is shown only to a client that reads all accounts.
+    """
+    terms = entry.terms
+    if terms is None:
+        return
+    if terms.original_id:
+        payer_id = terms.original_payer_id
+        if reads_all or payer_id in {account_id, entry.counterparty_id}:
+            fields["refund_of"] = {"from_account_id": payer_id, "transaction_id": terms.original_id}
+        else:
+            fields["refund_of"] = {"transaction_id": terms.original_id}
+    if terms.is_forced:
+        fields["force"] = True
+
+
 def statement(query: EntriesQuery, response: EntriesResponse) -> Statement:
     """Describe a page of a statement."""
     currency, token = response.currency, None
     if response.next_cursor is not None:
         token = str(PageToken(response.next_cursor, entries_listing(query)))
+    entries: list[StatementEntry] = [
+        {
+            "sequence": entry.sequence,
+            "at": format_timestamp(entry.at_ms),
+            "kind": KIND_NAMES[entry.kind],
+            "transaction_id": entry.transaction_id,
+            "counterparty_id": entry.counterparty_id,
+            "direction": "debit" if entry.amount_minor < 0 else "credit",
+            "amount": format_amount(abs(entry.amount_minor), currency),
+            "balance": format_amount(entry.balance_minor, currency),
+            "reference": reference_of(entry.memo),
+            "metadata": metadata_of(entry.memo),
+        }
+        for entry in response.entries
+    ]
+    for described, entry in zip(entries, response.entries, strict=True):
+        if entry.terms is not None:
+            add_entry_terms(described, query.account_id, entry, reads_all=query.owner is None)
     return {
         "account_id": query.account_id,
         "currency": currency_code(currency),
         "partition": response.partition,
         "sequence": response.sequence,
-        "entries": [
-            {
-                "sequence": entry.sequence,
-                "at": format_timestamp(entry.at_ms),
-                "kind": KIND_NAMES[entry.kind],
-                "transaction_id": entry.transaction_id,
-                "counterparty_id": entry.counterparty_id,
-                "direction": "debit" if entry.amount_minor < 0 else "credit",
-                "amount": format_amount(abs(entry.amount_minor), currency),
-                "balance": format_amount(entry.balance_minor, currency),
-                "reference": reference_of(entry.memo),
-                "metadata": metadata_of(entry.memo),
-            }
-            for entry in response.entries
-        ],
+        "entries": entries,
         "next_page_token": token,
     }
 

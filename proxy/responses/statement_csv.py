@@ -7,25 +7,28 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from contracts.memos import metadata_of, reference_of
-from contracts.messages.queries import EntriesResponse
+from contracts.messages.queries import EntriesResponse, Entry, StatementQuery
 from contracts.money import currency_code, format_amount
 from contracts.references import without_formulas
 from proxy.requests.timestamps import format_timestamp
-from proxy.responses.representations import KIND_NAMES
+from proxy.responses.representations import KIND_NAMES, EntryTermsFields, add_entry_terms
 
 HEADER: Final = (
-    b"at,kind,amount,balance,currency,counterparty_id,transaction_id,reference,metadata\r\n"
+    b"at,kind,amount,balance,currency,counterparty_id,transaction_id,reference,metadata,"
+    b"force,refund_of_account_id,refund_of_transaction_id\r\n"
 )
+
+_NO_TERMS: Final = ("", "", "")
 
 
 def balance_line(kind: str, at_ms: int | None, balance_minor: int, currency: str) -> bytes:
     """Return the line of a balance. It has no amount, so that the column can be summed."""
     at = "" if at_ms is None else format_timestamp(at_ms)
     balance = format_amount(balance_minor, currency)
-    return _lines([(at, kind, "", balance, currency_code(currency), "", "", "", "")])
+    return _lines([(at, kind, "", balance, currency_code(currency), "", "", "", "", *_NO_TERMS)])
 
 
-def entry_lines(page: EntriesResponse) -> bytes:
+def entry_lines(query: StatementQuery, page: EntriesResponse) -> bytes:
     """Return a line for each entry. Texts that clients chose can't run as formulas."""
     currency, code = page.currency, currency_code(page.currency)
     return _lines(
@@ -37,8 +40,20 @@ def entry_lines(page: EntriesResponse) -> bytes:
             code,
             *map(without_formulas, (entry.counterparty_id, entry.transaction_id)),
             *map(without_formulas, (reference_of(entry.memo), _metadata_cell(entry.memo))),
+            *(_NO_TERMS if entry.terms is None else _terms_cells(query, entry)),
         )
         for entry in page.entries
+    )
+
+
+def _terms_cells(query: StatementQuery, entry: Entry) -> tuple[str, str, str]:
+    fields: EntryTermsFields = {}
+    add_entry_terms(fields, query.account_id, entry, reads_all=query.owner is None)
+    original = fields.get("refund_of", {"transaction_id": ""})
+    return (
+        "true" if "force" in fields else "",
+        without_formulas(original.get("from_account_id", "")),
+        without_formulas(original["transaction_id"]),
     )
 
 

@@ -57,6 +57,7 @@ def entries_of(account: int, row: EntryRow, ids: Sequence[str]) -> list[Entry]:
                 line.balance_minor,
                 line.memo,
                 line.kind,
+                line.terms,
             )
             for line in row.lines
             if line.account == account
@@ -127,6 +128,7 @@ def _line_changes(row: LinesRow, lines: Sequence[Line], ids: Sequence[str]) -> l
                 line.kind,
                 _hold_id(row.hold, line.kind) if row.hold else "",
                 remaining[line.account],
+                line.terms,
             )
         )
     return changes

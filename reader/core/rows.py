@@ -10,11 +10,12 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.msgpack import Decoder
+from msgspec.structs import replace
 
 from contracts.assets import Asset
 from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
-from contracts.messages.changes import Direction, Kind
+from contracts.messages.changes import UNKNOWN_TERMS, Direction, EntryTerms, Kind, entry_terms
 from contracts.messages.commands import NO_LIMITS, Limits, LinkedTransfer, Terms
 from contracts.messages.queries import HoldStatus, Pair
 from contracts.postings import OpenBranch
@@ -197,6 +198,8 @@ class Line(Struct, frozen=True, array_like=True, gc=False):
     held_minor: int
     counterparty_id: str = ""
     memo: str = ""
+    terms: EntryTerms | None = UNKNOWN_TERMS
+    """The same in all lines of a row. Only the rows that 1.1 stored have the default."""
 
 
 class Hold(Struct, frozen=True, array_like=True, gc=False):
@@ -281,6 +284,7 @@ AnyRow = (
 
 _ROWS: Final[Decoder[AnyRow]] = Decoder(AnyRow)
 _ENTRY_ROWS: Final[Decoder[EntryRow]] = Decoder(EntryRow)
+_POSTINGS_ROWS: Final = Decoder(PostingsRow)
 
 
 def row_of(stored: StoredRow) -> AnyRow:
@@ -290,7 +294,25 @@ def row_of(stored: StoredRow) -> AnyRow:
 
 def entry_row_of(stored: StoredRow) -> EntryRow:
     """Decode a stored row that changed an account, without the outcome of its transaction."""
-    return TransferRow(*stored) if isinstance(stored, list) else _ENTRY_ROWS.decode(stored)
+    if isinstance(stored, list):
+        return TransferRow(*stored)
+    row = _ENTRY_ROWS.decode(stored)
+    if type(row) is LinesRow and row.lines[0].terms is UNKNOWN_TERMS:
+        terms = _inferred_terms(_POSTINGS_ROWS.decode(stored))
+        return replace(row, lines=[replace(line, terms=terms) for line in row.lines])
+    return row
+
+
+def _inferred_terms(row: PostingsRow) -> EntryTerms | None:
+    """Return the terms of a row that 1.1 stored, as far as the rest of the row tells them."""
+    if row.outcome is not None:
+        return entry_terms(row.outcome.terms)
+    last = row.lines[-1]  # a debit, if the row has any
+    if row.hold is not None or last.direction in {Direction.HOLD, Direction.RELEASE}:
+        return None
+    if last.kind is Kind.TRANSACTION and last.direction is Direction.DEBIT and not row.refunded:
+        return None  # only a single transfer can be forced
+    return UNKNOWN_TERMS
 
 
 def size_in_rows(row: EntryRow) -> int:

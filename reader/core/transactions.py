@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from contracts.accounts import Accounts
 from contracts.coordination import Coordination, Sides, Step
 from contracts.identifiers import IdempotencyKey
-from contracts.messages.changes import Direction, Kind
+from contracts.messages.changes import Direction, Kind, entry_terms
 from contracts.messages.commands import Refund, UpTo
 from contracts.messages.events import (
     HoldDeduplicated,
@@ -239,8 +239,10 @@ class Transactions:
         posted, held = accounts.posted_minor[account], accounts.held_minor[account]
         between = held - new.amount_minor
         lines = [
-            Line(account, _RELEASE, Kind.VOID, old.amount_minor, posted, between, "", old.memo),
-            Line(account, _HOLD, Kind.HOLD, new.amount_minor, posted, held, "", new.memo),
+            Line(
+                account, _RELEASE, Kind.VOID, old.amount_minor, posted, between, "", old.memo, None
+            ),
+            Line(account, _HOLD, Kind.HOLD, new.amount_minor, posted, held, "", new.memo, None),
         ]
         pending.sequences_of[HOLDS + account].append(new.sequence)
         pending.sequence_by_key[hold_key(old.account_id, old.hold_id)] = new.sequence
@@ -322,7 +324,7 @@ class Transactions:
         for account, held_minor in self._post(event, sequence).items():
             direction = _HOLD if held_minor > 0 else _RELEASE
             after = (accounts.posted_minor[account], accounts.held_minor[account])
-            lines.append(Line(account, direction, kind, abs(held_minor), *after, "", memo))
+            lines.append(Line(account, direction, kind, abs(held_minor), *after, "", memo, None))
         return lines
 
     def _post_entries(
@@ -340,6 +342,7 @@ class Transactions:
                 status=HoldStatus.CAPTURED,
                 captured_minor=event.capture.captured_minor,
             )
+        terms = entry_terms(event.terms)
         lines = []
         for account, entry in zip(numbers, entries, strict=True):
             balances[account] += entry.amount_minor
@@ -353,6 +356,7 @@ class Transactions:
                     accounts.held_minor[account],
                     entry.counterparty_id,
                     entry.memo,
+                    terms,
                 )
             )
         for account in balances:

@@ -9,7 +9,7 @@ from contracts.coordination import Coordination, Sides, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages import commands
-from contracts.messages.changes import Kind
+from contracts.messages.changes import EntryTerms, Kind
 from contracts.messages.commands import NO_LIMITS, AccountStatus, Limits, Period, Refund
 from contracts.messages.events import AccountOpened
 from contracts.messages.queries import HoldStatus
@@ -47,6 +47,7 @@ class Line:
     amount_minor: int = 0
     balance_minor: int = 0
     kind: Kind = Kind.TRANSFER
+    terms: EntryTerms | None = None
 
 
 @dataclass(frozen=True)

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Sides
 from contracts.memos import memo_of, metadata_of, reference_of
-from contracts.messages.changes import Kind
-from contracts.messages.commands import CountedRefund, Refund, Terms, UpTo
+from contracts.messages.changes import EntryTerms, Kind
+from contracts.messages.commands import CountedRefund, Force, ForcedRefund, Refund, Terms, UpTo
 from contracts.messages.commands import Transaction as Command
 from contracts.messages.events import (
     Capture,
@@ -427,6 +427,7 @@ class Transactions:
                     memo_of(reference_of(transfer.memo), metadata),
                     sign * transfer.amount_minor,
                     kind=Kind.CAPTURE if is_capture else kind,
+                    terms=_shown(command.terms),
                 )
                 self._books.post(account_id, line)
         for account_id in sorted(here):
@@ -501,3 +502,10 @@ def as_sent(command: Command) -> Command:
     terms = command.terms
     terms = terms.uncited() if isinstance(terms, Refund) else terms
     return replace(command, caller=None, terms=terms)
+
+
+def _shown(terms: Terms | None) -> EntryTerms | None:
+    """Return what the entries of a payment must show of its terms."""
+    if isinstance(terms, Refund):
+        return EntryTerms(type(terms) is ForcedRefund, terms.from_account_id, terms.transaction_id)
+    return EntryTerms(is_forced=True) if type(terms) is Force else None

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from contracts.memos import memo_of
-from contracts.messages.changes import Kind
+from contracts.messages.changes import EntryTerms, Kind
 from proxy.live.messages import ChangeMessage, StateMessage
 from simulation.audit.books import Books, check
 from simulation.audit.records import Account, Line
@@ -54,6 +54,7 @@ class Changes:
                 amount_minor,
                 posted_minor,
                 Kind[message["kind"].upper()],
+                _terms(message),
             )
             check(received == line, f"{context}, expected {line}")
             seen.line_count += 1
@@ -70,6 +71,13 @@ class Changes:
             if not _is_complete(account, seen, account.funds[-1].sequence):
                 return f"a watcher of {account_id} is still at {seen}"
         return None
+
+
+def _terms(message: ChangeMessage) -> EntryTerms | None:
+    is_forced = message.get("force", False)
+    if original := message.get("refund_of"):
+        return EntryTerms(is_forced, original["from_account_id"], original["transaction_id"])
+    return EntryTerms(is_forced) if is_forced else None
 
 
 def _is_complete(account: Account, seen: _Seen, sequence: int) -> bool:

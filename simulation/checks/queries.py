@@ -238,6 +238,7 @@ class Queries:
                 line.balance_minor,
                 line.memo,
                 line.kind,
+                line.terms,
             )
             for line in (account.lines if query.order == "asc" else reversed(account.lines))
             if query.counterparty_id in {None, line.counterparty_id}

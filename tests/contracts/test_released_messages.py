@@ -15,6 +15,9 @@ from tests.contracts.wire_format import type_facts, wire_format
 RELEASED: Final = set(Path(__file__).with_name("released_messages.txt").read_text().splitlines())
 
 ADDED: Final[dict[str, str]] = {
+    "EntryTerms": "It occurs only in the next two.",
+    "Entry.08.terms": "1.1 ignores further fields of a response.",
+    "Change.13.terms": "Likewise.",
     "Header.cluster_version": "1.1 ignores unknown fields of a backup's header.",
     "stored slot map": "1.1 ignores its new member, the cluster version.",
     "Version ": "It occurs only in those two.",

@@ -229,3 +229,5 @@ def test_watched_changes_line_up_with_their_header() -> None:
     assert watch_header(7) == header
     change = "hold 2.50 USD to bob, transfer t1 (changes before it were left out)"
     assert watch_line(hold, 7) == start + change
+    hold.update({"force": True, "refund_of": {"transaction_id": "order"}})
+    assert "transfer t1, refund of order, forced" in watch_line(hold, 7)

@@ -42,6 +42,26 @@ async def test_commands_refund_force_and_pay_what_is_available(wallet: Wallet) -
     assert re.search(r"bob +6\.00 +USD +2\.00", await output(wallet, "transfers show bank two"))
 
 
+async def test_a_forced_refund_and_a_forced_capture_show_in_entries_and_the_feed(
+    wallet: Wallet,
+) -> None:
+    await wallet.open("ann")
+    await run(wallet, "transfer bank ann 12 USD --transaction-id pay")
+    await run(wallet, "holds place ann meter 1")
+    captured = await output(wallet, "transfer ann bank 13 USD --hold-id meter --force")
+    assert "hold meter, forced, new balance -1.00" in captured
+    refunded = await output(wallet, "transfer ann bank 12 USD --refund-of bank pay --force")
+    assert "refund of bank/pay, forced, new balance -13.00" in refunded
+    entries = await output(wallet, "entries ann")
+    assert re.search(r"transfer .* bank/pay +True.*\n.* capture .* - +True", entries)
+    events = (await wallet.get("/wallet/events"))["body"]["events"]
+    forced = [each for each in events if each.get("force") and each["type"] == "transfer_completed"]
+    assert [(each["amount"], each["hold_id"], each.get("refund_of")) for each in forced] == [
+        ("13.00", "meter", None),
+        ("12.00", None, {"from_account_id": "bank", "transaction_id": "pay"}),
+    ]
+
+
 async def test_commands_set_and_remove_limits_and_replace_holds(wallet: Wallet) -> None:
     await run(wallet, "accounts open ann --currency USD --max-balance 30 --spending-limit 25/day")
     assert "(max_balance_exceeded)" in await output(wallet, "transfer bank ann 31 USD")

@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.limits import CHANGE_FRAME_CHANGES_MAX, FRAME_BYTES_MAX
-from contracts.messages.changes import Change, ChangeFrame
+from contracts.messages.changes import Change, ChangeFrame, Direction, EntryTerms
 from contracts.messages.commands import AccountStatus, ChangeAccount, Transfer
 from contracts.messages.frames import CHANGE_FRAME
 from contracts.messages.queries import (
@@ -128,6 +128,15 @@ async def test_accounts_that_do_not_fit_in_a_response_are_left_out(tmp_path: Pat
     assert 1 < len(response.accounts) < len(gaps)
     expected = changes(writer.books, "anna", 0, tip)
     assert all(each is not None and each.changes == expected for each in response.accounts)
+
+
+def test_a_full_frame_of_the_largest_refunds_can_be_sent() -> None:
+    name, number = "x" * 64, 2**63 - 1
+    terms = EntryTerms(is_forced=True, original_payer_id=name, original_id=name)
+    head = (name, number, number, number, number, name, number)
+    change = Change(*head, Direction.CREDIT, LARGEST_MEMO, name, terms=terms)
+    frame = ChangeFrame(0, number, number, [change] * CHANGE_FRAME_CHANGES_MAX)
+    assert len(CHANGE_FRAME.encode(frame)) <= FRAME_BYTES_MAX
 
 
 async def test_changes_with_the_largest_memo_fit_in_frames_and_responses(tmp_path: Path) -> None:

@@ -91,11 +91,12 @@ export class WalletClient {
    * Move an amount from one account to another, exactly once.
    *
    * `transaction_id` is the payer's idempotency key: calling again with the same one returns the
-   * first outcome. Give at most one of these:
+   * first outcome. Give at most one of these, or `force` with either `hold_id` or `refund_of`:
    *
    * - `hold_id` captures that hold of the payer.
    * - `refund_of` names a payment. All its refunds together return at most what it paid.
-   * - `force` debits the payer despite its funds, a freeze or its spending limit.
+   * - `force` debits the payer despite its funds, a freeze or its spending limit. A forced capture
+   *   may exceed its hold.
    * - `up_to` pays as much of the amount as the payer can. The result has the `amount` paid.
    */
   async transfer(body: T.SingleTransferRequest, options: T.TransferOptions = {}) {

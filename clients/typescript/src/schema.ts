@@ -901,6 +901,8 @@ export interface components {
             counterparty_id: string;
             /** @enum {unknown} */
             direction: "credit" | "debit";
+            /** @description True if the payer's debit was forced, or absent. */
+            force?: boolean;
             /**
              * @description `transfer`: a single transfer. `return`: your own payment came back, because its payee could not receive it. `transaction`: one of a transaction's transfers. `capture`: a payment from one of your holds.
              * @enum {string}
@@ -920,8 +922,22 @@ export interface components {
              * @example Order 4711
              */
             reference: string;
+            refund_of?: components["schemas"]["EntryOriginal"];
             /** @description The entries of one transaction share it. */
             sequence: number;
+            /** @example order-4711 */
+            transaction_id: string;
+        };
+        /**
+         * EntryOriginal
+         * @description The payment that a refund returns money of.
+         */
+        EntryOriginal: {
+            /**
+             * @description Its first payer. Without the scope `every-account`, it is absent unless it is this account or the counterparty.
+             * @example alice
+             */
+            from_account_id?: string;
             /** @example order-4711 */
             transaction_id: string;
         };
@@ -2171,6 +2187,8 @@ export interface components {
              * @enum {string}
              */
             direction: "debit" | "credit" | "hold" | "release";
+            /** @description True if the payer's debit was forced, or absent. */
+            force?: boolean;
             /**
              * @description Decimal string with all decimals of the currency.
              * @example 10.50
@@ -2199,6 +2217,7 @@ export interface components {
              * @example Order 4711
              */
             reference: string;
+            refund_of?: components["schemas"]["EntryOriginal"];
             /** @description Sequence in the account's partition. */
             sequence: number;
             /** @description Empty for `hold`, `void` and `expiry`. */

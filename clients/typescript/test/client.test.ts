@@ -228,6 +228,17 @@ test("refunds stop at the payment, and a forced debit passes the funds check", a
   assert.deepEqual([swept.amount, swept.requested_amount], ["8.00", "50.00"]);
   await wallet.transfer({ ...back("d", "3.00"), force: true });
   assert.equal(await balanceOf(payee), "-3.00");
+  await wallet.transfer({ ...back("e", "8.00"), refund_of, force: true });
+  await wallet.placeHold(payer, "h", { amount: "1.00" });
+  await wallet.transfer({ ...payment("f", "1.01"), hold_id: "h", force: true });
+  const shown = [];
+  for await (const entry of wallet.entries(payee)) {
+    shown.push([entry.amount, entry.force, entry.refund_of]);
+  }
+  assert.deepEqual(shown.slice(0, 2), [
+    ["1.01", true, undefined],
+    ["8.00", true, refund_of],
+  ]);
 });
 
 test("null removes a limit, and an omitted one stays", async () => {

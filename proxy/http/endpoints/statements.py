@@ -56,7 +56,7 @@ async def download_statement(app: App, request: Request) -> StreamedResponse:
             return b""
         request.quota.charge(1)
         after = page.entries[-1].sequence
-        return entry_lines(page)
+        return entry_lines(query, page)
 
     async def lines() -> AsyncGenerator[bytes]:
         yield HEADER + balance_line("opening_balance", first_ms, opening_minor, closing.currency)

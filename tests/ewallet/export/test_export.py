@@ -22,9 +22,11 @@ from contracts.messages.commands import (
     AccountStatus,
     DefineAsset,
     Force,
+    ForcedRefund,
     Limits,
     OpenAccount,
     Period,
+    ReplaceHold,
     SpendingLimit,
     Transfer,
     UpTo,
@@ -227,6 +229,27 @@ def test_refunds_forced_debits_and_up_to_transfers_show_their_terms(partitions: 
         (Decimal("0.09"), None, None, None, True, None),
         (Decimal("0.01"), None, None, None, False, None),
     ]
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_a_forced_refund_and_a_forced_capture_show_both_their_terms(partitions: int) -> None:
+    market = Market(partitions)
+    ann = market.ids["ann"]
+    market.command(market.hold(20, "a"))
+    market.command(ReplaceHold(ann, "b", 10, replaces="a"))
+    market.run(replace(market.transaction("ann bob 30", "1", hold_id="b"), terms=Force()))
+    market.run(replace(market.transaction("bob ann 4", "2"), terms=ForcedRefund(ann, "1", (30,))))
+    tables = tables_of(frames_of(market))
+    rows = sorted(tables["transfers"], key=lambda row: row["transaction_id"])
+    assert columns(rows[:2], "code hold_id refund_of_transaction_id force") == [
+        (None, "b", None, True),
+        (None, None, "1", True),
+    ]
+    assert columns(tables["holds"], "hold_id status captured_amount replaces") == [
+        ("a", "voided", None, None),
+        ("b", "captured", Decimal("0.30"), "a"),
+    ]
+    assert sum(row["held"] for row in tables["accounts"]) == 0
 
 
 @pytest.mark.parametrize("partitions", [1, 4])

@@ -43,10 +43,13 @@ async def test_a_statement_has_the_entries_between_its_two_balances(wallet: Wall
         assert response.headers["Content-Type"] == "text/csv; charset=utf-8"
         assert response.headers["Content-Disposition"] == 'attachment; filename="statement-ann.csv"'
         assert (await response.text()).split("\r\n") == [
-            "at,kind,amount,balance,currency,counterparty_id,transaction_id,reference,metadata",
-            "2023-11-15T00:00:00.000Z,opening_balance,,1.00,USD,,,,",
-            '2023-11-15T22:13:25.000Z,transfer,2.00,3.00,USD,issuer,t2,"Nº 2, ""late""",',
-            "2023-11-15T23:59:59.999Z,closing_balance,,3.00,USD,,,,",
+            (
+                "at,kind,amount,balance,currency,counterparty_id,transaction_id,reference,metadata,"
+                "force,refund_of_account_id,refund_of_transaction_id"
+            ),
+            "2023-11-15T00:00:00.000Z,opening_balance,,1.00,USD,,,,,,,",
+            '2023-11-15T22:13:25.000Z,transfer,2.00,3.00,USD,issuer,t2,"Nº 2, ""late""",,,,',
+            "2023-11-15T23:59:59.999Z,closing_balance,,3.00,USD,,,,,,,",
             "",
         ]
 

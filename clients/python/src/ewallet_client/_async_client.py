@@ -215,12 +215,13 @@ class AsyncWalletClient:
         first outcome. `reference` is up to 140 characters for both statements. `coordination`
         selects the cross-partition commit protocol; None leaves that to the wallet.
 
-        Give at most one of these:
+        Give at most one of these, or `force` with either `hold_id` or `refund_of`:
 
         - `hold_id` captures that hold of the payer.
         - `refund_of` names a payment by its `from_account_id` and `transaction_id`. All its refunds
           together return at most what it paid.
-        - `force` debits the payer despite its funds, a freeze or its spending limit.
+        - `force` debits the payer despite its funds, a freeze or its spending limit. A forced
+          capture may exceed its hold.
         - `up_to` pays as much of the amount as the payer can. The result has the `amount` paid.
         """
         body = _json(

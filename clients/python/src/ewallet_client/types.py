@@ -152,10 +152,23 @@ class WalletTotals(TypedDict):
     totals: list[CurrencyTotals]
 
 
-class StatementEntry(TypedDict):
+class EntryOriginal(TypedDict):
+    """The payment that an entry refunds. Its first payer is absent if you may not see it."""
+
+    from_account_id: NotRequired[str]
+    transaction_id: str
+
+
+class _EntryTerms(TypedDict):
+    refund_of: NotRequired[EntryOriginal]
+    force: NotRequired[bool]
+
+
+class StatementEntry(_EntryTerms):
     """One change of an account's posted balance. The entries of a transaction share a sequence.
 
-    A `return` is the account's own payment coming back, not income.
+    A `return` is the account's own payment coming back, not income. Nor is a credit with
+    `refund_of`. `force` marks both sides of a forced debit.
     """
 
     sequence: int
@@ -420,7 +433,7 @@ class StateMessage(_AccountMessage, _Limits):
     status: str
 
 
-class ChangeMessage(_AccountMessage):
+class ChangeMessage(_AccountMessage, _EntryTerms):
     """One change of an account, with its balances just after it. Ids that don't apply are empty."""
 
     type: Literal["change"]
