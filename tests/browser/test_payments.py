@@ -172,7 +172,7 @@ def test_a_refund_of_money_that_was_paid_out_is_forced_and_carries_the_metadata(
     fees = wallet.open("meal-fees")
     transact(wallet, "meal-1", leg(diner, cook, "20.00"), leg(diner, fees, "1.00"))
     wallet.pay(cook, fees, "20.00", "meal-payout")
-    visit.expected = "status of 4"
+    visit.expected = "status of "
     page = visit.go(f"refund/{diner}/meal-1")
     refund(page)
     expect(page.locator(".feedback:visible")).to_contain_text("can force the refund")
@@ -180,6 +180,10 @@ def test_a_refund_of_money_that_was_paid_out_is_forced_and_carries_the_metadata(
     refund(page)
     expect(page.locator("main")).to_contain_text("Only one transfer can be forced")
     page.get_by_label(f"{fees} → {diner}").fill("0")
+    early = {"code": "upgrade_not_finalized", "detail": "Not turned on."}
+    page.route("**/wallet/transfer", lambda route: route.fulfill(status=503, json=early), times=1)
+    refund(page)  # it must not be retried until some later day
+    expect(page.locator(".feedback .bad")).to_have_text("Not turned on. (upgrade_not_finalized)")
     refund(page)
     expect_paid(page, "20.00 USD")
     expect(receipt(page)).to_contain_text("cartc-1")
