@@ -61,6 +61,10 @@ def stored(location: Location, secret: str | None = SECRET) -> StoredHistory:
 
 async def backed_up(location: Location, secret: str | None = SECRET) -> int:
     """Check that a location has exactly the first of `all_frames`, and return their number."""
-    frames = await frames_of(stored(location, secret))
+    found = stored(location, secret)
+    for journal in found.cut.journals.values():
+        expected = range(max(journal.archived, 1), journal.stream_sequence + 1)
+        assert [each.sequence for each in journal.messages] == list(expected)
+    frames = await frames_of(found)
     assert by_partition(frames) == by_partition(all_frames()[: len(frames)])
     return len(frames)

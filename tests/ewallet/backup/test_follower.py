@@ -47,7 +47,9 @@ pytestmark = pytest.mark.server
 @pytest.fixture
 async def broker(tmp_path: Path) -> AsyncIterator[NatsBroker]:
     async with over_nats(tmp_path / "nats") as connect:
-        yield await connect()
+        broker = await connect()
+        assert isinstance(broker, NatsBroker)
+        yield broker
 
 
 @pytest.fixture
@@ -189,11 +191,12 @@ async def test_a_full_disk_only_delays_the_backup(
     assert await backed_up(folder) == wallet.count
 
 
+@pytest.mark.slow
 async def test_two_followers_build_on_each_other(wallet: Wallet, folder: Folder) -> None:
     async with wallet.follower(folder) as one, wallet.follower(folder) as other:
         # In between, one of them sleeps until the cuts that it knows have been deleted.
-        for active in [(one, other)] * 4 + [(one,)] * 8 + [(other,), (one,), (other,)]:
-            await wallet.grow(8)
+        for active in [(one, other)] * 4 + [(one,)] * 8 + [(other,), (one,)] * 3:
+            await wallet.grow(6)
             assert any(await asyncio.gather(*(each.advance() for each in active)))
             await asyncio.gather(*(each.prune() for each in active))
             assert await backed_up(folder) == wallet.count
