@@ -1,4 +1,4 @@
-"""The present version takes over a data folder and a backup that release 1.0 wrote."""
+"""The present version takes over the data folders and backups that earlier releases wrote."""
 
 import json
 import re
@@ -16,7 +16,7 @@ from ewallet_client.types import RefundOf
 from tests.system.bank import STALL_S_MAX
 from tests.system.commands import ewallet
 from tests.system.embedded_stack import Stack
-from tests.system.releases.record import FOLDER, PAIRS, Exchange, exchange
+from tests.system.releases.record import FOLDER, PAIRS, SNAPSHOT_EVENTS, Exchange, exchange
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
@@ -25,9 +25,10 @@ _PRESENT_STATE: Final = re.compile(r"/accounts/\w+(/entries\?.*)?")
 
 
 @pytest.fixture
-def release(tmp_path: Path) -> Path:
-    """Return a folder with a copy of the recording."""
-    with tarfile.open(FOLDER / "1.0.0.tar.xz") as archive:
+def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    """Return a folder with a copy of a recording, by default that of 1.0."""
+    version = getattr(request, "param", "1.0.0")
+    with tarfile.open(FOLDER / f"{version}.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
         archive.extractall(tmp_path)  # noqa: S202
     return tmp_path
@@ -113,6 +114,28 @@ def test_clients_of_an_upgraded_wallet_continue_where_they_were(
     old_wallet.stop()
     ewallet("split", "--partitions", 4, "--data-dir", old_wallet.data)
     assert backed_up(old_wallet, release / "split.backup").header.cluster_version == RELEASE
+
+
+@pytest.mark.parametrize("release", ["1.1.0"], indirect=True)
+def test_the_files_of_the_previous_release_are_used_without_a_full_replay(
+    old_wallet: Stack, release: Path
+) -> None:
+    check_wallet(old_wallet, release, partitions=2, ignored=())
+    old_wallet.stop()
+    logs = {role: old_wallet.data / "logs" / f"{role}.log" for role in ("writer", "reader")}
+    for log in logs.values():
+        assert "is not used" not in log.read_text()
+        assert max(replayed_at_start(log)) <= SNAPSHOT_EVENTS
+        log.unlink()
+    report = json.loads(old_wallet.start().verify("--json").stdout)
+    assert report.get("snapshots_compared") == 5, report
+    assert replayed_at_start(logs["writer"]) == [0, 0], "a clean stop leaves nothing to replay"
+
+
+def replayed_at_start(log: Path) -> list[int]:
+    """Return the number of frames that a process first replayed of each partition."""
+    text = log.read_text()
+    return [int(re.findall(rf"artition {n}: replayed (\d+) frames", text)[0]) for n in range(2)]
 
 
 def test_a_wallet_is_split_without_being_upgraded_first(old_wallet: Stack, release: Path) -> None:

@@ -23,6 +23,8 @@ ACCOUNTS: Final = ("alice", "bob", "carol", "dave", "erin", "ivan", "grace", "he
 PAIRS: Final = tuple(zip(ACCOUNTS, (*ACCOUNTS[1:], ACCOUNTS[0]), strict=True))
 """Each payer has paid its payee 10.00 as `order-<payer>`, and has the open hold `open` of 5.00."""
 
+SNAPSHOT_EVENTS: Final = 40
+
 _KEPT: Final = (
     *("data/nats", "data/history", "data/high-water-marks"),
     *("backup", "checkpoint", "responses.json"),
@@ -138,7 +140,11 @@ def record(program: Path, folder: Path) -> None:
         return subprocess.check_output([program, *words], text=True)
 
     data = f"--data-dir={folder / 'data'}"
-    settings = {"EWALLET_AUTH": "1", "EWALLET_PROXIES": "1", "EWALLET_SNAPSHOT_EVENTS": "40"}
+    settings = {
+        "EWALLET_AUTH": "1",
+        "EWALLET_PROXIES": "1",
+        "EWALLET_SNAPSHOT_EVENTS": str(SNAPSHOT_EVENTS),
+    }
     with wallet(folder, 2, program, **settings) as running:
         scopes = (f"--scope={each}" for each in (*SCOPES, "every-account"))
         key = run("keys", "create", "shop", *scopes, data).strip()
