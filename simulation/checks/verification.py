@@ -1,5 +1,6 @@
-"""Ends a run with the checks of `ewallet verify`, over the journals and their archive."""
+"""Ends a run with the checks of `ewallet verify`, over the journals, archive and snapshots."""
 
+from ewallet.audit.snapshots import SnapshotAudit
 from ewallet.audit.verifier import verify_frames
 from ewallet.backup.cut import WalletHistory
 from simulation.audit.books import check
@@ -13,5 +14,10 @@ async def check_verified(world: World) -> None:
     broker.archive = world.archive
     history = WalletHistory(broker, world.slots.partition_count, close_timeout_s=None)
     frames = [frame async for frame in history.frames()]
-    findings = verify_frames(history.partition_count, frames).findings
+    snapshots = SnapshotAudit(await history.first_slots(), history.partition_count)
+    for process in world.processes:
+        snapshots.add_data_folder(process.settings.data_dir)
+    for frame in frames:
+        snapshots.add_frame(frame)
+    findings = verify_frames(history.partition_count, frames).findings or snapshots.findings
     check(not findings, "; ".join(map(str, findings)))
