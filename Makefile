@@ -209,6 +209,7 @@ sim: $(DEV)           ## run the simulation: make sim SEEDS=<how many> SEED_STAR
 
 bench: $(DEV)         ## compare with the PostgreSQL peer; measure fairness, numbers of partitions, and the commit protocols
 	$(BIN)/python -m bench
+	$(BIN)/python -m bench.latency
 	$(BIN)/python -m bench.fairness
 	$(BIN)/python -m bench.sharding
 	$(BIN)/python -m bench.coordination

@@ -16,7 +16,7 @@ from bench.loads.workloads import WORKLOADS
 from bench.peers.postgresql import HOW_TO_INSTALL, find_binaries, postgresql
 from bench.reports.comparison import PEER
 from bench.rig.measurement import Subject
-from bench.rig.wallet import wallet, wallet_with_a_key
+from bench.rig.wallet import wallet, wallet_name, wallet_with_a_key
 from bench.settings import BenchError, Settings
 
 DEFAULTS: Final = Settings(seconds=3, warmup_seconds=1, accounts=2_000, partitions=(1, 4))
@@ -31,14 +31,15 @@ def list_subjects(settings: Settings, names: Sequence[str], baseline: Path | Non
     if settings.peer and (binaries := find_binaries()):
         compared = {each.compared_with for each in workloads if not each.is_beside_arrow}
         its_workloads = [each for each in WORKLOADS.values() if each.name in compared]
-        subjects.append(Subject(PEER, partial(postgresql, binaries=binaries), its_workloads))
+        peer = partial(postgresql, binaries=binaries, tuning=settings.peer_tuning)
+        subjects.append(Subject(PEER, peer, its_workloads))
     elif settings.peer:
         print(HOW_TO_INSTALL, flush=True)
     programs = {"": None} if baseline is None else {", baseline": baseline, "": None}
     for start, has_key in ((wallet, False), (wallet_with_a_key, True)):
         subjects += (
             Subject(
-                f"{partitions} partition{'s' if partitions > 1 else ''}{label}",
+                wallet_name(partitions) + label,
                 partial(start, partitions=partitions, program=program),
                 [each for each in workloads if each.has_key == has_key],
             )

@@ -1,9 +1,10 @@
 """Benchmarks several systems in interleaved rounds, prints tables and writes JSON.
 
 Each round starts each system in a fresh folder, so rounds are independent. Only one system runs at
-a time.
+a time, in a random order, so that a drift in the machine's speed favours none.
 """
 
+import random
 import sys
 import tempfile
 from collections.abc import Callable, Sequence
@@ -58,9 +59,11 @@ def _run(kind: str | None, settings: Settings, subjects: Sequence[Subject], base
     versions: dict[str, str] = {}
     measurements: list[Measurement] = []
     for round_number in range(1, settings.rounds + 1):
-        for subject in subjects:
+        for subject in random.sample(subjects, len(subjects)):
             print(f"round {round_number} of {settings.rounds}: {subject.name}", flush=True)
             measurements += measure(subject, settings, round_number, versions)
+    names = [subject.name for subject in subjects]
+    measurements.sort(key=lambda each: names.index(each.subject))
     summaries = summarise(measurements, base)
     cpu_table = table(*cpu_cells(summaries))
     print(f"\n{speed_table(summaries)}\n\nCPU microseconds each\n{cpu_table}\n")

@@ -21,6 +21,7 @@ from bench.reports.comparison import (
     speed_row,
 )
 from bench.reports.fairness import FAIRNESS_HEAD, Impact, fairness_row
+from bench.reports.latency import LATENCY_HEAD, Load, latency_plot, latency_rows
 from bench.reports.past import (
     PAST_HEAD,
     STATEMENTS_HEAD,
@@ -41,7 +42,7 @@ from bench.reports.scale import (
 from bench.reports.sharding import COSTS_HEAD, TARGETS_HEAD, cost_row, target_rows
 from bench.reports.split import SPLIT_HEAD, Split, split_rows
 from bench.rig.costs import Cost
-from bench.settings import BenchError, read_settings, take_no_arguments
+from bench.settings import BenchError, Tuning, read_settings, take_no_arguments
 
 DOCUMENT = Path("docs/benchmarks.md")
 README = Path("README.md")
@@ -114,6 +115,11 @@ def _comparison(run: str, summaries: Sequence[Summary]) -> dict[str, str]:
     }
 
 
+def _latency(run: str, summaries: Sequence[Load]) -> dict[str, str]:
+    plot = "![Latency of the mix against its rate, in short loads](images/latency.svg)"
+    return {"latency": f"{plot}\n\n{run}\n\n{markdown(LATENCY_HEAD, latency_rows(summaries))}"}
+
+
 def _fairness(run: str, summaries: Sequence[Impact]) -> dict[str, str]:
     return {"fairness": f"{run}\n\n{markdown(FAIRNESS_HEAD, map(fairness_row, summaries))}"}
 
@@ -165,8 +171,10 @@ def run_line(document: dict[str, Any]) -> str:
     streams = f" {transfers:,} transfers in each load of Arrow streams," if transfers else ""
     versions = "".join(f" {each}," for each in machine.get("versions", {}).values())
     rounds = "1 round" if settings["rounds"] == 1 else f"{settings['rounds']} rounds"
+    tuning = settings.get("peer_tuning")
+    variable = f"BENCH_PEER_TUNING={Tuning(*tuning)} " if tuning else ""
     return (
-        f"`{document['program']}`: {rounds} of {settings['seconds']} s,{streams}"
+        f"`{variable}{document['program']}`: {rounds} of {settings['seconds']} s,{streams}"
         f" {settings['accounts']:,} accounts; {machine['cpu']}, {machine['cores']} cores,"
         f" {machine['kernel']}, {machine['python']},{versions}"
         f" {machine['filesystem']}, {machine['fsync_us']:.0f} µs per fsync."
@@ -198,6 +206,7 @@ KINDS: Final = {
             "batches": partial(speed_plot, of_batches=True),
         },
     ),
+    "latency": Kind(Load, _latency, {"latency": latency_plot}),
     "fairness": Kind(Impact, _fairness, {}),
     "sharding": Kind(Cost, _sharding, {}),
     "scale": Kind(Step, _scale, {"scale": scale_plot}),

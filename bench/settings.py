@@ -5,11 +5,24 @@ import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 
 class BenchError(Exception):
     """The run cannot continue, or its results would be invalid. The message says what to do."""
+
+
+class Tuning(NamedTuple):
+    """How the PostgreSQL peer is run."""
+
+    web_processes: int = 2
+    connections: int = 8
+    """Size of each web process's pool."""
+    policy: str = "other"
+    """The scheduling policy of all its processes: "other", the usual one, or "batch"."""
+
+    def __str__(self) -> str:
+        return f"{self.web_processes},{self.connections},{self.policy}"
 
 
 @dataclass(frozen=True)
@@ -26,6 +39,7 @@ class Settings:
     connections: tuple[int, ...] = (1, 64, 256)
     partitions: tuple[int, ...] = (1,)
     peer: bool = True
+    peer_tuning: Tuning | None = None
     transfers: int = 0
     folder: Path | None = None
     results: Path = Path("bench/results")
@@ -42,6 +56,13 @@ def _numbers(text: str) -> tuple[int, ...]:
     return tuple(int(number) for number in text.replace(",", " ").split())
 
 
+def _tuning(text: str) -> Tuning:
+    web_processes, connections, policy = text.split(",")
+    if policy not in {"other", "batch"}:
+        raise ValueError(policy)
+    return Tuning(int(web_processes), int(connections), policy)
+
+
 _READERS: dict[str, Callable[[str], Any]] = {
     "seconds": int,
     "warmup_seconds": int,
@@ -50,6 +71,7 @@ _READERS: dict[str, Callable[[str], Any]] = {
     "connections": _numbers,
     "partitions": _numbers,
     "peer": lambda text: text not in {"", "0", "no", "none"},
+    "peer_tuning": _tuning,
     "transfers": int,
     "folder": Path,
     "results": Path,

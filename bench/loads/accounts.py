@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, TypeVar
 import aiohttp
 import uvloop
 
+from bench.loads.workloads import BATCH_ITEMS
 from bench.settings import BenchError
 
 SLOTS = 16_384
@@ -41,7 +42,7 @@ class Write(NamedTuple):
 
     method: str
     path: str
-    body: Mapping[str, object]
+    body: Any
 
 
 def account_ids(number: int) -> list[str]:
@@ -89,15 +90,7 @@ def history(ids: Sequence[str]) -> Iterator[Write]:
         chains += ([ring[start - step] for step in range(length)] for start in range(len(ring)))
     rng.shuffle(chains)
     for chain in chains:
-        legs = [
-            {
-                "from_account_id": payer,
-                "to_account_id": payee,
-                "amount": f"{rng.randrange(100, 1_000) / 100:.2f}",
-                "currency": CURRENCY,
-            }
-            for payer, payee in pairwise(chain)
-        ]
+        legs = [_leg(payer, payee, rng) for payer, payee in pairwise(chain)]
         key = {"transaction_id": _uuid(rng)}
         if len(legs) == 1:
             yield Write("POST", "/wallet/transfer", legs[0] | key)
@@ -105,7 +98,35 @@ def history(ids: Sequence[str]) -> Iterator[Write]:
             yield Write("POST", "/wallet/transactions", {"transfers": legs, **key})
 
 
-def write_all(base_url: str, writes: Iterable[Write], headers: Headers = NO_HEADERS) -> None:
+def batched_history(ids: Sequence[str]) -> Iterator[Write]:
+    """Yield batches that make as many entries as `history`, just as scattered, in far less time."""
+    rng = random.Random(1)  # noqa: S311
+    for _ in range(HISTORY_TRANSFERS + 2 * HISTORY_PURCHASES):
+        ring = rng.sample(ids, len(ids))
+        pairs = rng.sample([*pairwise([*ring, ring[0]])], len(ids))
+        for start in range(0, len(pairs), BATCH_ITEMS):
+            batch = [
+                _leg(payer, payee, rng) | {"transaction_id": _uuid(rng)}
+                for payer, payee in pairs[start : start + BATCH_ITEMS]
+            ]
+            yield Write("POST", "/wallet/transfers", batch)
+
+
+def _leg(payer: str, payee: str, rng: random.Random) -> dict[str, str]:
+    return {
+        "from_account_id": payer,
+        "to_account_id": payee,
+        "amount": f"{rng.randrange(100, 1_000) / 100:.2f}",
+        "currency": CURRENCY,
+    }
+
+
+def write_all(
+    base_url: str,
+    writes: Iterable[Write],
+    headers: Headers = NO_HEADERS,
+    in_flight: int = IN_FLIGHT,
+) -> None:
     """Send all requests. Raise BenchError on any status other than 200 or 201."""
 
     async def send(session: aiohttp.ClientSession, write: Write) -> None:
@@ -114,7 +135,7 @@ def write_all(base_url: str, writes: Iterable[Write], headers: Headers = NO_HEAD
             if response.status not in {200, 201}:
                 raise BenchError(f"{write.method} {write.path} returned {response.status}: {text}")
 
-    uvloop.run(_for_each(base_url, headers, writes, send))
+    uvloop.run(_for_each(base_url, headers, writes, send, in_flight))
 
 
 def check_sum_is_zero(base_url: str, ids: list[str], headers: Headers = NO_HEADERS) -> None:
@@ -179,8 +200,9 @@ async def _for_each(
     headers: Headers,
     items: Iterable[_Item],
     act: Callable[[aiohttp.ClientSession, _Item], Awaitable[None]],
+    in_flight: int = IN_FLIGHT,
 ) -> None:
-    """Call `act` for every item, up to IN_FLIGHT at a time. The first exception ends them all."""
+    """Call `act` for every item, `in_flight` at a time. The first exception ends them all."""
     asyncio.get_running_loop().set_exception_handler(_report_unless_exiting)
     remaining = iter(items)
 
@@ -188,9 +210,9 @@ async def _for_each(
         for item in remaining:  # shared: each worker takes the next one
             await act(session, item)
 
-    connector = aiohttp.TCPConnector(limit=IN_FLIGHT)
+    connector = aiohttp.TCPConnector(limit=in_flight)
     async with aiohttp.ClientSession(base_url, connector=connector, headers=headers) as session:
-        await asyncio.gather(*(worker() for _ in range(IN_FLIGHT)))
+        await asyncio.gather(*(worker() for _ in range(in_flight)))
 
 
 def _report_unless_exiting(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

@@ -1,4 +1,4 @@
-"""The PostgreSQL peer under load: a fresh cluster with full durability, and its web processes."""
+"""The PostgreSQL peer under load: a cluster with full durability, and its web processes."""
 
 import asyncio
 import os
@@ -7,13 +7,16 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
 import asyncpg
 
+from bench.rig.cpu import descendants, running_processes
 from bench.rig.processes import Running, free_port, started
+from bench.settings import Tuning
 
 SCHEMA = Path(__file__).with_suffix(".sql")
 WEB_PROGRAM = Path(__file__).with_name("postgresql_web.py")
@@ -22,16 +25,17 @@ WEB_PROGRAM = Path(__file__).with_name("postgresql_web.py")
 # with an SSD and enough memory, and keep checkpoints out of a short run.
 SERVER_SETTINGS = {
     "listen_addresses": "",
-    "shared_buffers": "1GB",
+    "shared_buffers": "2GB",
     "max_wal_size": "8GB",
     "checkpoint_timeout": "15min",
     "random_page_cost": "1.1",
 }
 
-WEB_PROCESSES = 2
-"""As many as the wallet has proxies. On two cores, they serve a third more of the mix than one."""
-CONNECTIONS = 8
-"""Size of each web process's pool. With half as many, the mix is slower and `purchase` faster."""
+PREWARM = """
+    CREATE EXTENSION IF NOT EXISTS pg_prewarm;
+    SELECT count(pg_prewarm(oid)) FROM pg_class
+     WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'i')
+"""
 
 HOW_TO_INSTALL = (
     "PostgreSQL is not installed: the wallet runs alone and the ratio is missing.\n"
@@ -59,14 +63,22 @@ def process_group(argv: Sequence[str]) -> str:
 
 
 @contextmanager
-def postgresql(folder: Path, binaries: Path) -> Iterator[Running]:
-    """Create a cluster in `folder`, start it and its web processes, and stop them all."""
+def postgresql(folder: Path, binaries: Path, tuning: Tuning | None = None) -> Iterator[Running]:
+    """Start the cluster in `folder` and its web processes, and stop them all.
+
+    A missing cluster is created, and an existing one is read into the shared buffers.
+    """
+    tuning = tuning or Tuning()
+    is_new = not (folder / "cluster").exists()
+    script = SCHEMA.read_text() if is_new else PREWARM
     with ExitStack() as stack:
         server, dsn = stack.enter_context(postgresql_server(folder, binaries))
-        asyncio.run(_create_schema(dsn))
+        _connected(folder, lambda connection: connection.execute(script))
         port = free_port()
-        logs = [folder / f"web-{number}.log" for number in range(WEB_PROCESSES)]
-        web = [stack.enter_context(_web_process(log, dsn, port)) for log in logs]
+        logs = [folder / f"web-{number}.log" for number in range(tuning.web_processes)]
+        web = [stack.enter_context(_web_process(log, dsn, port, tuning)) for log in logs]
+        if tuning.policy == "batch":
+            _use_batch_policy([server, *web])
         yield Running(
             base_url=f"http://127.0.0.1:{port}",
             root_pids=(server, *web),
@@ -77,13 +89,36 @@ def postgresql(folder: Path, binaries: Path) -> Iterator[Running]:
 
 @contextmanager
 def postgresql_server(folder: Path, binaries: Path) -> Iterator[tuple[int, str]]:
-    """Create a cluster in `folder` and start it. Yield the server's pid and its address."""
+    """Start the cluster in `folder`, which is created if missing. Yield its pid and address."""
     user = _server_user()
     if user is not None:
         shutil.chown(folder, user)
-    _initialise(folder / "cluster", binaries, user)
+    if not (folder / "cluster").exists():
+        _initialise(folder / "cluster", binaries, user)
     with _server(folder, binaries, user) as pid:
-        yield pid, f"postgresql://bench@/postgres?host={folder}"
+        yield pid, _dsn(folder)
+
+
+def vacuum(folder: Path) -> None:
+    """Do now what autovacuum would do during a load, in the cluster that runs in `folder`."""
+    _connected(folder, lambda connection: connection.execute("VACUUM (FREEZE, ANALYZE)"))
+
+
+def total_minor(folder: Path) -> int:
+    """Return the sum of all balances in the cluster that runs in `folder`."""
+    query = "SELECT sum(balance_minor) FROM accounts"
+    return int(_connected(folder, lambda connection: connection.fetchval(query)))
+
+
+def _dsn(folder: Path) -> str:
+    return f"postgresql://bench@/postgres?host={folder}"
+
+
+def _use_batch_policy(roots: Sequence[int]) -> None:
+    if sys.platform == "linux":
+        for pid in descendants(roots, running_processes()):
+            with suppress(ProcessLookupError):
+                os.sched_setscheduler(pid, os.SCHED_BATCH, os.sched_param(0))
 
 
 def _server_user() -> str | None:
@@ -116,18 +151,21 @@ def _server(folder: Path, binaries: Path, user: str | None) -> Iterator[int]:
 
 
 @contextmanager
-def _web_process(log: Path, dsn: str, port: int) -> Iterator[int]:
-    argv: list[str | Path] = [sys.executable, WEB_PROGRAM, dsn, str(port), str(CONNECTIONS)]
+def _web_process(log: Path, dsn: str, port: int, tuning: Tuning) -> Iterator[int]:
+    argv: list[str | Path] = [sys.executable, WEB_PROGRAM, dsn, str(port), str(tuning.connections)]
     with started(argv, log=log, ready=r"(?m)^ready$") as pid:
         yield pid
 
 
-async def _create_schema(dsn: str) -> None:
-    connection = await asyncpg.connect(dsn)
-    try:
-        await connection.execute(SCHEMA.read_text())
-    finally:
-        await connection.close()
+def _connected(folder: Path, work: Callable[[Any], Awaitable[Any]]) -> Any:
+    async def run() -> Any:
+        connection = await asyncpg.connect(_dsn(folder))
+        try:
+            return await work(connection)
+        finally:
+            await connection.close()
+
+    return asyncio.run(run())
 
 
 def _version(binaries: Path) -> str:

@@ -34,6 +34,11 @@ def role_of(argv: Sequence[str]) -> str:
     return "other"
 
 
+def wallet_name(partitions: int) -> str:
+    """Return what tables call a wallet."""
+    return "1 partition" if partitions == 1 else f"{partitions} partitions"
+
+
 @contextmanager
 def wallet(
     folder: Path, partitions: int, program: Path | None = None, **settings: str
