@@ -224,10 +224,20 @@ def _layout(row_format: bytes) -> tuple[struct.Struct, Sequence[int]]:
 
 
 def _table_row(
-    row_format: bytes, rows: _Data | memoryview, index: int, first_sequence: int, at_ms: int
+    row_format: bytes,
+    data: _Data | memoryview,
+    index: int,
+    first_sequence: int,
+    at_ms: int,
+    *,
+    rows_at: int = 0,
 ) -> list[Any]:
     layout, strings = _layout(row_format)
-    fields = [first_sequence + index, at_ms, *layout.unpack_from(rows, index * layout.size)]
+    fields = [
+        first_sequence + index,
+        at_ms,
+        *layout.unpack_from(data, rows_at + index * layout.size),
+    ]
     for at in strings:
         fields[at] = fields[at].rstrip(b"\0").decode()
     return fields
@@ -242,7 +252,7 @@ def row_until(data: _Data, at: int, first_sequence: int, first_ms: int, sequence
     if data[at] == _TABLE:
         index, rows_at = min(sequence - first_sequence, data[at + 1] - 1), start + 1 + data[start]
         row_format = bytes(data[start + 1 : rows_at])
-        return _table_row(row_format, data[rows_at:], index, first_sequence, first_ms)
+        return _table_row(row_format, data, index, first_sequence, first_ms, rows_at=rows_at)
     low_byte = sequence & _BYTE_MAX if sequence < first_sequence | _BYTE_MAX else _BYTE_MAX
     end = start + data[at + 1]
     if (found := data.rfind(low_byte, start, end)) < 0:  # that event has no row

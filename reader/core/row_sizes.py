@@ -37,7 +37,7 @@ def row_bytes(row: AnyRow) -> int:
     """Return the size of a row."""
     match row:
         case TransferRow() | RejectionRow() | StepRow() | SettingsRow():
-            return _ROW_BYTES + _memo_bytes(row.memo)
+            return _ROW_BYTES + (_memo_bytes(row.memo) if row.memo else 0)
         case TimestampRow():
             return _PART_BYTES * (1 + len(row.totals))
         case SettlementRow():
