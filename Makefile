@@ -172,6 +172,7 @@ screenshots: $(DEV)   ## regenerate the screenshots in docs/images
 	$(BIN)/python -m tests.browser.screenshots
 
 e2e: $(DEV)           ## a whole cluster under docker compose, its containers killed and replaced under load
+	tests/provide-program weed seaweedfs=4.18
 	$(BIN)/pytest -m e2e -o faulthandler_timeout=1800 --durations 10 tests/e2e
 
 chaos: $(DEV)         ## random fault injection on such a cluster: make chaos MINUTES=<at most> SEED=<number>

@@ -182,6 +182,17 @@ services:
     <<: *reader
     volumes: ["secrets-reader:/run/secrets:ro", "reader-2:/data"]
 
+  # The continuous backup. No other service depends on it.
+  follower:
+    <<: *service
+    profiles: [backup] # deploy/backup.yml configures it and turns it on
+    command: [backup, --follow, --metrics-port=9465, --metrics-host=0.0.0.0]
+    mem_limit: 1536m
+    healthcheck: *ready
+    environment:
+      <<: *settings
+    volumes: ["secrets-writer:/run/secrets:ro", "follower:/data"]
+
   proxy-1: *proxy
   proxy-2: *proxy
 
@@ -259,4 +270,5 @@ volumes:
   writer-2:
   reader-1: # statements; rebuilt from the journals
   reader-2:
+  follower: # the snapshots and segments that it uploads; fetched again if lost
   prometheus: # 15 days of metrics

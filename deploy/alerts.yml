@@ -275,6 +275,29 @@ groups:
 
       # --- jobs beside the wallet, which the proxies know nothing about ---
 
+      - alert: EwalletBackupLagging
+        # The best of a wallet's followers is behind or absent over half of the time, because one that
+        # keeps crashing begins each life without a lag. `service` tells the chart's releases apart.
+        expr: |
+          avg_over_time((
+            min by (job, namespace, service) (ewallet_backup_lag_seconds) > bool 10
+            or group by (job, namespace, service) (last_over_time(up{job=~"wallet-backup.*"}[1d]))
+          )[4m:15s]) > 0.5
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The continuous backup is more than 10 s behind, or its follower is down.
+          runbook_url: docs/operate/runbook.md#ewalletbackuplagging
+
+      - alert: EwalletBackupSnapshotsFailing
+        expr: |
+          min by (job, namespace, service) (increase(ewallet_backup_failures_total{operation="snapshot"}[1h])) > 4
+          and min by (job, namespace, service) (ewallet_backup_lag_seconds) <= 10
+        labels: {severity: warning}
+        annotations:
+          summary: The follower keeps failing to store snapshots, so a restore takes ever longer.
+          runbook_url: docs/operate/runbook.md#ewalletbackupsnapshotsfailing
+
       - alert: EwalletBackupOverdue
         # The chart's CronJob `<name>-backup`, as kube-state-metrics reports it, belongs to the job
         # `ewallet-<name>`. The last series is for any other scheduler. The chart replaces the limit.

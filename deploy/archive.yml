@@ -12,3 +12,4 @@ services:
   writer-2: *archive
   reader-1: *archive
   reader-2: *archive
+  follower: *archive

@@ -11,3 +11,7 @@ scrape_configs:
     authorization: {credentials_file: monitor-key}
     static_configs:
       - targets: ["proxy-1:8080", "proxy-2:8080"]
+
+  - job_name: wallet-backup
+    file_sd_configs:
+      - files: [follower-target.yml]

@@ -78,13 +78,15 @@ check_release() {
             "$wanted. Nothing was replaced. See \"Upgrade\" in docs/operate/backup-and-upgrade.md."
 }
 
-# Broken services come first, because their peers would wait for them, such as in a rollback.
+# Broken services come first, because their peers would wait for them, such as in a rollback. The
+# follower comes last, so that a broken one holds nothing up.
 all_in_order() {
     healthy=
     for each in $ALL; do
         if is_healthy "$each"; then healthy="$healthy $each"; else echo "$each"; fi
     done
     echo "$healthy"
+    echo "$services" | grep -x follower || true
 }
 
 # Compose would replace all outdated services on which `entry` depends at once. Otherwise --no-deps

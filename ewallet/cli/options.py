@@ -80,3 +80,7 @@ ARCHIVE: Final = setting(
     "--archive",
     help="The journal archive: s3://bucket/prefix, or folders on two disks: /mnt/a,/mnt/b.",
 )
+
+BACKUP: Final = setting(
+    "--backup", help="The continuous backup: s3://bucket/prefix, or a folder on another disk."
+)

@@ -3,7 +3,7 @@
     start ─▶ (ready) ─▶ exit ─▶ delay ─▶ start …
 
 A child that hits a fatal error writes the reason to stderr and exits with EX_CONFIG (78). After any
-other exit it is restarted.
+other exit it is restarted. An optional child is restarted after a fatal error too.
 """
 
 import asyncio
@@ -24,6 +24,8 @@ from infra.runtime.waits import first_of
 
 EARLY_DEATH_S: Final = 1.0
 """A child that exits sooner than this is restarted after a backoff of the same length."""
+FATAL_BACKOFF_S: Final = 10.0
+"""The backoff of an optional child after a fatal error, such as a disk that isn't mounted."""
 STOP_GRACE_S: Final = 30.0
 """Time from SIGTERM to SIGKILL. A busy machine may stall for 10 s."""
 STILL_STARTING_S: Final = 5.0
@@ -46,6 +48,8 @@ class Program:
     """Returns whether the process became ready. It is cancelled when the process exits."""
     essential: bool = False
     """Whether the wallet can't start if this program exits before it is ready."""
+    optional: bool = False
+    """Whether the wallet neither waits for this program nor stops if it refuses to run."""
     pass_fds: Sequence[int] = ()
 
 
@@ -155,7 +159,9 @@ class Child:
         """Log an unexpected exit. Raise FatalError if a restart can't help."""
         program = self.program
         if code == os.EX_CONFIG:
-            raise FatalError(f"{program.name} refuses to run: {self._last_log_line()}")
+            if not program.optional:
+                raise FatalError(f"{program.name} refuses to run: {self._last_log_line()}")
+            self._backoff_s = FATAL_BACKOFF_S
         if program.essential and not self.ready.is_set():
             raise FatalError(
                 f"{program.name} {exit_reason(code)} before it was ready: {self._last_log_line()}"

@@ -5,6 +5,7 @@
 - nats/version: the newest minor version of nats-server that has run on the store
 - nats-server.conf: written at every start, with new passwords
 - journal-parts/: the archive of a wallet that was split or restored without EWALLET_ARCHIVE
+- backup-secret: authenticates the continuous backup, unless another file is named
 - history/: files of the writers and readers, by partition; rebuilt from the journals if missing
 - follower/: the files that a continuous backup publishes; fetched or rebuilt if missing
 - high-water-marks/: each journal's high-water mark (its newest durable frame), to detect data loss
@@ -48,6 +49,7 @@ class DataFolder:
         self.nats_version = self.store / "version"
         self.nats_configuration = root / "nats-server.conf"
         self.archive = root / EMBEDDED_ARCHIVE
+        self.backup_secret = root / "backup-secret"
         self.history = root / "history"
         self.high_water_marks = root / "high-water-marks"
         self.split_parts = root / "split.parts"
@@ -140,6 +142,8 @@ def finish_split(folder: DataFolder) -> None:
         if folder.store.exists():
             rollback = folder.before_split(_journal_count(folder.store))
             make_folder(rollback, PRIVATE_FOLDER)
+            if folder.backup_secret.exists():
+                write_private(DataFolder(rollback).backup_secret, folder.backup_secret.read_text())
             derived = [folder.high_water_marks, *folder.root.glob("sql.duckdb*")]
             _move([*derived, folder.archive, folder.history, folder.store], rollback)
         if folder.split_parts.exists():

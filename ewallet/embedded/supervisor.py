@@ -68,7 +68,8 @@ async def _start(children: Children, stop_requested: asyncio.Task[bool]) -> bool
 
 async def _all_ready(stage: Sequence[Child]) -> None:
     for child in stage:
-        await child.ready.wait()
+        if not child.program.optional:
+            await child.ready.wait()
 
 
 async def _stop(children: Children) -> None:

@@ -7,6 +7,7 @@ started before the data folder is locked.
 import asyncio
 import logging
 import os
+import secrets
 import signal
 import sys
 from collections.abc import Mapping
@@ -22,7 +23,7 @@ import uvloop
 from contracts.partitions import divide_into_groups, format_ranges
 from contracts.subjects import SLOT_MAP_SUBJECT
 from ewallet.embedded.child import Child, Program
-from ewallet.embedded.data_folder import DataFolder, lock_folder, open_data_folder
+from ewallet.embedded.data_folder import DataFolder, lock_folder, open_data_folder, write_private
 from ewallet.embedded.ports import http_url, reserve_http_port
 from ewallet.embedded.supervisor import Children, supervise
 from ewallet.nats.binary import find_nats_server, version_of
@@ -41,6 +42,7 @@ from proxy.http.certificate import read_certificate
 _LOG = logging.getLogger("ewallet")
 
 _RETRY_S: Final = 1.0
+_SECRET_BYTES: Final = 32
 
 _OVERRIDDEN: Final = {
     "EWALLET_NATS_URL": "",
@@ -61,6 +63,7 @@ class UpSettings:
     writers: int
     """Number of writers in each group."""
     proxies: int
+    backup_metrics_port: int | None
     nats_server: str | None
     services: Mapping[str, str]
     """The environment of all services, except for what `ewallet up` sets itself."""
@@ -79,6 +82,8 @@ class Plan:
     nats_version: str
     server: Program
     nats: NatsSettings
+    backup_secret_file: str
+    """Empty if there is none."""
 
 
 def run_up(settings: UpSettings) -> int:
@@ -151,7 +156,23 @@ async def _preflight(settings: UpSettings) -> Plan:
         nats_version=str(version_of(binary)),
         server=server,
         nats=nats,
+        backup_secret_file=_provide_backup_secret(settings, folder),
     )
+
+
+def _provide_backup_secret(settings: UpSettings, folder: DataFolder) -> str:
+    """Return the path of the given secret, or for a backup without one, of a generated secret."""
+    given = settings.services.get("EWALLET_BACKUP_SECRET_FILE", "")
+    if given or not settings.services.get("EWALLET_BACKUP"):
+        return given
+    if not folder.backup_secret.exists():
+        write_private(folder.backup_secret, secrets.token_hex(_SECRET_BYTES))
+        _LOG.warning(
+            "generated the backup's secret. Keep a copy of %s outside this machine and its backup:"
+            " without it, a restore replays the whole history",
+            folder.backup_secret,
+        )
+    return str(folder.backup_secret)
 
 
 def _check_groups(settings: UpSettings, partitions: int) -> None:
@@ -181,10 +202,11 @@ def _children(plan: Plan) -> Children:
         Child(_service(plan, Role.PROXY, f"proxy-{number}"))
         for number in range(1, settings.proxies + 1)
     ]
+    followers = [Child(_follower(plan))] if plan.proxy.backup else []
     return Children(
-        start_order=[[server], [*writers, *readers, *proxies]],
+        start_order=[[server], [*writers, *readers, *proxies, *followers]],
         # Senders stop before receivers, so that in-flight requests drain.
-        stop_order=[proxies, writers, readers, [server]],
+        stop_order=[proxies, writers, [*readers, *followers], [server]],
     )
 
 
@@ -233,10 +255,18 @@ def _service(plan: Plan, role: Role, name: str, serves: str = "") -> Program:
             "EWALLET_DATA_DIR": str(plan.folder.root),
             "EWALLET_HTTP_PORT": str(plan.http_port),
             "EWALLET_WRITER_NAME": name,
+            "EWALLET_BACKUP_SECRET_FILE": "" if role is Role.PROXY else plan.backup_secret_file,
         },
         log=plan.folder.log(title),
         await_ready=await_ready_line,
     )
+
+
+def _follower(plan: Plan) -> Program:
+    arguments = [sys.executable, "-P", "-m", "ewallet", "backup", "--follow"]
+    if port := plan.settings.backup_metrics_port:
+        arguments.append(f"--metrics-port={port}")
+    return replace(_service(plan, Role.WRITER, "follower"), arguments=arguments, optional=True)
 
 
 async def await_ready_line(process: asyncio.subprocess.Process) -> bool:
@@ -263,6 +293,8 @@ def _announce(plan: Plan, children: Children) -> None:
         ("NATS server", f"{plan.nats_binary} {plan.nats_version}"),
         *((child.program.name, _process_and_log(child)) for child in children.tasks),
     ]
+    if plan.proxy.backup:
+        rows.append(("backup", f"{plan.proxy.backup}, secret in {plan.backup_secret_file}"))
     with suppress(OSError):
         for title, text in rows:
             click.echo(f"{title:<12} {text}")

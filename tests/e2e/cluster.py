@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import socket
 import subprocess
 import time
@@ -85,6 +86,9 @@ else:
 """Runs in a proxy's container, which reaches all others."""
 
 
+_BACKUP_METRICS: Final = ("wget", "-Y", "off", "-q", "-O", "-", "http://follower:9465/metrics")
+
+
 class Checkout(NamedTuple):
     """The files of a release, and the tag of its images."""
 
@@ -104,6 +108,8 @@ class Cluster:
         """The release in whose folder commands run."""
         self.files: tuple[str, ...] = FILES
         self.partition_count = 4
+        self.variables: dict[str, str] = {}
+        """What an operator would add to `.env`."""
         with socket.socket() as probe:
             probe.bind(("127.0.0.1", 0))
             self.port: int = probe.getsockname()[1]
@@ -360,9 +366,32 @@ class Cluster:
         lines = self.logs_since(self._checked_unix_s).splitlines()
         self._quarantines |= {line: None for line in lines if QUARANTINED in line}
 
-    def verify(self) -> None:
+    def verify(self, checkpoint: str = "") -> None:
         """Run `ewallet verify` in a writer's container, and fail unless it exits with 0."""
-        self._compose("exec", "-T", "writer-1", "ewallet", "verify", timeout_s=START_S_MAX)
+        options = ["--checkpoint", "/dev/stdin"] if checkpoint else []
+        command = ("docker", "compose", "exec", "-T", "writer-1", "ewallet", "verify", *options)
+        self._run(*command, stdin=checkpoint, timeout_s=START_S_MAX)
+
+    def backup_secret(self) -> str:
+        """Return the secret of the continuous backup, as docs/operate/cluster.md describes."""
+        return self._compose("exec", "-T", "writer-1", "cat", "/run/secrets/backup-secret")
+
+    def set_backup_secret(self, secret: str) -> None:
+        """Give it to a cluster that has not started yet."""
+        shell = ("docker", "compose", "run", "--rm", "-T", "--entrypoint", "sh", "prepare", "-c")
+        self._run(
+            *shell, "cat > /secrets/writer/backup-secret", stdin=secret, timeout_s=START_S_MAX
+        )
+
+    def backup_lag_s(self) -> float:
+        """Scrape the follower from another container."""
+        metrics = self.run_in("nats-1", *_BACKUP_METRICS)
+        (lag_s,) = re.findall(r"^ewallet_backup_lag_seconds (.+)$", metrics, re.MULTILINE)
+        return float(lag_s)
+
+    def restore_location(self, location: str) -> None:
+        """Restore a continuous backup into empty NATS servers."""
+        self._compose("run", "--rm", "-T", "writer-1", "restore", location, timeout_s=START_S_MAX)
 
     def backup(self, file: Path) -> None:
         """Take a backup while it runs."""
@@ -370,6 +399,7 @@ class Cluster:
 
     def split(self, partition_count: int, file: Path) -> None:
         """Continue as a new project with more partitions, as docs/operate/split.md describes."""
+        secret = self.backup_secret() if "EWALLET_BACKUP" in self.variables else None
         self._compose("stop", "entry", "proxy-1", "proxy-2")
         self._compose("stop", "writer-1", "writer-2", "reader-1", "reader-2")
         command = ("split", "--partitions", str(partition_count), "--output", "-")
@@ -379,6 +409,8 @@ class Cluster:
         self.project, self._helper = f"{old.project}-{partition_count}", ""
         self.partition_count = partition_count
         try:
+            if secret:
+                self.set_backup_secret(secret)
             self.up(*NATS)
             self.restore(file)
             self.up()
@@ -422,6 +454,7 @@ class Cluster:
             "EWALLET_COORDINATION_CHOICES": "choreography,orchestration,tcc,2pc",
             "COMPOSE_FILE": ":".join(self.files),
             "COMPOSE_PROJECT_NAME": self.project,
+            **self.variables,
         }
 
     def _compose(self, *arguments: str, timeout_s: float = COMMAND_S_MAX) -> str:
@@ -430,11 +463,12 @@ class Cluster:
     def _docker(self, *arguments: str, timeout_s: float = COMMAND_S_MAX) -> str:
         return self._run("docker", *arguments, timeout_s=timeout_s)
 
-    def _run(self, *command: str, timeout_s: float) -> str:
+    def _run(self, *command: str, timeout_s: float, stdin: str = "") -> str:
         done = subprocess.run(
             command,
             cwd=self.checkout.folder,
             env=os.environ | self._settings,
+            input=stdin,
             capture_output=True,
             text=True,
             timeout=timeout_s,
@@ -442,6 +476,15 @@ class Cluster:
         )
         assert done.returncode == 0, f"{' '.join(command)}:\n{done.stdout}{done.stderr}"
         return done.stdout
+
+
+def gateway() -> str:
+    """Return an address of this machine that containers can reach."""
+    image = os.environ.get("EWALLET_PYTHON_IMAGE") or BASE_IMAGES["EWALLET_PYTHON_IMAGE"]
+    command = ["docker", "run", "--rm", image, "cat", "/proc/net/route"]
+    routes = subprocess.check_output(command, text=True, timeout=COMMAND_S_MAX)
+    (address,) = re.findall(r"^\S+\s+00000000\s+(\w+)", routes, re.MULTILINE)
+    return socket.inet_ntoa(bytes.fromhex(address)[::-1])
 
 
 def missing_for_docker() -> str | None:

@@ -1,19 +1,188 @@
-"""A new cluster can be made from a backup alone, here from that of a split.
+"""A cluster adopts a continuous backup, is destroyed and restored from its bucket, and is split.
 
-The test has no `faults` mark, so it runs after the tests that expect four partitions.
+Without a `faults` mark, these tests run after those that expect four partitions and no archive.
 """
 
+import asyncio
+import re
+import time
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from decimal import Decimal
+from itertools import count
 from pathlib import Path
+from typing import Final, NamedTuple
 
 import aiohttp
 import pytest
 
 from contracts.slot_map import SlotMap
-from tests.e2e.clients.audit import check
-from tests.e2e.clients.load import PacedBank, connected, loaded
-from tests.e2e.cluster import Cluster
+from ewallet_client import AsyncWalletClient
+from tests.e2e.clients.audit import check, get, statement
+from tests.e2e.clients.load import PAUSE_S, PacedBank, connected, loaded
+from tests.e2e.cluster import FILES, NATS, SERVICES, Cluster, gateway
+from tests.polling import until
+from tests.s3.seaweed import SECRET, new_prefix, running_seaweed
+from tests.system.bank import STALL_S_MAX
+from tests.system.market import send_until_decided
 
 pytestmark = [pytest.mark.e2e, pytest.mark.server]
+
+PAYERS: Final = [f"doomed-{number}" for number in range(8)]
+"""They pay until the disaster, so unlike the shared books, they may lose payments."""
+LAG_S_MAX: Final = 5.0
+PART_TRANSFERS: Final = 18_000
+"""With the longest reference, enough for one part of a journal."""
+
+
+class Payment(NamedTuple):
+    payer: str
+    transaction_id: str
+    acknowledged_s: float
+
+
+@pytest.fixture(scope="session")
+def bucket_access(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
+    """Run an S3 server for as long as the cluster may use it. Readers may only read."""
+    with running_seaweed(tmp_path_factory.mktemp("s3"), gateway()) as server:
+        yield server.variables | {
+            "READER_ACCESS_KEY_ID": "reader",
+            "READER_SECRET_ACCESS_KEY": SECRET,
+        }
+
+
+async def test_the_bucket_and_the_secret_restore_a_destroyed_cluster_to_within_seconds(
+    cluster: Cluster,
+    session: aiohttp.ClientSession,
+    books: PacedBank,
+    bucket_access: dict[str, str],
+) -> None:
+    location = str(new_prefix())
+    await fill_a_part(cluster)
+    async with paying(cluster, session) as payments:
+        async with loaded(books, session, "a follower is added") as load:
+            cluster.files = (*FILES, "deploy/backup.yml")
+            cluster.variables |= bucket_access | {"EWALLET_BACKUP": location}
+            await asyncio.to_thread(cluster.replace, "follower")
+            await asyncio.to_thread(await_snapshots, cluster)
+            await load.settle()
+        assert not books.errors
+        checkpoint = await asyncio.to_thread(cluster.run_in, "writer-1", "ewallet", "checkpoint")
+        secret = await asyncio.to_thread(cluster.backup_secret)
+        covered_s = await asyncio.to_thread(await_backup, cluster)
+        await asyncio.to_thread(cluster.stop_hard, "follower", *SERVICES)
+    cluster.down(forget=True)
+
+    cluster.variables["EWALLET_ARCHIVE"] = location
+    cluster.set_backup_secret(secret)
+    cluster.up(*NATS)
+    cluster.restore_location(location)
+    cluster.up()
+
+    check_started_from_snapshots(cluster)
+    async with connected() as clients:
+        lost = await find_lost(cluster, clients, payments)
+        assert [each for each in lost if each.acknowledged_s < covered_s] == []
+        await check(clients, books)  # this retries old idempotency keys too
+        totals = (await get(clients, f"{cluster.url}/wallet/totals"))["totals"]
+    parts = ("positive", "negative", "in_transit")
+    assert {sum(Decimal(currency[part]) for part in parts) for currency in totals} == {0}
+    cluster.verify(checkpoint)
+    lost_s = payments[-1].acknowledged_s - lost[0].acknowledged_s if lost else 0
+    print(f"lost {len(lost)} of {len(payments)} payments, of the last {lost_s:.1f} s")  # noqa: T201
+
+
+async def fill_a_part(cluster: Cluster) -> None:
+    """Make a past that a restore can leave in the bucket."""
+    names = (f"bulk-{number}" for number in count())
+    slots = SlotMap(cluster.partition_count)
+    neighbours = (name for name in names if slots.partition_of(name) == 0)
+    payer = next(neighbours)
+    payee = next(neighbours)
+    reference = {"reference": "\N{MONEY BAG}" * 140}
+    async with AsyncWalletClient(cluster.url, timeout_s=STALL_S_MAX) as client:
+        for account_id in (payer, payee):
+            await client.open_account(account_id, "USD", overdraft_limit="1000000.00")
+        transfers = (transfer(payer, payee, n) | reference for n in range(PART_TRANSFERS))
+        async for outcome in client.transfer_batch(transfers):
+            assert outcome["status"] == "completed"
+
+
+def transfer(payer: str, payee: str, number: int) -> dict[str, str]:
+    return {
+        "transaction_id": f"{payer}-{number}",
+        "from_account_id": payer,
+        "to_account_id": payee,
+        "amount": "1.00",
+        "currency": "USD",
+    }
+
+
+@asynccontextmanager
+async def paying(cluster: Cluster, session: aiohttp.ClientSession) -> AsyncIterator[list[Payment]]:
+    """Let PAYERS pay each other. Yield a list that receives their acknowledged payments."""
+    payments: list[Payment] = []
+
+    async def pay(payer: str, payee: str) -> None:
+        for number in count():
+            body = transfer(payer, payee, number)
+            status, reply = await send_until_decided(session, cluster.url, "POST", "transfer", body)
+            assert status == 201, reply
+            payments.append(Payment(payer, body["transaction_id"], time.monotonic()))
+            await asyncio.sleep(PAUSE_S)
+
+    account = {"currency": "USD", "overdraft_limit": "1000000.00"}
+    for payer in PAYERS:
+        await send_until_decided(session, cluster.url, "PUT", f"accounts/{payer}", account)
+    clients = [asyncio.create_task(pay(each, PAYERS[n - 1])) for n, each in enumerate(PAYERS)]
+    try:
+        yield payments
+        assert not [client.exception() for client in clients if client.done()]
+    finally:
+        for client in clients:
+            client.cancel()
+        await asyncio.wait(clients)
+
+
+async def find_lost(
+    cluster: Cluster, session: aiohttp.ClientSession, payments: list[Payment]
+) -> list[Payment]:
+    kept = {
+        (payer, entry["transaction_id"])
+        for payer in PAYERS
+        for entry in await statement(session, cluster.url, payer)
+    }
+    assert kept
+    return [each for each in payments if (each.payer, each.transaction_id) not in kept]
+
+
+def await_snapshots(cluster: Cluster) -> None:
+    """Wait until the follower has published a snapshot of every partition and role."""
+    published = re.compile(r"(\S+): snapshot at sequence \d+ published")
+    until(
+        lambda: cluster.logs("follower", lines=1_000),
+        lambda log: len(set(published.findall(log))) == 2 * cluster.partition_count + 1,
+    )
+
+
+def await_backup(cluster: Cluster) -> float:
+    """Wait until the follower reports a small lag, and has all that happened before this call.
+
+    Return the monotonic time through which it claims that the backup is complete.
+    """
+    called_s = time.monotonic()
+    return until(
+        lambda: time.monotonic() - cluster.backup_lag_s(),
+        lambda covered_s: covered_s > max(called_s, time.monotonic() - LAG_S_MAX),
+    )
+
+
+def check_started_from_snapshots(cluster: Cluster) -> None:
+    for service in ("writer-1", "writer-2", "reader-1", "reader-2"):
+        log = cluster.logs(service, lines=1_000)
+        fetched = set(re.findall(r" (\d+)-\S+: fetched \d+ bytes", log))
+        assert len(fetched) == cluster.partition_count, log
+        assert "whole journal" not in log
 
 
 async def test_a_cluster_restored_from_a_split_backup_has_every_acknowledged_outcome(
@@ -30,6 +199,9 @@ async def test_a_cluster_restored_from_a_split_backup_has_every_acknowledged_out
     assert cluster.containers() == running, "a command that only reads touches no service"
     slots = SlotMap(2 * cluster.partition_count, (cluster.partition_count,))
     cluster.split(slots.partition_count, tmp_path / "split.backup")
+    if "EWALLET_ARCHIVE" in cluster.variables:  # after the test above
+        check_started_from_snapshots(cluster)
+        await_snapshots(cluster)
     books.follow_split(slots)
     assert "survivor" in cluster.run_in("writer-1", "ewallet", "keys", "list")
     async with connected() as clients:

@@ -175,6 +175,19 @@ async def test_a_fatal_error_after_a_restart_stops_everything(stage: Stage) -> N
     assert stage.trace()[3:] == ["started b", "stopped c", "stopped a"]
 
 
+@pytest.mark.parametrize("behaviour", ["reject", "die", "hang"])
+async def test_an_optional_child_neither_delays_nor_stops_the_others(
+    stage: Stage, behaviour: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    optional = Child(replace(stage.child("a", behaviour).program, optional=True))
+    running = stage.supervise(optional, stage.child("b"))
+    await until(lambda: running.done() or (stage.was_ready and "started a" in stage.trace()))
+    if behaviour != "hang":
+        await until(lambda: running.done() or "and is restarted" in caplog.text)
+    stage.stop.set()
+    assert await running is True
+
+
 async def test_essential_child_that_never_gets_ready_ends_the_start(stage: Stage) -> None:
     running = stage.supervise(stage.child("a", "die", essential=True), stage.child("b"))
     with pytest.raises(FatalError, match="a exited with code 3 before it was ready: out of luck"):

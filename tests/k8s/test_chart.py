@@ -44,6 +44,7 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
             "region": "eu",
         },
         "archive": {"url": "s3://bucket/archive", "keep": "90d"},
+        "follower": {"url": "s3://bucket/archive"},
         "backup": {"url": "s3://bucket/backups"},
         "traces": {"endpoint": "http://collector:4318"},
         "monitoring": {
@@ -68,10 +69,13 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
     "trial": {"auth": {"enabled": False}, "spread": {"nodes": "preferred"}},
     "restore": {
         "run": "nats",
-        "restoreFrom": "s3://bucket/backups/one",
+        "restoreFrom": "s3://bucket/ledger",
+        "restoreOptions": ["--timeline=7"],
+        "follower": {"url": "s3://bucket/ledger", "existingSecret": "kept"},
         "podLabels": {"team": "payments"},
     },
     "split": {"run": "nats", "split": {"partitions": 8, "url": "s3://bucket/split.backup"}},
+    "the values of 1.1": {"follower": None, "restoreOptions": None},
     "one S3 secret": {
         "s3": {"existingSecret": "s3"},
         "backup": {"overdueHours": 180},
@@ -161,6 +165,11 @@ def test_every_object_matches_the_schema_of_kubernetes(tmp_path: Path) -> None:
         ({"archive": {"url": "/mnt/a"}}, "archive"),
         ({"restoreFrom": "s3://bucket/one"}, "needs run=nats"),
         ({"split": {"partitions": 8, "url": "s3://bucket/one"}}, "A split needs"),
+        ({"restoreOptions": ["--without-secret"]}, "needs restoreFrom"),
+        (
+            {"follower": {"url": "s3://bucket"}, "passwords": {"existingSecret": "mine"}},
+            "set follower.existingSecret too",
+        ),
         ({"split": {"partitions": 8}, "run": "nats"}, "A split needs"),
         ({"monitoring": {"serviceMonitor": {"enabled": True}}}, "needs keySecret"),
         ({"extraEnv": [{"name": "EWALLET_AUTH", "value": "0"}]}, "which the chart sets itself"),
@@ -228,14 +237,45 @@ def test_every_variable_is_a_setting() -> None:
 
 @pytest.mark.parametrize(
     ("name", "role"),
-    [("proxy", "proxy"), ("writer-a", "writer"), ("reader-b", "reader"), ("backup", "writer")],
+    [
+        ("proxy", "proxy"),
+        ("writer-a", "writer"),
+        ("reader-b", "reader"),
+        ("backup", "writer"),
+        ("follower", "writer"),
+    ],
 )
 def test_a_pod_gets_only_its_own_password_and_no_key_of_nats(name: str, role: str) -> None:
     pod = pods("everything")[f"wallet-{name}"]
     (volume,) = (each for each in pod["volumes"] if "wallet-passwords" in json.dumps(each))
     sources = volume["projected"]["sources"]
-    assert [item["key"] for each in sources for item in each["secret"]["items"]] == [role, "ca.crt"]
+    keys = [item["key"] for each in sources for item in each["secret"]["items"]]
+    assert keys == [role, "ca.crt", *(["backup-secret"] if role != "proxy" else [])]
     assert ("envFrom" in pod["containers"][0]) == (role != "proxy"), "the credentials for S3"
+
+
+def test_one_value_runs_the_follower_with_a_secret_that_outlives_the_release() -> None:
+    secrets = {each["metadata"]["name"]: each for each in of_kind("everything", "Secret")}
+    assert secrets["wallet-backup"]["data"]["backup-secret"]
+    assert secrets["wallet-backup"]["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
+    for name in ("follower", "writer-a", "reader-b"):
+        settings = environment(pods("everything")[f"wallet-{name}"])
+        assert settings["EWALLET_BACKUP"] == "s3://bucket/archive"
+        assert settings["EWALLET_BACKUP_SECRET_FILE"] == "/secrets/nats/backup-secret"  # noqa: S105
+    assert "BACKUP" not in json.dumps(rendered("default"))
+
+
+def test_a_restore_gets_the_old_secret_and_runs_before_the_follower() -> None:
+    job = pods("restore")["wallet-restore"]
+    assert job["containers"][0]["args"][-2:] == ["s3://bucket/ledger", "--timeline=7"]
+    assert '"name": "kept"' in json.dumps(job["volumes"])
+    running = [each for each in of_kind("restore", "StatefulSet") if each["spec"]["replicas"]]
+    assert [each["metadata"]["name"] for each in running] == ["wallet-nats"]
+
+
+def test_a_split_starts_from_the_files_of_a_writer() -> None:
+    claim = {"name": "data", "persistentVolumeClaim": {"claimName": "data-wallet-writer-a-0"}}
+    assert claim in pods("split")["wallet-split"]["volumes"]
 
 
 def test_no_container_is_root_or_can_change_its_image() -> None:

@@ -129,8 +129,32 @@ OVERDUE: Final = Alert("EwalletBackupOverdue", "No backup has succeeded for 2d 0
 RELAY: Final = {"job": "webhooks", "instance": "r"}
 RELAY_UP: Final = 'up{job="webhooks",instance="r"}'
 RELAY_LAG: Final = 'ewallet_webhook_lag_seconds{job="webhooks",instance="r"}'
+FOLLOWER_UP: Final = 'up{job="wallet-backup",instance="f"}'
+FOLLOWER_LAG: Final = 'ewallet_backup_lag_seconds{job="wallet-backup",instance="f"}'
+SNAPSHOT_FAILURES: Final = 'ewallet_backup_failures_total{job="wallet-backup",operation="snapshot"}'
+BACKUP_LAGGING: Final = Alert(
+    "EwalletBackupLagging",
+    "The continuous backup is more than 10 s behind, or its follower is down.",
+    {"job": "wallet-backup"},
+)
 
 QUIET: Final = [
+    Case("one snapshot fails", {}, others={FOLLOWER_LAG: "1x24", SNAPSHOT_FAILURES: "0x9 1x14"}),
+    Case(
+        "the follower restarts and catches up",
+        {},
+        others={FOLLOWER_UP: "1x17 0 0 1x4", FOLLOWER_LAG: "1x17 stale _ 20 1x3"},
+    ),
+    Case(
+        "one of three followers works",
+        {},
+        others={
+            FOLLOWER_UP: "1x24",
+            FOLLOWER_LAG: "1x24",
+            FOLLOWER_UP.replace('"f"', '"down"'): "0x24",
+            FOLLOWER_LAG.replace('"f"', '"behind"'): "0+30x24",
+        },
+    ),
     Case(
         "a nightly backup, beside other jobs that fail",
         {},
@@ -167,6 +191,28 @@ QUIET: Final = [
 ]
 
 FIRING: Final = [
+    Case(
+        "the follower's disk is full",
+        {},
+        Alert(
+            "EwalletBackupSnapshotsFailing",
+            "The follower keeps failing to store snapshots, so a restore takes ever longer.",
+            BACKUP_LAGGING.labels,
+        ),
+        others={FOLLOWER_LAG: "1x24", SNAPSHOT_FAILURES: "0+0.5x24"},
+    ),
+    *(
+        Case(
+            f"the follower {what}", {}, BACKUP_LAGGING, others={FOLLOWER_UP: up, FOLLOWER_LAG: lag}
+        )
+        for what, up, lag in [
+            ("can't reach its bucket", "1x24", "1x9 30+30x14"),
+            ("is down", LOST, ENDED),
+            ("has never started", "0x24", "_x24"),
+            ("is no longer a target", ENDED, ENDED),
+            ("keeps crashing before its first cut", "1 1 0 " * 8 + "1", "2 32 stale " * 8 + "2"),
+        ]
+    ),
     Case(
         "the backup job keeps failing",
         {},

@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from ewallet.backup import metrics as follower
 from ewallet.cli.events.lag import LAG_METRIC
 from infra.storage.integrity import Fault
 from proxy.metrics.families import FAMILIES
@@ -39,7 +40,12 @@ def test_alerts_and_panels_use_only_metrics_that_exist() -> None:
         for suffix in (("_bucket", "_sum", "_count") if each.kind == "histogram" else ("",))
     }
     assert used
-    assert used - exported == {LAG_METRIC, BACKUP_METRIC}
+    assert used - exported == {
+        LAG_METRIC,
+        follower.LAG_METRIC,
+        follower.FAILURES_METRIC,
+        BACKUP_METRIC,
+    }
     assert BACKUP_METRIC in (ROOT / "docs/operate/monitoring.md").read_text()
 
 

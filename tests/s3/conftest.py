@@ -1,27 +1,17 @@
 """All tests here share one S3 server, which the AWS_* variables name."""
 
-import os
 from collections.abc import Callable, Iterator
 
 import pytest
 
 from infra.storage.s3 import client
-from tests.s3.seaweed import Seaweed
+from tests.s3.seaweed import Seaweed, running_seaweed
 
 
 @pytest.fixture(scope="session")
 def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Seaweed]:
-    server = Seaweed(tmp_path_factory.mktemp("s3"))
-    with pytest.MonkeyPatch.context() as patch:
-        for name in [name for name in os.environ if name.startswith("AWS_")]:
-            patch.delenv(name)  # never use a developer's own account
-        for name, value in server.variables.items():
-            patch.setenv(name, value)
-        try:
-            server.start()
-            yield server
-        finally:
-            server.kill()
+    with running_seaweed(tmp_path_factory.mktemp("s3")) as server:
+        yield server
 
 
 @pytest.fixture(autouse=True)

@@ -1,6 +1,7 @@
-"""A real S3-compatible server on loopback: SeaweedFS, with authentication."""
+"""A real S3-compatible server on this machine: SeaweedFS, with authentication."""
 
 import json
+import os
 import secrets
 import signal
 import subprocess
@@ -11,6 +12,7 @@ from pathlib import Path
 from typing import Final
 from urllib.request import urlopen
 
+import pytest
 from obstore.store import S3Store
 
 from ewallet.embedded.ports import free_loopback_ports
@@ -29,12 +31,14 @@ _SERVICES: Final = ("master", "volume", "filer", "s3")
 class Seaweed:
     """One `weed server`, which keeps its data and its ports across restarts."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, host: str) -> None:
+        """Only the S3 API listens on `host`."""
+        self._host = host
         self._folder = folder
         names = [f"{service}.port{kind}" for service in _SERVICES for kind in ("", ".grpc")]
         self._ports = dict(zip(names, free_loopback_ports(len(names)), strict=True))
         self.variables = {
-            "AWS_ENDPOINT_URL": f"http://127.0.0.1:{self._ports['s3.port']}",
+            "AWS_ENDPOINT_URL": f"http://{host}:{self._ports['s3.port']}",
             "AWS_ACCESS_KEY_ID": "writer",
             "AWS_SECRET_ACCESS_KEY": SECRET,
         }
@@ -56,6 +60,7 @@ class Seaweed:
             "volume.max": 100,
             "filer.localSocket": "filer.sock",
             "s3": "true",
+            "s3.ip.bind": self._host,
             "s3.config": "s3.json",
             "s3.localSocket": "s3.sock",
             "s3.port.iceberg": 0,
@@ -91,6 +96,22 @@ class Seaweed:
                 new_prefix(bucket).write_bytes(b"ready", replace=True)
             return True
         return False
+
+
+@contextmanager
+def running_seaweed(folder: Path, host: str = "127.0.0.1") -> Iterator[Seaweed]:
+    """Run a server, and name it in the AWS_* variables."""
+    server = Seaweed(folder, host)
+    with pytest.MonkeyPatch.context() as patch:
+        for name in [name for name in os.environ if name.startswith("AWS_")]:
+            patch.delenv(name)  # never use a developer's own account
+        for name, value in server.variables.items():
+            patch.setenv(name, value)
+        try:
+            server.start()
+            yield server
+        finally:
+            server.kill()
 
 
 def new_prefix(bucket: str = BUCKETS[0]) -> S3Path:

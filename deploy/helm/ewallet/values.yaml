@@ -22,11 +22,13 @@ partitions: 4
 groups:
   - name: a
 
-# What runs: `all`; `nats`, without proxies, writers and readers; or `nothing`. Volumes are kept.
+# What runs: `all`; `nats`, without the wallet's own processes; or `nothing`. Volumes are kept.
 run: all
 
-# A backup to restore into a new, empty wallet: s3://bucket/prefix/file. It needs `run: nats`.
+# A backup to restore into a new, empty wallet: the old wallet's `follower.url`, or a file
+# (s3://bucket/prefix/file). It needs `run: nats`.
 restoreFrom: ""
+restoreOptions: [] # of `ewallet restore`, such as --timeline=ID, --until=TIME or --without-secret
 
 # Writes a backup of this wallet with more partitions to `url` (s3://bucket/prefix/file), from which
 # you restore a new release. It needs `run: nats`. See docs/operate/split.md.
@@ -130,7 +132,7 @@ spread:
 # Access to object storage, for the archive and backups. Proxies don't get it.
 s3:
   existingSecret: "" # with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; or see `serviceAccount`
-  readerSecret: "" # the same for readers, which only read the archive; `existingSecret` by default
+  readerSecret: "" # the same for readers, which only read; `existingSecret` by default
   endpoint: "" # for providers other than AWS
   region: ""
 
@@ -140,6 +142,22 @@ archive:
   url: ""
   keep: "" # what stays in NATS of each journal, such as 10GB or 90d; 16 MB by default
 
+# The continuous backup. It can be turned on at any time.
+follower:
+  url: "" # s3://bucket/prefix; normally `archive.url`, so that the journals are stored only once
+  # A secret whose key `backup-secret` has at least 32 random characters, which authenticate the
+  # backup. Without one, it is generated like the passwords. A restore or a split needs the old one.
+  existingSecret: ""
+  replicas: 1 # with two, the backup continues while a node is lost
+  storage: {size: 30Gi, className: ""} # a writer's and a reader's files, for all partitions
+  resources:
+    requests: {cpu: 250m, memory: 512Mi}
+    limits: {memory: 1536Mi}
+  extraEnv: []
+  nodeSelector: {}
+  tolerations: []
+
+# Backup files, each with the whole history.
 backup:
   url: "" # s3://bucket/prefix/ enables a CronJob that adds a backup there
   schedule: "0 3 * * *"
@@ -166,14 +184,14 @@ monitoring:
     enabled: false # the alerts of deploy/alerts.yml
   labels: {} # by which your Prometheus selects both
 
-# The account of writers, readers and jobs, for access to object storage by workload identity.
+# The account of writers, readers, the follower and jobs, for access to object storage by workload identity.
 serviceAccount:
   annotations: {}
   # With these or `s3.readerSecret`, readers get the account <release>-reader, and neither
   # `annotations` nor `s3.existingSecret`.
   readerAnnotations: {}
 
-extraEnv: [] # for proxies, writers, readers and jobs; see docs/reference/settings.md
+extraEnv: [] # for all pods except NATS; see docs/reference/settings.md
 extraVolumes: [] # for the same pods, such as the private CA that SSL_CERT_FILE names
 extraVolumeMounts: []
 podAnnotations: {}

@@ -43,6 +43,7 @@ from ewallet.cli.operator.history import (
 )
 from ewallet.cli.operator.report import TOTAL_FIELDS, report_of, report_text, total_rows
 from ewallet.cli.tables import render_documents
+from ewallet.embedded.data_folder import DataFolder
 from infra.broker.archive_locations import location_at
 from infra.broker.snapshot_store import in_snapshot_thread
 from infra.runtime.process import FatalError, raise_open_file_limit
@@ -141,6 +142,9 @@ async def _stored_snapshots(history: History, source: Mapping[str, Any]) -> Snap
         journals = await history.journal_names()
         if data_dir := marks_folder(source):
             await asyncio.to_thread(snapshots.add_data_folder, data_dir)
+            generated = DataFolder(data_dir).backup_secret
+            if location and not secret and generated.exists():
+                secret = generated.read_text(encoding="utf-8").removesuffix("\n")
     else:
         return snapshots
     if location and secret:

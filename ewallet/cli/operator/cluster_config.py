@@ -4,6 +4,7 @@
 - <directory>/nats/nats-server.conf: for every server, with all users, passwords and permissions
 - <directory>/nats/route-password: for the connections between servers
 - <directory>/<role>/nats-password: EWALLET_NATS_PASSWORD_FILE of writer, reader or proxy
+- <directory>/<role>/backup-secret: with --backup, EWALLET_BACKUP_SECRET_FILE of writer or reader
 
 Existing passwords are kept, so the command can run before every start. Give each kind of process
 only its own subfolder.
@@ -18,7 +19,7 @@ from types import MappingProxyType
 import click
 
 from contracts.limits import PARTITION_COUNT_MAX
-from ewallet.cli.options import ARCHIVE, setting
+from ewallet.cli.options import ARCHIVE, BACKUP, setting
 from ewallet.embedded.data_folder import PRIVATE_FOLDER, new_private_file
 from ewallet.nats.configuration import render_cluster
 from ewallet.nats.permissions import Role, permissions_of_roles
@@ -44,6 +45,7 @@ _PASSWORD_BYTES = 24
     help="Partitions of this wallet.",
 )
 @ARCHIVE
+@BACKUP
 @click.option("--tls-cert", help="Path of the TLS certificate (PEM) on the servers.")
 @click.option("--tls-key", help="Path of the private key (PEM) on the servers.")
 @click.option(
@@ -56,6 +58,7 @@ def cluster_config(
     store: Path,
     partitions: int,
     archive: str | None,
+    backup: str | None,
     **tls_files: str | None,
 ) -> None:
     """Write a cluster's passwords and NATS configuration.
@@ -74,6 +77,8 @@ def cluster_config(
             _tls(**tls_files),
             may_truncate=bool(archive),
         )
+        if backup:
+            _write_backup_secret(directory)
     except OSError as error:
         raise click.ClickException(
             f"{directory} can't be written as it is: {error}. Its subfolders must belong to the "
@@ -114,6 +119,15 @@ def write_files(
         # Without a name in the file, nats-server would not reload its configuration on SIGHUP.
         named = f'server_name: "{server}"\ninclude "nats-server.conf"\n'
         _write(directory / "nats" / f"{server}.conf", named)
+
+
+def _write_backup_secret(directory: Path) -> None:
+    """Generate the writers' backup secret unless they have one, and give it to the readers."""
+    original = directory / Role.WRITER.value / "backup-secret"
+    secret = _password(original)
+    for role in (Role.WRITER, Role.READER):
+        _write(directory / role.value / original.name, secret)
+    click.echo(f"Keep a copy of {original} outside this cluster and its backup.", err=True)
 
 
 def _password(path: Path) -> str:

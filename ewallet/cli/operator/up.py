@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from contracts.limits import PARTITION_COUNT_MAX
-from ewallet.cli.options import ARCHIVE, COORDINATION, setting
+from ewallet.cli.options import ARCHIVE, BACKUP, COORDINATION, setting
 from ewallet.embedded.up import UpSettings, run_up
 from infra.runtime.logs import LOG_FORMATS
 
@@ -67,6 +67,13 @@ WRITERS_MAX = 16
 @setting("--tls-key", help="PEM file with the unencrypted private key for --tls-cert.")
 @setting("--log-format", type=click.Choice(LOG_FORMATS), default="text", help="Format of the logs.")
 @ARCHIVE
+@BACKUP
+@setting("--backup-secret-file", help="File with the backup's secret; generated if unset.")
+@setting(
+    "--backup-metrics-port",
+    type=click.IntRange(1, 65_535),
+    help="Loopback port for the follower's /metrics and /health.",
+)
 @setting("--nats-server", help="The nats-server to run, instead of one on the PATH.")
 def up(**options: Any) -> None:
     """Run the whole wallet on this machine until Ctrl-C."""

@@ -70,6 +70,19 @@ def test_passwords_are_distinct_stable_and_private(directory: Path) -> None:
     assert {path: path.read_text() for path in passwords} == passwords
 
 
+def test_an_existing_cluster_gets_one_stable_backup_secret_for_writers_and_readers(
+    directory: Path,
+) -> None:
+    def secrets() -> dict[str, str]:
+        assert "Keep a copy" in write(directory, "--backup=s3://bucket").stderr
+        return {path.parent.name: path.read_text() for path in directory.glob("*/backup-secret")}
+
+    generated = secrets()["writer"]
+    assert secrets() == {"writer": generated, "reader": generated}
+    (directory / "writer" / "backup-secret").write_text("of the old wallet\n")
+    assert secrets() == {"writer": "of the old wallet", "reader": "of the old wallet"}
+
+
 def test_your_own_passwords_may_end_with_a_newline_and_contain_punctuation(directory: Path) -> None:
     (directory / "writer" / "nats-password").write_text("from echo\n")
     (directory / "nats" / "route-password").write_text("a/b+c@d=\n")

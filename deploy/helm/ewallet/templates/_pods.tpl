@@ -8,7 +8,11 @@ it after they have changed. */}}
 {{- with and (ne .component "nats") (include "ewallet.natsCaSecret" $root) }}
   {{- $read = append $read (dig "data" "ca.crt" "" (lookup "v1" "Secret" $root.Release.Namespace .)) }}
 {{- end }}
-{{- with and (has .component (list "writer" "reader")) (include "ewallet.s3Secret" .) }}
+{{- $usesStorage := has .component (list "writer" "reader" "follower") }}
+{{- if and $usesStorage (include "ewallet.backupSecret" $root) }}
+  {{- $read = append $read (include "ewallet.backupSecretData" $root) }}
+{{- end }}
+{{- with and $usesStorage (include "ewallet.s3Secret" .) }}
   {{- $read = append $read (lookup "v1" "Secret" $root.Release.Namespace .).data }}
 {{- end -}}
 labels:
@@ -30,7 +34,7 @@ serviceAccountName: {{ include "ewallet.name" .root }}{{ if include "ewallet.has
 securityContext:
   {{- toYaml $values.podSecurityContext | nindent 2 }}
 {{- /* Jobs run where writers do. */}}
-{{- $own := ternary $values.writer (get $values .component) (has .component (list "backup" "restore")) }}
+{{- $own := ternary $values.writer (get $values .component) (has .component (list "backup" "restore" "split")) }}
 {{- range $key, $value := merge (pick $own "nodeSelector" "tolerations") (pick $values "imagePullSecrets" "priorityClassName") }}
 {{- if $value }}
 {{ $key }}: {{ toJson $value }}
@@ -43,6 +47,26 @@ securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* Once a process is ready, its event loop touches the file every second. */}}
+{{- define "ewallet.readyFileProbes" -}}
+startupProbe:
+  exec:
+    command: [test, -e, /run/ewallet/ready]
+  periodSeconds: 2
+  timeoutSeconds: 5
+  failureThreshold: 1000000000 # no limit: rebuilding takes as long as the journals need
+readinessProbe:
+  exec:
+    command: [sh, -c, "find /run/ewallet/ready -newermt '5 seconds ago' | grep -q ."]
+  periodSeconds: 5
+  timeoutSeconds: 5
+livenessProbe:
+  exec:
+    command: [sh, -c, "find /run/ewallet/ready -newermt '60 seconds ago' | grep -q ."]
+  periodSeconds: 20
+  timeoutSeconds: 10
 {{- end }}
 
 {{- define "ewallet.spread" -}}
@@ -114,6 +138,8 @@ volumeClaimTemplates:
   {{- $env = merge $env (dict
     "EWALLET_PARTITIONS" (int $values.partitions)
     "EWALLET_ARCHIVE" $values.archive.url
+    "EWALLET_BACKUP" ($values.follower).url
+    "EWALLET_BACKUP_SECRET_FILE" (and (include "ewallet.backupSecret" .root) "/secrets/nats/backup-secret")
     "AWS_ENDPOINT_URL" $values.s3.endpoint
     "AWS_REGION" $values.s3.region
   ) }}
@@ -148,7 +174,7 @@ env:
 {{- end }}
 {{- end }}
 
-{{/* A pod gets only the password of its role, and no private key of NATS. */}}
+{{/* A pod gets only the password of its role, and no private key of NATS. Proxies get no backup secret. */}}
 {{- define "ewallet.volumes" -}}
 - name: nats
   projected:
@@ -162,6 +188,11 @@ env:
           name: {{ . }}
           items: [{key: ca.crt, path: ca.crt}]
       {{- end }}
+      {{- with and (ne .component "proxy") (include "ewallet.backupSecret" .root) }}
+      - secret:
+          name: {{ . }}
+          items: [{key: backup-secret, path: backup-secret}]
+      {{- end }}
 - name: tmp
   emptyDir: {}
 {{- range .root.Values.extraVolumes }}
@@ -169,9 +200,11 @@ env:
 {{- end }}
 {{- end }}
 
-{{/* The spec of a job that runs `ewallet` with `part.args` and the writers' password. */}}
+{{/* The spec of a job that runs `ewallet` with `part.args` and the writers' password. A split
+loads the writers' state, so it gets the memory and the volume of a stopped writer. */}}
 {{- define "ewallet.job" -}}
-{{- $part := merge (dict "role" "writer") . -}}
+{{- $part := merge (dict "role" "writer") . }}
+{{- $isSplit := eq .component "split" -}}
 backoffLimit: 3
 template:
   metadata:
@@ -187,9 +220,17 @@ template:
         args: {{ toJson .args }}
         {{- include "ewallet.env" $part | trim | nindent 8 }}
         {{- include "ewallet.containerSecurity" . | nindent 8 }}
-        resources: {{ toJson .root.Values.backup.resources }}
+        resources: {{ toJson (ternary .root.Values.writer .root.Values.backup $isSplit).resources }}
         volumeMounts:
           {{- include "ewallet.mounts" .root | nindent 10 }}
+          - {name: data, mountPath: /data}
     volumes:
       {{- include "ewallet.volumes" $part | nindent 6 }}
+      - name: data
+        {{- if $isSplit }}
+        persistentVolumeClaim:
+          claimName: data-{{ include "ewallet.name" .root }}-writer-{{ (first .root.Values.groups).name }}-0
+        {{- else }}
+        emptyDir: {}
+        {{- end }}
 {{- end }}

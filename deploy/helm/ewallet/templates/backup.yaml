@@ -18,7 +18,7 @@ spec:
 {{- end }}
 {{- $jobs := list }}
 {{- with .Values.restoreFrom }}
-{{- $jobs = append $jobs (list "restore" "--replicas" (include "ewallet.replicationFactor" $) .) }}
+{{- $jobs = append $jobs (concat (list "restore" "--replicas" (include "ewallet.replicationFactor" $) .) ($.Values.restoreOptions | default list)) }}
 {{- end }}
 {{- with .Values.split }}
 {{- if .url }}

@@ -58,6 +58,12 @@
 {{- if and $values.restoreFrom (ne $values.run "nats") }}
   {{- fail "restoreFrom needs run=nats, because a restore needs empty servers. Remove both when it has finished." }}
 {{- end }}
+{{- if and $values.restoreOptions (not $values.restoreFrom) }}
+  {{- fail "restoreOptions needs restoreFrom." }}
+{{- end }}
+{{- if and ($values.follower).url $values.passwords.existingSecret (not $values.follower.existingSecret) }}
+  {{- fail "With passwords.existingSecret, set follower.existingSecret too. A tool that can't read the cluster would generate another backup secret each time." }}
+{{- end }}
 {{- with $values.split }}
   {{- if and (or .partitions .url) (not (and .partitions .url (eq $values.run "nats"))) }}
     {{- fail "A split needs split.partitions, split.url and run=nats. See docs/operate/split.md." }}

@@ -20,3 +20,13 @@ metadata:
   {{- include "ewallet.metadata" (dict "root" . "name" (include "ewallet.passwordSecret" .)) | nindent 2 }}
 data: {{ include "ewallet.passwords" . }}
 {{- end }}
+{{- if and (.Values.follower).url (not .Values.follower.existingSecret) }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  {{- include "ewallet.metadata" (dict "root" . "name" (include "ewallet.backupSecret" .)) | nindent 2 }}
+  annotations:
+    helm.sh/resource-policy: keep # the backup outlives the release
+data: {{ include "ewallet.backupSecretData" . }}
+{{- end }}

@@ -36,23 +36,7 @@ spec:
           {{- include "ewallet.env" $part | trim | nindent 10 }}
           {{- include "ewallet.containerSecurity" $ | nindent 10 }}
           resources: {{ toJson $own.resources }}
-          # Once the process has caught up with its journals, its event loop touches the file every second.
-          startupProbe:
-            exec:
-              command: [test, -e, /run/ewallet/ready]
-            periodSeconds: 2
-            timeoutSeconds: 5
-            failureThreshold: 1000000000 # no limit: rebuilding takes as long as the journals need
-          readinessProbe:
-            exec:
-              command: [sh, -c, "find /run/ewallet/ready -newermt '5 seconds ago' | grep -q ."]
-            periodSeconds: 5
-            timeoutSeconds: 5
-          livenessProbe:
-            exec:
-              command: [sh, -c, "find /run/ewallet/ready -newermt '60 seconds ago' | grep -q ."]
-            periodSeconds: 20
-            timeoutSeconds: 10
+          {{- include "ewallet.readyFileProbes" $ | nindent 10 }}
           volumeMounts:
             {{- include "ewallet.mounts" $ | nindent 12 }}
             - {name: run, mountPath: /run/ewallet}

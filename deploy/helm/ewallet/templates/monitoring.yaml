@@ -24,6 +24,22 @@ spec:
       {{- end }}
       relabelings: # the alerts look for a job whose name contains `ewallet`
         - {action: replace, targetLabel: job, replacement: ewallet-{{ $name }}}
+{{- if ($.Values.follower).url }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  {{- merge (dict "name" (printf "%s-follower" $name)) $metadata | toYaml | nindent 2 }}
+spec:
+  selector:
+    matchLabels:
+      {{- include "ewallet.selector" (dict "root" $ "component" "follower") | nindent 6 }}
+  endpoints:
+    - port: metrics
+      interval: {{ .interval }}
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: wallet-backup}
+{{- end }}
 {{- end }}
 {{- if .Values.monitoring.prometheusRule.enabled }}
 ---

@@ -1,0 +1,51 @@
+{{- if (.Values.follower).url }}
+{{- $part := dict "root" . "component" "follower" "role" "writer" "env" (dict "EWALLET_READY_FILE" "/run/ewallet/ready") -}}
+# No disruption budget: nothing waits for the follower, and it resumes after any interruption.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "ewallet.metadata" $part | nindent 2 }}
+spec:
+  replicas: {{ eq .Values.run "all" | ternary .Values.follower.replicas 0 }}
+  serviceName: {{ include "ewallet.partName" $part }}
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      {{- include "ewallet.selector" $part | nindent 6 }}
+  template:
+    metadata:
+      {{- include "ewallet.podMetadata" $part | nindent 6 }}
+    spec:
+      {{- include "ewallet.pod" $part | nindent 6 }}
+      {{- include "ewallet.spread" $part | nindent 6 }}
+      containers:
+        - name: follower
+          {{- include "ewallet.image" . | nindent 10 }}
+          args: [backup, --follow, --metrics-port=9465, --metrics-host=] # all addresses of both families
+          {{- include "ewallet.env" $part | trim | nindent 10 }}
+          {{- include "ewallet.containerSecurity" . | nindent 10 }}
+          resources: {{ toJson .Values.follower.resources }}
+          ports:
+            - {name: metrics, containerPort: 9465}
+          {{- include "ewallet.readyFileProbes" . | nindent 10 }}
+          volumeMounts:
+            {{- include "ewallet.mounts" . | nindent 12 }}
+            - {name: run, mountPath: /run/ewallet}
+            - {name: data, mountPath: /data}
+      volumes:
+        {{- include "ewallet.volumes" $part | nindent 8 }}
+        - name: run
+          emptyDir: {medium: Memory, sizeLimit: 1Mi}
+  {{- include "ewallet.volumeClaim" $part | nindent 2 }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "ewallet.metadata" $part | nindent 2 }}
+spec:
+  clusterIP: None
+  selector:
+    {{- include "ewallet.selector" $part | nindent 4 }}
+  ports:
+    - {name: metrics, port: 9465}
+{{- end }}
