@@ -29,7 +29,7 @@ pytestmark = pytest.mark.simulation
 
 ROOT: Final = Path(__file__).parents[2]
 
-REACH_ALL_CASES: Final = (42_000, 42_005, 42_008, 42_015, 42_026, 42_050, 42_106, 42_213)
+REACH_ALL_CASES: Final = (42_002, 42_008, 42_009, 42_010, 42_013, 42_016, 42_033, 42_051)
 """Seeds that together reach every hard case.
 
 A change of behaviour can change what happens in a seed. If a case is then missing, add a seed that
