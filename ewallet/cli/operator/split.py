@@ -385,9 +385,7 @@ def _show(plan: _Plan, folder: DataFolder | None) -> None:
         _say(pause)
         if not has_own_archive:
             _say("archive  never delete the old wallet's folders: the new journals continue them")
-    _say(
-        f"history  writers and readers will need up to {after // before} times their present space"
-    )
+    _say(f"history  writers and readers need up to {after // before} times their disk and memory")
     _say(
         f"CPU      about {cpu_factor(before, after):.1f} times as much per single transfer:"
         f" {crossing_share(after):.0%} of those between random accounts will cross"
