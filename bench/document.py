@@ -22,15 +22,8 @@ from bench.reports.comparison import (
 )
 from bench.reports.fairness import FAIRNESS_HEAD, Impact, fairness_row
 from bench.reports.latency import LATENCY_HEAD, Load, latency_plot, latency_rows
-from bench.reports.past import (
-    PAST_HEAD,
-    STATEMENTS_HEAD,
-    Statements,
-    Trial,
-    past_plot,
-    past_row,
-    statements_row,
-)
+from bench.reports.past import PAST_HEAD, Trial, history_cells, past_plot, past_row
+from bench.reports.recovery import RECOVERY_HEAD, Recovery, recovery_rows
 from bench.reports.scale import (
     CAPACITY_HEAD,
     SCALE_HEAD,
@@ -40,7 +33,6 @@ from bench.reports.scale import (
     scale_rows,
 )
 from bench.reports.sharding import COSTS_HEAD, TARGETS_HEAD, cost_row, target_rows
-from bench.reports.split import SPLIT_HEAD, Split, split_rows
 from bench.rig.costs import Cost
 from bench.settings import BenchError, Tuning, read_settings, take_no_arguments
 
@@ -48,7 +40,7 @@ DOCUMENT = Path("docs/benchmarks.md")
 README = Path("README.md")
 IMAGES = Path("docs/images")
 HEADLINE: Final = "headline"
-ELSEWHERE: Final = {HEADLINE: README, "split": Path("docs/operate/split.md")}
+ELSEWHERE: Final = {HEADLINE: README}
 """The file of each marker that is not in DOCUMENT."""
 HEADLINE_WORKLOADS: Final = {
     "transfer": "single transfers",
@@ -145,12 +137,12 @@ def _past(run: str, summaries: Sequence[Trial]) -> dict[str, str]:
     return {"past": f"{run}\n\n{markdown(PAST_HEAD, map(past_row, summaries))}"}
 
 
-def _statements(_run: str, summaries: Sequence[Statements]) -> dict[str, str]:
-    return {"statements": markdown(STATEMENTS_HEAD, map(statements_row, summaries))}
+def _history(_run: str, summaries: Sequence[dict[str, float]]) -> dict[str, str]:
+    return {"history": markdown(*history_cells(summaries))}
 
 
-def _split(run: str, summaries: Sequence[Split]) -> dict[str, str]:
-    return {"split": f"{run}\n\n{markdown(SPLIT_HEAD, split_rows(summaries))}"}
+def _recovery(run: str, summaries: Sequence[Recovery]) -> dict[str, str]:
+    return {"recovery": f"{run}\n\n{markdown(RECOVERY_HEAD, recovery_rows(summaries))}"}
 
 
 class Kind(NamedTuple):
@@ -173,8 +165,10 @@ def run_line(document: dict[str, Any]) -> str:
     rounds = "1 round" if settings["rounds"] == 1 else f"{settings['rounds']} rounds"
     tuning = settings.get("peer_tuning")
     variable = f"BENCH_PEER_TUNING={Tuning(*tuning)} " if tuning else ""
+    if document.get("has_loads", True):
+        rounds += f" of {settings['seconds']} s"
     return (
-        f"`{variable}{document['program']}`: {rounds} of {settings['seconds']} s,{streams}"
+        f"`{variable}{document['program']}`: {rounds},{streams}"
         f" {settings['accounts']:,} accounts; {machine['cpu']}, {machine['cores']} cores,"
         f" {machine['kernel']}, {machine['python']},{versions}"
         f" {machine['filesystem']}, {machine['fsync_us']:.0f} µs per fsync."
@@ -212,8 +206,8 @@ KINDS: Final = {
     "scale": Kind(Step, _scale, {"scale": scale_plot}),
     "coordination": Kind(Summary, _coordination, {"coordination": protocols_plot}),
     "past": Kind(Trial, _past, {"past": past_plot}),
-    "statements": Kind(Statements, _statements, {}),
-    "split": Kind(Split, _split, {}),
+    "history": Kind(dict, _history, {}),
+    "recovery": Kind(Recovery, _recovery, {}),
 }
 """The kinds of measurement, keyed by the name of their result files."""
 

@@ -48,10 +48,10 @@ class Write(NamedTuple):
 def account_ids(number: int) -> list[str]:
     """Return `number` random UUIDs in ascending order, the same ones at every call."""
     rng = random.Random(0)  # noqa: S311
-    return sorted(_uuid(rng) for _ in range(number))
+    return sorted(random_uuid(rng) for _ in range(number))
 
 
-def _uuid(rng: random.Random) -> str:
+def random_uuid(rng: random.Random) -> str:
     return str(uuid.UUID(int=rng.getrandbits(128), version=4))
 
 
@@ -91,7 +91,7 @@ def history(ids: Sequence[str]) -> Iterator[Write]:
     rng.shuffle(chains)
     for chain in chains:
         legs = [_leg(payer, payee, rng) for payer, payee in pairwise(chain)]
-        key = {"transaction_id": _uuid(rng)}
+        key = {"transaction_id": random_uuid(rng)}
         if len(legs) == 1:
             yield Write("POST", "/wallet/transfer", legs[0] | key)
         else:
@@ -106,7 +106,7 @@ def batched_history(ids: Sequence[str]) -> Iterator[Write]:
         pairs = rng.sample([*pairwise([*ring, ring[0]])], len(ids))
         for start in range(0, len(pairs), BATCH_ITEMS):
             batch = [
-                _leg(payer, payee, rng) | {"transaction_id": _uuid(rng)}
+                _leg(payer, payee, rng) | {"transaction_id": random_uuid(rng)}
                 for payer, payee in pairs[start : start + BATCH_ITEMS]
             ]
             yield Write("POST", "/wallet/transfers", batch)

@@ -16,17 +16,6 @@ PAST_HEAD: Final = (
     "snapshot MB",
 )
 
-STATEMENTS_HEAD: Final = (
-    "transfers before",
-    "start s",
-    "storing µs/transfer",
-    "memory bytes/transfer",
-    "page p50 ms",
-    "p99 ms",
-    "balance p50 ms",
-    "p99 ms",
-)
-
 
 @dataclass(frozen=True)
 class Trial:
@@ -40,22 +29,6 @@ class Trial:
     writer_mb: float
     """Memory of the writer."""
     snapshot_mb: float
-
-
-@dataclass(frozen=True)
-class Statements:
-    """A reader's storage costs and query latencies at one history size."""
-
-    transfers: int
-    start_s: float
-    """Seconds to open the files."""
-    storing_us: float
-    """Microseconds to store a transfer, including amortised compaction."""
-    memory_bytes: float
-    """Memory for each transfer."""
-    page_ms: tuple[float, float]
-    """Median and 99th percentile."""
-    balance_ms: tuple[float, float]
 
 
 def medians(trials: Sequence[Trial]) -> list[Trial]:
@@ -76,14 +49,18 @@ def past_row(trial: Trial) -> tuple[str, ...]:
     )
 
 
-def statements_row(measured: Statements) -> tuple[str, ...]:
-    return (
-        f"{measured.transfers:,}",
-        f"{measured.start_s:.1f}",
-        f"{measured.storing_us:.1f}",
-        f"{measured.memory_bytes:.1f}",
-        *(f"{each:.1f}" for each in (*measured.page_ms, *measured.balance_ms)),
+def history_cells(wallets: Sequence[dict[str, float]]) -> tuple[list[str], list[list[str]]]:
+    """Return a head and rows, with a column for each wallet. The first one has every figure."""
+    head, *rows = (
+        [title, *(_rounded(each.get(title)) for each in wallets)] for title in wallets[0]
     )
+    return head, rows
+
+
+def _rounded(figure: float | None) -> str:
+    if figure is None:
+        return ""
+    return f"{figure:,.0f}" if figure >= 10 else f"{figure:.2g}"
 
 
 def past_plot(trials: Sequence[Trial]) -> str:

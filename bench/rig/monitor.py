@@ -31,18 +31,8 @@ def settle(monitor_url: str) -> None:
 
 def journal_frames(jsz: dict[str, Any]) -> int:
     """Count the messages of all journals in a `/jsz?streams=1` response."""
-    return _journals_total(jsz, "messages")
-
-
-def journal_sizes(monitor_url: str) -> tuple[int, int]:
-    """Return the bytes and the frames of all journals."""
-    jsz = _fetch(monitor_url, _STREAMS)
-    return _journals_total(jsz, "bytes"), journal_frames(jsz)
-
-
-def _journals_total(jsz: dict[str, Any], counter: str) -> int:
     return sum(
-        int(stream["state"][counter])
+        int(stream["state"]["messages"])
         for account in jsz.get("account_details", [])
         for stream in account.get("stream_detail", [])
         if stream["name"].startswith(JOURNAL_PREFIX)

@@ -1,6 +1,7 @@
 """The wallet under load: the embedded stack, as `ewallet up` starts it, on a fresh folder."""
 
 import json
+import os
 import re
 import subprocess
 import sys
@@ -84,6 +85,17 @@ def new_key(folder: Path, client: str, program: Path | None = None) -> dict[str,
     command += ["--data-dir", folder / "data", *(f"--scope={scope}" for scope in SCOPES)]
     made = subprocess.run(command, capture_output=True, check=True, text=True)
     return {"Authorization": f"Bearer {made.stdout.strip()}"}
+
+
+def run_ewallet(*words: str | Path, **settings: str) -> str:
+    """Run a command with these `EWALLET_*` variables, and return its log. Raise BenchError."""
+    ended = subprocess.run(
+        [PROGRAM, *words], env=os.environ | settings, capture_output=True, text=True, check=False
+    )
+    if ended.returncode:
+        output = ended.stdout + ended.stderr
+        raise BenchError(f"`ewallet {words[0]}` exited with {ended.returncode}:\n{output}")
+    return ended.stderr
 
 
 def fetch(running: Running, path: str) -> Any:
