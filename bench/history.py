@@ -69,6 +69,7 @@ def measure(aged: AgedWallet, *, rereads: bool) -> dict[str, float]:
     cut = read_cut(location, choose_timeline(location, None), None)
     frames = sum(each.stream_sequence for each in cut.journals.values())
     journals = [*aged.backup.glob("EVT_*/*"), *aged.backup.glob("recent/*/cuts/*")]
+    _queries(aged)  # fills the page cache
     return {
         "payments": aged.payments,
         "partitions": aged.partitions,
