@@ -15,7 +15,6 @@ from bench.reports.comparison import (
     SPEED_HEAD,
     Summary,
     beside_the_peer,
-    cpu_cells,
     protocols_plot,
     speed_plot,
     speed_row,
@@ -32,7 +31,7 @@ from bench.reports.scale import (
     scale_plot,
     scale_rows,
 )
-from bench.reports.sharding import COSTS_HEAD, TARGETS_HEAD, cost_row, target_rows
+from bench.reports.sharding import COSTS_HEAD, cost_row
 from bench.rig.costs import Cost
 from bench.settings import BenchError, Tuning, read_settings, take_no_arguments
 
@@ -103,7 +102,6 @@ def _comparison(run: str, summaries: Sequence[Summary]) -> dict[str, str]:
     return {
         HEADLINE: headline(summaries),
         "comparison": f"{run}\n\n{markdown(SPEED_HEAD, map(speed_row, summaries))}",
-        "cpu": markdown(*cpu_cells(summaries)),
     }
 
 
@@ -119,7 +117,6 @@ def _fairness(run: str, summaries: Sequence[Impact]) -> dict[str, str]:
 def _sharding(run: str, summaries: Sequence[Cost]) -> dict[str, str]:
     return {
         "sharding": f"{run}\n\n{markdown(COSTS_HEAD, map(cost_row, summaries))}",
-        "targets": markdown(TARGETS_HEAD, target_rows(summaries)),
         "capacity": markdown(CAPACITY_HEAD, capacity_rows(summaries)),
     }
 
@@ -129,8 +126,8 @@ def _scale(run: str, summaries: Sequence[Step]) -> dict[str, str]:
     return {"scale": f"{plot}\n\n{run}\n\n{markdown(SCALE_HEAD, scale_rows(summaries))}"}
 
 
-def _coordination(run: str, summaries: Sequence[Summary]) -> dict[str, str]:
-    return {"coordination": f"{run}\n\n{markdown(SPEED_HEAD, map(speed_row, summaries))}"}
+def _coordination(run: str, _summaries: Sequence[Summary]) -> dict[str, str]:
+    return {"coordination": run}
 
 
 def _past(run: str, summaries: Sequence[Trial]) -> dict[str, str]:

@@ -20,7 +20,7 @@ S_PER_READ: Final = 45e-6
 _CROSSING_COST: Final = 1.8
 """The extra CPU time of a single transfer that crosses partitions, relative to one that doesn't.
 
-In docs/benchmarks.md, `transfer` takes 2.3 times as much with 4 partitions, where 3 in 4 cross.
+In `python -m bench`, `transfer` takes 2.3 times as much with 4 partitions, where 3 in 4 cross.
 """
 
 
