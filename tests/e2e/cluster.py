@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from infra.runtime.quarantine import QUARANTINED
+from tests.polling import until
 
 REPOSITORY: Final = Path(__file__).parents[2]
 TAG: Final = os.environ.get("EWALLET_TAG", "e2e")
@@ -381,6 +382,14 @@ class Cluster:
         shell = ("docker", "compose", "run", "--rm", "-T", "--entrypoint", "sh", "prepare", "-c")
         self._run(
             *shell, "cat > /secrets/writer/backup-secret", stdin=secret, timeout_s=START_S_MAX
+        )
+
+    def await_snapshots(self) -> None:
+        """Wait until the follower has published a snapshot of every partition and role."""
+        published = re.compile(r"(\S+): snapshot at sequence \d+ published")
+        until(
+            lambda: self.logs("follower", lines=1_000),
+            lambda log: len(set(published.findall(log))) == 2 * self.partition_count + 1,
         )
 
     def backup_lag_s(self) -> float:

@@ -12,8 +12,9 @@ import pytest
 
 from tests.e2e.clients.costs import Cost, terminal
 from tests.e2e.clients.load import PacedBank, connected
-from tests.e2e.cluster import Cluster, missing_for_docker
+from tests.e2e.cluster import Cluster, gateway, missing_for_docker
 from tests.e2e.logs import is_unexplained, keep_logs
+from tests.s3.seaweed import SECRET, running_seaweed
 from tests.system.bank import open_accounts
 
 _COSTS = pytest.StashKey[list[tuple[str, Cost]]]()
@@ -30,11 +31,15 @@ class Ground:
     """Failed tests before it was started."""
 
 
+def require_docker() -> None:
+    if lack := missing_for_docker():
+        pytest.fail(f"The end-to-end tests run on docker compose, and {lack}.")
+
+
 @pytest.fixture(scope="session")
 def first_ground() -> Iterator[Ground]:
     """Start a cluster. At the end, remove everything except for the images."""
-    if lack := missing_for_docker():
-        pytest.fail(f"The end-to-end tests run on docker compose, and {lack}.")
+    require_docker()
     cluster = Cluster(f"ewallet-e2e-{secrets.token_hex(4)}")
     cluster.build()
     try:
@@ -42,6 +47,17 @@ def first_ground() -> Iterator[Ground]:
         yield Ground(cluster, PacedBank(cluster.url))
     finally:
         cluster.down(forget=True)
+
+
+@pytest.fixture(scope="session")
+def bucket_access(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
+    """Run an S3 server for as long as a cluster may use it. Readers may only read."""
+    require_docker()
+    with running_seaweed(tmp_path_factory.mktemp("s3"), gateway()) as server:
+        yield server.variables | {
+            "READER_ACCESS_KEY_ID": "reader",
+            "READER_SECRET_ACCESS_KEY": SECRET,
+        }
 
 
 @pytest.fixture

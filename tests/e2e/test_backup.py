@@ -6,7 +6,7 @@ Without a `faults` mark, these tests run after those that expect four partitions
 import asyncio
 import re
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from decimal import Decimal
 from itertools import count
@@ -20,9 +20,9 @@ from contracts.slot_map import SlotMap
 from ewallet_client import AsyncWalletClient
 from tests.e2e.clients.audit import check, get, statement
 from tests.e2e.clients.load import PAUSE_S, PacedBank, connected, loaded
-from tests.e2e.cluster import FILES, NATS, SERVICES, Cluster, gateway
+from tests.e2e.cluster import FILES, NATS, SERVICES, Cluster
 from tests.polling import until
-from tests.s3.seaweed import SECRET, new_prefix, running_seaweed
+from tests.s3.seaweed import new_prefix
 from tests.system.bank import STALL_S_MAX
 from tests.system.market import send_until_decided
 
@@ -41,16 +41,6 @@ class Payment(NamedTuple):
     acknowledged_s: float
 
 
-@pytest.fixture(scope="session")
-def bucket_access(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
-    """Run an S3 server for as long as the cluster may use it. Readers may only read."""
-    with running_seaweed(tmp_path_factory.mktemp("s3"), gateway()) as server:
-        yield server.variables | {
-            "READER_ACCESS_KEY_ID": "reader",
-            "READER_SECRET_ACCESS_KEY": SECRET,
-        }
-
-
 async def test_the_bucket_and_the_secret_restore_a_destroyed_cluster_to_within_seconds(
     cluster: Cluster,
     session: aiohttp.ClientSession,
@@ -64,7 +54,7 @@ async def test_the_bucket_and_the_secret_restore_a_destroyed_cluster_to_within_s
             cluster.files = (*FILES, "deploy/backup.yml")
             cluster.variables |= bucket_access | {"EWALLET_BACKUP": location}
             await asyncio.to_thread(cluster.replace, "follower")
-            await asyncio.to_thread(await_snapshots, cluster)
+            await asyncio.to_thread(cluster.await_snapshots)
             await load.settle()
         assert not books.errors
         checkpoint = await asyncio.to_thread(cluster.run_in, "writer-1", "ewallet", "checkpoint")
@@ -156,15 +146,6 @@ async def find_lost(
     return [each for each in payments if (each.payer, each.transaction_id) not in kept]
 
 
-def await_snapshots(cluster: Cluster) -> None:
-    """Wait until the follower has published a snapshot of every partition and role."""
-    published = re.compile(r"(\S+): snapshot at sequence \d+ published")
-    until(
-        lambda: cluster.logs("follower", lines=1_000),
-        lambda log: len(set(published.findall(log))) == 2 * cluster.partition_count + 1,
-    )
-
-
 def await_backup(cluster: Cluster) -> float:
     """Wait until the follower reports a small lag, and has all that happened before this call.
 
@@ -201,7 +182,7 @@ async def test_a_cluster_restored_from_a_split_backup_has_every_acknowledged_out
     cluster.split(slots.partition_count, tmp_path / "split.backup")
     if "EWALLET_ARCHIVE" in cluster.variables:  # after the test above
         check_started_from_snapshots(cluster)
-        await_snapshots(cluster)
+        cluster.await_snapshots()
     books.follow_split(slots)
     assert "survivor" in cluster.run_in("writer-1", "ewallet", "keys", "list")
     async with connected() as clients:

@@ -23,6 +23,7 @@ from tests.e2e.cluster import (
     missing_for_docker,
 )
 from tests.polling import until
+from tests.s3.seaweed import new_prefix
 from tests.system.bank import open_accounts
 from tests.system.market import Document, send_until_decided
 
@@ -155,8 +156,9 @@ async def upgrade_and_finalize(cluster: Cluster, load: Load) -> None:
 
 
 async def test_a_cluster_rolls_to_this_release_back_and_forward_again_under_load(
-    old_cluster: Cluster, previous: Checkout
+    old_cluster: Cluster, previous: Checkout, bucket_access: dict[str, str]
 ) -> None:
+    """The last roll also adds a continuous backup."""
     cluster = old_cluster
     books = PacedBank(cluster.url)
     await open_accounts(cluster.url)
@@ -175,6 +177,9 @@ async def test_a_cluster_rolls_to_this_release_back_and_forward_again_under_load
             await run_in(cluster, "writer-1", "ewallet", "verify", "--backup", "/data/new.backup")
 
             cluster.checkout = WORKING_TREE
+            old_files = cluster.files
+            new_files = cluster.files = (*old_files, "deploy/backup.yml")
+            cluster.variables = bucket_access | {"EWALLET_BACKUP": str(new_prefix())}
             await upgrade_and_finalize(cluster, load)
             while await cluster_version(cluster, session) != str(RELEASE):
                 await load.settle()
@@ -185,10 +190,13 @@ async def test_a_cluster_rolls_to_this_release_back_and_forward_again_under_load
             await refund_and_replace(cluster, session)
             await load.settle()
         await check(session, books)
+    cluster.await_snapshots()
     cluster.verify()
 
     cluster.checkout = previous
+    cluster.files = old_files
     with pytest.raises(AssertionError, match=f"The cluster version is {RELEASE}, so only"):
         cluster.replace()
     cluster.checkout = WORKING_TREE
+    cluster.files = new_files
     assert cluster.left_to_do() == []
