@@ -48,7 +48,7 @@ without gaps, times never decrease, and only a frame that begins with `EpochOpen
 ## Splits
 
 A split adds a frame with one `PartitionSplit` to the journal of every partition but the coordinator.
-A new partition's journal is a copy of its parent's up to that frame. The parent's number is the new
+A new partition's journal is the same as its parent's up to that frame. The parent's number is the new
 one's modulo the former number of partitions. A backup has that shared past only once, so the new
 partition's frames begin with its split, whose `prev_hash` is the hash of the parent's last frame
 before the split. The frames of a split are consecutive, in descending order of their partitions.

@@ -93,7 +93,7 @@ class FormatRaised(StrictStruct, frozen=True, tag=71):
 class PartitionSplit(StrictStruct, frozen=True, tag=70):
     """The wallet was split while nothing was in flight. The event has a frame of its own.
 
-    The journal of a new partition is a copy of its parent's up to this event. In both, the balances
+    The journal of a new partition has its parent's frames up to this event. In both, the balances
     of the accounts that now belong elsewhere go to the clearing account, their holds are dropped,
     and the offsets of outboxes restart at 0.
     """

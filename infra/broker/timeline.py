@@ -2,7 +2,7 @@
 
     <location>/EVT_0-1766520000123456789/1          journal parts, as in the archive; kept for ever
     <location>/recent/1766520000123456789/cuts/…    the journals' ends
-    <location>/recent/1766520000123456789/…         files that are derived from the journals
+    <location>/recent/snapshots/…                   see `infra.broker.snapshot_store`
 
 A timeline is one generation of a wallet's journals, as in PostgreSQL. Each restore or split begins
 a new one. Only objects below `recent/` are ever deleted, and only by their timeline's follower.
@@ -27,7 +27,7 @@ def timeline_of(first_journal: str) -> str:
 
 
 def recent(timeline: str) -> str:
-    """Return the prefix of a timeline's cuts and derived files."""
+    """Return the prefix of a timeline's cuts."""
     return f"{RECENT}/{timeline}"
 
 

@@ -1,6 +1,6 @@
 """Where a journal began, and the splits that it has recorded.
 
-A fork's journal begins as a copy of its parent's, so both know the past that they share. Each
+A fork's journal continues that of its parent, so both know the past that they share. Each
 serves it for its own accounts. Queries about all accounts would count it twice, so there the parent
 alone responds for it: in totals, in the list of transfers, and in the event feed.
 """
