@@ -14,7 +14,6 @@ import click
 from ewallet.backup.backup import take_backup
 from ewallet.backup.file import BackupWriter, End, Header
 from ewallet.cli.operator.connection import nats_options, run_command
-from ewallet.cli.operator.follower import run_follower
 from ewallet.cli.operator.history import (
     PathOrS3,
     opened_wallet,
@@ -59,6 +58,8 @@ def backup(
     complete to within seconds. This needs the secret in EWALLET_BACKUP_SECRET_FILE.
     """
     if follow:
+        from ewallet.cli.operator.follower import run_follower  # noqa: PLC0415  # loads aiohttp
+
         run_follower(servers | {"backup": target}, metrics_host, metrics_port)
     elif target is None:
         raise click.UsageError("Missing argument 'TARGET'.")
