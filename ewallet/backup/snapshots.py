@@ -259,13 +259,13 @@ class SnapshotPublisher:
         """Return whether `publish` has anything to do. The cut need not have its messages."""
         return any(each.stream_sequence and self._is_due(each) for each in cut.journals.values())
 
-    async def publish(self, cut: Cut, *, force: bool = False) -> None:
-        """Publish the snapshots that are due at a stored cut, or with `force` all.
+    async def publish(self, cut: Cut) -> None:
+        """Publish the snapshots that are due at a stored cut.
 
         Raise OSError, BrokerError, CorruptFileError or FatalError. The call may be repeated.
         """
         for partition, journal in cut.journals.items():
-            if journal.stream_sequence and (force or self._is_due(journal)):
+            if journal.stream_sequence and self._is_due(journal):
                 for role in roles_of(partition):
                     await self._publish(cut, partition, role)
                 self._published[journal.name] = Cursor(journal.tip, journal.stream_sequence)
