@@ -250,6 +250,7 @@ class SnapshotStore:
 
     def _upload(self, manifest: Manifest, open_file: Callable[[StoredFile], BinaryIO]) -> None:
         sealed = seal(self._secret, manifest.name, msgspec.json.encode(manifest))
+        self._delete_rejected(manifest)
         with suppress(FileExistsError):
             self.location.create(manifest.name, sealed)
         stored = self._stored(manifest.journal, manifest.role)
@@ -257,6 +258,14 @@ class SnapshotStore:
             if manifest.name_of(file) not in stored:
                 with open_file(file) as source, suppress(FileExistsError):
                     self.location.upload(manifest.name_of(file), source)
+
+    def _delete_rejected(self, manifest: Manifest) -> None:
+        """Free the names that a snapshot needs, because an upload never replaces an object."""
+        list(self._authentic([manifest.name]))  # rejects one that has an earlier secret
+        for name in self._rejected & {manifest.name, *map(manifest.name_of, manifest.files)}:
+            with suppress(OSError):  # its rejection has asked the operator to delete it
+                self.location.delete(name)
+                self._rejected.discard(name)
 
     def prune(self, journal: str, role: Role) -> None:
         """Thin out a journal's snapshots, and delete whatever the remaining ones don't need."""

@@ -234,6 +234,25 @@ async def test_a_follower_on_a_new_disk_continues_from_the_stored_files(
     assert "published" not in caplog.text, "one frame does not justify a snapshot"
 
 
+async def test_an_idle_wallet_gets_snapshots_under_a_new_secret(world: BackedUpWorld) -> None:
+    await world.publish(5)
+    (real,) = await world.manifests()
+    world.store = SnapshotStore(world.store.location, "n" * 32)
+    await world.new_publisher("follower").publish(await world.cut())
+    assert await world.manifests() == [real]
+
+
+async def test_a_follower_replaces_a_stored_file_that_it_has_rejected(
+    world: BackedUpWorld, caplog: Log
+) -> None:
+    await world.publish(5)
+    (real,) = await world.manifests()
+    (world.backup / real.name_of(real.files[0])).write_bytes(b"")
+    await world.new_publisher("new").publish(await world.cut())
+    world.lose_disks()
+    assert await world.check_start(caplog) == [0, 0]
+
+
 async def test_an_unfinished_upload_is_neither_used_nor_pruned_and_is_resumed(
     world: BackedUpWorld,
 ) -> None:
