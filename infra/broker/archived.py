@@ -5,6 +5,7 @@ NATS:         48,213 …       so its sequence and timestamp prove that the two 
 """
 
 import asyncio
+import logging
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import suppress
@@ -19,8 +20,11 @@ from infra.broker.port import (
     Extent,
     FatalBrokerError,
     JournalTruncatedError,
+    NoResponseError,
     StoredMessage,
 )
+
+_log = logging.getLogger(__name__)
 
 _CHUNK_MESSAGES: Final = 64
 _RETRY_S: Final = 1.0
@@ -36,7 +40,7 @@ class ArchivedJournals(ABC):
     archive: Archive | None = None
     waits_for_archive = False
     """Whether reads retry instead of raising ArchiveUnavailableError. Services wait, so that their
-    other partitions go on; commands fail.
+    other partitions go on; commands fail. The same goes for a consumer at the archive's end.
     """
 
     @property
@@ -69,7 +73,7 @@ class ArchivedJournals(ABC):
         if self.archive is None or may_rewind:
             return await self._consume(stream, after=after, may_rewind=may_rewind)
         consume, archived = partial(self._consume, stream), partial(self._archived, stream)
-        consumer = _ArchivedConsumer(consume, archived, after)
+        consumer = _ArchivedConsumer(consume, archived, after, waits=self.waits_for_archive)
         with suppress(JournalTruncatedError):  # then the archive is read first
             await consumer.consume_stream()
         return consumer
@@ -121,7 +125,10 @@ class _ArchivedConsumer:
         consume: Callable[..., Coroutine[Any, Any, Consumer]],
         archived: Callable[[int], Coroutine[Any, Any, Sequence[StoredMessage]]],
         after: StoredMessage | None,
+        *,
+        waits: bool,
     ) -> None:
+        self._waits = waits
         self._consume = consume
         self._archived = archived
         self._last = after
@@ -146,11 +153,19 @@ class _ArchivedConsumer:
 
     async def __aiter__(self) -> AsyncIterator[list[StoredMessage]]:
         """See the port."""
+        logged = ""
         while not self._is_closed:
             try:
                 async for messages in self._consumer or await self.consume_stream():
                     self._last = messages[-1]
                     yield messages
+            except NoResponseError as error:  # a reader gets no consumer until a writer runs
+                if self._consumer or not self._waits:
+                    raise
+                if str(error) != logged:
+                    logged = str(error)
+                    _log.warning("waiting for a writer or for NATS: %s", error)
+                await asyncio.sleep(_RETRY_S)
             except FatalBrokerError:
                 await self._leave_stream()
                 archived = await self._archived(
