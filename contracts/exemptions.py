@@ -29,23 +29,31 @@ class Spends(Enum):
     NOTHING = auto()
 
 
+class NeedsRoom(Enum):
+    """What a payment must fit below its payee's maximum balance."""
+
+    NET_CREDIT = auto()
+    RECEIVED_PART = auto()
+    NOTHING = auto()
+
+
 class Exemptions(Struct, frozen=True):
     """The checks that a kind of payment skips."""
 
     spends: Spends
+    needs_room: NeedsRoom
     funds: bool = False
     """It may exceed its payer's available funds, or the hold that it captures."""
     freeze: bool = False
-    max_balance: bool = False
 
 
 _EXEMPTIONS: Final[dict[type, Exemptions]] = {
-    NoneType: Exemptions(Spends.NET_DEBIT),
-    UpTo: Exemptions(Spends.NET_DEBIT),
-    CountedRefund: Exemptions(Spends.BEYOND_EXEMPT_PART, max_balance=True),
-    Force: Exemptions(Spends.NOTHING, funds=True, freeze=True),
-    ForcedRefund: Exemptions(Spends.NOTHING, funds=True, freeze=True, max_balance=True),
-    Refund: Exemptions(Spends.NOTHING, max_balance=True),  # as 1.1 decided refunds
+    NoneType: Exemptions(Spends.NET_DEBIT, NeedsRoom.NET_CREDIT),
+    UpTo: Exemptions(Spends.NET_DEBIT, NeedsRoom.NET_CREDIT),
+    CountedRefund: Exemptions(Spends.BEYOND_EXEMPT_PART, NeedsRoom.RECEIVED_PART),
+    Force: Exemptions(Spends.NOTHING, NeedsRoom.NET_CREDIT, funds=True, freeze=True),
+    ForcedRefund: Exemptions(Spends.NOTHING, NeedsRoom.NOTHING, funds=True, freeze=True),
+    Refund: Exemptions(Spends.NOTHING, NeedsRoom.NOTHING),  # as 1.1 decided refunds
 }
 """Journals are replayed with this table, so a released row never changes."""
 
@@ -82,6 +90,29 @@ def exempt_part_minor(paid_minor: Mapping[tuple[str, str], int], pair: tuple[str
     _, payee_id = pair
     passed_on_minor = sum(minor for (payer, _), minor in paid_minor.items() if payer == payee_id)
     return max(paid_minor.get(pair, 0) - passed_on_minor, 0)
+
+
+def capped_minor(terms: Terms | None, index: int, credits_minor: int) -> int:
+    """Return the part of a payee's credits that needs room, unless the payment takes it out again.
+
+    `index` is that of a transfer to the payee. What a payee received in a refund's original was
+    netted against what it paid there, so that much may never have left it. Every refund needs room
+    for it anew, because only the partitions of the refunds' payers know their totals. Together,
+    they thus pass a maximum balance by at most the payee's net debit in the original.
+    """
+    match exemptions_of(terms).needs_room:
+        case NeedsRoom.NET_CREDIT:
+            return credits_minor
+        case NeedsRoom.NOTHING:
+            return 0
+        case NeedsRoom.RECEIVED_PART:
+            assert isinstance(terms, CountedRefund), "only it cites what was received"
+            return min(credits_minor, terms.received_minor[index])
+
+
+def received_minor(paid_minor: Mapping[tuple[str, str], int], account_id: str) -> int:
+    """Return all that an account received in a payment, given its sums by (payer, payee)."""
+    return sum(minor for (_, payee_id), minor in paid_minor.items() if payee_id == account_id)
 
 
 def _exempted_minor(

@@ -213,8 +213,8 @@ _PerTransfer = Annotated[tuple[Limit, ...], Meta(max_length=TRANSACTION_TRANSFER
 class Refund(StrictStruct, frozen=True, tag=1):
     """The terms of a transaction that returns money of an earlier payment, the original.
 
-    A refund with this tag spends nothing. From cluster version 1.2 on, proxies send a
-    `CountedRefund` instead.
+    A refund with this tag spends nothing and needs no room. From cluster version 1.2 on, proxies
+    send a `CountedRefund` instead.
     """
 
     from_account_id: Id
@@ -237,12 +237,14 @@ class Refund(StrictStruct, frozen=True, tag=1):
 
 
 class CountedRefund(Refund, frozen=True, tag=4):
-    """The terms of a refund that counts against spending limits, beyond its exempt parts."""
+    """The terms of a refund that may count against spending limits and maximum balances."""
 
     exempt_minor: _PerTransfer = ()
     """For each transfer, its `paid_minor` less all that its payer paid in the original, and at
     least 0. Refunds between its two accounts use that up.
     """
+    received_minor: _PerTransfer = ()
+    """For each transfer, all that its payee received in the original."""
 
 
 class ForcedRefund(Refund, frozen=True, tag=5):

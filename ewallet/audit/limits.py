@@ -16,7 +16,7 @@ from contracts.coordination import CREDIT_STEPS, Coordination, Sides, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.messages import events
 from contracts.messages.batches import SentRange
-from contracts.messages.commands import NO_LIMITS, Limits, Period, Refund
+from contracts.messages.commands import NO_LIMITS, CountedRefund, Limits, Period, Refund
 from ewallet.audit.batches import Batch, Changes
 from ewallet.audit.books import Books
 from ewallet.audit.branches import FIRST_CREDITS, FIRST_DEBITS, PAYING
@@ -191,8 +191,8 @@ class AccountLimits:
             changes[each.to_account_id] += each.amount_minor
         for account_id, change_minor in changes.items():
             if change_minor > 0 and sides & Sides.CREDITS:
-                if not isinstance(transaction.terms, Refund):
-                    self._credit(at, account_id, change_minor)
+                restored_minor = _restored_minor(transaction, account_id)
+                self._credit(at, account_id, change_minor - restored_minor)
                 if key is not None:
                     self._reserve(account_id, change_minor, key)
             elif change_minor < 0 and sides & Sides.DEBITS and self._find(account_id):
@@ -309,6 +309,22 @@ class AccountLimits:
         for number, paid, received in zip(*(each.tolist() for each in columns), strict=True):
             if account := self._accounts.get(number):
                 yield account, paid, received
+
+
+def _restored_minor(
+    transaction: events.TransactionCompleted | events.TransactionBegun, account_id: str
+) -> int:
+    """Return how much of an account's credits needs no room, because it is refunded."""
+    terms = transaction.terms
+    if not isinstance(terms, Refund):
+        return 0
+    amounts = {
+        index: each.amount_minor
+        for index, each in enumerate(transaction.transfers)
+        if each.to_account_id == account_id
+    }
+    received_minor = terms.received_minor[max(amounts)] if isinstance(terms, CountedRefund) else 0
+    return max(sum(amounts.values()) - received_minor, 0)
 
 
 def _release_parts(parts: _Parts, released_minor: int) -> None:

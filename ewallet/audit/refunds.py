@@ -38,7 +38,8 @@ CREATE TABLE totals (
     PRIMARY KEY (original_payer, original_id, payer, payee)
 ) WITHOUT ROWID;
 CREATE TABLE citations (
-    original_payer, original_id, payer, payee, journal, sequence, cited, paid, cited_exempt, exempt
+    original_payer, original_id, payer, payee, journal, sequence,
+    cited, paid, cited_exempt, exempt, cited_received, received
 );
 CREATE INDEX by_pair ON citations (original_payer, original_id, payer, payee);
 """
@@ -67,16 +68,21 @@ class Refunds:
     def cite(self, at: Context, transaction: OfTransaction, refund: Refund) -> None:
         """Note what a new refund says of its original. One that cites a 0 can only be rejected."""
         transfers = transaction.transfers
-        exempt = refund.exempt_minor if isinstance(refund, CountedRefund) else (0,) * len(transfers)
-        if not len(refund.paid_minor) == len(exempt) == len(transfers):
+        uncited = (None,) * len(transfers)  # NULL, for which no comparison is true
+        columns = (
+            refund.paid_minor,
+            refund.exempt_minor if isinstance(refund, CountedRefund) else uncited,
+            refund.received_minor if isinstance(refund, CountedRefund) else uncited,
+        )
+        if any(len(column) != len(transfers) for column in columns):
             raise ViolationError(_RULE, "a refund does not cite an amount for each transfer")
         if all(refund.paid_minor):
             self.journals.add(at.partition)
             self._database.executemany(
-                "INSERT INTO citations VALUES (?, ?, ?, ?, ?, ?, ?, 0, ?, 0)",
+                "INSERT INTO citations VALUES (?, ?, ?, ?, ?, ?, ?, 0, ?, 0, ?, 0)",
                 [
                     (*_pair(refund, each), at.partition, at.sequence, *cited)
-                    for each, *cited in zip(transfers, refund.paid_minor, exempt, strict=True)
+                    for each, *cited in zip(transfers, *columns, strict=True)
                 ],
             )
 
@@ -142,7 +148,7 @@ class Refunds:
         journals = partition_count, partition
         payments = _credited(frame) if isinstance(frame, EventFrame) else self._maybe_cited(frame)
         self._database.executemany(
-            f"UPDATE citations SET paid = ?, exempt = ? WHERE {_OF_PAIR}"  # noqa: S608
+            f"UPDATE citations SET paid = ?, exempt = ?, received = ? WHERE {_OF_PAIR}"  # noqa: S608
             " AND journal % ? = ? AND sequence > ?",
             (
                 (*_citable(sums, payer, payee), *key, payee, payer, *journals, sequence)
@@ -152,21 +158,31 @@ class Refunds:
         )
 
     def unsupported(self) -> Finding | None:
-        """Return a refund that cites more than its original paid or exempts, if there is one."""
-        query = "SELECT * FROM citations WHERE paid < cited OR exempt < cited_exempt ORDER BY rowid"
-        for *row, cited_exempt, exempt in self._database.execute(query):
+        """Return a refund whose citations allow more than its original does, if there is one."""
+        query = (
+            "SELECT * FROM citations"
+            " WHERE paid < cited OR exempt < cited_exempt OR received > cited_received"
+            " ORDER BY rowid"
+        )
+        for *row, cited_exempt, exempt, cited_received, received in self._database.execute(query):
             first_payer, original_id, payer, payee, partition, sequence, cited, paid = row
-            if paid >= cited:
+            if paid < cited:
+                missing = "no such payment had completed, or it is a refund"
+                fact = f"it paid {paid}" if paid else missing
+                detail = (
+                    f"a refund says that {original_id} of {first_payer} paid {cited} minor units"
+                    f" from {payee} to {payer}, but {fact}"
+                )
+            elif exempt < cited_exempt:
                 detail = (
                     f"a refund says that {payer} may return {cited_exempt} minor units of"
                     f" {original_id} of {first_payer} to {payee} without spending, not {exempt}"
                 )
-                return Finding(partition, sequence, _RULE, detail)
-            fact = f"it paid {paid}" if paid else "no such payment had completed, or it is a refund"
-            detail = (
-                f"a refund says that {original_id} of {first_payer} paid {cited} minor units from"
-                f" {payee} to {payer}, but {fact}"
-            )
+            else:
+                detail = (
+                    f"a refund says that {payee} received {cited_received} minor units in"
+                    f" {original_id} of {first_payer}, not {received}"
+                )
             return Finding(partition, sequence, _RULE, detail)
         return None
 
@@ -193,11 +209,13 @@ class Refunds:
         return np.sort(np.concatenate(chunks))
 
 
-def _citable(sums: dict[tuple[str, str], int], payer: str, payee: str) -> tuple[int, int]:
-    """Return what a payment paid between two accounts, and the exempt part of that."""
+def _citable(sums: dict[tuple[str, str], int], payer: str, payee: str) -> tuple[int, ...]:
+    """Return what a payment paid between two accounts, its exempt part, and what the payer got."""
     paid_minor = sums[payer, payee]
     kept_minor = paid_minor - sum(sums[pair] for pair in sums if pair[0] == payee)
-    return min(paid_minor, AMOUNT_MINOR_MAX), min(max(kept_minor, 0), AMOUNT_MINOR_MAX)
+    received_minor = sum(sums[pair] for pair in sums if pair[1] == payer)
+    amounts = paid_minor, max(kept_minor, 0), received_minor
+    return tuple(min(each, AMOUNT_MINOR_MAX) for each in amounts)
 
 
 def _pair(refund: Refund, transfer: LinkedTransfer) -> _Pair:

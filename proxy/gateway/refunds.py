@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from contracts.exemptions import exempt_part_minor
+from contracts.exemptions import exempt_part_minor, received_minor
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import CountedRefund, Refund, Transaction
 from contracts.messages.queries import (
@@ -68,7 +68,8 @@ class Refunds:
         cited = tuple(min(paid.get(pair, 0), AMOUNT_MINOR_MAX) for pair in pairs)
         if isinstance(refund, CountedRefund):
             exempt = (min(exempt_part_minor(paid, pair), AMOUNT_MINOR_MAX) for pair in pairs)
-            refund = replace(refund, exempt_minor=tuple(exempt))
+            received = (min(received_minor(paid, payee), AMOUNT_MINOR_MAX) for payee, _ in pairs)
+            refund = replace(refund, exempt_minor=tuple(exempt), received_minor=tuple(received))
         return replace(command, terms=replace(refund, paid_minor=cited))
 
     async def _is_payee(

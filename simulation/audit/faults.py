@@ -11,7 +11,7 @@ from contracts.messages.commands import AccountStatus, LinkedTransfer
 from contracts.rejections import Rejection
 from simulation.audit.books import Books
 from simulation.audit.records import Account, Transaction
-from simulation.audit.refunds import refund_faults
+from simulation.audit.refunds import refund_faults, restored_minor
 
 Fault = tuple[Rejection, int]
 """A reason, and the index of a transfer."""
@@ -104,7 +104,7 @@ def _of_payee(
     if account.opened.currency != transfer.currency:
         yield Rejection.CURRENCY_MISMATCH
     gain_minor = transaction.gain_minor(account.account_id)
-    if not transaction.original and account.exceeds_maximum(gain_minor):
+    if account.exceeds_maximum(gain_minor - restored_minor(books, transaction, account.account_id)):
         yield Rejection.MAX_BALANCE_EXCEEDED
     if transaction.credits_minor(account.account_id) > books.unpromised_headroom(account):
         yield Rejection.BALANCE_LIMIT_EXCEEDED

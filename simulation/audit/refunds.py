@@ -73,6 +73,18 @@ def exempted_minor(
     return min(total_minor, refund.net_debit_minor(payer_id))
 
 
+def restored_minor(books: Books, transaction: Transaction, payee_id: str) -> int:
+    """Return how much of a payee's credits may pass its maximum balance, because it is refunded."""
+    if transaction.original is None:
+        return 0
+    credits_minor = transaction.credits_minor(payee_id)
+    if not isinstance(transaction.command.terms, CountedRefund):
+        return credits_minor
+    paid = refundable(books, transaction.original)
+    received_minor = sum(each.amount_minor for each in paid if each.to_account_id == payee_id)
+    return max(credits_minor - received_minor, 0)
+
+
 def check_allowance(books: Books, refund: Transaction, partition: int) -> None:
     """Check that a share's debits fit even if every refund in flight completes."""
     assert refund.original is not None

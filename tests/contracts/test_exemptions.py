@@ -5,7 +5,7 @@ from typing import Final
 
 import pytest
 
-from contracts.exemptions import Spends, exemptions_of
+from contracts.exemptions import NeedsRoom, Spends, exemptions_of
 from contracts.messages.commands import CountedRefund, Force, ForcedRefund, Terms, UpTo
 
 GUIDE: Final = Path(__file__).parents[2] / "docs/guide/accounts.md"
@@ -13,6 +13,12 @@ SPENDS: Final = {
     Spends.NET_DEBIT: "its net debit",
     Spends.BEYOND_EXEMPT_PART: "its net debit less its exempt part",
     Spends.NOTHING: "nothing",
+}
+
+NEEDS_ROOM: Final = {
+    NeedsRoom.NET_CREDIT: "its net credit",
+    NeedsRoom.RECEIVED_PART: "at most what the payee received in the original",
+    NeedsRoom.NOTHING: "nothing",
 }
 
 
@@ -28,6 +34,7 @@ SPENDS: Final = {
 )
 def test_the_guide_states_the_exemptions_of_each_payment(name: str, terms: Terms | None) -> None:
     found = exemptions_of(terms)
-    checks = found.funds, found.freeze, found.max_balance
-    cells = [name, *("exempt" if each else "checked" for each in checks), SPENDS[found.spends]]
+    checks = found.funds, found.freeze
+    cells = [name, *("exempt" if each else "checked" for each in checks)]
+    cells += NEEDS_ROOM[found.needs_room], SPENDS[found.spends]
     assert f"| {' | '.join(cells)} |" in GUIDE.read_text().splitlines()

@@ -330,7 +330,7 @@ def _combine_rules(world: World, ids: dict[str, str]) -> None:
     _run(world, OpenAccount(seller, "USD", 50, limits=Limits(None, SpendingLimit(16, Period.DAY))))
     for name in ("carol", "bob"):
         buyer = ids[name]
-        counted = CountedRefund(buyer, name, (10,), (), (7,))
+        counted = CountedRefund(buyer, name, (10,), (), (7,), (0,))
         forced = ForcedRefund(buyer, name, (10,))
         overrun = _transaction(f"overrun-{name}", (seller, buyer, 9), hold_id=f"raised-{name}")
         _run(

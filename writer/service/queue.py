@@ -198,7 +198,9 @@ def _is_valid_transaction(command: Transaction) -> bool:
 
 
 def _has_valid_terms(transfers: tuple[LinkedTransfer, ...], terms: Terms) -> bool:
-    if isinstance(terms, CountedRefund) and len(terms.exempt_minor) != len(transfers):
+    if isinstance(terms, CountedRefund) and not (
+        len(terms.exempt_minor) == len(terms.received_minor) == len(transfers)
+    ):
         return False
     if isinstance(terms, ForcedRefund) and len(transfers) > 1:
         return False

@@ -103,7 +103,8 @@ async def transaction(app: App, request: Request) -> WholeResponse:
     rejection names the transfer that failed in `leg`. `hold_id` captures a hold of the first payer.
 
     With `refund_of` instead, it returns money of that payment: each transfer must reverse one of
-    the original's, and between two accounts, all refunds together return at most what it paid. The
+    the original's, and between two accounts, all refunds together return at most what it paid. It
+    needs room below a payee's `max_balance` only for what that payee received in the original. The
     `refund` scope allows only such transactions.
 
     Retries are safe, as for a transfer, and must keep the order of the transfers. The transaction

@@ -150,8 +150,9 @@ KEEPS_2 = made((A, B, 5), (B, A, 3), key="t")
 TOP_UP = paid(1, B, A, "top-up")
 
 
-def counted(amount: int, exempt: int, before: int = 0, key: str = "r") -> Line:
-    return made((B, A, amount), terms=CountedRefund(A, "t", (5,), (before,), (exempt,)), key=key)
+def counted(amount: int, exempt: int, before: int = 0, key: str = "r", received: int = 3) -> Line:
+    terms = CountedRefund(A, "t", (5,), (before,), (exempt,), (received,))
+    return made((B, A, amount), terms=terms, key=key)
 
 
 def changed_hold(amount: int) -> Line:
@@ -267,6 +268,8 @@ FORGERIES: dict[str, tuple[str, list[Line]]] = {
         [KEEPS_2, limited(B, spends=0), counted(2, 2), counted(1, 2, 2, "s")],
     ),
     # maximum balances
+    "a refund that hides what its payee received": ("refund", [KEEPS_2, counted(1, 2, received=2)]),
+    "a full payee of a refund": ("limit", [KEEPS_2, limited(A, 0), counted(5, 2)]),
     "room that an outbox keeps": ("limit", [FINALIZED, limited(A, 0), SENT, TOP_UP]),
     "room that a saga keeps": ("limit", [FINALIZED, limited(A, 0), *SAGA_PAID, TOP_UP]),
     "a full payee": ("limit", [HOLDS_5, paid(5, Y, X), ONE_MORE_TO_X]),

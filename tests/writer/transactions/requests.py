@@ -6,7 +6,7 @@ from random import Random
 from msgspec.structs import astuple, replace
 
 from contracts.coordination import Coordination, Step
-from contracts.exemptions import exempt_part_minor
+from contracts.exemptions import exempt_part_minor, received_minor
 from contracts.messages.commands import (
     CountedRefund,
     Force,
@@ -42,7 +42,8 @@ def cited(command: Transaction, original: Transaction, *, is_finalized: bool = T
     if not is_finalized:
         return replace(command, terms=Refund(*head))
     exempt = tuple(exempt_part_minor(sums, each) for each in pairs)
-    return replace(command, terms=CountedRefund(*head, (), exempt))
+    received = tuple(received_minor(sums, each.to_account_id) for each in command.transfers)
+    return replace(command, terms=CountedRefund(*head, (), exempt, received))
 
 
 def chargeback(command: Transaction) -> Transaction:

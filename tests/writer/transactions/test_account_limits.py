@@ -524,6 +524,61 @@ def test_a_refund_waits_for_one_in_flight_that_has_its_exempt_part(rest: str, co
     assert (market.posted("ann"), spent(market, "bob")) == ([20 if rest else 70], count)
 
 
+# --- the room that a refund needs ---
+
+CASHBACK = "ann bob 50, cat ann 5"
+
+
+@pytest.mark.parametrize(
+    ("paid", "story"),
+    [
+        pytest.param("ann bob 50", [("bob ann 20", 0), ("bob ann 30", 0)], id="all had left"),
+        pytest.param(SALE, [("bob ann 100", 0)], id="the buyer of a sale"),
+        pytest.param(SALE, [("bob ann 100, cat bob 3", 0)], id="a whole sale"),
+        pytest.param("bob ann 50, ann cat 3", [("cat ann 3", 3)], id="only the seller's fee"),
+        pytest.param("bob ann 50, ann cat 3", [("cat ann 3, ann bob 50", 0)], id="the seller"),
+        pytest.param("bob ann 90, ann bob 90", [("bob ann 90", 90)], id="a circle"),
+        pytest.param("bob ann 90, ann cat 90", [("cat ann 90", 90)], id="passed through"),
+        pytest.param(
+            "bob ann 90, ann bob 90", [("bob ann 90, ann bob 89", 1)], id="most of a circle"
+        ),
+        pytest.param(CASHBACK, [("bob ann 50", 5)], id="the cashback is kept"),
+        pytest.param(CASHBACK, [("bob ann 50, ann cat 5", 0)], id="the cashback returns"),
+        pytest.param(CASHBACK, [("bob ann 2", 2), ("bob ann 48", 5)], id="in parts"),
+        pytest.param(CASHBACK, [("bob ann 3, bob ann 47", 5)], id="two legs"),
+        pytest.param(
+            "ann bob 47, ann dan 3, cat ann 5",
+            [("bob ann 47, dan ann 3, ann cat 5", 0)],
+            id="two payers",
+        ),
+    ],
+)
+def test_a_refund_needs_room_for_what_its_payee_received_and_keeps(
+    market: Market, paid: str, story: list[tuple[str, int]]
+) -> None:
+    original = market.transaction(paid)
+    assert market.run(original) is None
+    for number, (text, room) in enumerate(story):
+        [balance] = market.posted("ann")
+        if room:
+            limit(market, "ann", balance=balance + room - 1)
+            over = cited(market.transaction(text, f"over{number}"), original)
+            assert reason(market.run(over)) is R.MAX_BALANCE_EXCEEDED
+        limit(market, "ann", balance=balance + room if room else 0)
+        assert market.run(cited(market.transaction(text, f"r{number}"), original)) is None
+
+
+def test_a_forced_refund_and_one_of_1_1_need_no_room_and_keep_their_outcome(market: Market) -> None:
+    original = market.transaction("bob ann 90, ann bob 90")
+    market.run(original)
+    limit(market, "ann", balance=100)
+    old = market.transaction("bob ann 40", "old")
+    assert market.run(cited(old, original, is_finalized=False)) is None
+    assert market.run(cited(old, original)) is None
+    assert market.run(chargeback(cited(market.transaction("bob ann 50", "new"), original))) is None
+    assert market.posted("ann") == [190]
+
+
 # --- force with a refund or a hold ---
 
 

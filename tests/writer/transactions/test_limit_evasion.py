@@ -1,7 +1,8 @@
 """An owner of several accounts searches for sequences of requests that beat a limit.
 
 A spending limit is beaten if an account's net outflow exceeds all that was counted. A maximum
-balance is beaten if a credit other than a refund or a return is accepted without room.
+balance is beaten if a credit is accepted without room, unless it gives back money that had left the
+account: a return, or refunds up to its net debit in their original.
 """
 
 from collections import Counter
@@ -26,6 +27,7 @@ from contracts.messages.commands import (
     Refund,
     SpendingLimit,
     Transaction,
+    net_debit_minor,
 )
 from ewallet.audit.books import Books
 from tests.strategies import examples
@@ -89,7 +91,7 @@ class Owner:
         market.settle()
         beaten.update(self._overspent())
         for account_id, limits in self._limits.items():
-            if limits.max_balance_minor and _is_overfilled(market, account_id):
+            if limits.max_balance_minor and _is_overfilled(market, account_id, self._originals):
                 beaten.add("max_balance")
         return beaten
 
@@ -192,12 +194,16 @@ class Owner:
         return self._originals[name]
 
 
-def _is_overfilled(market: Market, account_id: str) -> bool:
+def _is_overfilled(market: Market, account_id: str, originals: dict[str, Transaction]) -> bool:
     """Return whether a credit took the room of a debit that failed later, or had none at all."""
     books = Books(market.slots.partition_of(account_id))
     balance = 0
     """As if no failed payment had ever left."""
-    refunded = 0
+    restored = 0
+    outflows = {
+        name: net_debit_minor(each.transfers, account_id) for name, each in originals.items()
+    }
+    """By original, what left the account and has not been refunded."""
     failed = {key for key, (_, reason) in market.decided().items() if reason}
     for event in market.events(books.partition):
         postings = books.apply(event)
@@ -205,13 +211,15 @@ def _is_overfilled(market: Market, account_id: str) -> bool:
         if (account_id, getattr(event, "transaction_id", "")) in failed:
             continue
         balance += gain
-        if isinstance(getattr(event, "terms", None), Refund):
-            refunded += max(gain, 0)
-            continue
+        exempt = 0
+        if gain > 0 and isinstance(terms := getattr(event, "terms", None), Refund):
+            exempt = min(gain, outflows[terms.transaction_id])
+            outflows[terms.transaction_id] -= exempt
+            restored += exempt
         # A refund may arrive between the acceptance of a reserved credit and its posting.
         is_confirmed = getattr(event, "step", None) in {Step.CONFIRM_CREDIT, Step.COMMIT_CREDIT}
         was_reserved = is_confirmed or isinstance(event, events.SharePosted)
-        if gain > 0 and balance > START + (refunded if was_reserved else 0):
+        if gain > exempt and balance > START + (restored if was_reserved else exempt):
             return True
     return False
 
@@ -224,6 +232,9 @@ def test_no_sequence_of_requests_beats_a_limit(partition_count: int, seed: int) 
 
 
 @pytest.mark.parametrize("partition_count", [1, 4])
-def test_the_search_beats_a_spending_limit_with_the_refunds_of_1_1(partition_count: int) -> None:
+@pytest.mark.parametrize("limit", ["spending_limit", "max_balance"])
+def test_the_search_beats_each_limit_with_the_refunds_of_1_1(
+    limit: str, partition_count: int
+) -> None:
     owners = (Owner(partition_count, seed, is_finalized=False) for seed in range(100))
-    assert any("spending_limit" in owner.search() for owner in owners)
+    assert any(limit in owner.search() for owner in owners)

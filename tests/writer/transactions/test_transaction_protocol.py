@@ -17,9 +17,9 @@ from contracts.limits import (
 from contracts.messages.commands import (
     AccountStatus,
     Caller,
+    CountedRefund,
     LinkedTransfer,
     OpenAccount,
-    Refund,
     Transaction,
 )
 from contracts.messages.events import (
@@ -247,7 +247,8 @@ def test_the_largest_transaction_and_its_events_are_no_larger_than_their_weight(
         memo = LONGEST_REFERENCE if index else LARGEST_MEMO
         transfers.append(LinkedTransfer(ids[0], ids[1], AMOUNT_MINOR_MAX, currency, memo))
     longest = "t" * ID_LENGTH_MAX
-    terms = Refund(longest, longest, (AMOUNT_MINOR_MAX,) * count) if is_refund else None
+    largest = (AMOUNT_MINOR_MAX,) * count
+    terms = CountedRefund(longest, longest, largest, (), largest, largest) if is_refund else None
     command = Transaction(longest, tuple(transfers), "", caller, terms)
 
     def check(message: Message, partition: int, *, has_event: bool) -> None:

@@ -119,8 +119,8 @@ class Checks:
     ) -> Rejection | None:
         """Check a credit. `reserves` is what it will set aside.
 
-        `exempt_minor` is the part that no maximum balance applies to: all of a refund, or what the
-        same transaction pays out again.
+        `exempt_minor` is the part that no maximum balance applies to: what the same transaction
+        pays out again, and what `contracts.exemptions` exempts of a refund.
 
         A credit leaves the headroom that a 2PC vote relies on, so it need not wait for the lock.
         If it did, it would stall an inbox, and could deadlock with a vote that waits for the

@@ -11,7 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from contracts.coordination import Sides
-from contracts.exemptions import exemptions_of, spending_minor
+from contracts.exemptions import capped_minor, exemptions_of, spending_minor
 from contracts.messages.commands import (
     Caller,
     LinkedTransfer,
@@ -214,7 +214,8 @@ class ShareChecks:
             if payee_id in found:
                 sum_minor += found[payee_id].incoming_minor
             passing_minor = min(_paid_minor(transfers, payee_id), sum_minor)
-            exempt_minor = sum_minor if exemptions_of(terms).max_balance else passing_minor
+            room_minor = max(capped_minor(terms, index, sum_minor) - passing_minor, 0)
+            exempt_minor = sum_minor - room_minor
             if reason := self._layer.checks.credit(
                 payee_id, currency, sum_minor, ReservationKind.CREDIT, exempt_minor=exempt_minor
             ):
