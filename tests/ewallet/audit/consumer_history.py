@@ -23,6 +23,7 @@ from contracts.messages.events import TransactionCompleted, TransactionFinished
 from contracts.protocols import PROTOCOLS
 from tests.ewallet.backup.backup_world import History
 from tests.writer.transactions.market import Market
+from tests.writer.transactions.requests import chargeback, cited, replacement
 from tests.writer.world import changed
 
 DAY_MS = 86_400_000
@@ -98,10 +99,11 @@ def _request(market: Market, rng: Random, key: str, payments: list[Transaction])
         return _change(market, rng, name)
     if kind < 4 and (completed := _completed(market, payments)):
         return _refund(rng, rng.choice(completed[-4:]), key)
+    hold = replace(market.hold(rng.choice([10, 30, 50]), key, name=name), replaces=hold_id)
     choices: list[Command] = [
-        replace(single, terms=Force()),
+        replace(single, terms=Force(), hold_id=rng.choice(["", hold_id])),
         replace(single, terms=UpTo(single.transfers[0].amount_minor)),
-        replace(market.hold(rng.choice([10, 30, 50]), key, name=name), replaces=hold_id),
+        rng.choice([hold, replacement(hold)]) if hold_id else hold,
         market.transaction(legs, key, hold_id),
         market.transaction(legs, key),
         *(market.transfer(_leg(rng), key, rng.choice([*PROTOCOLS])) for _ in range(2)),
@@ -121,7 +123,9 @@ def _refund(rng: Random, original: Transaction, key: str) -> Transaction:
         LinkedTransfer(each.to_account_id, each.from_account_id, rng.choice([1, 10]), "USD")
         for each in rng.choices(original.transfers, k=rng.randint(1, 2))
     )
-    return Transaction(key, transfers, terms=refund_of(original, transfers))
+    refund = cited(Transaction(key, transfers), original, is_finalized=rng.random() < 0.7)
+    is_forced = len(transfers) == 1 and rng.random() < 0.5
+    return chargeback(refund) if is_forced else refund
 
 
 def _completed(market: Market, payments: list[Transaction]) -> list[Transaction]:
