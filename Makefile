@@ -5,7 +5,6 @@ TESTS ?= server or not server
 PATHS ?= tests
 SEEDS ?= 200
 SEED_START ?= 1
-MINUTES ?= 15
 # CI sets NICE=nice for what it runs beside a timing-sensitive cluster.
 NICE ?=
 VENV   := .venv
@@ -175,8 +174,9 @@ e2e: $(DEV)           ## a whole cluster under docker compose, its containers ki
 	tests/provide-program weed seaweedfs=4.18
 	$(BIN)/pytest -m e2e -o faulthandler_timeout=1800 --durations 10 tests/e2e
 
-chaos: $(DEV)         ## random fault injection on such a cluster: make chaos MINUTES=<at most> SEED=<number>
-	$(BIN)/python -m tests.e2e.chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
+chaos: $(DEV)         ## an hour of the everyday mix and random faults on such a cluster; needs root: make chaos OPTIONS="--minutes 15 --every 60"
+	tests/provide-program weed seaweedfs=4.18
+	$(BIN)/python -m tests.e2e.chaos $(OPTIONS)
 
 .PHONY: availability
 availability: $(DEV)  ## bad seconds per fault on such a cluster; needs root: make availability OPTIONS="--faults isolate --trials 1"

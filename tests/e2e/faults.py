@@ -1,4 +1,4 @@
-"""Injects faults into a cluster's services and measures their cost to clients."""
+"""Injects faults into a cluster's services, and waits for their effects."""
 
 import asyncio
 import time
@@ -10,25 +10,28 @@ from typing import Any, Final, TypeVar
 
 import aiohttp
 
-from tests.e2e.clients.audit import check_load, get
-from tests.e2e.clients.costs import Cost
-from tests.e2e.clients.load import Load, PacedBank, loaded
+from tests.e2e.clients.audit import get
+from tests.e2e.clients.load import Load
 from tests.e2e.cluster import SERVICES, SMALL_DISK, Cluster
 
 T = TypeVar("T")
 
 LASTING_S: Final = (3.0, 8.0)
 """The range from which the duration of a pause or an isolation is drawn."""
-LEADING: Final = " leading"
-"""Added to the name of a fault if the service was chosen because it leads."""
 RUN_S_MAX: Final = 300.0
 """Hang guard."""
 
 _FILL: Final = """
+import os
+import shutil
 import sys
 from contextlib import suppress
 from pathlib import Path
 with suppress(OSError), Path(sys.argv[1], "filler").open("wb", 0) as file:
+    most = shutil.disk_usage(sys.argv[1]).free - 2**24
+    if most > 0:  # writing gigabytes would take too long
+        os.posix_fallocate(file.fileno(), 0, most)
+        file.seek(most)
     while True:
         file.write(bytes(4096))
 """
@@ -84,53 +87,10 @@ def together(faults: Sequence[Fault]) -> str:
 
 async def inflict(faults: Sequence[Fault], cluster: Cluster, rng: Random) -> None:
     """Inject some faults at the same time."""
-    works = [
-        (KINDS[fault.kind.removesuffix(LEADING)], fault.service, rng.uniform(*LASTING_S))
-        for fault in faults
-    ]
+    works = [(KINDS[fault.kind], fault.service, rng.uniform(*LASTING_S)) for fault in faults]
     await asyncio.gather(
         *(asyncio.to_thread(work, cluster, service, s) for work, service, s in works)
     )
-
-
-async def cost_of(
-    faults: Sequence[Fault],
-    cluster: Cluster,
-    session: aiohttp.ClientSession,
-    books: PacedBank,
-    rng: Random,
-) -> Cost:
-    """Inject some faults under load, wait until the cluster is healthy, and audit it."""
-    async with asyncio.timeout(RUN_S_MAX), loaded(books, session, together(faults)) as load:
-        await inflict(faults, cluster, rng)
-        await load.settle()
-        await asyncio.to_thread(cluster.await_ready)
-        await load.settle()
-    await check_load(session, books)
-    return books.cost
-
-
-async def cost_of_replacing(
-    services: Sequence[str], cluster: Cluster, session: aiohttp.ClientSession, books: PacedBank
-) -> Cost:
-    """Replace the services of one step of ROLLING_RESTART, one after the other."""
-    fault = f"{', '.join(services)} replaced"
-    async with asyncio.timeout(RUN_S_MAX), loaded(books, session, fault) as load:
-        await asyncio.to_thread(cluster.replace, *services)
-        await load.settle()
-    await check_load(session, books)
-    return books.cost
-
-
-async def cost_of_full_disk(
-    cluster: Cluster, session: aiohttp.ClientSession, books: PacedBank
-) -> Cost:
-    """Fill the disk of a NATS server, then free the space and restart the server."""
-    fault = f"full disk under {SMALL_DISK}"
-    async with asyncio.timeout(2 * RUN_S_MAX), loaded(books, session, fault) as load:
-        await fill_disk(cluster, session, load)
-    await check_load(session, books)
-    return books.cost
 
 
 async def fill_disk(cluster: Cluster, session: aiohttp.ClientSession, load: Load) -> None:

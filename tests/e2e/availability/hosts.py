@@ -82,6 +82,7 @@ class Hosts(Cluster):
 
     def __init__(self, disks: dict[int, Disk], partition_count: int) -> None:
         super().__init__(f"ewallet-availability-{secrets.token_hex(4)}")
+        self.files = ("docker-compose.yml", "tests/e2e/availability/hosts.yml")
         self.disks = disks
         self.partition_count = partition_count
         self._password = secrets.token_hex(16)
@@ -89,7 +90,6 @@ class Hosts(Cluster):
     @property
     def _settings(self) -> dict[str, str]:
         return super()._settings | {
-            "COMPOSE_FILE": "docker-compose.yml:tests/e2e/availability/hosts.yml",
             "OPERATOR_PASSWORD": self._password,
             **{f"DISK_{host}": disk.device for host, disk in self.disks.items()},
         }

@@ -55,12 +55,6 @@ class Cost:
         )
 
 
-def markdown(costs: Sequence[tuple[str, Cost]]) -> str:
-    """Return the table in Markdown."""
-    rows = [HEADINGS, ("---",) * len(HEADINGS), *(cost.cells(fault) for fault, cost in costs)]
-    return "\n".join(f"| {' | '.join(row)} |" for row in rows)
-
-
 def terminal(costs: Sequence[tuple[str, Cost]]) -> list[str]:
     """Return the lines of the table for a terminal, with the errors that clients got."""
     rows = [HEADINGS, *(cost.cells(fault) for fault, cost in costs)]
