@@ -1,6 +1,6 @@
 # Three images: `wallet` for writer, reader, proxy and cluster configuration, `nats` for a NATS server
 # under its watchdog, and `entry` for the load balancer in front of the proxies. None has a compiler or a secret.
-ARG PYTHON=3.11
+ARG PYTHON=3.14
 ARG BASE=python:${PYTHON}-slim
 ARG NATS=nats:2.15-alpine
 

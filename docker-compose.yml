@@ -134,7 +134,7 @@ services:
     build:
       context: .
       target: wallet
-      args: &base {BASE: "${EWALLET_PYTHON_IMAGE:-python:3.11-slim}"}
+      args: &base {BASE: "${EWALLET_PYTHON_IMAGE:-python:3.14-slim}"}
     image: ewallet:${EWALLET_TAG:-local}
     command: [cluster-config, /secrets, --servers, "nats-1,nats-2,nats-3"]
     environment: {EWALLET_PARTITIONS: "${EWALLET_PARTITIONS:-4}"}

@@ -22,8 +22,6 @@ jobs:
       matrix:
         python: ["3.11", "3.14"]
         phase: [quick, servers, browser, cluster]
-    env:
-      EWALLET_PYTHON_IMAGE: python:${{ matrix.python }}-slim
     steps:
       - uses: actions/checkout@v6
         with:

@@ -20,7 +20,7 @@ REPOSITORY: Final = Path(__file__).parents[2]
 TAG: Final = os.environ.get("EWALLET_TAG", "e2e")
 IMAGE: Final = f"ewallet:{TAG}"
 BASE_IMAGES: Final = {
-    "EWALLET_PYTHON_IMAGE": "python:3.11-slim",
+    "EWALLET_PYTHON_IMAGE": "python:3.14-slim",
     "EWALLET_NATS_IMAGE": "nats:2.15-alpine",
 }
 """The usual image for each setting that names another one."""
