@@ -281,6 +281,21 @@ async def test_a_chargeback_overdraws_its_payer_and_uses_up_the_payment(wallet: 
     assert await books(wallet) == ["100.00", "-40.00", "0.00"]
 
 
+async def test_refunding_one_leg_of_a_circle_needs_room_but_an_honest_refund_does_not(
+    wallet: Wallet,
+) -> None:
+    await pay(wallet, "stock", leg(BANK, SHOP, "500.00"))
+    await pay(wallet, "order", leg(ANN, SHOP, "40.00"))
+    await call(wallet, "PATCH", f"/wallet/accounts/{ANN}", {"max_balance": "60.00"})
+    circle = await pay(wallet, "circle", leg(SHOP, ANN, "300.00"), leg(ANN, SHOP, "300.00"))
+    assert circle.status == 201
+    original = {"from_account_id": SHOP, "transaction_id": "circle"}
+    pumped = await pay(wallet, "r1", leg(SHOP, ANN, "300.00"), refund_of=original)
+    assert pumped.error[1] == "max_balance_exceeded"
+    assert (await pay(wallet, "r2", leg(SHOP, ANN, "40.00"), refund_of=ORDER)).status == 201
+    assert await books(wallet) == ["100.00", "500.00", "0.00"]
+
+
 async def test_a_forced_capture_bills_more_than_was_held(wallet: Wallet) -> None:
     await call(wallet, "PATCH", f"/wallet/accounts/{ANN}", DAILY)
     await hold(wallet, "h", "1.00")
