@@ -142,8 +142,10 @@ class Gateway:
         """Counters of the transfers whose outcomes this process has returned."""
         self.monitor: Final = Monitor(["push"])
         self._loop = asyncio.get_running_loop()
-        self._commands = Commands(broker, proxy_id, slots, self.monitor.hops["push"])
         self._readers = Readers(broker, proxy_id)
+        self._commands = Commands(
+            broker, proxy_id, slots, self.monitor.hops["push"], self._readers.is_busy
+        )
         self.assets: Final = AssetCache(self.query_partition, slots.partition_count)
         """Parses requests whose currency may be a custom asset."""
         self.currencies: Final = AccountCurrencies()
