@@ -19,7 +19,7 @@ import sys
 import time
 import traceback
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import cycle
 from pathlib import Path
@@ -254,7 +254,7 @@ class Run:
     async def _check_all(self) -> None:
         hosts = self._hosts
         hosts.patience = 5  # these commands read the whole history
-        checks = {
+        checks: dict[str, Callable[[], Awaitable[str | None]]] = {
             "no wrong response": self._check_responses,
             "every hold expired": self._mix.check_holds,
             "exact books": self._mix.check_books,
