@@ -136,7 +136,8 @@ chart: $(DEV)         ## lint, render and validate the Helm chart; helm is fetch
 
 k8s: $(DEV)           ## the chart under load on the cluster of the current kubectl context; see docs/operate/kubernetes.md
 	tests/provide-program helm kubernetes-helm
-	$(BIN)/pytest -m external -x -o faulthandler_timeout=1800 tests/k8s/test_operations.py
+	tests/provide-program weed seaweedfs=4.18
+	$(BIN)/pytest -m external -x -o faulthandler_timeout=1800 tests/k8s/test_lifecycle.py tests/k8s/test_operations.py
 
 .PHONY: typescript typescript-types
 $(NODE): $(TS)/package.json $(TS)/package-lock.json

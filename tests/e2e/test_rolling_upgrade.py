@@ -2,8 +2,6 @@
 
 import asyncio
 import secrets
-import shutil
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -15,7 +13,6 @@ from contracts.versions import PREVIOUS_RELEASE, RELEASE
 from tests.e2e.clients.audit import check
 from tests.e2e.clients.load import LATENCY, STOPPED, UNREACHABLE, Load, PacedBank, connected, loaded
 from tests.e2e.cluster import (
-    REPOSITORY,
     TAG,
     WORKING_TREE,
     Checkout,
@@ -23,14 +20,12 @@ from tests.e2e.cluster import (
     missing_for_docker,
 )
 from tests.polling import until
+from tests.previous_release import extract_previous_release
 from tests.s3.seaweed import new_prefix
 from tests.system.bank import open_accounts
 from tests.system.market import Document, send_until_decided
 
 pytestmark = [pytest.mark.e2e, pytest.mark.server]
-
-PREVIOUS_COMMIT: Final = "6bb991c636d985ec7b49c2e40f7cc1e72b8db72e"
-"""Release 1.1.0."""
 
 BACKENDS: Final = ("reader-1", "reader-2", "writer-1", "writer-2")
 PROXIES: Final = ("proxy-1", "proxy-2")
@@ -55,19 +50,7 @@ CHARGEBACK: Final[Document] = REFUND | {"transaction_id": "dispute", "force": Tr
 @pytest.fixture
 def previous(tmp_path: Path) -> Checkout:
     """Return the previous release, with its own Dockerfile and docker-compose.yml."""
-    # With the file modes of a checkout, the two builds share their unchanged layers.
-    command = ["git", "-c", "tar.umask=user", "archive", PREVIOUS_COMMIT]
-    archived = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
-    if archived.returncode:
-        pytest.fail(
-            f"This test builds release {PREVIOUS_RELEASE} from commit {PREVIOUS_COMMIT}, which is"
-            " missing here. In a shallow clone, run `git fetch --unshallow`."
-            f" ({archived.stderr.decode().strip()})"
-        )
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=archived.stdout, check=True)
-    if (REPOSITORY / ".wheels").exists():
-        shutil.copytree(REPOSITORY / ".wheels", tmp_path / ".wheels")
-    return Checkout(tmp_path, f"{TAG}-previous")
+    return Checkout(extract_previous_release(tmp_path), f"{TAG}-previous")
 
 
 @pytest.fixture

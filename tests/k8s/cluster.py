@@ -3,9 +3,11 @@
 docs/operate/kubernetes.md describes the variables that adapt it to a cluster.
 """
 
+import base64
 import json
 import os
 import secrets
+import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -13,42 +15,41 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
+import pytest
+
 from tests.certificates import make_certificate
+from tests.polling import until
 
 REPOSITORY: Final = Path(__file__).parents[2]
 CHART: Final = REPOSITORY / "deploy" / "helm" / "ewallet"
-COMMANDS: Final = ("K8S_LOAD_IMAGE", "K8S_CUT_OFF", "K8S_RECONNECT")
-"""Variables with shell commands, in which `{}` stands for an image or a node."""
-PODS: Final = 14
-"""Three proxies, three NATS servers, and two groups of two writers and two readers."""
+VARIABLES: Final = ("K8S_HOST", "K8S_LOAD_IMAGE", "K8S_CUT_OFF", "K8S_RECONNECT")
 HANG_S: Final = 900
 """Hang guard."""
 
-_SMALL: Final = {"resources": {"requests": {"cpu": "50m", "memory": "128Mi"}}}
+SMALL: Final = {"resources": {"requests": {"cpu": "50m", "memory": "128Mi"}}}
 _VALUES: Final[dict[str, Any]] = {
-    "partitions": 4,
-    "groups": [{"name": "a", "serves": "0-1"}, {"name": "b", "serves": "2-3"}],
     "service": {"type": "NodePort"},
     "proxy": {
-        **_SMALL,
+        **SMALL,
         "tls": {"existingSecret": "tls"},
         "extraEnv": [
             {"name": "EWALLET_COORDINATION_CHOICES", "value": "choreography,orchestration,tcc,2pc"}
         ],
     },
-    "writer": _SMALL,
-    "reader": _SMALL,
-    "nats": {**_SMALL, "tls": {"existingSecret": "tls"}},
+    "writer": SMALL,
+    "reader": SMALL,
+    "nats": {**SMALL, "tls": {"existingSecret": "tls"}},
 }
 _SCOPES: Final = ("read", "transfer", "open", "issue", "monitor")
 
 
 class Cluster:
-    """The release `wallet`, with two groups, authentication, HTTPS, and TLS for NATS."""
+    """The release `wallet`, with authentication, HTTPS, and TLS for NATS."""
 
-    def __init__(self, folder: Path) -> None:
-        self.namespace = f"ewallet-test-{secrets.token_hex(4)}"
-        self.image = os.environ.get("K8S_IMAGE", "ewallet:k8s")
+    def __init__(self, folder: Path, **values: object) -> None:
+        """Keep the certificate in `folder`. `values` are the chart's."""
+        self.namespace = _new_namespace()
+        self.values = _VALUES | values
         addresses = {
             node["metadata"]["name"]: each["address"]
             for node in self._get("nodes")["items"]
@@ -58,38 +59,76 @@ class Cluster:
         self._entry_node, self._entry_address = min(addresses.items())
         """Clients connect to this node, which is never disturbed."""
         hosts = [self._entry_address, *(f"wallet-nats-{number}" for number in range(3))]
-        self.certificate = make_certificate(folder, hosts=hosts)
-        self.url = self.key = ""
+        self.certificate = pair = make_certificate(folder, hosts=hosts)
+        files = {"tls.crt": pair.certificate, "tls.key": pair.key, "ca.crt": pair.certificate}
+        self.secrets = {"tls": {name: path.read_text() for name, path in files.items()}}
+        """The secrets that each new namespace gets."""
+        self.key = ""
+        self._chart = CHART
+        self._port = 0
+
+    @property
+    def url(self) -> str:
+        return f"https://{self._entry_address}:{self._port}"
+
+    def build(self, source: Path = REPOSITORY, tag_suffix: str = "") -> None:
+        """Build the image of a source tree. Later upgrades use it, and that tree's chart."""
+        image = os.environ.get("K8S_IMAGE", "ewallet:k8s") + tag_suffix
+        _run("docker", "build", "--quiet", "--target=wallet", "--tag", image, source)
+        _run_variable("K8S_LOAD_IMAGE", image)
+        repository, _, tag = image.rpartition(":")
+        self.values["image"] = {"repository": repository, "tag": tag}
+        self._chart = source / CHART.relative_to(REPOSITORY)
 
     def install(self) -> None:
-        """Build the image of the working tree, install the chart, and create an API key."""
-        _run("docker", "build", "--quiet", "--target=wallet", "--tag", self.image, REPOSITORY)
-        _run_variable("K8S_LOAD_IMAGE", self.image)
-        self.kubectl("create", "namespace", self.namespace)
-        restricted = "pod-security.kubernetes.io/enforce=restricted"
-        self.kubectl("label", "namespace", self.namespace, restricted)
-        pair = self.certificate
-        files = {"tls.crt": pair.certificate, "tls.key": pair.key, "ca.crt": pair.certificate}
-        sources = (f"--from-file={name}={path}" for name, path in files.items())
-        self.kubectl("create", "secret", "generic", "tls", *sources)
+        """Install the chart, and create an API key."""
+        self._create_namespace()
         self.upgrade()
-        port = self._get("service/wallet")["spec"]["ports"][0]["nodePort"]
-        self.url = f"https://{self._entry_address}:{port}"
-        scopes = (f"--scope={scope}" for scope in _SCOPES)
-        self.key = self.ewallet("keys", "create", "tests", *scopes).strip()
+        self._port = self._get("service/wallet")["spec"]["ports"][0]["nodePort"]
+        self.create_key()
+
+    def restore(self, source: str) -> None:
+        """Delete the namespace, and restore the wallet into a new one, at the same address."""
+        self.remove()
+        self.namespace = _new_namespace()
+        self._create_namespace()
+        self.upgrade("run=nats", f"restoreFrom={source}")
+        self.upgrade()
+        patch = [{"op": "replace", "path": "/spec/ports/0/nodePort", "value": self._port}]
+        self.kubectl("patch", "service/wallet", "--type=json", "--patch", json.dumps(patch))
+        until(self._accepts_connections, bool)
 
     def remove(self) -> None:
         self.kubectl("delete", "namespace", self.namespace, "--ignore-not-found")
 
+    def create_key(self) -> None:
+        scopes = (f"--scope={scope}" for scope in _SCOPES)
+        self.key = self.ewallet("keys", "create", "tests", *scopes).strip()
+
+    def _create_namespace(self) -> None:
+        self.kubectl("create", "namespace", self.namespace)
+        restricted = "pod-security.kubernetes.io/enforce=restricted"
+        self.kubectl("label", "namespace", self.namespace, restricted)
+        for name, entries in self.secrets.items():
+            sources = (f"--from-literal={key}={value}" for key, value in entries.items())
+            self.kubectl("create", "secret", "generic", name, *sources)
+
+    def _accepts_connections(self) -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex((self._entry_address, self._port)) == 0
+
     def upgrade(self, *settings: str) -> None:
         """Install or upgrade the release with `--set` options, and wait until it has rolled out."""
-        repository, _, tag = self.image.rpartition(":")
-        _run(
-            *("helm", "upgrade", "--install", "wallet", CHART, "--namespace", self.namespace),
-            *("--wait", f"--timeout={HANG_S}s", "--values=-"),
-            *(f"--set={each}" for each in settings),
-            stdin=json.dumps(_VALUES | {"image": {"repository": repository, "tag": tag}}),
-        )
+        options = (f"--set={each}" for each in settings)
+        values = json.dumps(self.values)
+        self._helm("upgrade", "--install", "wallet", self._chart, "-f-", *options, stdin=values)
+
+    def roll_back(self) -> None:
+        self._helm("rollback", "wallet")
+
+    def _helm(self, *arguments: str | Path, stdin: str = "") -> None:
+        options = f"--namespace={self.namespace}", "--wait", f"--timeout={HANG_S}s"
+        _run("helm", *arguments, *options, stdin=stdin)
         self.await_ready()
 
     def roll_proxies(self) -> None:
@@ -99,7 +138,9 @@ class Cluster:
     def await_ready(self) -> None:
         """Wait until all rollouts have ended, all pods are ready, and the old ones are gone."""
         self.kubectl("rollout", "status", "deployment,statefulset")
-        self._await(lambda pods: len(pods) == PODS and all(map(_is_ready, pods)))
+        workloads = self._get("deployment,statefulset")["items"]
+        count = sum(each["spec"]["replicas"] for each in workloads)
+        self._await(lambda pods: len(pods) == count and all(map(_is_ready, pods)))
 
     def ewallet(self, *arguments: str) -> str:
         """Run a command in a writer's pod, and return its output. Fail unless it exits with 0."""
@@ -108,8 +149,9 @@ class Cluster:
     def pod_ids(self) -> set[str]:
         return {pod["metadata"]["uid"] for pod in self._get("pods")["items"]}
 
-    def passwords(self) -> dict[str, str]:
-        return dict(self._get("secret/wallet-passwords")["data"])
+    def secret(self, name: str) -> dict[str, str]:
+        entries = self._get(f"secret/{name}")["data"]
+        return {key: base64.b64decode(value).decode() for key, value in entries.items()}
 
     # --- nodes ---
 
@@ -151,15 +193,33 @@ class Cluster:
     def kubectl(self, *arguments: str) -> str:
         return _run("kubectl", "--namespace", self.namespace, *arguments)
 
-    def _get(self, what: str) -> Any:
-        return json.loads(self.kubectl("get", what, "--output=json"))
+    def _get(self, *what: str) -> Any:
+        return json.loads(self.kubectl("get", *what, "--output=json"))
 
     def _await(self, condition: Callable[[list[Any]], bool]) -> None:
         deadline_s = time.monotonic() + HANG_S
-        while not condition(self._get("pods")["items"]):
+        without_jobs = "--selector=!job-name"
+        while not condition(self._get("pods", without_jobs)["items"]):
             if time.monotonic() > deadline_s:
                 raise TimeoutError(self.kubectl("get", "pods", "--output=wide"))
             time.sleep(2)
+
+
+@contextmanager
+def new_cluster(folder: Path, **values: object) -> Iterator[Cluster]:
+    """Yield a wallet to build and install. Then delete its namespace, unless K8S_KEEP is set."""
+    if missing := [each for each in VARIABLES if not os.environ.get(each)]:
+        pytest.fail(f'Set {", ".join(missing)}: see "Test the chart" in docs/operate/kubernetes.md')
+    cluster = Cluster(folder, **values)
+    try:
+        yield cluster
+    finally:
+        if not os.environ.get("K8S_KEEP"):
+            cluster.remove()
+
+
+def _new_namespace() -> str:
+    return f"ewallet-test-{secrets.token_hex(4)}"
 
 
 def _is_ready(pod: Any) -> bool:
@@ -168,6 +228,7 @@ def _is_ready(pod: Any) -> bool:
 
 
 def _run_variable(variable: str, argument: str) -> None:
+    """Run the shell command in a variable, in which `{}` stands for the argument."""
     _run("sh", "-c", os.environ[variable].replace("{}", argument))
 
 

@@ -5,13 +5,23 @@ that `ewallet verify` passes.
 """
 
 import asyncio
+from collections.abc import Iterator
 
 import pytest
 
 from tests.k8s.clients import Clients
-from tests.k8s.cluster import Cluster
+from tests.k8s.cluster import Cluster, new_cluster
 
 pytestmark = pytest.mark.external
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    groups = [{"name": "a", "serves": "0-1"}, {"name": "b", "serves": "2-3"}]
+    with new_cluster(tmp_path_factory.mktemp("tls"), partitions=4, groups=groups) as cluster:
+        cluster.build()
+        cluster.install()
+        yield cluster
 
 
 def test_an_upgrade_without_changes_replaces_no_pod(cluster: Cluster) -> None:
@@ -49,14 +59,14 @@ async def test_no_request_fails_while_proxies_roll(
 async def test_a_client_that_retries_sees_no_failure_while_the_whole_chart_rolls(
     cluster: Cluster, clients: Clients
 ) -> None:
-    pods, passwords = cluster.pod_ids(), cluster.passwords()
+    pods, passwords = cluster.pod_ids(), cluster.secret("wallet-passwords")
     async with clients.at_work() as work:
         _, retried = clients.count("the whole chart rolls")
         await asyncio.to_thread(cluster.upgrade, "podAnnotations.upgraded=yes")
         await work.settle()
     assert not retried.errors
     assert not pods & cluster.pod_ids()
-    assert cluster.passwords() == passwords
+    assert cluster.secret("wallet-passwords") == passwords
 
 
 async def test_a_client_that_retries_sees_no_failure_while_a_node_is_drained(

@@ -1,0 +1,116 @@
+"""A wallet of the previous release is upgraded, restored and split, as the guides say.
+
+The tests run in this order on one wallet, whose bucket is on this machine. `Clients.at_work` checks
+the balances and statements of all earlier loads too.
+"""
+
+import asyncio
+import os
+import re
+import time
+from collections.abc import Iterator
+from typing import Final
+
+import pytest
+
+from contracts.slot_map import SlotMap
+from contracts.versions import RELEASE
+from tests.k8s.clients import Clients
+from tests.k8s.cluster import SMALL, Cluster, new_cluster
+from tests.polling import until
+from tests.previous_release import extract_previous_release
+from tests.s3.seaweed import BUCKETS, running_seaweed
+
+pytestmark = pytest.mark.external
+
+ARCHIVE: Final = f"s3://{BUCKETS[0]}/archive"
+SPLIT_FILE: Final = f"s3://{BUCKETS[0]}/backups/split.backup"
+SCRAPE: Final = (
+    "from urllib.request import urlopen;"
+    " print(urlopen('http://localhost:9465/metrics').read().decode())"
+)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    folder = tmp_path_factory.mktemp
+    with (
+        new_cluster(folder("tls"), partitions=1, archive={"url": ARCHIVE}) as cluster,
+        running_seaweed(folder("s3"), os.environ["K8S_HOST"]) as s3,
+    ):
+        credentials = dict(s3.variables)
+        endpoint = credentials.pop("AWS_ENDPOINT_URL")
+        cluster.secrets["s3"] = credentials
+        cluster.values["s3"] = {"existingSecret": "s3", "endpoint": endpoint}
+        cluster.build(extract_previous_release(folder("previous")), "-previous")
+        cluster.install()
+        yield cluster
+
+
+def await_backup(cluster: Cluster) -> None:
+    """Wait until the continuous backup has all that was acknowledged before this call."""
+
+    def complete_until_s() -> float:
+        asked_s = time.monotonic()
+        metrics = cluster.kubectl("exec", "wallet-follower-0", "--", "python", "-c", SCRAPE)
+        (lag_s,) = re.findall(r"^ewallet_backup_lag_seconds (.+)$", metrics, re.MULTILINE)
+        return asked_s - float(lag_s)
+
+    called_s = time.monotonic()
+    until(complete_until_s, lambda at_s: at_s > called_s)
+
+
+async def test_a_client_that_retries_sees_no_failure_during_an_upgrade(
+    cluster: Cluster, clients: Clients
+) -> None:
+    cluster.build()
+    steps = {
+        f"the chart rolls to {RELEASE}": cluster.upgrade,
+        "it rolls back": cluster.roll_back,
+        "it rolls forward again": cluster.upgrade,
+        "the upgrade is finalized": lambda: cluster.ewallet("upgrade", "finalize"),
+    }
+    async with clients.at_work() as work:
+        for event, step in steps.items():
+            _, retried = clients.count(event)
+            await asyncio.to_thread(step)
+            await work.settle()
+            assert not retried.errors, event
+
+
+async def test_a_running_wallet_adopts_a_continuous_backup(
+    cluster: Cluster, clients: Clients
+) -> None:
+    cluster.values["follower"] = {**SMALL, "url": ARCHIVE}
+    async with clients.at_work() as work:
+        _, retried = clients.count("a follower is added")
+        await asyncio.to_thread(cluster.upgrade)
+        await work.settle()
+    assert not retried.errors
+
+
+async def test_the_bucket_and_its_secret_restore_a_deleted_namespace(
+    cluster: Cluster, clients: Clients
+) -> None:
+    cluster.secrets["wallet-backup"] = cluster.secret("wallet-backup")
+    cluster.values["follower"]["existingSecret"] = "wallet-backup"
+    await_backup(cluster)
+    cluster.restore(ARCHIVE)
+    assert "replays" not in cluster.kubectl("logs", "job/wallet-restore"), "it found snapshots"
+    cluster.create_key()
+    async with clients.at_work():
+        pass
+
+
+async def test_a_split_keeps_all_outcomes_and_the_api_keys(
+    cluster: Cluster, clients: Clients
+) -> None:
+    slots = SlotMap(2, (1,))
+    cluster.upgrade("proxy.replicas=0")
+    cluster.upgrade("run=nats", "split.partitions=2", f"split.url={SPLIT_FILE}")
+    cluster.values["partitions"] = slots.partition_count
+    cluster.restore(SPLIT_FILE)
+    assert "replays" not in cluster.kubectl("logs", "job/wallet-restore"), "it found snapshots"
+    clients.bank.follow_split(slots)
+    async with clients.at_work():
+        pass
