@@ -187,8 +187,9 @@ def decide(
         first_offsets=np.fromiter(offsets, "<i8").tobytes(),
         stored=bitmap,
     )
-    transfers = _without_unused_memos(batch.transfers, codes)
-    return transfers, outcomes, _record(partition, batch, codes, outcomes)
+    # The outboxes get the transfers as they are journaled, so that a replay has the same state.
+    batch = batch._replace(transfers=_without_unused_memos(batch.transfers, codes))
+    return batch.transfers, outcomes, _record(partition, batch, codes, outcomes)
 
 
 def _without_unused_memos(transfers: TransferBatch, codes: Codes) -> TransferBatch:
