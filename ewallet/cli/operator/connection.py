@@ -134,8 +134,11 @@ async def connected(
         await broker.close()
 
 
-def run_command(work: Coroutine[Any, Any, _T]) -> _T:
-    """Return the result of a coroutine. On an expected error, print its message and exit."""
+def run_command(work: Coroutine[Any, Any, _T], remedy: str = "") -> _T:
+    """Return the result of a coroutine. On an expected error, print its message and exit.
+
+    `remedy` follows the message of an error of NATS or a disk.
+    """
     logging.basicConfig(stream=sys.stderr, level=logging.WARNING, format="%(message)s")
     try:
         return uvloop.run(work)
@@ -148,7 +151,7 @@ def run_command(work: Coroutine[Any, Any, _T]) -> _T:
         click.echo(f"ewallet: {error}. {advice}", err=True)
         sys.exit(1)
     except (BrokerError, CorruptFileError, OSError) as error:
-        click.echo(f"ewallet: {error}", err=True)
+        click.echo(f"ewallet: {error}. {remedy}" if remedy else f"ewallet: {error}", err=True)
         sys.exit(1)
 
 

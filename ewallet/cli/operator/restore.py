@@ -122,7 +122,8 @@ def restore(
 
     started_s = time.monotonic()
     show_copying()
-    run_command(run())
+    remedy = "Check that the disks have room, and run the command again: it resumes."
+    run_command(run(), "" if only_check else remedy)
     if only_check:
         click.echo(
             f"{source} is undamaged. `ewallet verify` checks the money rules and a checkpoint."
