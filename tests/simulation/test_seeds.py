@@ -29,7 +29,7 @@ pytestmark = pytest.mark.simulation
 
 ROOT: Final = Path(__file__).parents[2]
 
-REACH_ALL_CASES: Final = (42_002, 42_008, 42_009, 42_010, 42_013, 42_016, 42_033, 42_051)
+REACH_ALL_CASES: Final = (540_018, 540_100, 540_646, 540_693, 540_954)
 """Seeds that together reach every hard case.
 
 A change of behaviour can change what happens in a seed. If a case is then missing, add a seed that
@@ -53,6 +53,17 @@ _HASH: Final = "from simulation.run import run_seed; print(run_seed({seed}).jour
 )
 def test_a_wallet_among_faults_passes_the_audit(seed: int, lineage: tuple[int, ...]) -> None:
     outcome = run_seed(seed, lineage=lineage)
+    assert outcome.failure is None, "\n".join(outcome.trace)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "seed",
+    [540_611, 540_902],
+    ids=["only a duplicate in a batch has a memo", "a split finds a damaged, unfinished part"],
+)
+def test_a_seed_that_found_a_bug_is_clean(seed: int) -> None:
+    outcome = run_seed(seed)
     assert outcome.failure is None, "\n".join(outcome.trace)
 
 
