@@ -213,7 +213,8 @@ async def journal_copier(
 def _resume_point(source: Archive | None, target: Archive, extent: Extent) -> StoredMessage | None:
     """Give `target` the parts that NATS no longer has, and return its last message."""
     last = _last_message(target, extent.archived_as)
-    if source is None or (last.sequence if last else 1) >= extent.first:
+    is_whole_in_nats = extent.first <= 1
+    if source is None or is_whole_in_nats or (last and last.sequence >= extent.first):
         return last
     for location in target.locations:
         copy_past(source, location, extent.archived_as)

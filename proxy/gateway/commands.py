@@ -128,7 +128,8 @@ class Commands:
         while True:
             await work.wait()
             if self._should_linger():
-                await asyncio.sleep(-self._loop.time() % _LINGER_S)  # noqa: TID251  # linger
+                until_tick_s = -self._loop.time() % _LINGER_S
+                await asyncio.sleep(until_tick_s)  # noqa: TID251  # linger
             await yield_for_group_commit()
             work.clear()
             while (sent := self._held.next_frame(partition, self._now_ms())) is not None:

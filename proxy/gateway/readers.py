@@ -57,6 +57,7 @@ QUORUM_PROBE: Final = ClockQuery()
 """Never shed, because the table fills just when a proxy is cut off. Send one at a time."""
 
 _BUSY_QUERIES_MIN: Final = 8
+"""With this many queries in progress, a proxy is busy, and its commands linger."""
 
 _HEDGING_QUERIES_MAX: Final = 256
 """With more held queries the readers may be overloaded, so resends go to only one of them."""

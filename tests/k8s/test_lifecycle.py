@@ -60,6 +60,11 @@ def await_backup(cluster: Cluster) -> None:
     until(complete_until_s, lambda at_s: at_s > called_s)
 
 
+def check_started_from_snapshots(cluster: Cluster) -> None:
+    for pod in ("wallet-writer-a-0", "wallet-reader-a-0"):
+        assert re.search(r"fetched \d+ bytes", cluster.kubectl("logs", pod)), pod
+
+
 async def test_a_client_that_retries_sees_no_failure_during_an_upgrade(
     cluster: Cluster, clients: Clients
 ) -> None:
@@ -96,7 +101,7 @@ async def test_the_bucket_and_its_secret_restore_a_deleted_namespace(
     cluster.values["follower"]["existingSecret"] = "wallet-backup"
     await_backup(cluster)
     cluster.restore(ARCHIVE)
-    assert "replays" not in cluster.kubectl("logs", "job/wallet-restore"), "it found snapshots"
+    check_started_from_snapshots(cluster)
     cluster.create_key()
     async with clients.at_work():
         pass
@@ -110,7 +115,7 @@ async def test_a_split_keeps_all_outcomes_and_the_api_keys(
     cluster.upgrade("run=nats", "split.partitions=2", f"split.url={SPLIT_FILE}")
     cluster.values["partitions"] = slots.partition_count
     cluster.restore(SPLIT_FILE)
-    assert "replays" not in cluster.kubectl("logs", "job/wallet-restore"), "it found snapshots"
+    check_started_from_snapshots(cluster)
     clients.bank.follow_split(slots)
     async with clients.at_work():
         pass

@@ -122,7 +122,7 @@ def restore(
 
     started_s = time.monotonic()
     show_copying()
-    remedy = "Check that the disks have room, and run the command again: it resumes."
+    remedy = "If a disk is full, free some space and run the command again. It resumes."
     run_command(run(), "" if only_check else remedy)
     if only_check:
         click.echo(
