@@ -230,10 +230,20 @@ async def holding() -> AsyncIterator[Holding]:
         yield holding
 
 
-async def test_ctrl_c_abandons_a_transfer_and_leaves_the_client_usable(holding: Holding) -> None:
-    program = """
-        import signal
+@pytest.mark.parametrize("is_preempted", [False, True])
+async def test_ctrl_c_abandons_a_transfer_and_leaves_the_client_usable(
+    holding: Holding, is_preempted: bool
+) -> None:
+    """On a busy machine, the transfer may be sent before the calling thread runs again."""
+    program = f"""
+        import signal, sys, time
+
+        def preempt(frame, event, _):
+            if (frame.f_code.co_name, event) == ("run_coroutine_threadsafe", "return"):
+                time.sleep({DEADLINE_S})
+
         signal.signal(signal.SIGINT, signal.default_int_handler)
+        sys.setprofile(preempt if {is_preempted} else None)  # an exception removes it
         try:
             wallet.transfer("shop", "ann", "1", "USD", "t1")
         except KeyboardInterrupt:

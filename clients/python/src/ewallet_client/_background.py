@@ -34,6 +34,13 @@ class _DaemonExecutor(ThreadPoolExecutor):
         return future
 
 
+def _cancel(coroutine: Coroutine[Any, Any, Any]) -> None:
+    """Cancel the task that runs `coroutine`, if there is one."""
+    for task in asyncio.all_tasks():
+        if task.get_coro() is coroutine:
+            task.cancel()
+
+
 class BackgroundLoop:
     """Runs coroutines for callers on any thread, including threads that run a loop of their own."""
 
@@ -52,11 +59,11 @@ class BackgroundLoop:
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Return a coroutine's result. Ctrl-C cancels it, so no retry goes on unobserved."""
-        future = self.submit(coroutine)
         try:
-            return future.result()
-        finally:
-            future.cancel()
+            return self.submit(coroutine).result()
+        except BaseException:  # Ctrl-C may arrive before `submit` has returned its future
+            self._loop.call_soon_threadsafe(_cancel, coroutine)
+            raise
 
     def stop(self) -> None:
         """End the thread of a loop that is not needed."""
