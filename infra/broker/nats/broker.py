@@ -26,7 +26,7 @@ from infra.broker.archive import Archive
 from infra.broker.archived import ArchivedJournals
 from infra.broker.nats.appends import Appends
 from infra.broker.nats.buffer import OverflowBudget
-from infra.broker.nats.leader_lease import holds_lease
+from infra.broker.nats.leader_lease import holds_lease, leader_since
 from infra.broker.nats.messages import NatsMessages
 from infra.broker.nats.monitoring import has_gap
 from infra.broker.nats.ordered_consumer import NatsConsumer
@@ -86,6 +86,8 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         """Host and port of the server that the client is or was last connected to."""
         self._lost_s = 0.0
         self._queue_configs: dict[str, dict[str, Any]] = {}
+        self._leader_since: dict[str, str | None] = {}
+        """Stream → `leader_since` of the last response that came with a lease."""
 
     @classmethod
     async def connect(
@@ -229,11 +231,17 @@ class NatsBroker(ArchivedJournals, NatsMessages):
 
     async def last_sequence(self, stream: str) -> int:
         """See the port. A replica or a deposed leader would report its own, older state."""
-        response = await self._stream_info(stream)
-        if not holds_lease(response):
-            raise NoResponseError(f"{stream} has no leader that hears from a majority")
-        last: int = response["state"]["last_seq"]
-        return last
+        while True:
+            known = self._leader_since.get(stream)
+            response = await self._stream_info(stream)
+            if not holds_lease(response):
+                raise NoResponseError(f"{stream} has no leader that hears from a majority")
+            self._leader_since[stream] = leader_since(response)
+            # NATS reads a stream's end before its leader, so in a new leader's first response the
+            # end may date from before it caught up.
+            if self._leader_since[stream] == known:
+                last: int = response["state"]["last_seq"]
+                return last
 
     async def _stream_info(self, stream: str) -> dict[str, Any]:
         response = await self.api(f"STREAM.INFO.{stream}")

@@ -75,6 +75,23 @@ async def append(broker: NatsBroker, data: bytes) -> int:
             await asyncio.sleep(RETRY_S)
 
 
+async def test_the_first_end_that_a_leader_reports_is_not_trusted(
+    broker: NatsBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """NATS may have read it before it caught up. That race is too narrow to provoke."""
+    api, responses = broker.api, list[dict[str, Any]]()
+
+    async def outdated_at_first(subject: str) -> dict[str, Any]:
+        response = await api(subject)
+        if not responses:
+            response["state"]["last_seq"] = 0
+        responses.append(response)
+        return response
+
+    monkeypatch.setattr(broker, "api", outdated_at_first)
+    assert await broker.last_sequence(STREAM) > 0
+
+
 async def test_no_response_to_a_proxy_is_stored_on_any_server(
     cluster: NatsCluster, broker: NatsBroker
 ) -> None:
