@@ -11,7 +11,7 @@ from typing import Final
 import pytest
 from hypothesis import settings
 
-from infra.runtime.process import raise_open_file_limit
+from infra.runtime.process import GC_THRESHOLDS, raise_open_file_limit
 from infra.storage.integrity import fault_counts
 from simulation.loop import VirtualLoop
 from tests.steady_loop import SteadyLoop
@@ -75,6 +75,16 @@ def pytest_collection_finish() -> None:
     gc.freeze()
     gc.set_threshold(10_000)  # with the default of 700, collections take another 6 % of it
     gc.enable()
+
+
+@pytest.fixture
+def service_gc() -> Generator[None]:
+    """Collect garbage as rarely as a service does."""
+    before = gc.get_threshold()
+    gc.set_threshold(*GC_THRESHOLDS)
+    yield
+    gc.set_threshold(*before)
+    gc.freeze()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -26,6 +26,7 @@ from infra.broker.archive_locations import Location
 from infra.broker.port import Broker, StoredMessage
 from infra.broker.snapshot_store import Role, SnapshotStore, in_snapshot_thread
 from infra.broker.verifier import BrokenChainError, ChainVerifier, Link
+from infra.runtime.process import collect_garbage
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import PartitionStore, history_folder
 from infra.storage.snapshotter import events_between_snapshots, restored
@@ -282,7 +283,10 @@ class SnapshotPublisher:
     async def _publish(self, cut: Cut, partition: int, role: Role) -> None:
         journal = cut.journals[partition]
         folder = history_folder(self._data_dir, partition, role)
-        await self._build(cut, partition, role, folder)
+        try:
+            await self._build(cut, partition, role, folder)
+        finally:
+            collect_garbage()
         end = journal.tip, journal.stream_sequence
         try:
             await in_snapshot_thread(self._snapshots.publish, journal.name, role, folder, *end)

@@ -47,9 +47,9 @@ _OTHER_FILES: Final = 100
 """Allowance for the file descriptors that every service needs, such as its NATS connection."""
 _MACOS_OPEN_MAX: Final = 10_240
 """macOS may reject a higher limit on open files, although it reports no hard limit."""
-_GC_THRESHOLDS: Final = (20_000, 50, 1_000)
+GC_THRESHOLDS: Final = (20_000, 50, 1_000)
 """Reference cycles are rare here. With Python's default thresholds, a recovery spends 5 % of its
-time looking for them.
+time looking for them. With these, old objects wait for `collect_garbage`.
 """
 
 _MALLOC_OPTIONS: Final = {-8: 1, -3: 32 * 1_024 * 1_024, -1: 128 * 1_024 * 1_024}
@@ -93,7 +93,7 @@ def run_service(name: str, serve: Callable[[asyncio.Event], Awaitable[None]]) ->
     set_up_logs(name, _log_format())
     if not __debug__:
         sys.exit(_report_fatal(name, "do not run with python -O: asserts guard the money."))
-    gc.set_threshold(*_GC_THRESHOLDS)
+    gc.set_threshold(*GC_THRESHOLDS)
     _keep_freed_memory()
     os.environ.setdefault("UV_THREADPOOL_SIZE", _UV_THREADS)
     try:
@@ -151,10 +151,22 @@ def raise_open_file_limit(count: int) -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, _MACOS_OPEN_MAX), hard))
 
 
+def collect_garbage() -> None:
+    """Free discarded state machines, which are large and have reference cycles.
+
+    A service would otherwise keep them for good: it hardly ever collects old objects, and never
+    those that `signal_ready` exempted. Outside a service, this is left to Python.
+    """
+    if gc.get_threshold()[0] == GC_THRESHOLDS[0]:
+        gc.unfreeze()
+        gc.collect()
+        gc.freeze()
+
+
 def signal_ready() -> None:
     """Signal to the supervisor that the process is ready.
 
-    Also exempt all existing objects from garbage collection. Together with _GC_THRESHOLDS, this
+    Also exempt all existing objects from garbage collection. Together with GC_THRESHOLDS, this
     saves about 7 % of a proxy's CPU time.
     """
     gc.collect()

@@ -1,11 +1,8 @@
 """The writer's loop on an in-memory broker: it resumes after any fault with an intact journal."""
 
 import asyncio
-import gc
 import weakref
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -22,11 +19,11 @@ from contracts.subjects import (
     journal_subject,
     queue_stream,
 )
-from infra.runtime.process import FatalError
+from infra.broker.port import StoredMessage
+from infra.runtime.process import FatalError, signal_ready
+from simulation.broker.broker import MemoryBroker
 from tests.writer.one_partition import DEADLINE_S, OPENINGS, LoneLeadership, World, transfer
-from writer.core.machine import Machine
 from writer.service import standby
-from writer.service.snapshots import Snapshots
 
 pytestmark = pytest.mark.virtual_time
 
@@ -177,27 +174,31 @@ async def test_withdrawn_leadership_ends_the_epoch_when_the_frame_in_flight_is_d
         assert {frame.epoch for frame in world.frames()[before:]} == {2}
 
 
-async def test_the_machine_of_a_failed_leader_is_freed_before_another_one_is_made(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+class DistantBroker(MemoryBroker):
+    """Takes time to respond, so the event loop lets go of the tasks that have just ended."""
+
+    async def _stored_message(self, stream: str, sequence: int) -> StoredMessage | None:
+        await asyncio.sleep(0.001)
+        return await super()._stored_message(stream, sequence)
+
+
+@pytest.mark.usefixtures("service_gc")
+@pytest.mark.parametrize("end", ["failure", "handover"])
+async def test_the_state_of_a_former_leader_is_freed(world: World, end: str) -> None:
     """Each may take hundreds of megabytes."""
-    restore, led = Snapshots.restore, list[weakref.ref[Machine]]()
-    are_alive = list[bool]()
-
-    async def noted(self: Snapshots, fresh: Callable[[], Machine]) -> Any:
-        gc.collect()
-        are_alive.append(any(each() is not None for each in led))
-        return await restore(self, fresh)
-
-    monkeypatch.setattr(Snapshots, "restore", noted)
-    async with world.writer("w", kind=LoneLeadership):
+    async with world.writer("w", DistantBroker(world.server), kind=LoneLeadership):
         await world.send(*OPENINGS)
         await world.until(AccountOpened, 2)
-        led.append(weakref.ref(world.leader.machine))
-        world.server.publish(journal_subject(0), b"no frame at all")
+        former = weakref.ref(world.leader.machine.partition)
+        signal_ready()
+        if end == "failure":
+            world.server.publish(journal_subject(0), b"no frame at all")
+        else:
+            await world.take_back("w")
+            world.leaderships["w"].grant()
         await world.send(transfer("t1"))
-        await world.until(TransferCompleted, 1)
-    assert are_alive == [False, False]
+        await world.until(EpochOpened, 2)
+        assert former() is None
 
 
 async def test_a_writer_that_handed_over_can_lead_again(world: World) -> None:

@@ -16,6 +16,7 @@ from contracts.partitions import COORDINATOR, partition_title
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import Broker, StoredMessage
 from infra.runtime.journal_check import check_journal
+from infra.runtime.process import collect_garbage
 from infra.storage.partition_store import PartitionStore
 from infra.storage.snapshotter import Snapshotter, restored
 from infra.storage.sorted_runs import FingerprintList
@@ -63,6 +64,7 @@ class Snapshots:
         self._snapshotter = Snapshotter(
             self._name, history, due_events=due_events, compaction=asyncio.Lock()
         )
+        self._is_first_restore = True
         self._sequence = self._stream_sequence = 0
         """The journal's end when `_new_events` was last updated."""
         self._new_events = 0
@@ -85,6 +87,9 @@ class Snapshots:
         seen its outcomes.
         """
         await self._snapshotter.interrupt()
+        if not self._is_first_restore:
+            collect_garbage()
+        self._is_first_restore = False
         machine, head = await self._load(fresh)
         if head is None and self._fetch is not None:
             await self._fetch(self._history.folder)

@@ -1,6 +1,7 @@
 """Writers and readers start from the snapshots in a backup, and trust nothing else in it."""
 
 import asyncio
+import gc
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -20,15 +21,17 @@ from infra.broker.archive_locations import Folder
 from infra.broker.lineage import Parent, store_lineage
 from infra.broker.snapshot_store import SnapshotStore
 from infra.broker.verifier import BrokenChainError
-from infra.runtime.process import causes
+from infra.runtime.process import causes, collect_garbage
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import history_folder
 from reader.bootstrap import serve_on
+from reader.core.projection import Projection
 from tests.ewallet.backup.backup_world import frames_of
 from tests.ewallet.backup.snapshot_world import SECRET, BackedUpWorld, grant_overdraft
 from tests.writer import one_partition
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.machine import Machine, QueuedFrame
+from writer.core.partition import Partition
 
 pytestmark = pytest.mark.virtual_time
 
@@ -64,6 +67,21 @@ async def test_services_without_usable_files_replay_only_what_follows_the_stored
     for snapshot in world.settings.data_dir.glob("history/*/snapshot"):
         snapshot.write_bytes(b"")
     assert await world.check_start(caplog) == [rest, rest]
+
+
+@pytest.mark.usefixtures("service_gc")
+async def test_the_follower_keeps_no_state_between_snapshots(world: BackedUpWorld) -> None:
+    def cores() -> int:
+        gc.unfreeze()  # or `get_objects` would omit some
+        return sum(type(each) in {Partition, Projection} for each in gc.get_objects())
+
+    await world.pay(3)
+    cut = await world.cut()
+    collect_garbage()
+    before = cores()
+    await world.publisher.publish(cut)
+    assert await world.manifests("reader")
+    assert cores() <= before
 
 
 async def test_a_clean_stop_leaves_nothing_to_replay(world: BackedUpWorld, caplog: Log) -> None:
