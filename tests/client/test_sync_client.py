@@ -232,7 +232,7 @@ async def holding() -> AsyncIterator[Holding]:
 
 @pytest.mark.parametrize("is_preempted", [False, True])
 async def test_ctrl_c_abandons_a_transfer_and_leaves_the_client_usable(
-    holding: Holding, is_preempted: bool
+    holding: Holding, *, is_preempted: bool
 ) -> None:
     """On a busy machine, the transfer may be sent before the calling thread runs again."""
     program = f"""
