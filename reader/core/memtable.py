@@ -7,17 +7,17 @@ together. Rows only ever move from here to a file, so a lookup in that order nev
 from array import array
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
-from typing import cast
+from typing import Final, TypeVar, cast
 
 import numpy as np
 
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.batches import Numbers
 from infra.storage.rows import Rows
-from infra.storage.segments import index_range, sequences_in, sorted_index
+from infra.storage.segments import NO_KEYS, index_range, sequences_in, sorted_index
 from reader.core.batch_rows import ColumnarRows
 from reader.core.fingerprints import KeyFingerprints, Records, records_of
 from reader.core.row_sizes import EVENT_BYTES, row_bytes
@@ -26,6 +26,11 @@ from reader.core.search_terms import row_terms
 
 _sequence = attrgetter("sequence")
 _time = attrgetter("at_ms")
+
+_SLICE_ROWS: Final = 1_024
+"""Rows that a flush handles between two pauses. They take about 5 ms."""
+
+_T = TypeVar("_T")
 
 
 class EventRows:
@@ -103,9 +108,9 @@ class EventRows:
 
     # --- flushing ---
 
-    def stored_rows(self) -> Iterator[Rows]:
-        """Yield the rows to store."""
-        yield self.rows
+    def stored_rows(self, pause: Callable[[], object]) -> Rows:
+        """Return the rows to store. Iterating over them calls `pause` every few milliseconds."""
+        return chain.from_iterable(_slices(self.rows, pause))
 
     def records(self) -> Records:
         """Return the on-disk records that map idempotency keys to sequences."""
@@ -120,9 +125,17 @@ class EventRows:
         every = chain.from_iterable(found.values())
         return np.stack([keys, np.fromiter(every, np.int64, len(keys))])
 
-    def search_index(self) -> Numbers:
-        """Return the index entries of the search terms, in the same shape."""
-        return self._terms_of(self.sequences_of.get(OUTCOMES, []))
+    def search_index(self, pause: Callable[[], object]) -> Numbers:
+        """Return the index entries of the search terms, in the same shape. Call `pause` too."""
+        outcomes = _slices(self.sequences_of.get(OUTCOMES, []), pause)
+        return np.concatenate([NO_KEYS, *map(self._terms_of, outcomes)], axis=1)
+
+
+def _slices(items: Sequence[_T], pause: Callable[[], object]) -> Iterator[Sequence[_T]]:
+    for start in range(0, len(items), _SLICE_ROWS):
+        if start:
+            pause()
+        yield items[start : start + _SLICE_ROWS]
 
 
 AnyRows = EventRows | ColumnarRows

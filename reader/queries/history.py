@@ -21,7 +21,7 @@ from contracts.messages.queries import Pair
 from contracts.totals import Totals, decode_totals
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import PartitionStore
-from infra.storage.rows import Row, StoredRow
+from infra.storage.rows import Row, Rows, StoredRow
 from infra.storage.segments import NO_KEYS, Segment
 from infra.storage.sorted_runs import KEY_BYTES
 from reader.core.fingerprints import NO_RECORDS, fingerprints_of
@@ -385,10 +385,26 @@ def rows_in(part: Part, sequences: list[int], decode: Callable[[StoredRow], _R])
     return cast("Iterable[_R]", part.rows_at(sequences))
 
 
-def store(files: PartitionStore, parts: Sequence[AnyRows], chunks: Iterable[bytes]) -> None:
-    """Flush memtable parts along with a snapshot. Raises the same as `PartitionStore.store`."""
-    rows = [each for part in parts for each in part.stored_rows()]
-    entries = (each for part in parts for each in (part.index(), part.search_index()))
-    index = np.concatenate([NO_KEYS, *entries], axis=1)
+def store(
+    files: PartitionStore,
+    parts: Sequence[AnyRows],
+    chunks: Iterable[bytes],
+    pause: Callable[[], object] = lambda: None,
+) -> None:
+    """Flush memtable parts along with a snapshot. Raises the same as `PartitionStore.store`.
+
+    Rows of single events take long in Python, so `pause` is called between slices of them.
+    """
+    rows: list[Rows] = []
+    entries = [NO_KEYS]
+    for part in parts:
+        if isinstance(part, EventRows):
+            rows.append(part.stored_rows(pause))
+            entries += part.index(), part.search_index(pause)
+        else:
+            rows += part.stored_rows()
+            entries += part.index(), part.search_index()
+    index = np.concatenate(entries, axis=1)
+    del entries  # as large as the index
     records = np.concatenate([NO_RECORDS, *(part.records() for part in parts)])
     files.store(records, chunks, rows, index)

@@ -1,7 +1,8 @@
 """Flushes the memtable to disk, whenever it has reached its size (`infra.storage.snapshotter`).
 
 Unflushed rows are recovered from the journal after a restart, so neither results nor current
-balances wait for the disk.
+balances wait for the disk. A flush competes with queries for the GIL, so it is throttled as long
+as nothing waits for it.
 
 If the disk is full, new rows stay in memory until a later flush succeeds. If a file is damaged, a
 successor rebuilds the whole store, and new rows are dropped here until it takes over.
@@ -9,8 +10,10 @@ successor rebuilds the whole store, and new rows are dropped here until it takes
 
 import asyncio
 import logging
+import threading
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from contracts.chain import genesis
 from contracts.partitions import partition_title
@@ -27,6 +30,9 @@ from reader.core.snapshot import dump_state, state_in
 from reader.queries.history import store
 
 _log = logging.getLogger(__name__)
+
+_PAUSE_S: Final = 0.03
+"""Stretches a flush from one second to about five. Unthrottled, it delays queries by 0.5 s."""
 
 
 def opened(folder: Path, partition: int) -> tuple[PartitionStore, State]:
@@ -75,6 +81,8 @@ class Flusher:
             on_damage=self.give_up,
         )
         self._is_damaged = asyncio.Event()
+        self._is_urgent = threading.Event()
+        """Ends the throttling of the flush in progress."""
 
     @property
     def stored_sequence(self) -> int:
@@ -88,6 +96,7 @@ class Flusher:
                 await self._is_damaged.wait()
             finally:
                 self._files.interrupt()
+                self._is_urgent.set()
         self._files.discard()  # from now on lookups that need them fail
         self.is_lost.set()
 
@@ -98,16 +107,21 @@ class Flusher:
         """
         new_events = self._memtable.new_bytes // EVENT_BYTES
         state_size = len(self._projection.accounts) + len(self._projection.transactions.holds)
-        if self._snapshotter.is_due(new_events, state_size):
+        snapshotter = self._snapshotter
+        if snapshotter.is_due(new_events, state_size):
             await self._begin_flush()
+        elif snapshotter.is_writing and snapshotter.is_due(4 * new_events, state_size):
+            self._is_urgent.set()  # the next flush is a quarter of the way to being due
 
     async def flush(self) -> None:
         """Flush all that has been projected, and wait for it. A failure is only logged."""
         if self._projection.cursor.tip.sequence > self.stored_sequence:
             await self._begin_flush()
+            self._is_urgent.set()
             await self._snapshotter.written()
 
     async def _begin_flush(self) -> None:
+        self._is_urgent.set()
         await self._snapshotter.written()  # backpressure, so that the memtable stays bounded
         sequence = self._projection.cursor.tip.sequence
         parts = self._memtable.begin_flush()
@@ -115,7 +129,9 @@ class Flusher:
             await self.is_lost.wait()  # before that, lookups would miss the dropped rows
             self._memtable.finish_flush()
             return
-        work = partial(store, self._files, parts, dump_state(self._projection))
+        self._is_urgent.clear()
+        pause = partial(self._is_urgent.wait, _PAUSE_S)
+        work = partial(store, self._files, parts, dump_state(self._projection), pause)
         self._snapshotter.write(sequence, self._memtable, work)
 
     def give_up(self, reason: CorruptFileError) -> None:

@@ -1,5 +1,6 @@
 """A reader persists its projection, and resumes from it after a restart."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -19,10 +20,14 @@ from contracts.messages.events import (
 from contracts.rejections import KEY_NOT_CONSUMED
 from infra.storage import partition_store
 from reader.core.lineage import Cursor
+from reader.core.row_sizes import EVENT_BYTES
 from reader.core.rows import State, TimestampRow
+from reader.service.flusher import Flusher
 from tests.reader.desk import Desk, stored_rows
 from tests.reader.histories import busy_writer, written, written_frames
 from tests.reader.journal_writer import Writer
+
+HANG_S = 30
 
 
 def test_a_new_reader_is_at_the_genesis_of_its_partition(tmp_path: Path) -> None:
@@ -95,6 +100,39 @@ def test_a_full_disk_leaves_the_files_as_they_were(
     assert (stored_rows(tmp_path), sorted(tmp_path.iterdir())) == (before, names)
     desk.store_pending()
     assert len(stored_rows(tmp_path)) == len(writer.facts)
+
+
+@pytest.mark.parametrize("reason", ["the process stops", "new rows pile up"])
+async def test_a_throttled_flush_hurries_and_stores_the_same_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reason: str
+) -> None:
+    writer, desk = busy_writer(100, per_frame=2), Desk(tmp_path / "throttled")
+    half = len(writer.frames) // 2
+    whole = Desk(tmp_path / "whole")
+    whole.take_all(writer.frames[:half])
+    due_events = whole.memtable.new_bytes // EVENT_BYTES
+    whole.store_pending()
+    monkeypatch.setattr("reader.service.flusher._PAUSE_S", 2 * HANG_S)
+    monkeypatch.setattr("reader.core.memtable._SLICE_ROWS", 7)
+    flusher = Flusher(0, desk.projection, desk.files, asyncio.Lock(), due_events=due_events)
+    running = asyncio.create_task(flusher.run())
+    await asyncio.sleep(0)
+    desk.take_all(writer.frames[:half])
+    await flusher.added()
+    await asyncio.sleep(0.1)
+    assert not flusher.stored_sequence
+    async with asyncio.timeout(HANG_S):
+        if reason == "the process stops":
+            await flusher.flush()
+        else:
+            desk.take_all(writer.frames[half : half + half // 2])
+            await flusher.added()
+            while not flusher.stored_sequence:  # noqa: ASYNC110  # `flush` would hurry it too
+                await asyncio.sleep(0.01)
+    running.cancel()
+    await asyncio.wait([running])
+    (segment,) = whole.files.segments
+    assert desk.files.segments[0].file.path.read_bytes() == segment.file.path.read_bytes()
 
 
 def _store_all(folder: Path, writer: Writer) -> None:
