@@ -83,6 +83,7 @@ class Flusher:
         self._is_damaged = asyncio.Event()
         self._is_urgent = threading.Event()
         """Ends the throttling of the flush in progress."""
+        self._is_stopping = False
 
     @property
     def stored_sequence(self) -> int:
@@ -114,10 +115,10 @@ class Flusher:
             self._is_urgent.set()  # the next flush is a quarter of the way to being due
 
     async def flush(self) -> None:
-        """Flush all that has been projected, and wait for it. A failure is only logged."""
+        """Flush all that has been projected before a stop, and wait. A failure is only logged."""
+        self._is_stopping = True
         if self._projection.cursor.tip.sequence > self.stored_sequence:
             await self._begin_flush()
-            self._is_urgent.set()
             await self._snapshotter.written()
 
     async def _begin_flush(self) -> None:
@@ -129,7 +130,8 @@ class Flusher:
             await self.is_lost.wait()  # before that, lookups would miss the dropped rows
             self._memtable.finish_flush()
             return
-        self._is_urgent.clear()
+        if not self._is_stopping:
+            self._is_urgent.clear()
         pause = partial(self._is_urgent.wait, _PAUSE_S)
         work = partial(store, self._files, parts, dump_state(self._projection), pause)
         self._snapshotter.write(sequence, self._memtable, work)

@@ -10,6 +10,7 @@ from decimal import Decimal
 from pathlib import Path
 from subprocess import PIPE
 from textwrap import dedent
+from types import FrameType
 from typing import Any
 
 import pytest
@@ -132,6 +133,26 @@ async def test_a_subscription_loses_no_update_to_a_timeout(url: str) -> None:
             wallet.transfer("shop", "ann", "1.00", "USD", "t1")
             assert next(live)["balance"] == "1.00"
         assert list(live) == []
+
+    await asyncio.to_thread(use)
+
+
+@pytest.mark.parametrize("event", ["call", "return"])
+async def test_a_subscription_loses_no_update_to_ctrl_c(url: str, event: str) -> None:
+    def interrupt(frame: FrameType, happened: str, _: object) -> None:
+        if (frame.f_code.co_name, happened) == ("run_coroutine_threadsafe", event):
+            if event == "call":
+                frame.f_locals["coro"].close()  # or it warns that it was never awaited
+            raise KeyboardInterrupt
+
+    def use() -> None:
+        with WalletClient(url) as wallet, wallet.subscribe("ann") as live:
+            sys.setprofile(interrupt)  # the exception removes it
+            with pytest.raises(KeyboardInterrupt):
+                live.receive()
+            state = live.receive(timeout_s=DEADLINE_S)
+            assert state is not None
+            assert state["type"] == "state"
 
     await asyncio.to_thread(use)
 

@@ -122,10 +122,10 @@ async def test_a_throttled_flush_hurries_and_stores_the_same_files(
     await asyncio.sleep(0.1)
     assert not flusher.stored_sequence
     async with asyncio.timeout(HANG_S):
+        desk.take_all(writer.frames[half : half + half // 2])
         if reason == "the process stops":
             await flusher.flush()
         else:
-            desk.take_all(writer.frames[half : half + half // 2])
             await flusher.added()
             while not flusher.stored_sequence:  # noqa: ASYNC110  # `flush` would hurry it too
                 await asyncio.sleep(0.01)

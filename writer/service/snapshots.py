@@ -6,6 +6,7 @@ state is captured, so a snapshot is never ahead of its journal.
 
 import asyncio
 import logging
+import weakref
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -64,7 +65,8 @@ class Snapshots:
         self._snapshotter = Snapshotter(
             self._name, history, due_events=due_events, compaction=asyncio.Lock()
         )
-        self._is_first_restore = True
+        self._restored: Callable[[], object | None] = lambda: None
+        """A weak reference to the state that was restored last."""
         self._sequence = self._stream_sequence = 0
         """The journal's end when `_new_events` was last updated."""
         self._new_events = 0
@@ -87,13 +89,13 @@ class Snapshots:
         seen its outcomes.
         """
         await self._snapshotter.interrupt()
-        if not self._is_first_restore:
+        if self._restored() is not None:  # another partition's collection may have freed it
             collect_garbage()
-        self._is_first_restore = False
         machine, head = await self._load(fresh)
         if head is None and self._fetch is not None:
             await self._fetch(self._history.folder)
             machine, head = await self._load(fresh)  # this also deletes an incomplete download
+        self._restored = weakref.ref(machine.rules)
         last = None
         if head is not None:
             stored = HighWaterMark(machine.tip.sequence, machine.tip.hash, head.stream_sequence)

@@ -59,11 +59,15 @@ class BackgroundLoop:
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Return a coroutine's result. Ctrl-C cancels it, so no retry goes on unobserved."""
+        future = None
         try:
-            return self.submit(coroutine).result()
-        except BaseException:  # Ctrl-C may arrive before `submit` has returned its future
-            self._loop.call_soon_threadsafe(_cancel, coroutine)
-            raise
+            future = self.submit(coroutine)
+            return future.result()
+        finally:
+            if future is None:  # Ctrl-C arrived before `submit` returned
+                self._loop.call_soon_threadsafe(_cancel, coroutine)
+            else:
+                future.cancel()
 
     def stop(self) -> None:
         """End the thread of a loop that is not needed."""

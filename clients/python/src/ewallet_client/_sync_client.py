@@ -234,8 +234,11 @@ class Subscription:
         if self._loop is not started_loop():
             raise RuntimeError("A subscription can't be used after a fork. Subscribe again.")
         if self._next is None:
-            self._next = self._loop.submit(self._subscription.receive())
-            self._next.add_done_callback(self._events.put)
+            future: Future[AccountUpdate | None] = Future()
+            future.add_done_callback(self._events.put)
+            self._next = future
+        if not self._next.running():  # Ctrl-C may have interrupted an earlier submission
+            self._loop.submit(self._receive_into(self._next))
         deadline_s = None if timeout_s is None else monotonic() + timeout_s
         while not (self._next.done() and self._events.empty()):
             remaining_s = None if deadline_s is None else max(0.0, deadline_s - monotonic())
@@ -247,6 +250,16 @@ class Subscription:
                 self._on_loss(event)
         finished, self._next = self._next, None
         return finished.result()
+
+    async def _receive_into(self, future: Future[AccountUpdate | None]) -> None:
+        """Receive the next update, unless an earlier call has taken this future."""
+        if future.running() or future.done():
+            return
+        future.set_running_or_notify_cancel()
+        try:
+            future.set_result(await self._subscription.receive())
+        except BaseException as error:  # noqa: BLE001 - raised on the caller's thread
+            future.set_exception(error)
 
     def close(self) -> None:
         """Close the connection and end the iteration."""

@@ -75,14 +75,16 @@ async def append(broker: NatsBroker, data: bytes) -> int:
             await asyncio.sleep(RETRY_S)
 
 
-async def test_the_first_end_that_a_leader_reports_is_not_trusted(
+async def test_the_first_end_that_a_new_leader_reports_is_not_trusted(
     broker: NatsBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """NATS may have read it before it caught up. That race is too narrow to provoke."""
+    await broker.last_sequence(STREAM)
     api, responses = broker.api, list[dict[str, Any]]()
 
     async def outdated_at_first(subject: str) -> dict[str, Any]:
         response = await api(subject)
+        response["cluster"]["leader_since"] = "2100-01-01T00:00:00Z"
         if not responses:
             response["state"]["last_seq"] = 0
         responses.append(response)
