@@ -20,8 +20,8 @@ from bench.reports.comparison import (
     speed_row,
 )
 from bench.reports.fairness import FAIRNESS_HEAD, Impact, fairness_row
+from bench.reports.history import history_cells
 from bench.reports.latency import LATENCY_HEAD, Load, latency_plot, latency_rows
-from bench.reports.past import PAST_HEAD, Trial, history_cells, past_plot, past_row
 from bench.reports.recovery import RECOVERY_HEAD, Recovery, recovery_rows
 from bench.reports.scale import (
     CAPACITY_HEAD,
@@ -130,10 +130,6 @@ def _coordination(run: str, _summaries: Sequence[Summary]) -> dict[str, str]:
     return {"coordination": run}
 
 
-def _past(run: str, summaries: Sequence[Trial]) -> dict[str, str]:
-    return {"past": f"{run}\n\n{markdown(PAST_HEAD, map(past_row, summaries))}"}
-
-
 def _history(_run: str, summaries: Sequence[dict[str, float]]) -> dict[str, str]:
     return {"history": markdown(*history_cells(summaries))}
 
@@ -202,7 +198,6 @@ KINDS: Final = {
     "sharding": Kind(Cost, _sharding, {}),
     "scale": Kind(Step, _scale, {"scale": scale_plot}),
     "coordination": Kind(Summary, _coordination, {"coordination": protocols_plot}),
-    "past": Kind(Trial, _past, {"past": past_plot}),
     "history": Kind(dict, _history, {}),
     "recovery": Kind(Recovery, _recovery, {}),
 }

@@ -19,15 +19,14 @@ from time import process_time
 from typing import Final
 
 from bench.loads.payments import COMMON_PAIR, reference_of
-from bench.past import past_sizes
 from bench.reports.comparison import table
-from bench.reports.past import history_cells
+from bench.reports.history import history_cells
 from bench.reports.results import write_document
 from bench.rig import machine
 from bench.rig.aged import PAST, AgedWallet, aged_wallet
 from bench.rig.cpu import used_us
 from bench.rig.wallet import run_ewallet
-from bench.settings import BenchError, read_settings, take_no_arguments
+from bench.settings import BenchError, past_sizes, read_settings, take_no_arguments
 from contracts.memos import memo_of
 from contracts.messages.queries import TransfersQuery, TransfersResponse
 from ewallet.backup.snapshots import advance_reader, advance_writer, stored_messages

@@ -21,7 +21,6 @@ from typing import cast
 
 from bench.loads import accounts
 from bench.loads.payments import Customers
-from bench.past import past_sizes
 from bench.reports.comparison import table
 from bench.reports.recovery import RECOVERY_HEAD, Recovery, recovery_of, recovery_rows
 from bench.reports.results import write_document
@@ -29,7 +28,7 @@ from bench.rig import machine
 from bench.rig.aged import PAST, AgedWallet, aged_wallet
 from bench.rig.signals import exit_on_signals
 from bench.rig.wallet import READY_SECONDS_MAX, run_ewallet, wallet
-from bench.settings import BenchError, Settings, read_settings, take_no_arguments
+from bench.settings import BenchError, Settings, past_sizes, read_settings, take_no_arguments
 from contracts.messages.commands import Transfer
 from ewallet_client import WalletClient
 

@@ -101,3 +101,13 @@ def read_settings(
         except ValueError as error:
             raise BenchError(f"invalid BENCH_{name.upper()}={text!r}: see bench/README") from error
     return replace(default or Settings(), **values)
+
+
+def past_sizes(text: str) -> list[int]:
+    """Parse the history sizes in BENCH_PAST."""
+    try:
+        return [int(number) for number in text.replace(",", " ").split()]
+    except ValueError as error:
+        raise BenchError(
+            f"BENCH_PAST={text!r} must be a comma-separated list: 1000,2000"
+        ) from error
