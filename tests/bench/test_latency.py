@@ -38,13 +38,19 @@ def test_a_load_ends_early_only_if_it_cannot_meet_the_p99(
     assert (len(schedule.latencies_ms), schedule.percentile_ms(99)) == (sent, p99_ms)
 
 
+STALLED_RATE = 500
+
+
 def loads_of(subject: str, short_max: int, long_max: int) -> list[Load]:
-    """Search a system that meets the p99 up to these rates."""
+    """Search a system that meets the p99 up to these rates, except for one stall."""
 
     def runner(rate_max: int, *, is_long: bool) -> Callable[[int], Load]:
-        return lambda rate: Load(
-            rate, 5, 50 if rate <= rate_max else 500, 900, 0, subject, 1, rate, is_long, 1, 1
-        )
+        def run(rate: int) -> Load:
+            p50_ms = 5 if rate <= short_max else 200
+            p99_ms = 50 if STALLED_RATE != rate <= rate_max else 500
+            return Load(rate, p50_ms, p99_ms, 900, 0, subject, 1, rate, is_long, 1, 1)
+
+        return run
 
     return list(search(runner(short_max, is_long=False), runner(long_max, is_long=True)))
 
