@@ -10,14 +10,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from bench.loads.workloads import WORKLOADS
 from bench.reports.comparison import (
     PEER,
-    SPEED_HEAD,
     Summary,
     beside_the_peer,
     protocols_plot,
     speed_plot,
-    speed_row,
+    speed_text,
 )
 from bench.reports.fairness import FAIRNESS_HEAD, Impact, fairness_row
 from bench.reports.history import history_cells
@@ -98,11 +98,24 @@ def headline(summaries: Sequence[Summary]) -> str:
     return markdown(("per second", "this wallet", PEER), rows)
 
 
+def comparison(summaries: Sequence[Summary]) -> str:
+    """Return a table with a row for each workload, and two columns for each system."""
+    by_case = {(each.workload, each.subject): each for each in summaries}
+    subjects = [*dict.fromkeys(each.subject for each in summaries)]
+
+    def cells(workload: str, subject: str) -> tuple[str, str]:
+        found = by_case.get((workload, subject))
+        return (speed_text(found), f"{found.p99_ms:,.0f}") if found else ("", "")
+
+    head = ["workload", *(title for each in subjects for title in (each, "p99 ms"))]
+    rows = (
+        [name, *(cell for each in subjects for cell in cells(name, each))] for name in WORKLOADS
+    )
+    return markdown(head, rows)
+
+
 def _comparison(run: str, summaries: Sequence[Summary]) -> dict[str, str]:
-    return {
-        HEADLINE: headline(summaries),
-        "comparison": f"{run}\n\n{markdown(SPEED_HEAD, map(speed_row, summaries))}",
-    }
+    return {HEADLINE: headline(summaries), "comparison": f"{run}\n\n{comparison(summaries)}"}
 
 
 def _latency(run: str, summaries: Sequence[Load]) -> dict[str, str]:

@@ -17,7 +17,7 @@ from bench.document import (
     run_line,
 )
 from bench.loads.workloads import WORKLOADS
-from bench.reports.comparison import Summary
+from bench.reports.comparison import PEER, Summary
 from bench.rig.machine import describe
 from bench.settings import BenchError
 
@@ -44,10 +44,12 @@ def test_the_readme_shows_the_recorded_results() -> None:
     rows = [line.split("|")[1:-1] for line in table.splitlines() if line.startswith("|")]
     summaries = []
     for row in rows[2:]:
-        workload, subject, speed, *_, ratio_text = map(str.strip, row)
-        per_second = float(speed.replace(",", ""))
-        ratio = float(ratio_text) if ratio_text else None
-        summaries.append(Summary(subject, workload, per_second, 0, 0, 0, 0, 0, ratio, {}))
+        workload, peer, _, wallet, *_ = map(str.strip, row)
+        for subject, text in (PEER, peer), ("1 partition", wallet):
+            if text:
+                speed, *ratio = text.replace(",", "").split()
+                figures = float(speed), 0, 0, 0, 0, 0, 1.0 if ratio else None
+                summaries.append(Summary(subject, workload, *figures, {}))
     assert headline(summaries) in README.read_text()
 
 
