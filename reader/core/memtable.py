@@ -126,7 +126,7 @@ class EventRows:
         return np.stack([keys, np.fromiter(every, np.int64, len(keys))])
 
     def search_index(self, pause: Callable[[], object]) -> Numbers:
-        """Return the index entries of the search terms, in the same shape. Call `pause` too."""
+        """Return the search terms' index entries in the same shape, pausing between slices."""
         outcomes = _slices(self.sequences_of.get(OUTCOMES, []), pause)
         return np.concatenate([NO_KEYS, *map(self._terms_of, outcomes)], axis=1)
 

@@ -393,7 +393,7 @@ def store(
 ) -> None:
     """Flush memtable parts along with a snapshot. Raises the same as `PartitionStore.store`.
 
-    Rows of single events take long in Python, so `pause` is called between slices of them.
+    Rows of single events are slow to process, so `pause` is called between slices of them.
     """
     rows: list[Rows] = []
     entries = [NO_KEYS]

@@ -115,7 +115,7 @@ class Flusher:
             self._is_urgent.set()  # the next flush is a quarter of the way to being due
 
     async def flush(self) -> None:
-        """Flush all that has been projected before a stop, and wait. A failure is only logged."""
+        """Flush everything at shutdown, unthrottled, and wait. A failure is only logged."""
         self._is_stopping = True
         if self._projection.cursor.tip.sequence > self.stored_sequence:
             await self._begin_flush()

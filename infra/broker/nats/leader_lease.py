@@ -13,7 +13,7 @@ LEASE_NS: Final = 2_500_000_000
 
 
 def leader_since(info: Mapping[str, Any]) -> str | None:
-    """Return since when the server that sent `info` leads, which identifies its term.
+    """Return when the server that sent `info` became the leader, which identifies its term.
 
     Followers respond too, while a stream is new or has no leader. Only a leader that has applied
     all that its predecessors committed reports a time.
