@@ -51,12 +51,6 @@ def used_us(pid: int) -> int:
     return parse_stat((PROC / str(pid) / "stat").read_text()).cpu_us
 
 
-def resident_bytes(pid: int) -> int:
-    """Return the resident set size of a process."""
-    pages = (PROC / str(pid) / "statm").read_text().split()[1]
-    return int(pages) * os.sysconf("SC_PAGE_SIZE")
-
-
 def written_bytes(pid: int) -> int:
     """Return the bytes that a process has written to storage, counted in whole pages."""
     counters = dict(line.split(": ") for line in (PROC / str(pid) / "io").read_text().splitlines())
