@@ -22,7 +22,7 @@ from contracts.subjects import (
 from ewallet.cli.operator import connection as command
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.leader_lease import LEASE_NS
-from infra.broker.nats.streams import NO_MESSAGE
+from infra.broker.nats.streams import API_TIMEOUT_S, NO_MESSAGE
 from infra.broker.port import APPEND_S_MAX, AppendTimeoutError, BrokerError, NoResponseError
 from infra.broker.slot_map import read_slot_map
 from proxy.access.keys import make_key, read_keys
@@ -144,8 +144,10 @@ async def test_an_append_to_a_lost_leader_times_out_and_the_new_leader_accepts_t
 
 
 async def test_a_command_reads_and_writes_through_an_election(
-    cluster: NatsCluster, broker: NatsBroker
+    cluster: NatsCluster, broker: NatsBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # A write may still be routed to the killed server, and must time out early enough for a retry.
+    monkeypatch.setattr("infra.broker.nats.messages.API_TIMEOUT_S", API_TIMEOUT_S)
     key = make_key("a", [], key_id="a", secret="", now_s=1, expires_at=None)[1]
     last, lost = await broker.last_sequence(STREAM), await leader_of(WALLET_STREAM, broker)
     urls = [url for number, url in enumerate(cluster.nats_urls("writer")) if number != lost]
