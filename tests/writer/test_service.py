@@ -3,6 +3,7 @@
 import asyncio
 import weakref
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -23,6 +24,7 @@ from infra.broker.port import StoredMessage
 from infra.runtime.process import FatalError, signal_ready
 from simulation.broker.broker import MemoryBroker
 from tests.writer.one_partition import DEADLINE_S, OPENINGS, LoneLeadership, World, transfer
+from writer.core.machine import Machine
 from writer.service import standby
 
 pytestmark = pytest.mark.virtual_time
@@ -184,12 +186,22 @@ class DistantBroker(MemoryBroker):
 
 @pytest.mark.usefixtures("service_gc")
 @pytest.mark.parametrize("end", ["failure", "handover"])
-async def test_the_state_of_a_former_leader_is_freed(world: World, end: str) -> None:
+async def test_the_state_of_a_former_leader_is_freed_before_another_one_is_made(
+    world: World, monkeypatch: pytest.MonkeyPatch, end: str
+) -> None:
     """Each may take hundreds of megabytes."""
+    led, are_alive = list[weakref.ref[object]](), list[bool]()
+
+    def noted(*arguments: Any) -> Machine:
+        are_alive.append(any(each() is not None for each in led))
+        return Machine(*arguments)
+
+    monkeypatch.setattr(standby, "Machine", noted)
     async with world.writer("w", DistantBroker(world.server), kind=LoneLeadership):
         await world.send(*OPENINGS)
         await world.until(AccountOpened, 2)
-        former = weakref.ref(world.leader.machine.partition)
+        led.append(weakref.ref(world.leader.machine.partition))
+        are_alive.clear()
         signal_ready()
         if end == "failure":
             world.server.publish(journal_subject(0), b"no frame at all")
@@ -198,7 +210,7 @@ async def test_the_state_of_a_former_leader_is_freed(world: World, end: str) -> 
             world.leaderships["w"].grant()
         await world.send(transfer("t1"))
         await world.until(EpochOpened, 2)
-        assert former() is None
+    assert set(are_alive) == {False}
 
 
 async def test_a_writer_that_handed_over_can_lead_again(world: World) -> None:

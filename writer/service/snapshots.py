@@ -89,7 +89,7 @@ class Snapshots:
         seen its outcomes.
         """
         await self._snapshotter.interrupt()
-        if self._restored() is not None:  # another partition's collection may have freed it
+        if self._restored() is not None:  # unless another partition has collected it
             collect_garbage()
         machine, head = await self._load(fresh)
         if head is None and self._fetch is not None:
