@@ -47,7 +47,7 @@ CUT = 0
 
 
 @dataclass
-class Wallet:
+class ScriptedApi:
     """Responds to each request with the script's next (status, document). The last one repeats.
 
     With CUT the connection is lost after the request.
@@ -77,8 +77,8 @@ class Wallet:
 
 
 @pytest.fixture
-async def wallet() -> AsyncIterator[Wallet]:
-    wallet = Wallet()
+async def wallet() -> AsyncIterator[ScriptedApi]:
+    wallet = ScriptedApi()
     application = web.Application()
     application.router.add_route("*", "/{path:.*}", wallet.respond)
     async with TestServer(application, host="127.0.0.1") as server:
@@ -86,7 +86,7 @@ async def wallet() -> AsyncIterator[Wallet]:
         yield wallet
 
 
-async def transfer(wallet: Wallet, timeout_s: float = 10.0) -> Any:
+async def transfer(wallet: ScriptedApi, timeout_s: float = 10.0) -> Any:
     async with AsyncWalletClient(wallet.url, timeout_s=timeout_s) as client:
         return await client.transfer("a", "b", "1.00", "USD", "t1")
 
@@ -94,7 +94,7 @@ async def transfer(wallet: Wallet, timeout_s: float = 10.0) -> Any:
 @pytest.mark.slow
 @pytest.mark.parametrize("first", [CUT, 202, 408, 429, 500, 502, 503, 504])
 async def test_same_transfer_is_sent_again_until_its_outcome_is_known(
-    wallet: Wallet, first: int
+    wallet: ScriptedApi, first: int
 ) -> None:
     wallet.script = [(first, {}), (first, {}), (201, DONE)]
     response = await transfer(wallet)
@@ -104,7 +104,7 @@ async def test_same_transfer_is_sent_again_until_its_outcome_is_known(
     assert wallet.requests[0][2]["transaction_id"] == "t1"
 
 
-async def test_transactions_and_holds_are_sent_again_unchanged(wallet: Wallet) -> None:
+async def test_transactions_and_holds_are_sent_again_unchanged(wallet: ScriptedApi) -> None:
     leg: LegRequest = {
         "from_account_id": "a",
         "to_account_id": "b",
@@ -126,7 +126,7 @@ async def test_transactions_and_holds_are_sent_again_unchanged(wallet: Wallet) -
     ]
 
 
-async def test_every_retry_carries_the_chosen_protocol(wallet: Wallet) -> None:
+async def test_every_retry_carries_the_chosen_protocol(wallet: ScriptedApi) -> None:
     wallet.script = [(503, {}), (201, DONE)]
     async with AsyncWalletClient(wallet.url, timeout_s=10) as client:
         await client.transfer("a", "b", "1.00", "USD", "t1", coordination="2pc")
@@ -134,7 +134,7 @@ async def test_every_retry_carries_the_chosen_protocol(wallet: Wallet) -> None:
     assert wallet.choices == ["2pc", "2pc", None]
 
 
-async def test_a_change_sends_only_the_given_settings(wallet: Wallet) -> None:
+async def test_a_change_sends_only_the_given_settings(wallet: ScriptedApi) -> None:
     wallet.script = [(200, {"account_id": "a", "status": "frozen"})]
     async with AsyncWalletClient(wallet.url, timeout_s=10) as client:
         await client.change_account("a", status="frozen")
@@ -149,7 +149,7 @@ async def test_a_change_sends_only_the_given_settings(wallet: Wallet) -> None:
 
 @pytest.mark.parametrize("status", [CUT, 202, 503])
 async def test_a_change_is_retried_only_while_it_cannot_have_taken_effect(
-    wallet: Wallet, status: int
+    wallet: ScriptedApi, status: int
 ) -> None:
     wallet.script = [(429, {}), (status, {}), (200, {"account_id": "a"})]
     async with AsyncWalletClient(wallet.url, timeout_s=60) as client:
@@ -158,7 +158,7 @@ async def test_a_change_is_retried_only_while_it_cannot_have_taken_effect(
     assert len(wallet.requests) == 2
 
 
-async def test_a_rejection_is_final_and_has_a_one_line_message(wallet: Wallet) -> None:
+async def test_a_rejection_is_final_and_has_a_one_line_message(wallet: ScriptedApi) -> None:
     wallet.script = [(422, POOR)]
     with pytest.raises(RejectedError) as rejected:
         await transfer(wallet)
@@ -166,7 +166,7 @@ async def test_a_rejection_is_final_and_has_a_one_line_message(wallet: Wallet) -
     assert len(wallet.requests) == 1
 
 
-async def test_a_timeout_leaves_the_outcome_unknown(wallet: Wallet) -> None:
+async def test_a_timeout_leaves_the_outcome_unknown(wallet: ScriptedApi) -> None:
     wallet.script = [(202, {"status": "pending"})]
     with pytest.raises(UnknownOutcomeError, match=r"not known after 0\.3 s"):
         await transfer(wallet, timeout_s=0.3)
@@ -174,7 +174,7 @@ async def test_a_timeout_leaves_the_outcome_unknown(wallet: Wallet) -> None:
 
 
 async def test_an_api_key_that_lapses_between_attempts_leaves_the_outcome_unknown(
-    wallet: Wallet,
+    wallet: ScriptedApi,
 ) -> None:
     """The first attempt may have moved the money."""
     wallet.script = [(401, UNKNOWN_CLIENT)]
@@ -186,7 +186,9 @@ async def test_an_api_key_that_lapses_between_attempts_leaves_the_outcome_unknow
 
 
 @pytest.mark.parametrize("code", [403, "Forbidden", "invalid_request", "headers_too_large"])
-async def test_after_a_lost_response_only_a_writer_rejects(wallet: Wallet, code: object) -> None:
+async def test_after_a_lost_response_only_a_writer_rejects(
+    wallet: ScriptedApi, code: object
+) -> None:
     wallet.script = [(CUT, {}), (403, {"code": code})]
     with pytest.raises(UnknownOutcomeError):
         await transfer(wallet)
@@ -197,7 +199,7 @@ def test_the_client_knows_every_rejection_of_a_writer() -> None:
 
 
 async def test_an_account_that_changes_owner_between_attempts_leaves_a_hold_unknown(
-    wallet: Wallet,
+    wallet: ScriptedApi,
 ) -> None:
     wallet.script = [(CUT, {}), (404, {"code": "account_not_found"})]
     async with AsyncWalletClient(wallet.url, timeout_s=10) as client:
@@ -207,7 +209,7 @@ async def test_an_account_that_changes_owner_between_attempts_leaves_a_hold_unkn
             await client.place_hold("a", "h2", "1.00")
 
 
-async def test_an_unexpected_response_does_not_complete_a_transfer(wallet: Wallet) -> None:
+async def test_an_unexpected_response_does_not_complete_a_transfer(wallet: ScriptedApi) -> None:
     """The transfer may have happened, so the request is retried."""
     wallet.script = [(200, {"hello": "world"}), (201, DONE)]
     assert (await transfer(wallet))["sequence"] == 7
@@ -237,7 +239,7 @@ async def test_reads_go_on_while_the_wallet_holds_transfers() -> None:
             assert (await client.account("a"))["account_id"] == "a"
 
 
-async def test_a_query_is_not_retried(wallet: Wallet) -> None:
+async def test_a_query_is_not_retried(wallet: ScriptedApi) -> None:
     wallet.script = [(503, {"detail": "No reader answers.", "code": "unavailable"})]
     async with AsyncWalletClient(wallet.url, timeout_s=5) as client:
         with pytest.raises(UnavailableError, match="No reader answers"):
@@ -245,14 +247,14 @@ async def test_a_query_is_not_retried(wallet: Wallet) -> None:
     assert len(wallet.requests) == 1
 
 
-async def test_an_unexpected_response_to_a_query_is_an_error(wallet: Wallet) -> None:
+async def test_an_unexpected_response_to_a_query_is_an_error(wallet: ScriptedApi) -> None:
     wallet.script = [(200, {"hello": "world"})]
     async with AsyncWalletClient(wallet.url, timeout_s=5) as client:
         with pytest.raises(UnavailableError, match="does not come from a wallet"):
             await client.account("a")
 
 
-async def test_a_query_sends_only_the_given_parameters(wallet: Wallet) -> None:
+async def test_a_query_sends_only_the_given_parameters(wallet: ScriptedApi) -> None:
     wallet.script = [(200, {})]
     async with AsyncWalletClient(wallet.url, timeout_s=5) as client:
         for ask in (
@@ -307,7 +309,7 @@ def test_the_requested_server_wait_is_shorter_than_the_clients_timeout(
     assert wait_s(timeout_s) == wait
 
 
-async def test_a_rate_limited_client_waits_and_retries(wallet: Wallet) -> None:
+async def test_a_rate_limited_client_waits_and_retries(wallet: ScriptedApi) -> None:
     busy = (429, {"detail": "Retry in a second.", "code": "too_many_requests"})
     wallet.script = [busy, busy, (200, {"account_id": "a"})]
     async with AsyncWalletClient(wallet.url, timeout_s=10) as client:
@@ -319,7 +321,7 @@ async def test_a_rate_limited_client_waits_and_retries(wallet: Wallet) -> None:
 
 
 @pytest.mark.slow
-async def test_a_batch_waits_for_the_rate_limit_beyond_its_timeout(wallet: Wallet) -> None:
+async def test_a_batch_waits_for_the_rate_limit_beyond_its_timeout(wallet: ScriptedApi) -> None:
     outcome = {"transaction_id": "t1", "status": "completed"}
     wallet.script = [(429, {"detail": "Wait.", "code": "too_many_requests"}), (200, [outcome])]
     wallet.rate_limit_s = 2
@@ -335,7 +337,7 @@ async def test_a_rate_limit_that_never_ends_postpones_the_deadline_only_a_few_ti
     assert 1_000 < backoff.remaining_s <= 2_000
 
 
-async def send_batch(wallet: Wallet, timeout_s: float = 10.0) -> list[str]:
+async def send_batch(wallet: ScriptedApi, timeout_s: float = 10.0) -> list[str]:
     async with AsyncWalletClient(wallet.url, timeout_s=timeout_s) as client:
         batch = [{"transaction_id": "t1"}, {"transaction_id": "t2"}]
         return [outcome["status"] async for outcome in client.transfer_batch(batch)]
@@ -344,20 +346,20 @@ async def send_batch(wallet: Wallet, timeout_s: float = 10.0) -> list[str]:
 HALF_DONE = (200, [{"status": "completed"}, {"status": "pending"}])
 
 
-async def test_only_the_pending_transfers_of_a_batch_are_sent_again(wallet: Wallet) -> None:
+async def test_only_the_pending_transfers_of_a_batch_are_sent_again(wallet: ScriptedApi) -> None:
     wallet.script = [HALF_DONE, (200, [{"status": "completed"}])]
     assert await send_batch(wallet) == ["completed", "completed"]
     assert wallet.requests[1][2] == [{"transaction_id": "t2"}]
 
 
 async def test_a_rejected_retry_neither_hides_payments_nor_rejects_pending_ones(
-    wallet: Wallet,
+    wallet: ScriptedApi,
 ) -> None:
     wallet.script = [HALF_DONE, (401, UNKNOWN_CLIENT)]
     assert await send_batch(wallet) == ["completed", "pending"]
 
 
-async def test_a_response_with_too_few_outcomes_settles_nothing(wallet: Wallet) -> None:
+async def test_a_response_with_too_few_outcomes_settles_nothing(wallet: ScriptedApi) -> None:
     wallet.script = [(200, [{"status": "completed"}])]
     with pytest.raises(UnknownOutcomeError):
         await send_batch(wallet, timeout_s=0.2)
@@ -367,7 +369,7 @@ async def test_a_response_with_too_few_outcomes_settles_nothing(wallet: Wallet) 
     "denial", [(403, {"code": "insufficient_scope"}), (404, "from a load balancer")]
 )
 async def test_a_denial_is_a_rejection_only_if_no_earlier_attempt_can_have_paid(
-    wallet: Wallet, denial: tuple[int, Any]
+    wallet: ScriptedApi, denial: tuple[int, Any]
 ) -> None:
     wallet.script = [(429, {}), denial]
     with pytest.raises(RejectedError):
@@ -397,7 +399,7 @@ async def test_a_write_retries_a_connection_that_hangs() -> None:
 
 @pytest.mark.parametrize("value", [float("nan"), 1.0, True, b"abc", Decimal("NaN"), object()])
 async def test_a_value_without_an_exact_text_is_never_sent_as_text(
-    wallet: Wallet, value: Any
+    wallet: ScriptedApi, value: Any
 ) -> None:
     leg: Any = {"amount": "1.00", "reference": value}
     wallet.script = [(400, {})]
@@ -422,7 +424,7 @@ async def test_a_value_without_an_exact_text_is_never_sent_as_text(
     ("name", "error"), [(None, TypeError), ("", RejectedError), ("..", RejectedError)]
 )
 async def test_a_missing_or_malformed_id_never_becomes_part_of_a_path(
-    wallet: Wallet, name: Any, error: type[Exception]
+    wallet: ScriptedApi, name: Any, error: type[Exception]
 ) -> None:
     wallet.script = [(400, {})]
     async with AsyncWalletClient(wallet.url) as client:
@@ -442,7 +444,7 @@ class Accounts(str, Enum):  # noqa: UP042 - unlike with a StrEnum, `str` gives a
     SHOP = "shop"
 
 
-async def test_integers_uuids_enums_and_dates_are_sent_as_their_values(wallet: Wallet) -> None:
+async def test_integers_uuids_enums_and_dates_are_sent_as_their_values(wallet: ScriptedApi) -> None:
     wallet.script = [(201, DONE)]
     values: Any = (Accounts.SHOP, 42, "1.00", "USD", UUID(int=1))
     day: Any = date(2026, 1, 31)
@@ -453,7 +455,7 @@ async def test_integers_uuids_enums_and_dates_are_sent_as_their_values(wallet: W
 
 
 @pytest.mark.parametrize("status", [301, 302, 303, 307, 308])
-async def test_no_request_follows_a_redirect(wallet: Wallet, status: int) -> None:
+async def test_no_request_follows_a_redirect(wallet: ScriptedApi, status: int) -> None:
     def give_up(reason: str) -> None:
         raise UnavailableError(reason)
 
@@ -473,7 +475,9 @@ async def test_no_request_follows_a_redirect(wallet: Wallet, status: int) -> Non
     assert "/elsewhere" not in {path for _, path, _ in wallet.requests}
 
 
-async def test_a_write_returns_only_if_the_response_says_that_it_happened(wallet: Wallet) -> None:
+async def test_a_write_returns_only_if_the_response_says_that_it_happened(
+    wallet: ScriptedApi,
+) -> None:
     """Such responses come from a server that echoes requests, or that turns them into GETs."""
     hold, ids = {"hold_id": "h", "status": "open"}, {"transaction_id": "t1"}
     client = AsyncWalletClient(wallet.url)
@@ -529,14 +533,14 @@ def test_settings_with_which_nothing_can_be_sent_are_rejected_at_once(
     assert "secret" not in str(rejected.value)
 
 
-async def test_a_protocol_that_no_header_can_hold_is_a_rejection(wallet: Wallet) -> None:
+async def test_a_protocol_that_no_header_can_hold_is_a_rejection(wallet: ScriptedApi) -> None:
     async with AsyncWalletClient(wallet.url, timeout_s=5) as client:
         with pytest.raises(RejectedError, match="not a commit protocol"):
             await client.transfer("a", "b", "1.00", "USD", "t1", coordination="tcc\n")
 
 
 async def test_opening_accounts_is_not_reported_as_rejected_after_some_were_opened(
-    wallet: Wallet,
+    wallet: ScriptedApi,
 ) -> None:
     wallet.script = [(200, [{"status": "completed"}] * 4_000), (401, UNKNOWN_CLIENT)]
     async with AsyncWalletClient(wallet.url) as client:
@@ -546,7 +550,9 @@ async def test_opening_accounts_is_not_reported_as_rejected_after_some_were_open
             await client.open_accounts([{}])
 
 
-async def test_dividing_a_batch_does_not_hide_that_it_may_have_been_paid(wallet: Wallet) -> None:
+async def test_dividing_a_batch_does_not_hide_that_it_may_have_been_paid(
+    wallet: ScriptedApi,
+) -> None:
     wallet.script = [(CUT, {}), (413, {}), (401, UNKNOWN_CLIENT)]
     async with AsyncWalletClient(wallet.url) as client:
         with pytest.raises(UnknownOutcomeError):
@@ -554,7 +560,7 @@ async def test_dividing_a_batch_does_not_hide_that_it_may_have_been_paid(wallet:
     assert [len(body) for _, _, body in wallet.requests] == [2, 2, 1]
 
 
-async def test_no_part_of_a_divided_batch_overtakes_a_pending_transfer(wallet: Wallet) -> None:
+async def test_no_part_of_a_divided_batch_overtakes_a_pending_transfer(wallet: ScriptedApi) -> None:
     """The 401 ends the retries of the first half. The second half is divided again."""
     pending, completed = {"status": "pending"}, {"status": "completed"}
     wallet.script = [(413, {}), (200, 3 * [pending]), (401, {}), (413, {}), (200, 2 * [completed])]

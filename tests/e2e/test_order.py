@@ -24,7 +24,7 @@ LIMIT = 1_000
 PARTITIONS = {"ann": 0, "ben": 0, "cat": 1, "dan": 1}
 
 
-class Wallet:
+class SerialLedger:
     """Makes transfers one after the other at given times, and records the responses."""
 
     def __init__(self) -> None:
@@ -78,7 +78,7 @@ class Wallet:
 
 def history_of(seed: int, count: int = 60) -> History:
     """Return a random valid history. Each response arrives some time after its event."""
-    rng, wallet = Random(seed), Wallet()
+    rng, wallet = Random(seed), SerialLedger()
     for time_s in range(1, count):
         early, late = (rng.choice([0.2, 0.4, 3.0, 9.0]) for _ in "ab")
         at = Interval(time_s - early, time_s + late)
@@ -99,9 +99,9 @@ def test_any_sequential_history_fits_an_order(seed: int) -> None:
     assert violations(history_of(seed)) == []
 
 
-def quiet() -> Wallet:
+def quiet() -> SerialLedger:
     """Return a wallet with three transfers, one of them to another partition."""
-    wallet = Wallet()
+    wallet = SerialLedger()
     wallet.transfer("ann", "ben", 100, Interval(1.0, 2.0))
     wallet.transfer("ben", "ann", 30, Interval(3.0, 4.0))
     wallet.transfer("ann", "cat", 50, Interval(5.0, 6.0))
@@ -234,7 +234,7 @@ def test_no_client_can_demand_the_sequence_of_a_rejection() -> None:
 
 
 def test_a_transfer_without_a_response_may_take_effect_at_any_later_time() -> None:
-    wallet = Wallet()
+    wallet = SerialLedger()
     left = wallet.transfer("ann", "ben", 5, Interval(1.0), has_response=False)
     assert violations(wallet.history) == []
     for account in ("ann", "ben"):
@@ -244,7 +244,7 @@ def test_a_transfer_without_a_response_may_take_effect_at_any_later_time() -> No
 
 
 def test_money_that_is_refunded_moved_nothing() -> None:
-    wallet = Wallet()
+    wallet = SerialLedger()
     transfer = wallet.transfer("ann", "ben", 5_000, Interval(1.0, 9.0))
     lines = wallet.history.statements["ann"].lines
     lines += [
@@ -257,7 +257,7 @@ def test_money_that_is_refunded_moved_nothing() -> None:
 
 
 def test_funds_that_another_transfer_may_hold_are_not_available() -> None:
-    wallet = Wallet()
+    wallet = SerialLedger()
     wallet.transfer("ann", "cat", 600, Interval(1.0, 9.0))
     rejected = wallet.transfer("ann", "ben", 500, Interval(2.0, 3.0))
     assert rejected.reported is not None

@@ -14,7 +14,7 @@ from ewallet_client import AsyncWalletClient, RejectedError, WalletClient
 from ewallet_client._batch_split import split
 from ewallet_client._batches import JSON_TRANSFERS_MAX
 from tests.ewallet.command_line import output, run
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 
 pytestmark = pytest.mark.server
 
@@ -23,7 +23,7 @@ HEADER = "transaction_id,from,to,amount,currency"
 
 
 @pytest.fixture
-async def wallet() -> AsyncIterator[Wallet]:
+async def wallet() -> AsyncIterator[HttpWallet]:
     async with run_wallet(2) as served:
         await served.open("bank", overdraft="100.00")
         await served.open("ann")
@@ -31,12 +31,12 @@ async def wallet() -> AsyncIterator[Wallet]:
 
 
 @pytest.fixture
-async def client(wallet: Wallet) -> AsyncIterator[AsyncWalletClient]:
+async def client(wallet: HttpWallet) -> AsyncIterator[AsyncWalletClient]:
     async with AsyncWalletClient(wallet.url) as client:
         yield client
 
 
-async def test_commands_send_metadata_print_it_and_search_by_it(wallet: Wallet) -> None:
+async def test_commands_send_metadata_print_it_and_search_by_it(wallet: HttpWallet) -> None:
     assert "tier=gold" in await output(
         wallet, "accounts open bob --currency USD --metadata tier=gold"
     )
@@ -66,7 +66,7 @@ async def test_commands_send_metadata_print_it_and_search_by_it(wallet: Wallet) 
 
 
 async def test_a_payment_file_is_paid_with_its_metadata_or_not_at_all(
-    wallet: Wallet, client: AsyncWalletClient
+    wallet: HttpWallet, client: AsyncWalletClient
 ) -> None:
     for column, cell, problem in [
         ("metadata", "x", "looks like metadata"),
@@ -122,7 +122,7 @@ def test_batches_of_the_largest_transfers_fit_into_a_request() -> None:
 
 
 async def test_iterators_and_commands_go_on_after_an_empty_page(
-    wallet: Wallet, client: AsyncWalletClient
+    wallet: HttpWallet, client: AsyncWalletClient
 ) -> None:
     await wallet.open("bob")
     await client.transfer("bank", "bob", "1", "USD", "rare")

@@ -11,18 +11,18 @@ import pytest
 
 from ewallet_client import AsyncWalletClient, WalletClient
 from tests.ewallet.command_line import run
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 
 pytestmark = pytest.mark.server
 
 
 @pytest.fixture
-async def wallet() -> AsyncIterator[Wallet]:
+async def wallet() -> AsyncIterator[HttpWallet]:
     async with run_wallet(2) as served:
         yield served
 
 
-async def test_points_are_defined_given_accounts_and_paid_from_files(wallet: Wallet) -> None:
+async def test_points_are_defined_given_accounts_and_paid_from_files(wallet: HttpWallet) -> None:
     assert (await run(wallet, "assets define GOLD --decimals 3")).exit_code == 0
     assert (await run(wallet, "assets define GOLD --decimals 2")).exit_code == 1
     assert (await run(wallet, "assets list")).stdout.splitlines()[1].split()[:2] == ["GOLD", "3"]
@@ -48,7 +48,7 @@ async def test_points_are_defined_given_accounts_and_paid_from_files(wallet: Wal
     assert (await wallet.get("/wallet/accounts/ann"))["body"]["balance"] == "1.250"
 
 
-async def test_rejected_accounts_are_reported_by_line_and_field(wallet: Wallet) -> None:
+async def test_rejected_accounts_are_reported_by_line_and_field(wallet: HttpWallet) -> None:
     await wallet.open("ann")
     text = "account_id,currency\nann,USD\nbob,USD\n\nann,EUR\ncy,NONE\n"
     result = await run(wallet, "accounts open --file -", text)
@@ -58,7 +58,7 @@ async def test_rejected_accounts_are_reported_by_line_and_field(wallet: Wallet) 
     assert result.stdout.endswith("1 opened, 1 already open, 2 rejected, 0 pending\n")
 
 
-async def test_a_malformed_file_opens_nothing(wallet: Wallet) -> None:
+async def test_a_malformed_file_opens_nothing(wallet: HttpWallet) -> None:
     for text in (
         "",
         "account_id\nann\n",
@@ -73,7 +73,7 @@ async def test_a_malformed_file_opens_nothing(wallet: Wallet) -> None:
     assert (await wallet.get("/wallet/accounts"))["body"]["accounts"] == []
 
 
-async def test_the_client_splits_any_number_of_accounts_into_requests(wallet: Wallet) -> None:
+async def test_the_client_splits_any_number_of_accounts_into_requests(wallet: HttpWallet) -> None:
     def onboard() -> list[str | None]:
         with WalletClient(wallet.url) as client:
             assert client.define_asset("PTS", 0) == client.asset("PTS")
@@ -95,14 +95,14 @@ async def test_accounts_that_the_wallet_does_not_admit_stay_pending() -> None:
         assert await client.open_accounts([]) == []
 
 
-async def test_accounts_are_listed_by_prefix(wallet: Wallet) -> None:
+async def test_accounts_are_listed_by_prefix(wallet: HttpWallet) -> None:
     for account_id in ("ann", "shop-1", "zoe"):
         await wallet.open(account_id)
     page = json.loads((await run(wallet, "accounts list --prefix shop- --json")).stdout)
     assert [each["account_id"] for each in page["accounts"]] == ["shop-1"]
 
 
-async def test_a_hold_in_a_stated_currency_is_captured_by_one_leg(wallet: Wallet) -> None:
+async def test_a_hold_in_a_stated_currency_is_captured_by_one_leg(wallet: HttpWallet) -> None:
     await wallet.open("shop", overdraft="9.00")
     await wallet.open("ann")
     wrong = await run(wallet, "holds place shop h1 8.00 --currency EUR")

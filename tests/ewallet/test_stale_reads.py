@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from contracts.subjects import journal_stream, journal_subject
 from ewallet.cli.main import main
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 
 pytestmark = pytest.mark.server
 
@@ -16,19 +16,21 @@ READS = ("balance ann", "entries ann", "accounts list", "transfers list", "trans
 
 
 @pytest.fixture
-async def wallet() -> AsyncIterator[Wallet]:
+async def wallet() -> AsyncIterator[HttpWallet]:
     async with run_wallet() as served:
         await served.open("firm", overdraft="100.00")
         await served.open("ann")
         yield served
 
 
-async def exit_code(wallet: Wallet, line: str) -> int:
+async def exit_code(wallet: HttpWallet, line: str) -> int:
     words = [*line.split(), "--url", wallet.url]
     return (await asyncio.to_thread(CliRunner().invoke, main, words)).exit_code
 
 
-async def test_every_stale_read_is_served_by_a_reader_that_cannot_catch_up(wallet: Wallet) -> None:
+async def test_every_stale_read_is_served_by_a_reader_that_cannot_catch_up(
+    wallet: HttpWallet,
+) -> None:
     assert await exit_code(wallet, "transfer firm ann 1.00 USD --transaction-id t1") == 0
     partition = wallet.world.slots.partition_of("ann")
     stream = wallet.world.server.stream(journal_stream(partition))

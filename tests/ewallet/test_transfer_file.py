@@ -16,7 +16,7 @@ from ewallet.cli.main import main
 from ewallet_client import AsyncWalletClient
 from proxy.access.callers import Callers
 from proxy.access.quota import Limits
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 
 pytestmark = pytest.mark.server
 
@@ -24,14 +24,14 @@ HEAD = "transaction_id,from,to,amount,currency,reference\n"
 
 
 @pytest.fixture
-async def wallet() -> AsyncIterator[Wallet]:
+async def wallet() -> AsyncIterator[HttpWallet]:
     async with run_wallet() as served:
         await served.open("firm", overdraft="100.00")
         await served.open("ann")
         yield served
 
 
-async def pay(wallet: Wallet, file: Path, text: str, *options: str) -> Result:
+async def pay(wallet: HttpWallet, file: Path, text: str, *options: str) -> Result:
     """Run the command with a file."""
     file.write_text(text, encoding="utf-8")  # noqa: ASYNC240  # a small file
     line = ["transfer", "--file", str(file), "--url", wallet.url, *options]
@@ -49,7 +49,7 @@ def payment(transaction_id: str, to_account_id: str) -> dict[str, str]:
 
 
 async def test_a_file_is_paid_once_however_often_the_command_runs(
-    wallet: Wallet, tmp_path: Path
+    wallet: HttpWallet, tmp_path: Path
 ) -> None:
     rows = [f't{number},firm,ann,0.01,USD,"May, ""{number}"""\n' for number in range(4_500)]
     for counts in ("4,500 completed", "4,500 completed (4,500 replayed)"):
@@ -63,7 +63,7 @@ async def test_a_file_is_paid_once_however_often_the_command_runs(
 
 
 async def test_a_long_file_is_paid_exactly_once_and_reported_like_a_short_one(
-    wallet: Wallet, tmp_path: Path
+    wallet: HttpWallet, tmp_path: Path
 ) -> None:
     await wallet.open("bank", overdraft="9000.00")
     amounts = ("0.29", "0.1", "0.57", "0.04")  # 0.29 and 0.57 have too few cents as floats
@@ -78,7 +78,7 @@ async def test_a_long_file_is_paid_exactly_once_and_reported_like_a_short_one(
 
 
 async def test_rejected_transfers_are_reported_with_their_line_numbers(
-    wallet: Wallet, tmp_path: Path
+    wallet: HttpWallet, tmp_path: Path
 ) -> None:
     text = HEAD + "t1,firm,ann,1,USD,\n\nt2,firm,nobody,1,USD,\n"
     result = await pay(wallet, tmp_path / "may.csv", text)
@@ -103,7 +103,7 @@ async def test_rejected_transfers_are_reported_with_their_line_numbers(
     ],
 )
 async def test_nothing_is_sent_from_an_invalid_file(
-    wallet: Wallet, tmp_path: Path, last_line: str, options: str, sentence: str
+    wallet: HttpWallet, tmp_path: Path, last_line: str, options: str, sentence: str
 ) -> None:
     text = f"{HEAD}t1,firm,ann,50.00,USD,\n{last_line}\n"
     result = await pay(wallet, tmp_path / "may.csv", text, *options.split())
@@ -113,7 +113,7 @@ async def test_nothing_is_sent_from_an_invalid_file(
 
 
 async def test_a_dry_run_pays_nothing_and_matching_totals_are_paid(
-    wallet: Wallet, tmp_path: Path
+    wallet: HttpWallet, tmp_path: Path
 ) -> None:
     text = HEAD + "t1,firm,ann,50,USD,\u5c71\u7530\u3000\u592a\u90ce\n"
     expected = ["--expect-count", "1", "--expect-total", "50.00", "USD"]
@@ -123,7 +123,7 @@ async def test_a_dry_run_pays_nothing_and_matching_totals_are_paid(
 
 
 async def test_a_file_that_the_wallet_rejects_as_a_whole_is_not_pending(
-    wallet: Wallet, tmp_path: Path
+    wallet: HttpWallet, tmp_path: Path
 ) -> None:
     text = HEAD + "t1,firm,ann,1,USD,\nt2,firm,ann,1,USD,\n"
     result = await pay(wallet, tmp_path / "may.csv", text, "--coordination", "2pc")
@@ -132,7 +132,7 @@ async def test_a_file_that_the_wallet_rejects_as_a_whole_is_not_pending(
 
 
 async def test_a_setting_for_single_transfers_holds_for_files_too(
-    wallet: Wallet, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    wallet: HttpWallet, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("EWALLET_COORDINATION", "tcc")
     assert (await pay(wallet, tmp_path / "may.csv", HEAD + "t1,firm,ann,1,USD,\n")).exit_code == 0
@@ -143,7 +143,7 @@ async def test_a_setting_for_single_transfers_holds_for_files_too(
 
 
 async def test_unknown_outcomes_have_an_exit_code_of_their_own(
-    wallet: Wallet, tmp_path: Path
+    wallet: HttpWallet, tmp_path: Path
 ) -> None:
     wallet.world.proxy_connection.cut()
     text = HEAD + "t1,firm,ann,1,USD,\n"
@@ -157,7 +157,7 @@ async def test_unknown_outcomes_have_an_exit_code_of_their_own(
 
 
 async def test_what_a_stopped_command_has_not_reported_is_pending(
-    wallet: Wallet, tmp_path: Path
+    wallet: HttpWallet, tmp_path: Path
 ) -> None:
     text = HEAD + "t1,firm,ann,1,USD,\nt2,firm,ann,1,USD,\n"
     nowhere = ["--url", "http://127.0.0.1:9", "--timeout", "0.1"]
@@ -165,7 +165,9 @@ async def test_what_a_stopped_command_has_not_reported_is_pending(
     assert (result.exit_code, result.stdout) == (75, "0 completed, 0 rejected, 2 pending\n")
 
 
-async def test_the_client_takes_any_iterable_and_yields_outcomes_in_order(wallet: Wallet) -> None:
+async def test_the_client_takes_any_iterable_and_yields_outcomes_in_order(
+    wallet: HttpWallet,
+) -> None:
     transfers = (
         payment(f"t{number}", "ann" if number % 100 else "nobody") for number in range(1_500)
     )
@@ -191,7 +193,7 @@ def table(number: int) -> pa.Table:
     )
 
 
-async def test_the_client_takes_tables_too(wallet: Wallet) -> None:
+async def test_the_client_takes_tables_too(wallet: HttpWallet) -> None:
     async with AsyncWalletClient(wallet.url, timeout_s=20) as client:
         outcomes = [outcome async for outcome in client.transfer_batch(table(21_000))]
         alone = [outcome async for outcome in client.transfer_batch([payment("t0", "nobody")])]
@@ -200,7 +202,7 @@ async def test_the_client_takes_tables_too(wallet: Wallet) -> None:
     assert len(outcomes) == 21_000
 
 
-async def test_a_parquet_file_is_paid_like_any_other(wallet: Wallet, tmp_path: Path) -> None:
+async def test_a_parquet_file_is_paid_like_any_other(wallet: HttpWallet, tmp_path: Path) -> None:
     file = tmp_path / "may.parquet"
     parquet.write_table(table(101).append_column("reference", pa.nulls(101)), file)
     line = ["transfer", "--file", str(file), "--url", wallet.url]

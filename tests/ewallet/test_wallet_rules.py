@@ -9,19 +9,19 @@ import pytest
 
 from ewallet_client import NO_LIMIT, AsyncWalletClient
 from tests.ewallet.command_line import output, run
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 
 pytestmark = pytest.mark.server
 
 
 @pytest.fixture
-async def wallet() -> AsyncIterator[Wallet]:
+async def wallet() -> AsyncIterator[HttpWallet]:
     async with run_wallet(2) as served:
         await served.open("bank", overdraft="100.00")
         yield served
 
 
-async def test_commands_refund_force_and_pay_what_is_available(wallet: Wallet) -> None:
+async def test_commands_refund_force_and_pay_what_is_available(wallet: HttpWallet) -> None:
     for account_id in ("ann", "bob"):
         await wallet.open(account_id)
     await run(wallet, "transfer bank ann 12 USD --transaction-id pay")
@@ -43,7 +43,7 @@ async def test_commands_refund_force_and_pay_what_is_available(wallet: Wallet) -
 
 
 async def test_a_forced_refund_and_a_forced_capture_show_in_entries_and_the_feed(
-    wallet: Wallet,
+    wallet: HttpWallet,
 ) -> None:
     await wallet.open("ann")
     await run(wallet, "transfer bank ann 12 USD --transaction-id pay")
@@ -62,7 +62,7 @@ async def test_a_forced_refund_and_a_forced_capture_show_in_entries_and_the_feed
     ]
 
 
-async def test_commands_set_and_remove_limits_and_replace_holds(wallet: Wallet) -> None:
+async def test_commands_set_and_remove_limits_and_replace_holds(wallet: HttpWallet) -> None:
     await run(wallet, "accounts open ann --currency USD --max-balance 30 --spending-limit 25/day")
     assert "(max_balance_exceeded)" in await output(wallet, "transfer bank ann 31 USD")
     await run(wallet, "transfer bank ann 30 USD")
@@ -81,7 +81,7 @@ async def test_commands_set_and_remove_limits_and_replace_holds(wallet: Wallet) 
     assert (await output(wallet, "balance bob")).split()[-3:] == ["0.00", "9.00/month", "0.00"]
 
 
-async def test_the_client_neither_drops_a_limit_nor_invents_a_flag(wallet: Wallet) -> None:
+async def test_the_client_neither_drops_a_limit_nor_invents_a_flag(wallet: HttpWallet) -> None:
     daily = {"amount": Decimal("5.000"), "per": "day"}
     limits: list[dict[str, Any]] = [
         {"max_balance": Decimal(0), "spending_limit": daily},

@@ -34,7 +34,7 @@ from ewallet.cli.events.progress import DeliveryProgress
 from ewallet.cli.events.webhooks import PAGE_EVENTS, SECRET_VARIABLE
 from ewallet.cli.main import main
 from proxy.requests.feed_cursor import FeedCursor
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 from tests.system.commands import COMMAND_S_MAX, environment
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
@@ -46,7 +46,7 @@ TOKEN: Final = "token-in-the-url"  # noqa: S105
 class Scene:
     """A wallet, and a receiver whose responses the test gives one by one."""
 
-    def __init__(self, wallet: Wallet, cursor_file: Path) -> None:
+    def __init__(self, wallet: HttpWallet, cursor_file: Path) -> None:
         self.wallet = wallet
         self.cursor_file = cursor_file
         self.server = RawTestServer(self._handle)

@@ -22,10 +22,10 @@ from contracts.partitions import COORDINATOR
 from tests.journals.recorded import FOLDER, Account, Message, describe
 from tests.journals.scenario import play_scenario, play_splits
 from tests.reader.desk import Desk
-from tests.writer.world import World
+from tests.writer.world import Cores
 
 
-def lines_of(world: World) -> Iterator[Message | Account]:
+def lines_of(world: Cores) -> Iterator[Message | Account]:
     """Yield the content of a recording: journals, results and accounts."""
     for number, journal in world.journals.items():
         for data in journal:

@@ -43,16 +43,16 @@ from contracts.partitions import COORDINATOR
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
-from tests.writer.world import COORDINATED, World, changed, transfer
+from tests.writer.world import COORDINATED, Cores, changed, transfer
 
 ANN: Final = Caller("ann", may_debit_any=False)
 BEN: Final = Caller("https://idp.example#ben", may_debit_any=False)
 BANK: Final = Caller("bank", may_debit_any=True)
 
 
-def play_scenario() -> World:
+def play_scenario() -> Cores:
     """Play the scenario on a wallet with two partitions and the coordinator."""
-    world = World(2, journal_format=PREVIOUS_JOURNAL_FORMAT)
+    world = Cores(2, journal_format=PREVIOUS_JOURNAL_FORMAT)
     ids = {name: world.account(name, 0) for name in ("alice", "carol", "frank")}
     ids |= {name: world.account(name, 1) for name in ("bob", "dave", "full", "rich", "euro")}
     _open_accounts(world, ids)
@@ -82,9 +82,9 @@ def play_scenario() -> World:
     return world
 
 
-def play_splits() -> World:
+def play_splits() -> Cores:
     """Split a wallet from 1 to 2 to 4 partitions, with payments and holds before and after each."""
-    world = World(1)
+    world = Cores(1)
     ids = [SlotMap(4, (1, 2)).any_account_of(partition) for partition in range(4)]
     world.command(*(OpenAccount(each, "USD", 100) for each in ids))
     for stage in range(3):
@@ -99,7 +99,7 @@ def play_splits() -> World:
     return world
 
 
-def _open_accounts(world: World, ids: dict[str, str]) -> None:
+def _open_accounts(world: Cores, ids: dict[str, str]) -> None:
     alice, *others = (OpenAccount(ids[name], "USD", 1_000) for name in ("alice", "carol", "frank"))
     world.command(alice, *others, alice, OpenAccount(ids["alice"], "USD", 1))
     world.command(
@@ -113,7 +113,7 @@ def _open_accounts(world: World, ids: dict[str, str]) -> None:
     world.now_ms += 5
 
 
-def _pay_within_a_partition(world: World, ids: dict[str, str]) -> None:
+def _pay_within_a_partition(world: Cores, ids: dict[str, str]) -> None:
     alice, carol = ids["alice"], ids["carol"]
     paid = transfer(alice, carol, 70, "rent")
     world.command(paid, transfer(alice, alice, 1, "self"), paid, transfer(alice, carol, 7, "rent"))
@@ -121,7 +121,7 @@ def _pay_within_a_partition(world: World, ids: dict[str, str]) -> None:
     world.command(transfer(world.account("nobody", 0), alice, 5, "lost"))
 
 
-def _pay_another_partition(world: World, ids: dict[str, str], protocol: Coordination) -> None:
+def _pay_another_partition(world: Cores, ids: dict[str, str], protocol: Coordination) -> None:
     """Pay once with a retry in flight, then to an account that must reject, then too much."""
     paid = transfer(ids["alice"], ids["bob"], 10 + protocol, f"paid-{protocol}", protocol)
     world.command(paid, paid)
@@ -137,7 +137,7 @@ def _pay_another_partition(world: World, ids: dict[str, str], protocol: Coordina
     world.now_ms += 3
 
 
-def _abort(world: World, ids: dict[str, str], protocol: Coordination) -> None:
+def _abort(world: Cores, ids: dict[str, str], protocol: Coordination) -> None:
     """Drop all messages until the coordinator aborts; then deliver the first steps late."""
     world.command(transfer(ids["alice"], ids["dave"], 30 + protocol, f"late-{protocol}", protocol))
     world.deliver()
@@ -150,7 +150,7 @@ def _abort(world: World, ids: dict[str, str], protocol: Coordination) -> None:
     world.deliver_all()
 
 
-def _let_a_reservation_expire(world: World, ids: dict[str, str]) -> None:
+def _let_a_reservation_expire(world: Cores, ids: dict[str, str]) -> None:
     world.command(transfer(ids["alice"], ids["dave"], 41, "held", Coordination.TCC))
     world.deliver()
     world.deliver()
@@ -159,7 +159,7 @@ def _let_a_reservation_expire(world: World, ids: dict[str, str]) -> None:
     world.settle()
 
 
-def _pay_with_authentication(world: World, ids: dict[str, str]) -> None:
+def _pay_with_authentication(world: Cores, ids: dict[str, str]) -> None:
     """Let an owner, a stranger and a caller for every account debit one, with references."""
     own = world.account("own", 0)
     world.command(OpenAccount(own, "USD", 500, ANN.name, BANK))
@@ -173,7 +173,7 @@ def _pay_with_authentication(world: World, ids: dict[str, str]) -> None:
         world.deliver_all()
 
 
-def _change_accounts(world: World, ids: dict[str, str]) -> None:
+def _change_accounts(world: Cores, ids: dict[str, str]) -> None:
     """Freeze an account, close another, and send transfers that must be rejected."""
     cold, gone = world.account("cold", 0), world.account("gone", 0)
     world.command(OpenAccount(cold, "USD", 100), OpenAccount(gone, "USD", 0))
@@ -185,7 +185,7 @@ def _change_accounts(world: World, ids: dict[str, str]) -> None:
     world.command(transfer(cold, ids["carol"], 1, "cold"), transfer(ids["carol"], gone, 1, "gone"))
 
 
-def _pay_batches(world: World, ids: dict[str, str]) -> None:
+def _pay_batches(world: Cores, ids: dict[str, str]) -> None:
     """Send batches with a completed, a rejected and a duplicate transfer."""
     alice, carol = ids["alice"], ids["carol"]
     paid = transfer(alice, carol, 3, "listed", memo="May")
@@ -194,7 +194,7 @@ def _pay_batches(world: World, ids: dict[str, str]) -> None:
     world.transfer_batch(replace(own, caller=ANN))
 
 
-def _pay_a_batch_across_partitions(world: World, ids: dict[str, str]) -> None:
+def _pay_a_batch_across_partitions(world: Cores, ids: dict[str, str]) -> None:
     """Send a range of credits as columns, with two returns, a local and deferred transfers."""
     payees = [ids["bob"], ids["dave"]] * 8 + [world.account("nobody", 1), ids["euro"], ids["carol"]]
     wages = [
@@ -215,14 +215,14 @@ def _transaction(
     return Transaction(transaction_id, linked, hold_id)
 
 
-def _run(world: World, *commands: Command) -> None:
+def _run(world: Cores, *commands: Command) -> None:
     """Send commands one after the other, each when the previous one has ended."""
     for command in commands:
         world.command(command)
         world.deliver_all()
 
 
-def _issue_an_asset(world: World) -> None:
+def _issue_an_asset(world: Cores) -> None:
     issuer, member = world.account("issuer", 0), world.account("member", 1)
     world.command(DefineAsset("POINTS", 1), DefineAsset("POINTS", 1), DefineAsset("POINTS", 2))
     currency = asset_currency("POINTS", 1)
@@ -234,7 +234,7 @@ def _issue_an_asset(world: World) -> None:
     )
 
 
-def _make_transactions(world: World, ids: dict[str, str]) -> None:
+def _make_transactions(world: Cores, ids: dict[str, str]) -> None:
     """Complete and reject transactions within a partition and across two, from either side."""
     alice, carol, bob, dave = (ids[name] for name in ("alice", "carol", "bob", "dave"))
     sale = _transaction("sale", (alice, bob, 20), (alice, carol, 2), (bob, dave, 5))
@@ -254,7 +254,7 @@ def _make_transactions(world: World, ids: dict[str, str]) -> None:
     )
 
 
-def _place_holds(world: World, ids: dict[str, str]) -> None:
+def _place_holds(world: Cores, ids: dict[str, str]) -> None:
     """End holds in each of the three ways, and try each of them again."""
     alice, carol, bob = ids["alice"], ids["carol"], ids["bob"]
     for hold_id in ("near", "far", "void"):
@@ -275,7 +275,7 @@ def _place_holds(world: World, ids: dict[str, str]) -> None:
     world.pass_time(10)
 
 
-def _pay_with_terms(world: World, ids: dict[str, str]) -> None:
+def _pay_with_terms(world: Cores, ids: dict[str, str]) -> None:
     """Refund the sale in parts, force debits, pay what is available, and replace a hold."""
     alice, carol, bob, dave = (ids[name] for name in ("alice", "carol", "bob", "dave"))
     shopper = world.account("shopper", 0)
@@ -302,7 +302,7 @@ def _pay_with_terms(world: World, ids: dict[str, str]) -> None:
     )
 
 
-def _reach_limits(world: World, ids: dict[str, str]) -> None:
+def _reach_limits(world: Cores, ids: dict[str, str]) -> None:
     """Exceed both limits of an account, and change them."""
     capped, carol, bob = world.account("capped", 0), ids["carol"], ids["bob"]
     _run(
@@ -324,7 +324,7 @@ def _reach_limits(world: World, ids: dict[str, str]) -> None:
     )
 
 
-def _combine_rules(world: World, ids: dict[str, str]) -> None:
+def _combine_rules(world: Cores, ids: dict[str, str]) -> None:
     """Count refunds, and force refunds and captures, within a partition and across two."""
     seller = world.account("seller", 0)
     _run(world, OpenAccount(seller, "USD", 50, limits=Limits(None, SpendingLimit(16, Period.DAY))))
@@ -345,7 +345,7 @@ def _combine_rules(world: World, ids: dict[str, str]) -> None:
     _run(world, transfer(seller, ids["carol"], 1, "all-spent"))
 
 
-def _add_what_machines_do_not_decide(world: World, ids: dict[str, str]) -> None:
+def _add_what_machines_do_not_decide(world: Cores, ids: dict[str, str]) -> None:
     """Append rejections of a misrouted command, of versions without coordination, and at limits."""
     reasons = (Rejection.WRONG_PARTITION, Rejection.CROSS_PARTITION_NOT_SUPPORTED)
     events: list[Event] = [
@@ -367,7 +367,7 @@ def _add_what_machines_do_not_decide(world: World, ids: dict[str, str]) -> None:
     world.journals[0].append(EVENT_FRAME.encode(frame))
 
 
-def _leave_open(world: World, ids: dict[str, str]) -> None:
+def _leave_open(world: Cores, ids: dict[str, str]) -> None:
     """Stop each protocol midway: in transit (twice), held and reserved, and locked.
 
     One more range is credited, but its acknowledgement is lost. A capture is undecided, and a

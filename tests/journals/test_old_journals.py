@@ -36,7 +36,7 @@ from tests.ewallet.backup.backup_world import restored
 from tests.journals.record import results_of
 from tests.journals.recorded import CODECS, FOLDER, Recording, describe, format_of, read
 from tests.reader.desk import Desk
-from tests.writer.world import World
+from tests.writer.world import Cores
 
 RECORDINGS = {path.stem: read(path) for path in sorted(FOLDER.glob("*.jsonl"), key=format_of)}
 _NEVER_STORED = (Rejection.CANCELLED, Coordination.NONE, Coordination.CHOREOGRAPHY)
@@ -159,10 +159,10 @@ def test_a_malformed_batch_is_not_taken_for_a_legacy_one(fields: object) -> None
         DECIDED_BATCH.decode(b"\x02" + msgpack.encode(fields))
 
 
-def _replayed(recording: Recording) -> World:
+def _replayed(recording: Recording) -> Cores:
     """Recover the current writers from a recording."""
     count = recording.slots.partition_count
-    world = World(count, now_ms=1_000_000, _numbers=1_000_000)  # a proxy uses each number once
+    world = Cores(count, now_ms=1_000_000, _numbers=1_000_000)  # a proxy uses each number once
     world.slots = recording.slots
     for partition in all_partitions(count):
         world.journals[partition] = recording.journal(partition)
@@ -170,7 +170,7 @@ def _replayed(recording: Recording) -> World:
     return world
 
 
-def _retry(world: World, of: _FirstEvent) -> int:
+def _retry(world: Cores, of: _FirstEvent) -> int:
     """Retry a transfer, and return the sequence of its original outcome."""
     payer, payee = of.from_account_id, of.to_account_id
     again = Transfer(payer, payee, of.amount_minor, of.currency, of.transaction_id)

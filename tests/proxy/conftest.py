@@ -20,7 +20,7 @@ from proxy.http.port import OpenPort, listen
 from proxy.http.server import HttpServer
 from proxy.live.watches import Watches
 from tests.proxy.tapped_gateway import TappedGateway
-from tests.proxy.world import DEADLINE_S, World
+from tests.proxy.world import DEADLINE_S, Services
 
 
 @dataclass
@@ -35,10 +35,10 @@ class StoppedTime:
 
 
 @dataclass
-class Wallet:
+class HttpWallet:
     """A running wallet and a client. A second passes before each account and transfer."""
 
-    world: World
+    world: Services
     time: StoppedTime
     gateway: TappedGateway
     host: str
@@ -94,11 +94,11 @@ async def run_wallet(
     certificate: Certificate | None = None,
     absent: Collection[int] = (),
     **options: Any,
-) -> AsyncIterator[Wallet]:
+) -> AsyncIterator[HttpWallet]:
     """Serve a fresh wallet on a free port, without a writer for the absent partitions."""
     time = StoppedTime()
     with TemporaryDirectory() as folder:
-        world = World(Path(folder), partition_count, passed_ns=time.passed_ns)
+        world = Services(Path(folder), partition_count, passed_ns=time.passed_ns)
         gateway = TappedGateway(world.proxy_connection, "proxy", world.slots)
         async with (
             world.serving(gateway),
@@ -113,7 +113,7 @@ async def run_wallet(
             host, port = open_port.sockets[0].getsockname()
             try:
                 async with aiohttp.ClientSession(f"http://{host}:{port}") as client:
-                    yield Wallet(world, time, gateway, host, port, client, open_port)
+                    yield HttpWallet(world, time, gateway, host, port, client, open_port)
             finally:
                 await open_port.close()
 
@@ -125,7 +125,7 @@ def open_wallet() -> Callable[..., Any]:
 
 
 @pytest.fixture
-async def wallet() -> AsyncIterator[Wallet]:
+async def wallet() -> AsyncIterator[HttpWallet]:
     """A wallet with the accounts issuer (overdraft 1,000.00 USD), ann and bob."""
     async with run_wallet() as served:
         await served.open("issuer", overdraft="1000.00")
@@ -135,7 +135,7 @@ async def wallet() -> AsyncIterator[Wallet]:
 
 
 @pytest.fixture
-async def world(tmp_path: Path) -> AsyncIterator[World]:
+async def world(tmp_path: Path) -> AsyncIterator[Services]:
     """Return an in-memory broker with a connection for each role, for one partition."""
     async with asyncio.timeout(DEADLINE_S):
-        yield World(tmp_path)
+        yield Services(tmp_path)

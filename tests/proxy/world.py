@@ -31,8 +31,8 @@ _START_MS = 1_700_000_000_000
 WAIT_MS = 8_000
 
 
-class World:
-    """A broker, and connections of each role."""
+class Services:
+    """An in-memory broker, on which a test runs gateways, writers and readers."""
 
     def __init__(
         self, folder: Path, partition_count: int = 1, *, passed_ns: Callable[[], int] | None = None
@@ -157,7 +157,7 @@ async def submit(gateway: Gateway, *commands: Command) -> list[Result | None]:
     return await asyncio.gather(*(gateway.submit(each, wait_ms=WAIT_MS) for each in commands))
 
 
-async def stored(world: World, times: int) -> None:
+async def stored(world: Services, times: int) -> None:
     """Wait until this many command frames are in the queue."""
     stream = world.server.streams[queue_stream(0)]
     while len(stream.messages) < times:

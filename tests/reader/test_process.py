@@ -36,7 +36,7 @@ STOP_S: Final = 60.0
 PARTITIONS: Final = 2
 
 
-class Wallet:
+class ReaderHost:
     """A nats-server with journals, and the means to run readers on it."""
 
     def __init__(self, url: str, folder: Path, broker: NatsBroker) -> None:
@@ -92,16 +92,16 @@ class Wallet:
 
 
 @pytest.fixture
-async def wallet(tmp_path: Path) -> AsyncIterator[Wallet]:
+async def wallet(tmp_path: Path) -> AsyncIterator[ReaderHost]:
     async with wallet_without_journals(tmp_path) as wallet:
         await wallet.broker.ensure_streams(PARTITIONS)
         yield wallet
 
 
 @asynccontextmanager
-async def wallet_without_journals(folder: Path) -> AsyncIterator[Wallet]:
+async def wallet_without_journals(folder: Path) -> AsyncIterator[ReaderHost]:
     async with _nats_server(folder / "nats") as url, connected(url, "proxy") as broker:
-        wallet = Wallet(url, folder, broker)
+        wallet = ReaderHost(url, folder, broker)
         try:
             yield wallet
         finally:
@@ -123,7 +123,7 @@ async def _nats_server(folder: Path) -> AsyncIterator[str]:
         await asyncio.wait_for(server.wait(), DEADLINE_S)
 
 
-async def test_a_reader_signals_readiness_and_stops_cleanly(wallet: Wallet) -> None:
+async def test_a_reader_signals_readiness_and_stops_cleanly(wallet: ReaderHost) -> None:
     writer = busy_writer(200)
     await wallet.append(writer.frames)
     reader = await wallet.start()
@@ -134,7 +134,7 @@ async def test_a_reader_signals_readiness_and_stops_cleanly(wallet: Wallet) -> N
     assert await reader.stdout.read() == b""
 
 
-async def test_a_reader_that_is_killed_comes_back_with_everything(wallet: Wallet) -> None:
+async def test_a_reader_that_is_killed_comes_back_with_everything(wallet: ReaderHost) -> None:
     """It is killed five times, right after a group of frames. Its files match another reader's."""
     writer = busy_writer(350)
     for first in range(0, len(writer.frames), 11):
@@ -168,7 +168,7 @@ async def test_a_reader_waits_for_its_journals(tmp_path: Path) -> None:
         assert await _stopped(reader, signal.SIGTERM) == 0
 
 
-async def test_a_fatal_error_is_reported_in_one_sentence(wallet: Wallet) -> None:
+async def test_a_fatal_error_is_reported_in_one_sentence(wallet: ReaderHost) -> None:
     await _rejects(await wallet.start(EWALLET_PARTITIONS="zero"), "EWALLET_PARTITIONS")
     await _rejects(await wallet.start(python=["-O"]), "python -O")
     running = await wallet.start()
@@ -177,7 +177,7 @@ async def test_a_fatal_error_is_reported_in_one_sentence(wallet: Wallet) -> None
     assert await _stopped(running, signal.SIGTERM) == 0
 
 
-async def test_a_reader_without_a_broker_can_be_stopped(wallet: Wallet) -> None:
+async def test_a_reader_without_a_broker_can_be_stopped(wallet: ReaderHost) -> None:
     """Whether it waits for one or ends by itself, it is never stuck."""
     reader = await wallet.start(EWALLET_NATS_URL="nats://127.0.0.1:1")
     assert reader.stderr is not None

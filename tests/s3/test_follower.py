@@ -19,7 +19,7 @@ from infra.broker.archive_locations import Bucket, Folder
 from infra.broker.port import ArchiveUnavailableError
 from infra.runtime.wall_clock import unix_ms
 from infra.storage.s3 import S3Error
-from tests.ewallet.backup.followed_wallet import SECRET, Wallet, backed_up, stored
+from tests.ewallet.backup.followed_wallet import SECRET, FollowedWallet, backed_up, stored
 from tests.infra.broker.implementations import over_nats
 from tests.s3.relay import error, relay
 from tests.s3.seaweed import WAIT_S_MAX, Seaweed, new_prefix, wait_until
@@ -31,9 +31,9 @@ pytestmark = pytest.mark.external
 
 
 @pytest.fixture
-async def wallet(tmp_path: Path) -> AsyncIterator[Wallet]:
+async def wallet(tmp_path: Path) -> AsyncIterator[FollowedWallet]:
     async with over_nats(tmp_path / "nats") as connect:
-        yield await Wallet.on(await connect())
+        yield await FollowedWallet.on(await connect())
 
 
 @pytest.fixture
@@ -70,7 +70,7 @@ def test_a_folder_and_a_bucket_treat_objects_alike(bucket: Bucket, tmp_path: Pat
             location.get("recent/a/1")
 
 
-async def test_two_followers_share_a_bucket(wallet: Wallet, bucket: Bucket) -> None:
+async def test_two_followers_share_a_bucket(wallet: FollowedWallet, bucket: Bucket) -> None:
     async with wallet.follower(bucket) as one, wallet.follower(Bucket(bucket.prefix)) as other:
         for _ in range(10):
             await wallet.grow()
@@ -82,7 +82,7 @@ async def test_two_followers_share_a_bucket(wallet: Wallet, bucket: Bucket) -> N
 
 @pytest.mark.parametrize("denied", ["list", "get", "put"])
 async def test_rejected_requests_only_delay_the_backup(
-    s3: Seaweed, set_aws: Callable[..., None], wallet: Wallet, bucket: Bucket, denied: str
+    s3: Seaweed, set_aws: Callable[..., None], wallet: FollowedWallet, bucket: Bucket, denied: str
 ) -> None:
     async with wallet.follower(bucket) as follower:
         await wallet.grow()

@@ -49,7 +49,7 @@ class LoneLeadership(Leadership):
         self.grant()
 
 
-class World:
+class OnePartition:
     """A broker with the journal and the queue of one partition."""
 
     def __init__(self, folder: Path, partition_count: int = 1) -> None:

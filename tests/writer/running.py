@@ -46,7 +46,7 @@ def _loop_ns() -> int:
     return int(asyncio.get_running_loop().time() * 1e9)
 
 
-class Wallet:
+class WriterCluster:
     """A broker and the running writers, by name."""
 
     def __init__(self, folder: Path) -> None:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from contracts.chain import Chained
 from contracts.slot_map import SlotMap
-from tests.writer.world import World
+from tests.writer.world import Cores
 from writer.core.machine import Machine
 from writer.core.snapshot import dump_state, load_state
 
@@ -18,12 +18,12 @@ def restored(chunks: list[bytes], partition: int, slots: SlotMap) -> Machine:
     return machine
 
 
-def replayed(world: World, partition: int) -> Machine:
+def replayed(world: Cores, partition: int) -> Machine:
     machine = Machine(partition, world.slots)
     for data in world.journals[partition]:
         assert isinstance(machine.replay(data), Chained)
     return machine
 
 
-def frozen(world: World, partition: int) -> Iterator[bytes]:
+def frozen(world: Cores, partition: int) -> Iterator[bytes]:
     return dump_state(world.machines[partition], STREAM_SEQUENCE)

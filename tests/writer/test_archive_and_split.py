@@ -9,11 +9,11 @@ from contracts.subjects import journal_stream
 from infra.broker.archive import Archive
 from infra.broker.archive_locations import Folder
 from tests.ewallet.backup.split_world import IDS, feed_after, split, started, stopped, trade
-from tests.proxy.world import World, submit
+from tests.proxy.world import Services, submit
 from writer.service.archiver import Archiver
 
 
-async def archive_all(world: World, partition: int, folder: Path) -> int:
+async def archive_all(world: Services, partition: int, folder: Path) -> int:
     """Archive and scrub most of a journal, and return the first stream sequence left in NATS."""
     messages = world.server.streams[journal_stream(partition)].messages
     keep_bytes = max(len(each.data) for each in messages)  # NATS keeps a part's last message
@@ -32,7 +32,7 @@ async def archive_all(world: World, partition: int, folder: Path) -> int:
 
 
 async def test_journals_are_archived_on_both_sides_of_a_split(tmp_path: Path) -> None:
-    world = World(tmp_path)
+    world = Services(tmp_path)
     (tmp_path / "archive").mkdir()
     async with started(world) as gateway:
         await submit(gateway, *(OpenAccount(each, "USD", 10_000) for each in IDS))

@@ -26,23 +26,23 @@ from contracts.messages.frames import TRANSFER_BATCH
 from contracts.messages.steps import TakeStep
 from contracts.subjects import command_subject, journal_stream
 from tests.transfer_batches import batch_frame_of
-from tests.writer.one_partition import OPENINGS, World, transfer
+from tests.writer.one_partition import OPENINGS, OnePartition, transfer
 from writer.service.clock import Clock
 
 pytestmark = pytest.mark.virtual_time
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> World:
-    return World(tmp_path)
+def world(tmp_path: Path) -> OnePartition:
+    return OnePartition(tmp_path)
 
 
-async def send_batch(world: World, transfers: Sequence[Transfer], first_number: int) -> None:
+async def send_batch(world: OnePartition, transfers: Sequence[Transfer], first_number: int) -> None:
     data = TRANSFER_BATCH.encode(batch_frame_of(transfers, first_number))
     await world.client.publish(command_subject(0), data)
 
 
-async def test_a_restarted_writer_continues_after_the_last_batch(world: World) -> None:
+async def test_a_restarted_writer_continues_after_the_last_batch(world: OnePartition) -> None:
     async with world.writer():
         await world.send(*OPENINGS)
         await send_batch(world, [transfer(f"t{number}") for number in range(90)], 1)
@@ -53,7 +53,7 @@ async def test_a_restarted_writer_continues_after_the_last_batch(world: World) -
     assert sum(isinstance(event, TransferDeduplicated) for event in world.events()) == 1
 
 
-async def test_a_single_transfer_waits_for_one_batch_at_most(world: World) -> None:
+async def test_a_single_transfer_waits_for_one_batch_at_most(world: OnePartition) -> None:
     async with world.writer():
         await world.send(*OPENINGS)
         await world.until(AccountOpened, len(OPENINGS))
@@ -68,7 +68,7 @@ async def test_a_single_transfer_waits_for_one_batch_at_most(world: World) -> No
 
 @pytest.mark.parametrize("hold_count", [1, 2 * DUE_EVENTS_MAX])
 async def test_a_batch_spends_what_expired_holds_release_but_waits_for_them_only_once(
-    world: World, hold_count: int
+    world: OnePartition, hold_count: int
 ) -> None:
     expires_at_ms = 1_700_000_000_000
     world.clock = Clock(lambda: 0, lambda: (expires_at_ms - 1) * 1_000_000)
@@ -87,7 +87,7 @@ async def test_a_batch_spends_what_expired_holds_release_but_waits_for_them_only
 
 
 async def test_a_steady_stream_of_expiries_does_not_defer_another_accounts_batch(
-    world: World,
+    world: OnePartition,
 ) -> None:
     start_ms, count = 1_700_000_000_000, 100
     world.clock = Clock(lambda: 0, lambda: (start_ms - 1) * 1_000_000)
@@ -107,7 +107,7 @@ async def test_a_steady_stream_of_expiries_does_not_defer_another_accounts_batch
 
 
 async def test_a_quiet_partition_releases_a_backlog_of_expired_holds_without_waiting_for_ticks(
-    world: World,
+    world: OnePartition,
 ) -> None:
     expires_at_ms, count = 1_700_000_000_000, 3 * DUE_EVENTS_MAX
     world.clock = Clock(lambda: 0, lambda: (expires_at_ms - 1) * 1_000_000)
@@ -122,7 +122,7 @@ async def test_a_quiet_partition_releases_a_backlog_of_expired_holds_without_wai
 
 
 async def test_a_strangers_batch_stores_no_content_and_does_not_hold_up_others(
-    world: World,
+    world: OnePartition,
 ) -> None:
     forbidden = [
         Transfer(
@@ -150,7 +150,7 @@ async def test_a_strangers_batch_stores_no_content_and_does_not_hold_up_others(
     assert len(stored) < 5 * len(forbidden)
 
 
-async def test_a_batch_consumes_its_idempotency_keys_permanently(world: World) -> None:
+async def test_a_batch_consumes_its_idempotency_keys_permanently(world: OnePartition) -> None:
     transfers = [transfer(f"t{number}") for number in range(90)]
     async with world.writer(snapshot_events=1):
         await world.send(*OPENINGS)
@@ -163,7 +163,7 @@ async def test_a_batch_consumes_its_idempotency_keys_permanently(world: World) -
         await world.until(TransferDeduplicated, 180)
 
 
-async def test_only_the_transfers_of_locked_accounts_wait(world: World) -> None:
+async def test_only_the_transfers_of_locked_accounts_wait(world: OnePartition) -> None:
     """A restarted writer also resumes after a batch that was decided in parts."""
     lock = TakeStep(Step.PREPARE_CREDIT, "other", "c", 1, "USD", "vote", 1)
     unlock = TakeStep(Step.ABORT_CREDIT, "other", "c", 1, "USD", "vote", 1)
@@ -187,7 +187,7 @@ async def test_only_the_transfers_of_locked_accounts_wait(world: World) -> None:
 async def test_a_batch_may_pay_accounts_of_another_partition(
     tmp_path: Path,
 ) -> None:
-    world = World(tmp_path, partition_count=2)
+    world = OnePartition(tmp_path, partition_count=2)
     here = next(name for name in "abcdefgh" if world.slots.partition_of(name) == 0)
     there = next(name for name in "abcdefgh" if world.slots.partition_of(name) == 1)
     async with world.writer():

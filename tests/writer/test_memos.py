@@ -23,7 +23,7 @@ from contracts.messages.events import (
 from contracts.messages.frames import COMMAND_FRAME, STEP_FRAME, CommandFrame, StepFrame
 from tests.memos import LARGEST_MEMO, LARGEST_METADATA
 from tests.transfer_batches import queued
-from tests.writer.world import World
+from tests.writer.world import Cores
 from writer.core.rules import weight_of
 from writer.service.queue import parts_of
 
@@ -31,7 +31,7 @@ GOLD, SILVER = (memo_of("", {"tier": tier}) for tier in ("gold", "silver"))
 
 
 def test_an_opening_is_a_duplicate_only_with_the_same_memo() -> None:
-    world = World(1)
+    world = Cores(1)
     for account_id, memo in (("labelled", GOLD), ("plain", "")):
         first = OpenAccount(account_id, "USD", 0, memo=memo)
         retries = (first, replace(first, memo=SILVER), replace(first, memo="" if memo else GOLD))
@@ -42,7 +42,7 @@ def test_an_opening_is_a_duplicate_only_with_the_same_memo() -> None:
 
 
 def test_a_copy_of_a_change_of_memo_is_not_rejected_and_undoes_no_later_one() -> None:
-    world = World(1)
+    world = Cores(1)
     world.command(OpenAccount("ann", "USD", 0))
     known = world.partitions()[0].accounts.settings(0).sequence
     first = ChangeAccount("ann", known, None, None, None, memo=GOLD)
@@ -54,7 +54,7 @@ def test_a_copy_of_a_change_of_memo_is_not_rejected_and_undoes_no_later_one() ->
 
 
 def test_messages_with_the_largest_memo_and_their_events_are_no_larger_than_their_weight() -> None:
-    world, caller = World(2), Caller("c" * 256, may_debit_any=True)
+    world, caller = Cores(2), Caller("c" * 256, may_debit_any=True)
     names = [f"{number:064}" for number in range(99)]
     (payer, *_), (payee, nobody, *_) = (
         [each for each in names if world.slots.partition_of(each) == home] for home in (0, 1)

@@ -27,7 +27,7 @@ from infra.storage import partition_store
 from infra.storage.partition_store import PartitionStore
 from simulation.checks.states import state_of
 from tests.infra.broker.forged_frames import with_forged_epoch
-from tests.writer.one_partition import DEADLINE_S, OPENINGS, LoneLeadership, World, transfer
+from tests.writer.one_partition import DEADLINE_S, OPENINGS, LoneLeadership, OnePartition, transfer
 from writer.core.machine import Machine
 
 pytestmark = pytest.mark.virtual_time
@@ -37,11 +37,11 @@ JOURNAL = journal_stream(0)
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> World:
-    return World(tmp_path)
+def world(tmp_path: Path) -> OnePartition:
+    return OnePartition(tmp_path)
 
 
-async def snapshot_at(world: World, sequence: int) -> None:
+async def snapshot_at(world: OnePartition, sequence: int) -> None:
     """Return once the newest writer has written a snapshot at a sequence or later."""
     assert world.partition is not None
     async with asyncio.timeout(DEADLINE_S):
@@ -49,7 +49,7 @@ async def snapshot_at(world: World, sequence: int) -> None:
             await asyncio.sleep(0.001)
 
 
-async def worked(world: World, transfers: int, name: str = "w") -> None:
+async def worked(world: OnePartition, transfers: int, name: str = "w") -> None:
     """Run a writer that opens accounts and makes transfers, each with a snapshot."""
     async with world.writer(name, snapshot_events=1):
         await world.send(*OPENINGS)
@@ -59,14 +59,14 @@ async def worked(world: World, transfers: int, name: str = "w") -> None:
             await snapshot_at(world, len(world.events()))
 
 
-def replayed(world: World) -> Machine:
+def replayed(world: OnePartition) -> Machine:
     machine = Machine(0, world.slots)
     for message in world.server.streams[JOURNAL].messages:
         machine.replay(message.data)
     return machine
 
 
-def live(world: World) -> Machine:
+def live(world: OnePartition) -> Machine:
     return world.leader.machine
 
 
@@ -85,7 +85,7 @@ class Taken:
 
 
 async def test_recovery_from_snapshot_and_tail_equals_a_full_replay(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: OnePartition, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await worked(world, 20)
     newest = len(world.events())
@@ -102,7 +102,7 @@ async def test_recovery_from_snapshot_and_tail_equals_a_full_replay(
 
 
 async def test_a_snapshot_of_the_very_end_needs_no_tail(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: OnePartition, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await worked(world, 2)
     taken = Taken(monkeypatch)
@@ -111,7 +111,7 @@ async def test_a_snapshot_of_the_very_end_needs_no_tail(
         assert state_of(live(world)) == state_of(replayed(world))
 
 
-async def test_frames_after_a_snapshot_that_do_not_chain_are_skipped(world: World) -> None:
+async def test_frames_after_a_snapshot_that_do_not_chain_are_skipped(world: OnePartition) -> None:
     await worked(world, 2)
     old = world.server.streams[JOURNAL].messages[1].data
     await world.client.publish(journal_subject(0), b"no frame at all")
@@ -125,7 +125,7 @@ async def test_frames_after_a_snapshot_that_do_not_chain_are_skipped(world: Worl
 
 
 async def test_a_standby_has_snapshots_and_ids_of_its_own(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: OnePartition, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with world.writer("standby", snapshot_events=1):
         await world.take_back("standby")
@@ -156,7 +156,7 @@ def exchanged(file: Path) -> None:
 @pytest.mark.parametrize("damage", [cut, exchanged, Path.unlink])
 @pytest.mark.parametrize("pattern", ["snapshot", "ids-*"])
 async def test_without_an_intact_file_the_whole_journal_is_read(
-    world: World,
+    world: OnePartition,
     damage: Callable[[Path], None],
     pattern: str,
     caplog: pytest.LogCaptureFixture,
@@ -175,7 +175,7 @@ async def test_without_an_intact_file_the_whole_journal_is_read(
 
 
 async def test_a_snapshot_with_wrong_balances_is_not_used(
-    world: World, caplog: pytest.LogCaptureFixture
+    world: OnePartition, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Corruption can't cause this, but a bug in an earlier version could."""
     await worked(world, 3)
@@ -191,7 +191,7 @@ async def test_a_snapshot_with_wrong_balances_is_not_used(
         assert state_of(live(world)) == state_of(replayed(world))
 
 
-async def test_idempotency_records_damaged_under_a_leader_are_rebuilt(world: World) -> None:
+async def test_idempotency_records_damaged_under_a_leader_are_rebuilt(world: OnePartition) -> None:
     """The writer must not decide anything until they are rebuilt."""
     async with world.writer(snapshot_events=1, kind=LoneLeadership):
         await world.send(*OPENINGS, *(transfer(f"t{number}") for number in range(90)))
@@ -207,7 +207,7 @@ async def test_idempotency_records_damaged_under_a_leader_are_rebuilt(world: Wor
 
 
 async def test_a_standby_rebuilds_damaged_idempotency_records_before_it_leads(
-    world: World, caplog: pytest.LogCaptureFixture, new_faults: Callable[[], Counter[str]]
+    world: OnePartition, caplog: pytest.LogCaptureFixture, new_faults: Callable[[], Counter[str]]
 ) -> None:
     async with world.writer("standby", snapshot_events=1):
         await world.take_back("standby")
@@ -229,7 +229,7 @@ async def test_a_standby_rebuilds_damaged_idempotency_records_before_it_leads(
 
 
 async def test_a_snapshot_shows_that_a_journal_lost_its_end_if_the_high_water_mark_is_damaged(
-    world: World,
+    world: OnePartition,
 ) -> None:
     await worked(world, 3)
     world.server.lose_tail(JOURNAL, 1)
@@ -242,7 +242,7 @@ async def test_a_snapshot_shows_that_a_journal_lost_its_end_if_the_high_water_ma
 
 
 async def test_no_epoch_is_opened_on_a_chain_that_does_not_lead_to_the_high_water_mark(
-    world: World,
+    world: OnePartition,
 ) -> None:
     await worked(world, 3)
     journal = [message.data for message in world.server.streams[JOURNAL].messages]
@@ -259,7 +259,7 @@ async def test_no_epoch_is_opened_on_a_chain_that_does_not_lead_to_the_high_wate
 # --- when they are written ---
 
 
-async def test_snapshots_are_due_by_the_count_of_events_and_frames(world: World) -> None:
+async def test_snapshots_are_due_by_the_count_of_events_and_frames(world: OnePartition) -> None:
     async with world.writer(snapshot_events=20):
         await world.send(*OPENINGS, transfer("t0"))
         await world.until(TransferCompleted, 1)
@@ -274,7 +274,7 @@ async def test_snapshots_are_due_by_the_count_of_events_and_frames(world: World)
         await snapshot_at(world, 20)
 
 
-async def test_snapshots_are_rarer_the_more_accounts_they_hold(world: World) -> None:
+async def test_snapshots_are_rarer_the_more_accounts_they_hold(world: OnePartition) -> None:
     async with world.writer(snapshot_events=1):
         await world.send(*(OpenAccount(f"a{number}", "USD", 99) for number in range(400)))
         await snapshot_at(world, 401)
@@ -287,7 +287,7 @@ async def test_snapshots_are_rarer_the_more_accounts_they_hold(world: World) -> 
 
 
 async def test_an_unwritable_disk_does_not_stop_the_writer(
-    world: World, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    world: OnePartition, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Records that could not be flushed are flushed with the next snapshot."""
 

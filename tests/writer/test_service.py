@@ -23,7 +23,7 @@ from contracts.subjects import (
 from infra.broker.port import StoredMessage
 from infra.runtime.process import FatalError, signal_ready
 from simulation.broker.broker import MemoryBroker
-from tests.writer.one_partition import DEADLINE_S, OPENINGS, LoneLeadership, World, transfer
+from tests.writer.one_partition import DEADLINE_S, OPENINGS, LoneLeadership, OnePartition, transfer
 from writer.core.machine import Machine
 from writer.service import standby
 
@@ -31,11 +31,11 @@ pytestmark = pytest.mark.virtual_time
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> World:
-    return World(tmp_path)
+def world(tmp_path: Path) -> OnePartition:
+    return OnePartition(tmp_path)
 
 
-async def test_a_command_frame_becomes_chained_events(world: World) -> None:
+async def test_a_command_frame_becomes_chained_events(world: OnePartition) -> None:
     async with world.writer():
         await world.send(*OPENINGS, transfer("t1"))
         await world.until(TransferCompleted, 1)
@@ -49,7 +49,9 @@ async def test_a_command_frame_becomes_chained_events(world: World) -> None:
     assert (source.sender_id, source.first_number, source.count) == ("proxy", 1_000, 3)
 
 
-async def test_with_authentication_a_command_without_a_caller_is_not_decided(world: World) -> None:
+async def test_with_authentication_a_command_without_a_caller_is_not_decided(
+    world: OnePartition,
+) -> None:
     world.needs_callers = True
     named = OpenAccount("named", "USD", 0, caller=Caller("ann", may_debit_any=False))
     async with world.writer():
@@ -59,7 +61,7 @@ async def test_with_authentication_a_command_without_a_caller_is_not_decided(wor
     assert world.events()[1:] == [AccountOpened("named", "USD", 0)]
 
 
-async def test_a_new_writer_goes_on_where_the_last_one_stopped(world: World) -> None:
+async def test_a_new_writer_goes_on_where_the_last_one_stopped(world: OnePartition) -> None:
     async with world.writer("first"):
         await world.send(*OPENINGS, transfer("t1"))
         await world.until(TransferCompleted, 1)
@@ -70,7 +72,9 @@ async def test_a_new_writer_goes_on_where_the_last_one_stopped(world: World) -> 
     assert [frame.epoch for frame in world.frames()] == [1, 1, 2, 2]
 
 
-async def test_a_queue_that_lost_its_messages_is_read_from_its_beginning(world: World) -> None:
+async def test_a_queue_that_lost_its_messages_is_read_from_its_beginning(
+    world: OnePartition,
+) -> None:
     """Its sequences restart, so skipping to the recorded position would lose commands."""
     async with world.writer("first"):
         await world.send(*OPENINGS)
@@ -82,7 +86,7 @@ async def test_a_queue_that_lost_its_messages_is_read_from_its_beginning(world: 
 
 
 async def test_a_queue_that_rewinds_under_a_writer_is_read_from_its_beginning(
-    world: World,
+    world: OnePartition,
 ) -> None:
     async with world.writer():
         await world.send(*OPENINGS)
@@ -92,7 +96,7 @@ async def test_a_queue_that_rewinds_under_a_writer_is_read_from_its_beginning(
         await world.until(TransferCompleted, 1)
 
 
-async def test_a_queue_that_vanished_is_recreated_and_costs_one_epoch(world: World) -> None:
+async def test_a_queue_that_vanished_is_recreated_and_costs_one_epoch(world: OnePartition) -> None:
     """The server has restarted while frames were in flight."""
     async with world.writer("first"):
         await world.send(*OPENINGS)
@@ -104,7 +108,9 @@ async def test_a_queue_that_vanished_is_recreated_and_costs_one_epoch(world: Wor
     assert [frame.epoch for frame in world.frames()] == [1, 1, 2, 2]
 
 
-async def test_a_foreign_append_makes_the_writer_rebuild_and_lose_nothing(world: World) -> None:
+async def test_a_foreign_append_makes_the_writer_rebuild_and_lose_nothing(
+    world: OnePartition,
+) -> None:
     async with world.writer(kind=LoneLeadership) as run:
         await world.send(*OPENINGS)
         await world.until(AccountOpened, 2)
@@ -115,7 +121,9 @@ async def test_a_foreign_append_makes_the_writer_rebuild_and_lose_nothing(world:
     assert sum(isinstance(event, TransferCompleted) for event in world.events()) == 1
 
 
-async def test_a_writer_that_was_disconnected_rebuilds_and_loses_nothing(world: World) -> None:
+async def test_a_writer_that_was_disconnected_rebuilds_and_loses_nothing(
+    world: OnePartition,
+) -> None:
     connection = world.server.connect()
     async with world.writer("w", connection, kind=LoneLeadership):
         await world.send(*OPENINGS)
@@ -129,7 +137,7 @@ async def test_a_writer_that_was_disconnected_rebuilds_and_loses_nothing(world: 
 
 @pytest.mark.parametrize("iterations", range(16))
 async def test_a_writer_that_is_cancelled_just_as_its_append_fails_stops(
-    world: World, iterations: int
+    world: OnePartition, iterations: int
 ) -> None:
     """In one of these iterations of the event loop, a TaskGroup would lose the cancellation."""
     async with world.writer(kind=LoneLeadership) as run:
@@ -143,7 +151,7 @@ async def test_a_writer_that_is_cancelled_just_as_its_append_fails_stops(
 
 
 async def test_a_deposed_writer_leads_again_only_with_newly_granted_leadership(
-    world: World,
+    world: OnePartition,
 ) -> None:
     async with world.writer("old"):
         await world.send(*OPENINGS)
@@ -163,7 +171,7 @@ async def test_a_deposed_writer_leads_again_only_with_newly_granted_leadership(
 
 
 async def test_withdrawn_leadership_ends_the_epoch_when_the_frame_in_flight_is_durable(
-    world: World,
+    world: OnePartition,
 ) -> None:
     async with world.writer("old"):
         await world.send(*OPENINGS, transfer("t1"))
@@ -187,7 +195,7 @@ class DistantBroker(MemoryBroker):
 @pytest.mark.usefixtures("service_gc")
 @pytest.mark.parametrize("end", ["failure", "handover"])
 async def test_the_state_of_a_former_leader_is_freed_before_another_one_is_made(
-    world: World, monkeypatch: pytest.MonkeyPatch, end: str
+    world: OnePartition, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
     """Each may take hundreds of megabytes."""
     led, are_alive = list[weakref.ref[object]](), list[bool]()
@@ -213,7 +221,7 @@ async def test_the_state_of_a_former_leader_is_freed_before_another_one_is_made(
     assert set(are_alive) == {False}
 
 
-async def test_a_writer_that_handed_over_can_lead_again(world: World) -> None:
+async def test_a_writer_that_handed_over_can_lead_again(world: OnePartition) -> None:
     async with world.writer("old"):
         await world.send(*OPENINGS, transfer("t1"))
         await world.until(TransferCompleted, 1)
@@ -227,7 +235,7 @@ async def test_a_writer_that_handed_over_can_lead_again(world: World) -> None:
 
 
 async def test_a_journal_shorter_than_its_high_water_mark_is_rejected_and_left_alone(
-    world: World,
+    world: OnePartition,
 ) -> None:
     async with world.writer("w"):
         await world.send(*OPENINGS, transfer("t1"))
@@ -240,14 +248,14 @@ async def test_a_journal_shorter_than_its_high_water_mark_is_rejected_and_left_a
     assert len(world.server.streams[journal_stream(0)].messages) == before
 
 
-async def test_garbage_in_the_queue_is_dropped_and_the_rest_is_served(world: World) -> None:
+async def test_garbage_in_the_queue_is_dropped_and_the_rest_is_served(world: OnePartition) -> None:
     async with world.writer():
         await world.client.publish(command_subject(0), b"\x01garbage")
         await world.send(*OPENINGS, transfer("t1"))
         await world.until(TransferCompleted, 1)
 
 
-async def test_garbage_that_comes_alone_stops_no_writer(world: World) -> None:
+async def test_garbage_that_comes_alone_stops_no_writer(world: OnePartition) -> None:
     """Otherwise a proxy could stop a partition with one message."""
     async with world.writer() as run:
         await world.client.publish(command_subject(0), b"\x01garbage")
@@ -258,7 +266,7 @@ async def test_garbage_that_comes_alone_stops_no_writer(world: World) -> None:
         await world.until(TransferCompleted, 1)
 
 
-async def test_a_journal_of_another_history_is_rejected_and_left_alone(world: World) -> None:
+async def test_a_journal_of_another_history_is_rejected_and_left_alone(world: OnePartition) -> None:
     async with world.writer("w"):
         await world.send(*OPENINGS, transfer("t1"))
         await world.until(TransferCompleted, 1)
@@ -273,7 +281,7 @@ async def test_a_journal_of_another_history_is_rejected_and_left_alone(world: Wo
     assert len(world.server.streams[journal_stream(0)].messages) == before
 
 
-async def test_ids_that_no_proxy_lets_through_do_not_stop_the_writer(world: World) -> None:
+async def test_ids_that_no_proxy_lets_through_do_not_stop_the_writer(world: OnePartition) -> None:
     async with world.writer():
         await world.send(*[OpenAccount("\N{GRINNING FACE}" * 64, "USD", 0)] * 9)
         await world.send(OpenAccount("\u00e9 *.", "USD", 0))
@@ -282,7 +290,7 @@ async def test_ids_that_no_proxy_lets_through_do_not_stop_the_writer(world: Worl
 
 
 async def test_a_journal_whose_end_never_arrives_is_consumed_again(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: OnePartition, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The replica being read may be lagging."""
     monkeypatch.setattr(standby, "STALL_S_MAX", 0.05)

@@ -55,8 +55,8 @@ COORDINATED = [protocol for protocol, table in PROTOCOLS.items() if table.stages
 
 
 @dataclass
-class World:
-    """A wallet of some partitions."""
+class Cores:
+    """The cores of a wallet's writers, and the messages between them."""
 
     partition_count: int
     now_ms: int = 1_000
@@ -323,7 +323,7 @@ class World:
         return events
 
 
-def opened(world: World, **partitions: int) -> dict[str, str]:
+def opened(world: Cores, **partitions: int) -> dict[str, str]:
     """Open an account with an overdraft of 100 USD in each partition named."""
     ids = {name: world.account(name, partition) for name, partition in partitions.items()}
     for account_id in ids.values():
@@ -345,7 +345,7 @@ def transfer(
 
 
 def changed(
-    world: World, account_id: str, status: AccountStatus, limit: int = 100, owner: str = ""
+    world: Cores, account_id: str, status: AccountStatus, limit: int = 100, owner: str = ""
 ) -> ChangeAccount:
     """A change by a client that knows the account's latest settings."""
     accounts = world.partitions()[world.slots.partition_of(account_id)].accounts
@@ -353,13 +353,13 @@ def changed(
     return ChangeAccount(account_id, known.sequence, owner, limit, status)
 
 
-def outcomes(world: World, payer: str) -> list[Rejection | None]:
+def outcomes(world: Cores, payer: str) -> list[Rejection | None]:
     """The reasons of the transfers that left the payer's partition, in the order they ended."""
     decided = world.decided(world.slots.partition_of(payer), is_local=False)
     return [reason for _, reason in decided.values()]
 
 
-def shake(world: World, rng: Random, turns: int) -> None:
+def shake(world: Cores, rng: Random, turns: int) -> None:
     """Reorder, duplicate and drop messages while writers crash."""
     for _ in range(turns):
         kind = rng.random()

@@ -38,7 +38,7 @@ from tests.journals.recorded import FOLDER, read
 from tests.strategies import seeds
 from tests.writer.transactions.market import ANN, BOB, Market
 from tests.writer.transactions.requests import NAMES, random_request
-from tests.writer.world import World, changed, shake, transfer
+from tests.writer.world import Cores, changed, shake, transfer
 
 
 def balances(frames: Frames, partitions: int) -> dict[str, tuple[int, int]]:
@@ -53,7 +53,7 @@ def balances(frames: Frames, partitions: int) -> dict[str, tuple[int, int]]:
     return {each.account_id: (each.posted_minor, each.held_minor) for each in accounts}
 
 
-def check(world: World) -> None:
+def check(world: Cores) -> None:
     count = world.partition_count
     ids = [each for partition in world.partitions() for each in partition.accounts.numbers]
     expected = {each: world.columns(each)[:2] for each in ids}
@@ -183,7 +183,7 @@ def test_a_restored_wallet_finishes_its_refunds_and_forced_debits() -> None:
 
 
 def test_a_transaction_whose_first_payer_has_no_account_is_verified() -> None:
-    world = World(2)
+    world = Cores(2)
     nobody, bob = world.account("nobody", 0), world.account("bob", 1)
     world.command(OpenAccount(bob, "USD", 0))
     transfers = LinkedTransfer(nobody, bob, 1, "USD"), LinkedTransfer(bob, nobody, 1, "USD")

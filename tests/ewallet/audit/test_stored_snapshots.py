@@ -15,7 +15,7 @@ from tests.ewallet.audit.consumer_history import consumer_history
 from tests.ewallet.backup.backup_world import store
 from tests.ewallet.backup.snapshot_world import SECRET, BackedUpWorld, grant_overdraft
 from tests.ewallet.backup.split_world import IDS, split, started, stopped, trade
-from tests.proxy.world import World, submit
+from tests.proxy.world import Services, submit
 from tests.reader.desk import Desk
 
 pytestmark = pytest.mark.virtual_time
@@ -30,7 +30,7 @@ async def world(tmp_path: Path) -> BackedUpWorld:
     return world
 
 
-async def verified(world: World) -> Verification:
+async def verified(world: Services) -> Verification:
     history = stopped(world)
     snapshots = SnapshotAudit(await history.first_slots(), history.partition_count)
     snapshots.add_data_folder(world.settings.data_dir)
@@ -40,7 +40,7 @@ async def verified(world: World) -> Verification:
     return await verify(history, snapshots=snapshots)
 
 
-async def only_finding(world: World) -> str:
+async def only_finding(world: Services) -> str:
     (finding,) = (await verified(world)).findings
     assert finding.rule == "snapshot"
     return finding.detail
@@ -52,7 +52,7 @@ async def test_honest_snapshots_agree_with_the_replay(world: BackedUpWorld) -> N
 
 
 async def test_so_do_those_of_forks(tmp_path: Path) -> None:
-    old = World(tmp_path / "old", 1)
+    old = Services(tmp_path / "old", 1)
     async with started(old) as gateway:
         await submit(gateway, *(OpenAccount(each, "USD", 10_000) for each in IDS))
         await trade(gateway, "before")
@@ -68,7 +68,7 @@ async def test_so_do_those_of_forks(tmp_path: Path) -> None:
 @pytest.mark.parametrize("seed", [1, 2])
 async def test_so_do_files_with_refunds_that_were_built_in_steps(tmp_path: Path, seed: int) -> None:
     market = consumer_history(seed)
-    world = World(tmp_path, market.partition_count)
+    world = Services(tmp_path, market.partition_count)
     broker = world.connect()
     await broker.ensure_streams(market.partition_count)
     await store(broker, market.written)

@@ -28,7 +28,7 @@ from contracts.subjects import journal_stream, journal_subject
 from ewallet.backup.file import BackupWriter, End, Header, JournalEnd
 from ewallet.backup.history import History as Source
 from infra.broker.port import Broker
-from tests.writer.world import World, shake, transfer
+from tests.writer.world import Cores, shake, transfer
 from writer.core.machine import Decision
 
 PARTITIONS = 3
@@ -40,7 +40,7 @@ HEADER = Header(begun_at="2026-01-02T03:04:05+00:00", partitions=PARTITIONS)
 
 
 @dataclass
-class History(World):
+class History(Cores):
     """A world that records the order in which all frames became durable."""
 
     written: Frames = field(default_factory=list)
@@ -126,9 +126,9 @@ def chained(partition: int, frames: list[bytes]) -> list[bytes]:
     return counting
 
 
-def restored(journals: Journals) -> World:
+def restored(journals: Journals) -> Cores:
     """Return a wallet that starts with these journals, and with no messages in flight."""
-    world = World(len(journals) - 1, _numbers=1_000_000)  # a proxy uses each number once
+    world = Cores(len(journals) - 1, _numbers=1_000_000)  # a proxy uses each number once
     world.lose_all()
     world.now_ms = 2_000_000_000_000
     world.journals = {partition: list(frames) for partition, frames in journals.items()}
@@ -137,7 +137,7 @@ def restored(journals: Journals) -> World:
     return world
 
 
-def check_recovers(world: World, transfers: list[Transfer]) -> None:
+def check_recovers(world: Cores, transfers: list[Transfer]) -> None:
     """Assert that money is preserved, and that every transfer ends with one lasting outcome."""
     world.check_money()
     before = world.decided()
@@ -163,7 +163,7 @@ def check_recovers(world: World, transfers: list[Transfer]) -> None:
     assert not any(_posted(world).values()), "money was made or lost"
 
 
-def _check_transactions_are_whole(world: World) -> None:
+def _check_transactions_are_whole(world: Cores) -> None:
     lacking: dict[tuple[str, str], int] = {}
     for partition in range(world.partition_count):
         for event in world.events(partition):
@@ -174,7 +174,7 @@ def _check_transactions_are_whole(world: World) -> None:
     assert not any(lacking.values()), "a transaction was posted in part"
 
 
-def _posted(world: World) -> Counter[str]:
+def _posted(world: Cores) -> Counter[str]:
     """Return currency → sum of all posted amounts."""
     sums: Counter[str] = Counter()
     for accounts in (partition.accounts for partition in world.partitions()):

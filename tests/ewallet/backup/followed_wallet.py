@@ -31,13 +31,13 @@ def all_frames() -> Frames:
 
 
 @dataclass
-class Wallet:
+class FollowedWallet:
     broker: Broker
     count: int = 0
     """The number of `all_frames` that the journals have."""
 
     @classmethod
-    async def on(cls, broker: Broker) -> "Wallet":
+    async def on(cls, broker: Broker) -> "FollowedWallet":
         await broker.ensure_streams(PARTITIONS)
         await ensure_slot_map(broker, SlotMap(PARTITIONS))
         return cls(broker)

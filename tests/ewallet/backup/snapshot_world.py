@@ -20,7 +20,7 @@ from infra.broker.archive_locations import Folder
 from infra.broker.snapshot_store import Manifest, Role, SnapshotStore
 from infra.storage.partition_store import PartitionStore
 from tests.ewallet.backup.split_world import started
-from tests.proxy.world import World, submit
+from tests.proxy.world import Services, submit
 from writer.core.machine import Machine
 from writer.core.snapshot import dump_state, load_state
 
@@ -28,7 +28,7 @@ SECRET = "s" * 32
 DUE_EVENTS = 10
 
 
-class BackedUpWorld(World):
+class BackedUpWorld(Services):
     """One partition, in which `bank` pays `ann`. `eve` has neither money nor an overdraft."""
 
     def __init__(self, folder: Path) -> None:

@@ -32,7 +32,7 @@ from proxy.responses.events import PartitionRecord
 from simulation.broker.broker import MemoryServer
 from tests.ewallet.backup import backup_world
 from tests.ewallet.backup.backup_world import HEADER, store
-from tests.proxy.world import World, submit
+from tests.proxy.world import Services, submit
 from tests.writer.world import transfer
 
 IDS = [SlotMap(8, (1, 2)).any_account_of(partition) for partition in range(8)]
@@ -40,12 +40,12 @@ _GENERATIONS = count(2)
 
 
 @asynccontextmanager
-async def started(world: World) -> AsyncIterator[Gateway]:
+async def started(world: Services) -> AsyncIterator[Gateway]:
     async with world.gateway() as gateway, world.writer(), world.reader():
         yield gateway
 
 
-def stopped(world: World) -> WalletHistory:
+def stopped(world: Services) -> WalletHistory:
     return WalletHistory(world.connect(), world.slots.partition_count, close_timeout_s=None)
 
 
@@ -57,8 +57,8 @@ async def backed_up(history: History, path: Path) -> Backup:
     return Backup(path)
 
 
-async def restored(backup: Backup, folder: Path, until_ms: int | None = None) -> World:
-    world = World(folder, backup.slots_at(until_ms).partition_count)
+async def restored(backup: Backup, folder: Path, until_ms: int | None = None) -> Services:
+    world = Services(folder, backup.slots_at(until_ms).partition_count)
     await restore_into(world.server.connect(), backup, until_ms)
     world.slots = await read_slot_map(world.server.connect())
     return world
@@ -70,15 +70,15 @@ def archive_in(folder: Path) -> Archive:
     return Archive((Folder(folder),), keep_bytes=1_000, part_bytes=500)
 
 
-def empty_world(origin: Origin, folder: Path, archive: Archive) -> World:
-    world = World(folder, origin.slots.partition_count)
+def empty_world(origin: Origin, folder: Path, archive: Archive) -> Services:
+    world = Services(folder, origin.slots.partition_count)
     world.server.generation = next(_GENERATIONS)
     world.slots = origin.slots
     world.archive = archive
     return world
 
 
-async def split(world: World, partition_count: int, tmp_path: Path) -> World:
+async def split(world: Services, partition_count: int, tmp_path: Path) -> Services:
     slots = SlotMap(partition_count, world.slots.partition_counts)
     archive = world.archive or archive_in(tmp_path / "archive")
     stopped = Split(world.connect(), slots, tmp_path / "scratch", now_ms=world.now_ms)

@@ -38,7 +38,7 @@ from infra.runtime.process import FatalError
 from tests.ewallet.backup import backup_world
 from tests.ewallet.backup.backup_world import frames_of, store, until
 from tests.ewallet.backup.split_world import archive_in, empty_world, stopped
-from tests.proxy.world import World
+from tests.proxy.world import Services
 from tests.writer.world import transfer
 
 SECRET = "s" * 32
@@ -46,12 +46,12 @@ IDS = [SlotMap(4, (1, 2)).any_account_of(partition) for partition in range(4)]
 
 
 @dataclass
-class Wallet:
+class ArchivedWallet:
     """Writers' cores, whose frames go to a broker that has one folder as archive and backup."""
 
     root: Path
     cores: backup_world.History
-    world: World
+    world: Services
     stored_count: int = 0
 
     @property
@@ -95,20 +95,20 @@ class Wallet:
             await SnapshotPublisher(self.snapshots, self.root / "follower", 1).publish(cut)
         return cut
 
-    async def continued(self, origin: Origin, archive: Archive | None = None) -> World:
+    async def continued(self, origin: Origin, archive: Archive | None = None) -> Services:
         archive = archive or self.archive
         world = empty_world(origin, self.root / "new", archive)
         async with continuing(world.connect(), origin, self.archive, archive):
             return world
 
-    async def check_has_history(self, world: World, until_ms: int = 10**12) -> None:
+    async def check_has_history(self, world: Services, until_ms: int = 10**12) -> None:
         assert sorted(await frames_of(stopped(world))) == sorted(
             until(self.cores.written[: self.stored_count], until_ms)
         )
 
 
-async def new_wallet(root: Path, generation: int = 1, amount: int = 1) -> Wallet:
-    wallet = Wallet(root, backup_world.History(1), World(root / "first"))
+async def new_wallet(root: Path, generation: int = 1, amount: int = 1) -> ArchivedWallet:
+    wallet = ArchivedWallet(root, backup_world.History(1), Services(root / "first"))
     wallet.world.server.generation = generation
     broker = wallet.world.connect()
     await broker.ensure_streams(1)
@@ -121,11 +121,11 @@ async def new_wallet(root: Path, generation: int = 1, amount: int = 1) -> Wallet
 
 
 @pytest.fixture
-async def wallet(tmp_path: Path) -> Wallet:
+async def wallet(tmp_path: Path) -> ArchivedWallet:
     return await new_wallet(tmp_path)
 
 
-async def split_twice(wallet: Wallet, *, with_snapshots: bool = False) -> Cut:
+async def split_twice(wallet: ArchivedWallet, *, with_snapshots: bool = False) -> Cut:
     for partition_count in (2, 4):
         await wallet.back_up(with_snapshots=with_snapshots)
         await wallet.split(partition_count)
@@ -139,7 +139,9 @@ def files_in(folder: Path) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
-async def test_a_split_of_a_split_is_restored_with_one_frame_per_journal(wallet: Wallet) -> None:
+async def test_a_split_of_a_split_is_restored_with_one_frame_per_journal(
+    wallet: ArchivedWallet,
+) -> None:
     cut = await split_twice(wallet)
     await wallet.check_has_history(wallet.world)
     before = files_in(wallet.location.path)
@@ -156,7 +158,7 @@ async def test_a_split_of_a_split_is_restored_with_one_frame_per_journal(wallet:
     assert all(path.parent.name.endswith(f"-{world.server.generation}") for path in written)
 
 
-async def test_only_a_split_carries_api_keys_over(wallet: Wallet) -> None:
+async def test_only_a_split_carries_api_keys_over(wallet: ArchivedWallet) -> None:
     await wallet.split(2)
     keys = await wallet.world.connect().value(API_KEYS_SUBJECT)
     assert keys is not None
@@ -168,7 +170,7 @@ async def test_only_a_split_carries_api_keys_over(wallet: Wallet) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("with_snapshots", [False, True])
 async def test_a_restore_to_any_time_has_the_events_and_partitions_of_that_time(
-    wallet: Wallet, *, with_snapshots: bool
+    wallet: ArchivedWallet, *, with_snapshots: bool
 ) -> None:
     cut = await split_twice(wallet, with_snapshots=with_snapshots)
     history = StoredHistory(wallet.location, cut)
@@ -182,14 +184,14 @@ async def test_a_restore_to_any_time_has_the_events_and_partitions_of_that_time(
     assert counts == {1, 2, 4}
 
 
-async def test_a_time_outside_the_history_is_rejected(wallet: Wallet) -> None:
+async def test_a_time_outside_the_history_is_rejected(wallet: ArchivedWallet) -> None:
     cut = await wallet.back_up(with_snapshots=True)
     for until_ms, message in ((1, "history begins at"), (cut.complete_ms + 1, "complete only")):
         with pytest.raises(FatalError, match=message):
             await origin_at(wallet.location, cut, wallet.snapshots, until_ms)
 
 
-async def test_a_restore_to_a_time_reads_only_between_two_snapshots(wallet: Wallet) -> None:
+async def test_a_restore_to_a_time_reads_only_between_two_snapshots(wallet: ArchivedWallet) -> None:
     await wallet.trade()
     until_ms = (await wallet.back_up(with_snapshots=True)).journals[0].tip.at_ms + 10
     await wallet.trade()
@@ -204,7 +206,9 @@ async def test_a_restore_to_a_time_reads_only_between_two_snapshots(wallet: Wall
     assert tip_after(origin.tails[0].messages[-1].data).at_ms == until_ms
 
 
-async def test_a_restore_to_a_time_rejects_the_past_of_another_branch(wallet: Wallet) -> None:
+async def test_a_restore_to_a_time_rejects_the_past_of_another_branch(
+    wallet: ArchivedWallet,
+) -> None:
     """That branch has the same secret, so its snapshots are authentic."""
     other = await new_wallet(wallet.root, generation=2, amount=2)
     await other.back_up(with_snapshots=True)
@@ -221,7 +225,9 @@ async def test_a_restore_to_a_time_rejects_the_past_of_another_branch(wallet: Wa
 
 
 @pytest.mark.slow
-async def test_a_rehearsal_only_reads_the_backup_and_then_needs_it_no_more(wallet: Wallet) -> None:
+async def test_a_rehearsal_only_reads_the_backup_and_then_needs_it_no_more(
+    wallet: ArchivedWallet,
+) -> None:
     cut = await split_twice(wallet, with_snapshots=True)
     before = files_in(wallet.location.path)
     origin = await origin_at(wallet.location, cut, wallet.snapshots)
@@ -239,7 +245,9 @@ async def test_a_rehearsal_only_reads_the_backup_and_then_needs_it_no_more(walle
 
 
 @pytest.mark.slow
-async def test_a_wallet_gets_no_snapshot_from_after_its_restore_point(wallet: Wallet) -> None:
+async def test_a_wallet_gets_no_snapshot_from_after_its_restore_point(
+    wallet: ArchivedWallet,
+) -> None:
     cut = await split_twice(wallet, with_snapshots=True)
     origin = await origin_at(wallet.location, cut, wallet.snapshots, 1_030)
     broker = (await wallet.continued(origin)).connect()
@@ -248,10 +256,10 @@ async def test_a_wallet_gets_no_snapshot_from_after_its_restore_point(wallet: Wa
     assert wallet.snapshots.manifests(journal, "writer") == []
 
 
-async def test_a_cluster_without_an_archive_gets_every_frame(wallet: Wallet) -> None:
+async def test_a_cluster_without_an_archive_gets_every_frame(wallet: ArchivedWallet) -> None:
     history = StoredHistory(wallet.location, await split_twice(wallet))
     await check_restorable(history, 1_100)
-    world = World(wallet.root / "plain", 2)
+    world = Services(wallet.root / "plain", 2)
     await restore_into(world.connect(), history, 1_100)
     await wallet.check_has_history(world, 1_100)
 
@@ -260,7 +268,9 @@ class Killed(BaseException):
     """The process is gone."""
 
 
-async def _restore_until_killed(wallet: Wallet, origin: Origin, step: int) -> tuple[World, bool]:
+async def _restore_until_killed(
+    wallet: ArchivedWallet, origin: Origin, step: int
+) -> tuple[Services, bool]:
     """Die right after the file or message with this number. Also return whether that happened."""
     steps = count()
 
@@ -288,10 +298,10 @@ async def _restore_until_killed(wallet: Wallet, origin: Origin, step: int) -> tu
 
 @pytest.mark.slow
 async def test_a_restore_that_dies_at_any_step_admits_no_service_and_resumes(
-    wallet: Wallet,
+    wallet: ArchivedWallet,
 ) -> None:
     origin = await wallet.split(2)
-    worlds: list[World] = []
+    worlds: list[Services] = []
     while (outcome := await _restore_until_killed(wallet, origin, len(worlds)))[1]:
         worlds.append(outcome[0])
     *unfinished, finished = worlds  # the last step stores the slot map
@@ -314,7 +324,7 @@ async def test_a_restore_that_dies_at_any_step_admits_no_service_and_resumes(
             pass
 
 
-async def test_a_split_file_is_not_restored_with_another_archive(wallet: Wallet) -> None:
+async def test_a_split_file_is_not_restored_with_another_archive(wallet: ArchivedWallet) -> None:
     origin = await wallet.split(2)
     empty = archive_in(wallet.root / "another")
     world = empty_world(origin, wallet.root / "new", empty)
@@ -324,7 +334,7 @@ async def test_a_split_file_is_not_restored_with_another_archive(wallet: Wallet)
     assert not world.server.streams
 
 
-async def test_a_forged_or_truncated_split_file_is_rejected(wallet: Wallet) -> None:
+async def test_a_forged_or_truncated_split_file_is_rejected(wallet: ArchivedWallet) -> None:
     origin = await wallet.split(2)
     path = wallet.root / "split"
     path.write_bytes(encode_split_file(origin, SECRET))
@@ -336,7 +346,9 @@ async def test_a_forged_or_truncated_split_file_is_rejected(wallet: Wallet) -> N
             read_split_file(path, secret)
 
 
-async def test_the_scrub_repairs_inherited_parts_and_reports_lost_ones(wallet: Wallet) -> None:
+async def test_the_scrub_repairs_inherited_parts_and_reports_lost_ones(
+    wallet: ArchivedWallet,
+) -> None:
     cut = await split_twice(wallet)
     one, two = wallet.location.path, wallet.root / "mirror"
     shutil.copytree(one, two)
@@ -361,7 +373,9 @@ async def test_the_scrub_repairs_inherited_parts_and_reports_lost_ones(wallet: W
         scrub()
 
 
-async def test_a_wrong_secret_stops_a_restore_and_a_lost_one_costs_a_replay(wallet: Wallet) -> None:
+async def test_a_wrong_secret_stops_a_restore_and_a_lost_one_costs_a_replay(
+    wallet: ArchivedWallet,
+) -> None:
     await wallet.back_up()
     (secret := wallet.root / "secret").write_text("w" * 32)
     runner = CliRunner(env={"EWALLET_BACKUP_SECRET_FILE": str(secret)})

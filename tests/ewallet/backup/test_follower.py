@@ -34,7 +34,7 @@ from tests.ewallet.backup.backup_world import (
     restored,
     store,
 )
-from tests.ewallet.backup.followed_wallet import SECRET, SMALL, Wallet, backed_up, stored
+from tests.ewallet.backup.followed_wallet import SECRET, SMALL, FollowedWallet, backed_up, stored
 from tests.ewallet.backup.split_world import twice_split
 from tests.full_disk import full_disk
 from tests.infra.broker.forged_frames import frames_after
@@ -53,8 +53,8 @@ async def broker(tmp_path: Path) -> AsyncIterator[NatsBroker]:
 
 
 @pytest.fixture
-async def wallet(broker: NatsBroker) -> Wallet:
-    return await Wallet.on(broker)
+async def wallet(broker: NatsBroker) -> FollowedWallet:
+    return await FollowedWallet.on(broker)
 
 
 @pytest.fixture
@@ -75,7 +75,7 @@ def parts(folder: Folder) -> dict[Path, bytes]:
     return {each.relative_to(folder.path): each.read_bytes() for each in folder.path.glob("EVT*/*")}
 
 
-async def follow(wallet: Wallet, folder: Folder, steps: int, frames: int = 10) -> None:
+async def follow(wallet: FollowedWallet, folder: Folder, steps: int, frames: int = 10) -> None:
     async with wallet.follower(folder) as follower:
         for _ in range(steps):
             await wallet.grow(frames)
@@ -83,7 +83,7 @@ async def follow(wallet: Wallet, folder: Folder, steps: int, frames: int = 10) -
 
 
 async def test_each_cut_is_complete_and_only_superseded_ones_are_deleted(
-    wallet: Wallet, folder: Folder
+    wallet: FollowedWallet, folder: Folder
 ) -> None:
     async with wallet.follower(folder) as follower:
         for _ in range(11):
@@ -99,7 +99,7 @@ async def test_each_cut_is_complete_and_only_superseded_ones_are_deleted(
 
 
 async def test_the_first_cut_of_an_old_wallet_holds_at_most_a_part_of_each_journal(
-    wallet: Wallet, folder: Folder
+    wallet: FollowedWallet, folder: Folder
 ) -> None:
     await follow(wallet, folder, 1, frames=120)
     assert await backed_up(folder) == 120
@@ -107,7 +107,9 @@ async def test_the_first_cut_of_an_old_wallet_holds_at_most_a_part_of_each_journ
         assert sum(len(each.data) for each in journal.messages[1:-1]) < SMALL.part_bytes
 
 
-async def test_an_idle_wallet_gets_no_cuts_but_heartbeats(wallet: Wallet, folder: Folder) -> None:
+async def test_an_idle_wallet_gets_no_cuts_but_heartbeats(
+    wallet: FollowedWallet, folder: Folder
+) -> None:
     await wallet.grow()
     for idle_ms, expected in ((SMALL.idle_ms, 1), (0, 4)):
         limits = SMALL._replace(idle_ms=idle_ms)
@@ -121,7 +123,7 @@ async def test_an_idle_wallet_gets_no_cuts_but_heartbeats(wallet: Wallet, folder
 
 @pytest.mark.slow
 async def test_a_wallet_recovers_from_each_cut_that_was_taken_while_it_wrote(
-    broker: NatsBroker, wallet: Wallet, folder: Folder, monkeypatch: pytest.MonkeyPatch
+    broker: NatsBroker, wallet: FollowedWallet, folder: Folder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = history(1, transfers=80)
     rng = Random(1)
@@ -145,7 +147,7 @@ async def test_a_wallet_recovers_from_each_cut_that_was_taken_while_it_wrote(
 
 
 @pytest.mark.slow
-async def test_a_follower_may_die_at_any_write(wallet: Wallet, folder: Folder) -> None:
+async def test_a_follower_may_die_at_any_write(wallet: FollowedWallet, folder: Folder) -> None:
     """A copy of the folder at each system call is what `kill -9` would leave there."""
     await follow(wallet, folder, 4, frames=5)
     await wallet.grow(20)
@@ -175,7 +177,7 @@ async def test_a_follower_may_die_at_any_write(wallet: Wallet, folder: Folder) -
 
 @pytest.mark.parametrize("frames", [1, 50], ids=["at a cut", "at a part"])
 async def test_a_full_disk_only_delays_the_backup(
-    wallet: Wallet, folder: Folder, frames: int
+    wallet: FollowedWallet, folder: Folder, frames: int
 ) -> None:
     async with wallet.follower(folder) as follower:
         await wallet.grow()
@@ -192,7 +194,7 @@ async def test_a_full_disk_only_delays_the_backup(
 
 
 @pytest.mark.slow
-async def test_two_followers_build_on_each_other(wallet: Wallet, folder: Folder) -> None:
+async def test_two_followers_build_on_each_other(wallet: FollowedWallet, folder: Folder) -> None:
     async with wallet.follower(folder) as one, wallet.follower(folder) as other:
         # In between, one of them sleeps until the cuts that it knows have been deleted.
         for active in [(one, other)] * 4 + [(one,)] * 8 + [(other,), (one,)] * 3:
@@ -202,7 +204,7 @@ async def test_two_followers_build_on_each_other(wallet: Wallet, folder: Folder)
             assert await backed_up(folder) == wallet.count
 
 
-async def test_a_cut_is_never_replaced(wallet: Wallet, folder: Folder) -> None:
+async def test_a_cut_is_never_replaced(wallet: FollowedWallet, folder: Folder) -> None:
     await follow(wallet, folder, 1)
     with pytest.raises(FileExistsError):
         store_cut(folder, stored(folder).cut, SECRET)
@@ -210,7 +212,7 @@ async def test_a_cut_is_never_replaced(wallet: Wallet, folder: Folder) -> None:
 
 @pytest.mark.parametrize("lost", ["recent/*/cuts/*1", "recent/*/cuts/*2", "**/*"])
 async def test_a_follower_replaces_cuts_that_vanish(
-    wallet: Wallet, folder: Folder, lost: str
+    wallet: FollowedWallet, folder: Folder, lost: str
 ) -> None:
     async with wallet.follower(folder) as follower:
         for _ in range(2):
@@ -227,14 +229,14 @@ async def test_an_older_copy_of_nats_never_supersedes_the_backup(
     tmp_path: Path, folder: Folder, *, has_cuts: bool
 ) -> None:
     async with over_nats(tmp_path / "nats") as connect:
-        wallet = await Wallet.on(await connect())
+        wallet = await FollowedWallet.on(await connect())
         shutil.copytree(tmp_path / "nats", tmp_path / "older")
         await follow(wallet, folder, 1, frames=60)
     for each in folder.path.glob("EVT*" if has_cuts else "recent"):  # either evidence suffices
         shutil.rmtree(each)
     before = cuts(folder), parts(folder)
     async with over_nats(tmp_path / "older") as connect:
-        older = Wallet(await connect())
+        older = FollowedWallet(await connect())
         await store(older.broker, history(2, transfers=80).written)  # it is longer by now
         async with older.follower(folder) as follower:
             for _ in range(2):
@@ -250,7 +252,7 @@ async def test_an_archived_wallet_is_adopted_and_its_leaders_agree_on_the_parts(
     first = folder if is_shared else new_folder(tmp_path / "a")
     second = new_folder(tmp_path / "b")
     broker.archive = Archive((first, second), keep_bytes=2_000, part_bytes=SMALL.part_bytes)
-    wallet = await Wallet.on(broker)
+    wallet = await FollowedWallet.on(broker)
     faults = dict[str, str]()
     archiver = Archiver(broker, broker.archive, faults)
     async with wallet.follower(folder, archive=broker.archive) as follower:
@@ -275,7 +277,7 @@ async def test_a_split_wallet_reads_like_its_backup_file(
     await ensure_slot_map(broker, SlotMap(8, (2, 4)))
     await store(broker, [(n, data) for n, frames in world.journals.items() for data in frames])
     for _ in range(2):
-        async with Wallet(broker).follower(folder) as follower:
+        async with FollowedWallet(broker).follower(folder) as follower:
             await follower.advance()
     found = stored(folder)
     assert await frames_of(found) == await frames_of(file)
@@ -295,7 +297,7 @@ async def test_a_split_wallet_reads_like_its_backup_file(
     ],
 )
 async def test_a_bad_cut_is_rejected_and_the_next_follower_supersedes_it(
-    wallet: Wallet, folder: Folder, attack: Callable[[Path, Path], object], message: str
+    wallet: FollowedWallet, folder: Folder, attack: Callable[[Path, Path], object], message: str
 ) -> None:
     await follow(wallet, folder, 2)
     attack(*reversed(cuts(folder)))
@@ -306,7 +308,7 @@ async def test_a_bad_cut_is_rejected_and_the_next_follower_supersedes_it(
 
 
 async def test_a_lost_secret_can_be_replaced(
-    wallet: Wallet, folder: Folder, caplog: pytest.LogCaptureFixture
+    wallet: FollowedWallet, folder: Folder, caplog: pytest.LogCaptureFixture
 ) -> None:
     await follow(wallet, folder, 2)
     assert await backed_up(folder, None) == 20
@@ -318,7 +320,7 @@ async def test_a_lost_secret_can_be_replaced(
 
 @pytest.mark.parametrize("attack", ["delete", "change", "end early"])
 async def test_parts_that_do_not_lead_to_the_cut_are_rejected(
-    wallet: Wallet, folder: Folder, attack: str
+    wallet: FollowedWallet, folder: Folder, attack: str
 ) -> None:
     await follow(wallet, folder, 1, frames=100)
     cut = stored(folder).cut
@@ -338,7 +340,7 @@ async def test_a_forged_archive_that_fences_all_of_nats_is_never_sealed(
     broker: NatsBroker, folder: Folder
 ) -> None:
     archive = broker.archive = Archive((folder,), keep_bytes=1_000, part_bytes=SMALL.part_bytes)
-    wallet = await Wallet.on(broker)
+    wallet = await FollowedWallet.on(broker)
     async with wallet.follower(folder, archive=archive) as follower:
         await wallet.grow(100)
         assert await Archiver(broker, archive, {}).truncate_if_due(0)
@@ -354,14 +356,14 @@ async def test_a_forged_archive_that_fences_all_of_nats_is_never_sealed(
 
 
 async def test_one_of_several_timelines_must_be_named(
-    wallet: Wallet, folder: Folder, tmp_path: Path
+    wallet: FollowedWallet, folder: Folder, tmp_path: Path
 ) -> None:
     with pytest.raises(FatalError, match="has no continuous backup"):
         choose_timeline(folder, None)
     await follow(wallet, folder, 1)
     timeline = choose_timeline(folder, None)
     async with over_nats(tmp_path / "rehearsal") as connect:
-        await follow(await Wallet.on(await connect()), folder, 1)
+        await follow(await FollowedWallet.on(await connect()), folder, 1)
     with pytest.raises(FatalError, match=f"--timeline:\n  {timeline}  began .*\n  "):
         choose_timeline(folder, None)
     assert choose_timeline(folder, timeline) == timeline

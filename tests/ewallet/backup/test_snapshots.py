@@ -177,7 +177,7 @@ async def test_a_forged_archive_cannot_make_a_replay_skip_the_frames_in_nats(
     tmp_path: Path, *, covers_nats: bool
 ) -> None:
     """Whoever deletes the snapshots forces a replay, of parts that they can write too."""
-    world = one_partition.World(tmp_path)
+    world = one_partition.OnePartition(tmp_path)
     async with world.writer():
         for number in range(1, 7):
             await world.send(OpenAccount(f"a{number}", "USD", 0))

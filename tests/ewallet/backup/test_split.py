@@ -58,7 +58,7 @@ from tests.ewallet.backup.split_world import (
     trade,
     twice_split,
 )
-from tests.proxy.world import World, submit
+from tests.proxy.world import Services, submit
 from tests.writer.world import COORDINATED, opened, transfer
 
 SCRATCH = Path("scratch")
@@ -82,7 +82,7 @@ async def past(gateway: Gateway, at_ms: int) -> object:
     )
 
 
-async def check_audit(world: World) -> None:
+async def check_audit(world: Services) -> None:
     """Verify a running wallet, and compare it with its readers."""
     broker = world.connect()
     result = await verify(WalletHistory(broker, world.slots.partition_count))
@@ -93,7 +93,7 @@ async def check_audit(world: World) -> None:
 
 @pytest.mark.slow
 async def test_clients_notice_nothing_of_two_splits(tmp_path: Path) -> None:
-    world = World(tmp_path)
+    world = Services(tmp_path)
     async with started(world) as gateway:
         await submit(gateway, *(OpenAccount(each, "USD", 10_000) for each in IDS))
         cursor = gateway.feed.start()
@@ -156,7 +156,7 @@ async def test_a_restore_to_a_time_has_the_partitions_of_that_time(
 async def test_nothing_reads_a_fork_that_lacks_its_split(tmp_path: Path) -> None:
     old = backup_world.History(1)
     opened(old, ann=0)
-    world = World(tmp_path, 2)
+    world = Services(tmp_path, 2)
     broker = world.server.connect()
     await broker.ensure_streams(2)
     await store(broker, [(n, data) for n in (0, 1) for data in old.journals[0]])

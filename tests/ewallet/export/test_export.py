@@ -50,7 +50,7 @@ from tests.ewallet.export.exported import Tables, columns
 from tests.journals.recorded import FOLDER, read
 from tests.strategies import examples
 from tests.writer.transactions.market import Market
-from tests.writer.world import World, changed, opened, transfer
+from tests.writer.world import Cores, changed, opened, transfer
 
 NAMES: Final = {kind: name for name, kind in TABLES.items()}
 
@@ -89,7 +89,7 @@ def summed(clearing: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return [dict(zip(names, key, strict=True), amount=sums[key]) for key in sorted(sums)]
 
 
-def frames_of(world: World) -> Frames:
+def frames_of(world: Cores) -> Frames:
     return [(number, data) for number, journal in world.journals.items() for data in journal]
 
 
@@ -280,7 +280,7 @@ def test_metadata_is_on_every_leg_and_entry_and_never_in_a_reference(partitions:
 
 
 def test_accounts_show_their_current_metadata() -> None:
-    world, changes = World(1), {"ann": None, "bob": memo_of("", {"tier": "gold"}), "cat": ""}
+    world, changes = Cores(1), {"ann": None, "bob": memo_of("", {"tier": "gold"}), "cat": ""}
     for account_id, memo in changes.items():
         world.command(OpenAccount(account_id, "USD", 0, memo=memo_of("", {"crm": "7"})))
         world.command(replace(changed(world, account_id, AccountStatus.FROZEN), memo=memo))
@@ -289,7 +289,7 @@ def test_accounts_show_their_current_metadata() -> None:
 
 
 def test_accounts_show_their_current_limits() -> None:
-    world, monthly = World(1), SpendingLimit(300, Period.MONTH)
+    world, monthly = Cores(1), SpendingLimit(300, Period.MONTH)
     world.command(OpenAccount("ann", "USD", 0, limits=Limits(0, monthly)))
     world.command(OpenAccount("bob", "USD", 0, limits=Limits(None, monthly)))
     world.command(OpenAccount("cat", "USD", 0))

@@ -29,7 +29,7 @@ from tests.writer.world import transfer
 
 
 @dataclass
-class Wallet(Market, History):
+class StagedMarket(Market, History):
     """A market whose later stages capture, replace and refund what earlier ones began."""
 
     def trade(self, stage: int) -> None:
@@ -75,7 +75,7 @@ def minor(row: dict[str, Any], name: str) -> int:
     return int(row[name] * (100 if row["currency"] == "USD" else 1))
 
 
-def check_books(wallet: Wallet, tables: Tables) -> None:
+def check_books(wallet: StagedMarket, tables: Tables) -> None:
     """Compare accounts, holds and clearing accounts with the writers'."""
     books = list(enumerate(wallet.partitions()))
     assert sorted(
@@ -117,7 +117,7 @@ def check_books(wallet: Wallet, tables: Tables) -> None:
 async def test_an_export_has_the_writers_books_and_the_same_past_after_each_split(
     counts: tuple[int, ...], tmp_path: Path
 ) -> None:
-    wallet, pasts = Wallet(counts[0]), dict[int, Tables]()
+    wallet, pasts = StagedMarket(counts[0]), dict[int, Tables]()
     for stage, count in enumerate(counts):
         if stage:
             wallet.split(count)
@@ -138,7 +138,7 @@ async def test_an_export_has_the_writers_books_and_the_same_past_after_each_spli
 
 @pytest.mark.slow
 async def test_a_database_continues_across_splits(tmp_path: Path) -> None:
-    wallet = Wallet(1)
+    wallet = StagedMarket(1)
 
     async def run(name: str) -> None:
         await catch_up(tmp_path / name, await wallet.broker(), wallet.partition_count)
@@ -164,7 +164,7 @@ async def test_a_database_continues_across_splits(tmp_path: Path) -> None:
 async def test_a_database_says_to_rebuild_it_if_a_split_dropped_fenced_frames(
     tmp_path: Path,
 ) -> None:
-    wallet, broker = Wallet(1), new_broker()
+    wallet, broker = StagedMarket(1), new_broker()
     frames = [frame for frame in wallet.written if frame[0] != COORDINATOR]
     await store(broker, [frames[0], *frames])
     await catch_up(tmp_path / "copy", broker, 1)

@@ -10,7 +10,7 @@ from contracts.subjects import journal_stream
 from infra.broker.archive import Archive
 from infra.broker.archive_locations import Folder
 from infra.broker.port import Consumer, NoResponseError, StoredMessage
-from tests.writer.one_partition import World
+from tests.writer.one_partition import OnePartition
 
 pytestmark = pytest.mark.virtual_time
 
@@ -21,7 +21,7 @@ async def test_a_service_waits_for_its_consumer_at_the_end_of_the_archive(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only a writer creates a reader's consumer, and after a restore the reader may be first."""
-    world = World(tmp_path)
+    world = OnePartition(tmp_path)
     async with world.writer():
         for number in 1, 2:
             await world.send(OpenAccount(f"a{number}", "USD", 0))

@@ -19,7 +19,7 @@ from proxy.access.identity import Scope
 from proxy.access.keys import make_key
 from proxy.access.tokens import Tokens
 from proxy.config import TokenSettings
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 
 NAME = "https://issuer.example"
 AUDIENCE = "wallet"
@@ -65,7 +65,7 @@ def key_for(
 
 
 @asynccontextmanager
-async def guarded_wallet(authenticator: Authenticator, **options: Any) -> AsyncIterator[Wallet]:
+async def guarded_wallet(authenticator: Authenticator, **options: Any) -> AsyncIterator[HttpWallet]:
     async with run_wallet(authenticator=authenticator, **options) as wallet:
         yield wallet
 

@@ -23,7 +23,7 @@ from proxy.http.endpoints.table import ENDPOINTS
 from tests.proxy.access.issuer import Issuer, authenticator_for, key_for
 from tests.proxy.access.walk import RULES, Client, Outcome, ask, prepare, try_endpoints, with_key
 from tests.proxy.live.live_wallet import LiveWallet, serve_live
-from tests.proxy.world import World
+from tests.proxy.world import Services
 
 pytestmark = pytest.mark.server
 
@@ -65,7 +65,7 @@ class Stage(NamedTuple):
 @pytest.fixture
 async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
     """A wallet in which Ann has paid from her account."""
-    issuer, world = Issuer(tmp_path), World(tmp_path, PARTITIONS)
+    issuer, world = Issuer(tmp_path), Services(tmp_path, PARTITIONS)
     authenticator = authenticator_for(issuer)
     single = [stored for _, stored in SINGLE.values()]
     authenticator.use_keys([ANN_STORED, BOB_STORED, BANK_STORED, LATE_STORED, *single])

@@ -20,7 +20,7 @@ from proxy.problems import Problem
 from simulation.broker.broker import MemoryServer
 from tests.proxy.access.issuer import guarded_wallet, key_for
 from tests.proxy.live.live_wallet import serve_live
-from tests.proxy.world import World, running
+from tests.proxy.world import Services, running
 
 
 @pytest.mark.server
@@ -44,7 +44,7 @@ async def test_open_connections_end_when_their_key_is_revoked(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(authentication, "REFRESH_S", 0.02)
-    world, authenticator = World(tmp_path), Authenticator()
+    world, authenticator = Services(tmp_path), Authenticator()
     (key, stored), (other_key, other) = (key_for(name, *Scope) for name in ("shop", "other"))
     authenticator.use_keys([stored, other])
     async with (

@@ -10,7 +10,7 @@ from proxy.access.authentication import COOKIE, Authenticator
 from proxy.access.identity import Scope
 from proxy.config import read_proxy_settings
 from tests.proxy.access.issuer import guarded_wallet, key_for
-from tests.proxy.conftest import Wallet
+from tests.proxy.conftest import HttpWallet
 
 pytestmark = pytest.mark.server
 
@@ -22,7 +22,7 @@ SUBSCRIBE = "/wallet/subscribe"
 
 
 @pytest.fixture
-async def wallet() -> AsyncIterator[Wallet]:
+async def wallet() -> AsyncIterator[HttpWallet]:
     authenticator = Authenticator()
     authenticator.use_keys([STORED])
     async with guarded_wallet(authenticator, origins={APP}) as wallet:
@@ -37,7 +37,9 @@ def cors_of(response: aiohttp.ClientResponse) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("path", ["/wallet/transfer", "/wallet/accounts/ann", "/nowhere"])
-async def test_a_preflight_needs_an_allowed_origin_and_no_token(wallet: Wallet, path: str) -> None:
+async def test_a_preflight_needs_an_allowed_origin_and_no_token(
+    wallet: HttpWallet, path: str
+) -> None:
     asking = {"Access-Control-Request-Method": "PUT"}
     async with wallet.client.options(path, headers=asking | {"Origin": APP}) as response:
         allowed = cors_of(response)
@@ -52,7 +54,7 @@ async def test_a_preflight_needs_an_allowed_origin_and_no_token(wallet: Wallet, 
             )
 
 
-async def test_only_an_allowed_origin_may_read_responses_and_errors(wallet: Wallet) -> None:
+async def test_only_an_allowed_origin_may_read_responses_and_errors(wallet: HttpWallet) -> None:
     requests = [
         ("/wallet/accounts", BEARER, 200),
         ("/wallet/accounts", {}, 401),
@@ -69,7 +71,7 @@ async def test_only_an_allowed_origin_may_read_responses_and_errors(wallet: Wall
     assert (await wallet.exchange(b"not HTTP\r\n\r\n")).startswith(b"HTTP/1.1 400")
 
 
-async def test_an_allowed_origin_cannot_use_the_cookie(wallet: Wallet) -> None:
+async def test_an_allowed_origin_cannot_use_the_cookie(wallet: HttpWallet) -> None:
     headers = {"Cookie": f"{COOKIE}={KEY}", "Origin": APP}
     assert (await wallet.get("/wallet/accounts", headers=headers))["status"] == 403
     with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
@@ -77,7 +79,7 @@ async def test_an_allowed_origin_cannot_use_the_cookie(wallet: Wallet) -> None:
 
 
 async def test_a_websocket_presents_its_token_as_a_subprotocol(
-    wallet: Wallet, caplog: pytest.LogCaptureFixture
+    wallet: HttpWallet, caplog: pytest.LogCaptureFixture
 ) -> None:
     offered = [f"bearer.{KEY}", "ewallet"]
     async with wallet.client.ws_connect(SUBSCRIBE, protocols=offered, origin=APP) as websocket:

@@ -13,7 +13,7 @@ from proxy.access.identity import Scope
 from tests.proxy.access.issuer import Issuer, authenticator_for, key_for
 from tests.proxy.http.shop import ANN, FEES, SHOP, leg
 from tests.proxy.live.live_wallet import LiveWallet, Socket, serve_live
-from tests.proxy.world import World
+from tests.proxy.world import Services
 
 pytestmark = pytest.mark.server
 
@@ -28,7 +28,7 @@ FORCED = {"force": True}
 
 @pytest.fixture(params=[1, 4], ids=["one partition", "four partitions"])
 async def wallet(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[LiveWallet]:
-    world = World(tmp_path, request.param)
+    world = Services(tmp_path, request.param)
     authenticator = authenticator_for(Issuer(tmp_path))
     authenticator.use_keys([OFFICE_STORED, OWNER_STORED])
     async with (

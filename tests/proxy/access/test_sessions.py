@@ -13,7 +13,7 @@ from proxy.access.identity import Scope
 from proxy.http.certificate import Certificate
 from tests.certificates import make_certificate
 from tests.proxy.access.issuer import guarded_wallet, key_for
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 
 pytestmark = pytest.mark.server
 
@@ -22,20 +22,20 @@ SESSION = {"name": "shop", "scopes": sorted(Scope)}
 
 
 @pytest.fixture
-async def wallet() -> AsyncIterator[Wallet]:
+async def wallet() -> AsyncIterator[HttpWallet]:
     authenticator = Authenticator()
     authenticator.use_keys([STORED])
     async with guarded_wallet(authenticator) as wallet:
         yield wallet
 
 
-async def sign_in(wallet: Wallet, key: str = KEY, **headers: str) -> tuple[int, str]:
+async def sign_in(wallet: HttpWallet, key: str = KEY, **headers: str) -> tuple[int, str]:
     """Return the status and the cookie."""
     async with wallet.client.post("/session", json={"key": key}, headers=headers) as response:
         return response.status, response.headers.get("Set-Cookie", "")
 
 
-async def test_a_key_is_exchanged_for_a_cookie_that_no_script_can_read(wallet: Wallet) -> None:
+async def test_a_key_is_exchanged_for_a_cookie_that_no_script_can_read(wallet: HttpWallet) -> None:
     usual = f"{COOKIE}={KEY}; HttpOnly; SameSite=Strict"
     assert await sign_in(wallet) == (200, usual)
     assert await sign_in(wallet, **{"X-Forwarded-Proto": "https"}) == (200, f"{usual}; Secure")
@@ -43,14 +43,14 @@ async def test_a_key_is_exchanged_for_a_cookie_that_no_script_can_read(wallet: W
     assert await sign_in(wallet, "a\r\nSet-Cookie: b") == (401, "")
 
 
-async def test_the_session_is_found_among_16_kb_of_other_cookies(wallet: Wallet) -> None:
+async def test_the_session_is_found_among_16_kb_of_other_cookies(wallet: HttpWallet) -> None:
     others = "; ".join(f'c{n}={{"id": "{"x" * 1_000}"}}' for n in range(16))
     headers = {"Cookie": f"{others}; {COOKIE}={KEY}"}
     async with wallet.client.get("/session", headers=headers) as response:
         assert await response.json() == SESSION
 
 
-async def test_a_token_that_browsers_would_drop_gets_an_explanation(wallet: Wallet) -> None:
+async def test_a_token_that_browsers_would_drop_gets_an_explanation(wallet: HttpWallet) -> None:
     for length in (4_081, 16_384):
         async with wallet.client.post("/session", json={"key": "a" * length}) as response:
             assert "Sign in with an API key" in (await response.json())["detail"]
@@ -85,7 +85,7 @@ async def test_a_wallet_without_authentication_needs_no_cookie() -> None:
     ],
 )
 async def test_only_our_own_pages_change_something_with_the_cookie(
-    wallet: Wallet, method: str, path: str, origin: str | None, status: int
+    wallet: HttpWallet, method: str, path: str, origin: str | None, status: int
 ) -> None:
     headers = {"Cookie": f"{COOKIE}={KEY}"}
     if origin:
@@ -109,7 +109,7 @@ async def test_only_our_own_pages_open_a_websocket_with_the_cookie() -> None:
                 await wallet.client.ws_connect("/wallet/subscribe", headers=cookie | foreign)
 
 
-async def test_a_browser_that_signs_out_loses_its_cookie(wallet: Wallet) -> None:
+async def test_a_browser_that_signs_out_loses_its_cookie(wallet: HttpWallet) -> None:
     jar = aiohttp.CookieJar(unsafe=True)  # to accept cookies from an IP address
     async with aiohttp.ClientSession(wallet.url, cookie_jar=jar) as browser:
         await browser.post("/session", json={"key": KEY})

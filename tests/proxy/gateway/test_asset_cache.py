@@ -15,7 +15,7 @@ from contracts.slot_map import SlotMap
 from proxy.gateway.assets import AssetCache
 from proxy.gateway.gateway import Gateway
 from proxy.problems import UNAVAILABLE, Problem
-from tests.proxy.world import World, running, submit
+from tests.proxy.world import Services, running, submit
 
 pytestmark = pytest.mark.virtual_time
 
@@ -37,7 +37,7 @@ class Network:
 
 async def serve(stack: AsyncExitStack, folder: Path, partition_count: int = 1) -> Gateway:
     await asyncio.to_thread(folder.mkdir, exist_ok=True)
-    world = World(folder, partition_count)
+    world = Services(folder, partition_count)
     gateway = await stack.enter_async_context(world.gateway())
     await stack.enter_async_context(world.reader())
     await stack.enter_async_context(world.writer())

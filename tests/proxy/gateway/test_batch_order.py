@@ -31,7 +31,7 @@ from tests.proxy.gateway.batch_lines import (
     transfers_in,
 )
 from tests.proxy.tapped_gateway import TappedGateway
-from tests.proxy.world import WAIT_MS, World, stored, submit
+from tests.proxy.world import WAIT_MS, Services, stored, submit
 from tests.strategies import seeds
 
 pytestmark = pytest.mark.virtual_time
@@ -40,7 +40,7 @@ POOR = Rejection.INSUFFICIENT_FUNDS
 
 @EVERY_PROTOCOL
 async def test_an_earlier_line_gets_the_money_first(tmp_path: Path, protocol: Coordination) -> None:
-    world = World(tmp_path, 4)
+    world = Services(tmp_path, 4)
     here = ids_in(0, world.slots)
     payer, near, far = next(here), next(here), next(ids_in(1, world.slots))
     async with world.gateway() as gateway, world.reader(), world.writer():
@@ -53,7 +53,7 @@ async def test_an_earlier_line_gets_the_money_first(tmp_path: Path, protocol: Co
 async def test_a_line_can_spend_earlier_credits_but_not_later_ones(
     tmp_path: Path, protocol: Coordination
 ) -> None:
-    world = World(tmp_path, 4)
+    world = Services(tmp_path, 4)
     a, b, c, d = (next(ids_in(partition, world.slots)) for partition in range(4))
     async with world.gateway() as gateway, world.reader(), world.writer():
         await open_with(gateway, {a: 10, b: 0, c: 0, d: 0})
@@ -69,7 +69,7 @@ async def test_a_random_batch_has_the_outcomes_of_single_requests(
     tmp_path: Path, protocol: Coordination, seed: int
 ) -> None:
     """Both run in one wallet, on accounts of their own. Some keys repeat; a payee is missing."""
-    world, random = World(tmp_path, 2 + seed), Random(seed)
+    world, random = Services(tmp_path, 2 + seed), Random(seed)
     funds = [random.choice([0, 5, 20, 1_000]) for _ in range(8)]
     drawn = [
         (random.randrange(8), random.randrange(9), random.randint(1, 9), random.randrange(300))
@@ -92,7 +92,7 @@ async def test_a_random_batch_has_the_outcomes_of_single_requests(
 
 
 async def test_a_frame_that_is_lost_is_not_overtaken_by_one_that_spends_its_money(
-    world: World,
+    world: Services,
 ) -> None:
     size = BATCH_FRAME_TRANSFERS_MAX
     lines: list[Line] = [*[("a", "b", 1)] * size, *[("b", "c", 1)] * size]
@@ -113,7 +113,7 @@ async def test_a_frame_that_is_lost_is_not_overtaken_by_one_that_spends_its_mone
 async def test_a_partition_without_a_leader_delays_only_its_transfers_and_their_dependants(
     tmp_path: Path, protocol: Coordination
 ) -> None:
-    world = World(tmp_path, 3)
+    world = Services(tmp_path, 3)
     here, there = ids_in(0, world.slots), ids_in(1, world.slots)
     a, b, c, d = next(here), next(here), next(there), next(there)
     down = next(ids_in(2, world.slots))
@@ -131,7 +131,7 @@ async def test_a_partition_without_a_leader_delays_only_its_transfers_and_their_
 async def test_a_line_waits_for_money_that_may_come_back_and_other_lines_of_its_frame_do_not(
     tmp_path: Path,
 ) -> None:
-    world = World(tmp_path, 3)
+    world = Services(tmp_path, 3)
     payer, near, other = islice(ids_in(0, world.slots), 3)
     far, missing = next(ids_in(1, world.slots)), next(ids_in(2, world.slots))
     lines: list[Line] = [(payer, missing, 10), (payer, near, 10), (near, payer, 1), (other, far, 1)]
@@ -146,7 +146,7 @@ async def test_a_line_waits_for_money_that_may_come_back_and_other_lines_of_its_
 async def test_deferred_lines_keep_their_order_when_only_the_first_ones_are_resent(
     tmp_path: Path,
 ) -> None:
-    world = World(tmp_path, 2)
+    world = Services(tmp_path, 2)
     payer, near = islice(ids_in(0, world.slots), 2)
     missing = next(ids_in(1, world.slots))
     lines: list[Line] = [*[(payer, missing, 1)] * 20, *[(payer, near, 1)] * 100]
@@ -159,7 +159,7 @@ async def test_deferred_lines_keep_their_order_when_only_the_first_ones_are_rese
 async def test_deferred_lines_are_decided_although_many_before_them_stay_deferred(
     tmp_path: Path,
 ) -> None:
-    world = World(tmp_path, 3)
+    world = Services(tmp_path, 3)
     stuck, payer = islice(ids_in(0, world.slots), 2)
     missing, down = (next(ids_in(partition, world.slots)) for partition in (1, 2))
     lines: list[Line] = [*[(stuck, down, 1)] * 40, *[(payer, missing, 1)] * 4]
@@ -171,7 +171,7 @@ async def test_deferred_lines_are_decided_although_many_before_them_stay_deferre
 
 @pytest.mark.slow
 async def test_a_full_outbox_delays_only_the_transfers_to_its_partition(tmp_path: Path) -> None:
-    world = World(tmp_path, 3)
+    world = Services(tmp_path, 3)
     payer, far, down = (next(ids_in(partition, world.slots)) for partition in range(3))
     size = OUTBOX_TRANSFERS_MAX + 100
     lines: list[Line] = [*[(payer, down, 1)] * size, (payer, far, 1)]
@@ -191,7 +191,7 @@ async def test_a_full_outbox_delays_only_the_transfers_to_its_partition(tmp_path
 async def test_a_line_can_use_the_headroom_that_an_earlier_one_freed(
     tmp_path: Path, protocol: Coordination
 ) -> None:
-    world = World(tmp_path, 2)
+    world = Services(tmp_path, 2)
     issuer, full, near = islice(ids_in(0, world.slots), 3)
     far = next(ids_in(1, world.slots))
     async with world.gateway() as gateway, world.reader(), world.writer():
@@ -202,7 +202,7 @@ async def test_a_line_can_use_the_headroom_that_an_earlier_one_freed(
 
 
 async def test_a_payroll_does_not_crawl_after_an_outage_of_the_readers(tmp_path: Path) -> None:
-    world = World(tmp_path, 2)
+    world = Services(tmp_path, 2)
     a, b = (next(ids_in(partition, world.slots)) for partition in range(2))
     lines: list[Line] = [*[(a, b, 1)] * 200, (b, a, 1)]
     gateway = TappedGateway(world.proxy_connection, "proxy", world.slots)
@@ -225,7 +225,7 @@ async def test_commands_that_wait_for_a_leaderless_partition_do_not_block_other_
 ) -> None:
     """A small batch is sent as commands, and a writer splits one that has a locked account."""
     monkeypatch.setattr("proxy.gateway.batch_delivery._BATCHED_IN_FLIGHT_MAX", 2)
-    world = World(tmp_path, 2)
+    world = Services(tmp_path, 2)
     payer, near = islice(ids_in(0, world.slots), 2)
     down = next(ids_in(1, world.slots))
     async with world.gateway() as gateway, world.reader(), world.writer(1):
@@ -240,7 +240,7 @@ async def test_commands_that_wait_for_a_leaderless_partition_do_not_block_other_
 
 async def test_a_retry_skips_the_decided_part_of_a_long_chain(tmp_path: Path) -> None:
     """Each wave is a frame in a queue, and replaying the chain would take 200 of them."""
-    world = World(tmp_path, 2)
+    world = Services(tmp_path, 2)
     a, b = (next(ids_in(partition, world.slots)) for partition in range(2))
     lines: list[Line] = [(*pair, 5) for pair in pairwise([a, b] * 102)]
     async with world.gateway() as gateway, world.reader(), world.writer():
@@ -253,7 +253,7 @@ async def test_a_retry_skips_the_decided_part_of_a_long_chain(tmp_path: Path) ->
 
 
 async def test_the_accounts_of_other_owners_look_like_missing_ones_to_the_planner(
-    world: World,
+    world: Services,
 ) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
         await open_with(gateway, {"mine": 7}, "ann")
@@ -271,7 +271,7 @@ async def test_the_accounts_of_other_owners_look_like_missing_ones_to_the_planne
 async def test_an_owner_gets_serial_outcomes_although_some_lines_are_forbidden(
     tmp_path: Path,
 ) -> None:
-    world = World(tmp_path, 2)
+    world = Services(tmp_path, 2)
     here = ids_in(0, world.slots)
     mine, near, his, far = next(here), next(here), next(here), next(ids_in(1, world.slots))
     lines: list[Line] = [(mine, "nobody", 10), (his, mine, 9), (mine, far, 10)]

@@ -30,7 +30,7 @@ from proxy.gateway.gateway import Gateway
 from proxy.requests.columns import Transfers, columns_of
 from proxy.responses.outcomes import PENDING
 from tests.memos import LARGEST_MEMO
-from tests.proxy.world import WAIT_MS, World, opening, stored, submit, transfer
+from tests.proxy.world import WAIT_MS, Services, opening, stored, submit, transfer
 
 SLOTS = SlotMap(3)
 ANN = Caller("ann", may_debit_any=False)
@@ -40,7 +40,7 @@ def columns(transfers: list[Transfer], protocol: Coordination = Coordination.TCC
     return columns_of(transfers, [each.amount_minor for each in transfers], protocol, ANN)
 
 
-def sent_batches(world: World) -> list[TransferBatch]:
+def sent_batches(world: Services) -> list[TransferBatch]:
     found = []
     for message in world.server.streams[queue_stream(0)].messages:
         try:
@@ -178,7 +178,7 @@ def test_malformed_batch_results_are_ignored(codes: bytes, stored: bytes) -> Non
 
 
 @pytest.mark.virtual_time
-async def test_a_batch_frame_without_a_result_is_resent(world: World) -> None:
+async def test_a_batch_frame_without_a_result_is_resent(world: Services) -> None:
     async with world.gateway() as gateway:
         waiting = asyncio.create_task(make(gateway, transfer("t1"), transfer("t2", 9_999)))
         await stored(world, 2)
@@ -190,7 +190,7 @@ async def test_a_batch_frame_without_a_result_is_resent(world: World) -> None:
 
 
 @pytest.mark.virtual_time
-async def test_a_duplicate_gets_its_original_outcome(world: World) -> None:
+async def test_a_duplicate_gets_its_original_outcome(world: Services) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
         await submit(gateway, opening("a"), opening("b"))
         poor = transfer("t2", 9_999)
@@ -203,7 +203,7 @@ async def test_a_duplicate_gets_its_original_outcome(world: World) -> None:
 @pytest.mark.virtual_time
 async def test_a_locked_account_blocks_only_its_own_transfers(tmp_path: Path) -> None:
     """The writer then splits the batch, and each transfer gets its own result."""
-    world = World(tmp_path, partition_count=2)
+    world = Services(tmp_path, partition_count=2)
     names = [f"user-{number}" for number in range(10)]
     here = [name for name in names if world.slots.partition_of(name) == 0]
     there = max({*names} - {*here})  # accounts are locked in the order of their ids
@@ -222,7 +222,7 @@ async def test_a_locked_account_blocks_only_its_own_transfers(tmp_path: Path) ->
 
 
 @pytest.mark.virtual_time
-async def test_a_stopping_proxy_ends_its_batches(world: World) -> None:
+async def test_a_stopping_proxy_ends_its_batches(world: Services) -> None:
     async with world.gateway() as gateway:
         waiting = asyncio.create_task(make(gateway, transfer("t1")))
         await stored(world, 1)
@@ -232,7 +232,7 @@ async def test_a_stopping_proxy_ends_its_batches(world: World) -> None:
 
 
 @pytest.mark.virtual_time
-async def test_a_cancelled_batch_does_not_block_shutdown(world: World) -> None:
+async def test_a_cancelled_batch_does_not_block_shutdown(world: Services) -> None:
     async with world.gateway() as gateway:
         waiting = asyncio.create_task(make(gateway, transfer("t1")))
         await stored(world, 1)

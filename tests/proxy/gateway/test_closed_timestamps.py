@@ -20,7 +20,7 @@ from contracts.slot_map import SlotMap
 from proxy.gateway.closed_timestamps import ClosedTimestamps
 from proxy.gateway.gateway import Gateway
 from proxy.problems import Problem
-from tests.proxy.world import World, opening, stored, submit, transfer
+from tests.proxy.world import Services, opening, stored, submit, transfer
 
 pytestmark = pytest.mark.virtual_time
 
@@ -33,7 +33,7 @@ async def balance_at(gateway: Gateway, at_ms: int) -> int:
 
 
 async def test_a_transfer_that_its_writer_decides_late_does_not_change_the_past(
-    world: World,
+    world: Services,
 ) -> None:
     """The transfer was sent before the timestamp, but the writer has been paused since."""
     async with world.gateway() as gateway, world.reader():
@@ -56,7 +56,7 @@ async def test_a_transfer_that_its_writer_decides_late_does_not_change_the_past(
 
 
 async def test_a_clock_that_is_an_hour_ahead_for_one_transfer_changes_no_other(
-    world: World,
+    world: Services,
 ) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
         await submit(gateway, opening("a"), opening("b"), transfer("t1"))
@@ -71,7 +71,7 @@ async def test_a_clock_that_is_an_hour_ahead_for_one_transfer_changes_no_other(
         assert await balance_at(gateway, world.now_ms()) == 3
 
 
-async def test_a_statement_up_to_a_timestamp_never_changes(world: World) -> None:
+async def test_a_statement_up_to_a_timestamp_never_changes(world: Services) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
         await submit(gateway, opening("a"), opening("b"), transfer("t1"))
         until_now = EntriesQuery("b", 9, at_ms=world.now_ms())
@@ -82,7 +82,7 @@ async def test_a_statement_up_to_a_timestamp_never_changes(world: World) -> None
         assert await gateway.query(until_now) == first
 
 
-async def test_queries_that_come_at_the_same_time_share_one_command(world: World) -> None:
+async def test_queries_that_come_at_the_same_time_share_one_command(world: Services) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
         await submit(gateway, opening("a"), opening("b"), transfer("t1"))
         await asyncio.sleep(0.1)
@@ -93,7 +93,9 @@ async def test_queries_that_come_at_the_same_time_share_one_command(world: World
     assert sum(isinstance(command, CloseTimestamp) for command in commands) == 1
 
 
-async def test_a_timestamp_is_waited_for_if_the_clients_clock_is_a_bit_fast(world: World) -> None:
+async def test_a_timestamp_is_waited_for_if_the_clients_clock_is_a_bit_fast(
+    world: Services,
+) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
         await submit(gateway, opening("a"), opening("b"), transfer("t1"))
         soon_ms = world.now_ms() + 500
@@ -104,7 +106,9 @@ async def test_a_timestamp_is_waited_for_if_the_clients_clock_is_a_bit_fast(worl
         assert response.missing is Missing.LATER_EVENT
 
 
-async def test_a_timestamp_is_closed_while_the_journal_is_ahead_of_the_clock(world: World) -> None:
+async def test_a_timestamp_is_closed_while_the_journal_is_ahead_of_the_clock(
+    world: Services,
+) -> None:
     async with world.gateway() as gateway, world.reader():
         world.clock_off_s = 3_600
         async with world.writer():
@@ -121,7 +125,7 @@ async def test_a_timestamp_is_closed_while_the_journal_is_ahead_of_the_clock(wor
     assert len(world.frames()) < 12
 
 
-async def test_only_the_writer_can_rule_out_a_transfer_permanently(world: World) -> None:
+async def test_only_the_writer_can_rule_out_a_transfer_permanently(world: Services) -> None:
     """A paused writer may still hold the command."""
     async with world.gateway() as gateway, world.reader():
         async with world.writer():

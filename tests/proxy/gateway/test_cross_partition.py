@@ -28,7 +28,7 @@ from proxy.problems import OVERLOADED, Problem
 from tests.proxy.world import (
     DEADLINE_S,
     WAIT_MS,
-    World,
+    Services,
     opening,
     submit,
     transfer,
@@ -39,17 +39,17 @@ pytestmark = pytest.mark.virtual_time
 
 
 @pytest.fixture
-async def apart(tmp_path: Path) -> AsyncIterator[World]:
+async def apart(tmp_path: Path) -> AsyncIterator[Services]:
     """Two partitions: account "b" lives in one, "a" in the other."""
     async with asyncio.timeout(DEADLINE_S):
-        world = World(tmp_path, partition_count=2)
+        world = Services(tmp_path, partition_count=2)
         assert world.slots.partition_of("a") != world.slots.partition_of("b")
         yield world
 
 
 @pytest.mark.parametrize("coordination", [each for each in Coordination if each])
 async def test_a_cross_partition_transfer_gets_one_response_with_its_outcome(
-    apart: World, coordination: Coordination
+    apart: Services, coordination: Coordination
 ) -> None:
     async with apart.gateway() as gateway, apart.reader(), apart.writer():
         await submit(gateway, opening("a"), opening("b"))
@@ -82,7 +82,7 @@ async def test_a_cross_partition_transfer_gets_one_response_with_its_outcome(
 
 
 async def test_a_transfer_in_progress_is_shown_until_it_is_finished(
-    apart: World,
+    apart: Services,
 ) -> None:
     payee = apart.slots.partition_of("b")
     async with apart.gateway() as gateway, apart.reader():
@@ -113,7 +113,7 @@ async def finished_transfer(gateway: Gateway, transaction_id: str) -> TransferRe
         await asyncio.sleep(0.01)
 
 
-async def test_transfers_that_wait_for_another_partition_block_no_others(apart: World) -> None:
+async def test_transfers_that_wait_for_another_partition_block_no_others(apart: Services) -> None:
     payee = apart.slots.partition_of("b")
     local = next(f"l{n}" for n in range(99) if apart.slots.partition_of(f"l{n}") != payee)
     async with apart.gateway() as gateway, apart.reader():
@@ -136,7 +136,7 @@ async def test_transfers_that_wait_for_another_partition_block_no_others(apart: 
 async def test_a_partition_without_a_leader_gets_its_share_and_the_others_continue(
     tmp_path: Path,
 ) -> None:
-    world = World(tmp_path, partition_count=3)
+    world = Services(tmp_path, partition_count=3)
     world.outbox_capacity = 4
     payer, dead = world.slots.partition_of("a"), world.slots.partition_of("b")
     names = (f"h{number}" for number in range(99))
@@ -162,7 +162,7 @@ async def test_a_partition_without_a_leader_gets_its_share_and_the_others_contin
 
 
 async def test_requests_that_wait_for_a_dead_partition_leave_capacity_for_all_others(
-    apart: World, monkeypatch: pytest.MonkeyPatch
+    apart: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("proxy.gateway.held.HELD_REQUESTS_MAX", 12)
     dead = apart.slots.partition_of("b")
@@ -185,14 +185,16 @@ async def test_requests_that_wait_for_a_dead_partition_leave_capacity_for_all_ot
 
 
 async def test_listing_unfinished_transfers_fails_unless_every_partition_responds(
-    apart: World,
+    apart: Services,
 ) -> None:
     async with apart.gateway() as gateway:
         with pytest.raises(Problem):
             await gateway.query_all_partitions(UnfinishedQuery(limit=9), UnfinishedResponse)
 
 
-async def test_a_quarantined_partition_gets_nothing_and_the_others_continue(apart: World) -> None:
+async def test_a_quarantined_partition_gets_nothing_and_the_others_continue(
+    apart: Services,
+) -> None:
     rejected, sound = apart.slots.partition_of("b"), apart.slots.partition_of("a")
     with closing(
         HighWaterMarkFile(high_water_mark_path(apart.settings.data_dir, rejected, "writer"))

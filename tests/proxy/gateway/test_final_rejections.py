@@ -23,7 +23,7 @@ from proxy.gateway.batch_split import BATCH_FRAME_TRANSFERS_MIN
 from proxy.gateway.gateway import Gateway
 from proxy.requests.columns import columns_of
 from proxy.responses.outcomes import PENDING, code_of
-from tests.proxy.world import WAIT_MS, World, stored, submit
+from tests.proxy.world import WAIT_MS, Services, stored, submit
 
 pytestmark = pytest.mark.virtual_time
 
@@ -35,7 +35,7 @@ EVERY_ENCODING = pytest.mark.parametrize("count", [1, 2, BATCH_FRAME_TRANSFERS_M
 
 
 @pytest.fixture
-async def gateway(world: World) -> AsyncIterator[Gateway]:
+async def gateway(world: Services) -> AsyncIterator[Gateway]:
     """A gateway of a wallet with two accounts, whose writer and reader are not running."""
     async with world.gateway() as gateway:
         async with world.reader(), world.writer():
@@ -60,7 +60,7 @@ async def account(gateway: Gateway, account_id: str) -> AccountResponse:
 
 @EVERY_ENCODING
 async def test_a_caller_that_becomes_the_owner_between_two_copies_is_told_that_the_money_moved(
-    world: World, gateway: Gateway, count: int
+    world: Services, gateway: Gateway, count: int
 ) -> None:
     paying = asyncio.create_task(pay(gateway, BEN, count))
     await stored(world, 2)
@@ -74,7 +74,7 @@ async def test_a_caller_that_becomes_the_owner_between_two_copies_is_told_that_t
 
 @EVERY_ENCODING
 async def test_a_stranger_is_rejected_although_its_transfers_were_sent_twice(
-    world: World, gateway: Gateway, count: int
+    world: Services, gateway: Gateway, count: int
 ) -> None:
     paying = asyncio.create_task(pay(gateway, BEN, count))
     await stored(world, 3)
@@ -83,7 +83,7 @@ async def test_a_stranger_is_rejected_although_its_transfers_were_sent_twice(
 
 
 async def test_an_account_that_is_emptied_between_two_copies_is_reported_as_closed(
-    world: World, gateway: Gateway
+    world: Services, gateway: Gateway
 ) -> None:
     async with world.reader(), world.writer():
         await pay(gateway, ANN, 1)
@@ -98,7 +98,7 @@ async def test_an_account_that_is_emptied_between_two_copies_is_reported_as_clos
 
 
 async def test_a_change_that_was_made_and_whose_result_was_lost_is_not_reported_as_rejected(
-    world: World, gateway: Gateway
+    world: Services, gateway: Gateway
 ) -> None:
     other = Gateway(world.server.connect(), "other", world.slots)
     async with world.reader(), world.writer(), world.serving(other):
@@ -115,7 +115,7 @@ async def test_a_change_that_was_made_and_whose_result_was_lost_is_not_reported_
 
 async def test_a_rejection_stays_true_while_the_rest_of_its_batch_is_resent(tmp_path: Path) -> None:
     """The batch is resent for the sake of a transfer to a partition without a leader."""
-    world = World(tmp_path, 2)
+    world = Services(tmp_path, 2)
     mine, hers, far = "baz", "bar", "foo"  # only foo is in partition 1
     transfers = [
         Transfer(mine, far, 1, "USD", "stuck", caller=BEN),
@@ -135,7 +135,7 @@ async def test_a_rejection_stays_true_while_the_rest_of_its_batch_is_resent(tmp_
 
 @EVERY_ENCODING
 async def test_a_former_owner_gets_its_original_outcome_again_and_can_read_only_its_own_transfers(
-    world: World, gateway: Gateway, count: int
+    world: Services, gateway: Gateway, count: int
 ) -> None:
     async with world.reader(), world.writer():
         await pay(gateway, ANN, count)
@@ -161,7 +161,7 @@ async def test_a_former_owner_gets_its_original_outcome_again_and_can_read_only_
 async def test_a_former_owner_can_read_its_transfer_while_it_is_pending_and_afterwards(
     tmp_path: Path,
 ) -> None:
-    world = World(tmp_path, 2)
+    world = Services(tmp_path, 2)
     payment = Transfer("bar", "foo", 7, "USD", "t1", caller=ANN)
     query = TransferQuery("bar", "t1", owner=ANN.name)
     async with world.gateway() as gateway, world.reader():

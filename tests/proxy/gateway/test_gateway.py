@@ -19,7 +19,7 @@ from proxy.gateway.gateway import Gateway
 from proxy.problems import Problem
 from tests.proxy.world import (
     WAIT_MS,
-    World,
+    Services,
     opening,
     stored,
     submit,
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.virtual_time
 
 
 async def test_concurrent_requests_share_one_frame_and_get_their_own_results(
-    world: World,
+    world: Services,
 ) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
         await submit(gateway, opening("a"), opening("b"))
@@ -47,7 +47,9 @@ async def test_concurrent_requests_share_one_frame_and_get_their_own_results(
     assert other.rejection is Rejection.IDEMPOTENCY_CONFLICT
 
 
-async def test_a_duplicate_gets_the_original_response_whatever_happened_since(world: World) -> None:
+async def test_a_duplicate_gets_the_original_response_whatever_happened_since(
+    world: Services,
+) -> None:
     commands = [transfer("t1"), transfer("too-much", 9_999)]
     async with world.gateway() as gateway, world.writer():
         async with world.reader():
@@ -63,7 +65,7 @@ async def test_a_duplicate_gets_the_original_response_whatever_happened_since(wo
         assert after == structs.replace(before, request_number=after.request_number, duplicate=True)
 
 
-async def test_a_duplicate_that_no_reader_can_look_up_ends_unknown(world: World) -> None:
+async def test_a_duplicate_that_no_reader_can_look_up_ends_unknown(world: Services) -> None:
     async with world.gateway() as gateway:
         waiting = asyncio.create_task(gateway.submit(transfer("t1"), wait_ms=WAIT_MS))
         await stored(world, 1)
@@ -74,7 +76,7 @@ async def test_a_duplicate_that_no_reader_can_look_up_ends_unknown(world: World)
         assert await waiting is None
 
 
-async def test_a_command_that_was_lost_is_resent(world: World) -> None:
+async def test_a_command_that_was_lost_is_resent(world: Services) -> None:
     async with world.gateway() as gateway:
         waiting = asyncio.create_task(gateway.submit(opening("a"), wait_ms=WAIT_MS))
         await stored(world, 1)
@@ -85,7 +87,7 @@ async def test_a_command_that_was_lost_is_resent(world: World) -> None:
     assert result.rejection is None
 
 
-async def test_a_result_that_was_lost_is_pushed_again(world: World) -> None:
+async def test_a_result_that_was_lost_is_pushed_again(world: Services) -> None:
     async with world.gateway() as gateway:
         waiting = asyncio.create_task(gateway.submit(opening("a"), wait_ms=WAIT_MS))
         await stored(world, 1)
@@ -102,7 +104,7 @@ async def test_a_result_that_was_lost_is_pushed_again(world: World) -> None:
 
 
 async def test_commands_submitted_while_disconnected_are_sent_after_the_reconnect(
-    world: World,
+    world: Services,
 ) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
         world.proxy_connection.cut()
@@ -113,7 +115,9 @@ async def test_commands_submitted_while_disconnected_are_sent_after_the_reconnec
         assert await waiting is not None
 
 
-async def test_a_request_that_was_never_sent_fails_instead_of_staying_pending(world: World) -> None:
+async def test_a_request_that_was_never_sent_fails_instead_of_staying_pending(
+    world: Services,
+) -> None:
     async with world.gateway() as gateway:
         world.proxy_connection.cut()
         with pytest.raises(Problem, match="nothing was sent"):
@@ -121,7 +125,7 @@ async def test_a_request_that_was_never_sent_fails_instead_of_staying_pending(wo
 
 
 async def test_a_stopping_gateway_reports_what_was_sent_and_accepts_nothing_more(
-    world: World,
+    world: Services,
 ) -> None:
     async with world.gateway() as gateway:
         sent = asyncio.create_task(gateway.submit(opening("a"), wait_ms=WAIT_MS))
@@ -138,7 +142,7 @@ async def test_a_stopping_gateway_reports_what_was_sent_and_accepts_nothing_more
 
 
 async def test_a_gateway_that_stops_waiting_ends_a_duplicate_that_no_reader_can_look_up(
-    world: World,
+    world: Services,
 ) -> None:
     async with world.gateway() as gateway:
         waiting = asyncio.create_task(gateway.submit(transfer("t1"), wait_ms=WAIT_MS))
@@ -153,7 +157,7 @@ async def test_a_gateway_that_stops_waiting_ends_a_duplicate_that_no_reader_can_
             assert await waiting is None
 
 
-async def notice_absence(world: World, gateway: Gateway) -> None:
+async def notice_absence(world: Services, gateway: Gateway) -> None:
     """The queue is lost with a command that a writer may have taken."""
     waiting = asyncio.create_task(gateway.submit(opening("lost"), wait_ms=300))
     await stored(world, 1)
@@ -162,7 +166,7 @@ async def notice_absence(world: World, gateway: Gateway) -> None:
 
 
 async def test_commands_that_no_queue_took_are_rejected_and_not_unknown(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("proxy.gateway.held.FIRST_RESEND_AFTER_MS", 50)
     monkeypatch.setattr("proxy.gateway.held.RESEND_AFTER_MS", 50)
@@ -179,7 +183,7 @@ async def test_commands_that_no_queue_took_are_rejected_and_not_unknown(
 
 
 async def test_a_long_queue_outage_fails_fast(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("proxy.gateway.held.FIRST_RESEND_AFTER_MS", 50)
     monkeypatch.setattr("proxy.gateway.held.RESEND_AFTER_MS", 50)
@@ -191,7 +195,9 @@ async def test_a_long_queue_outage_fails_fast(
                 await gateway.submit(opening("a"), wait_ms=WAIT_MS)
 
 
-async def test_a_request_without_a_result_ends_unknown_and_frees_its_capacity(world: World) -> None:
+async def test_a_request_without_a_result_ends_unknown_and_frees_its_capacity(
+    world: Services,
+) -> None:
     async with world.gateway() as gateway:
         hasty = [gateway.submit(opening(f"h{n}"), wait_ms=50) for n in range(40)]
         assert await asyncio.gather(*hasty) == [None] * 40
@@ -199,7 +205,7 @@ async def test_a_request_without_a_result_ends_unknown_and_frees_its_capacity(wo
             assert await gateway.submit(opening("a"), wait_ms=WAIT_MS) is not None
 
 
-async def test_one_request_too_many_is_rejected_before_anything_is_sent(world: World) -> None:
+async def test_one_request_too_many_is_rejected_before_anything_is_sent(world: Services) -> None:
     async with world.gateway() as gateway:
         held = [
             asyncio.create_task(gateway.submit(opening(f"a{number}"), wait_ms=WAIT_MS))
@@ -214,7 +220,7 @@ async def test_one_request_too_many_is_rejected_before_anything_is_sent(world: W
     assert "one-more" not in names
 
 
-async def test_results_without_a_request_and_garbage_are_ignored(world: World) -> None:
+async def test_results_without_a_request_and_garbage_are_ignored(world: Services) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
         stranger = world.server.connect()
         await stranger.publish(result_subject("proxy"), b"garbage")

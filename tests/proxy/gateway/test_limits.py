@@ -46,7 +46,7 @@ from tests.proxy.gateway.batch_lines import (
     pay,
     transfers_in,
 )
-from tests.proxy.world import WAIT_MS, World, submit
+from tests.proxy.world import WAIT_MS, Services, submit
 
 pytestmark = pytest.mark.virtual_time
 
@@ -86,7 +86,7 @@ async def race(gateway: Gateway, pairs: list[tuple[str, str]]) -> list[int]:
 async def test_fifty_concurrent_credits_and_debits_stop_at_the_limits(
     tmp_path: Path, partition_count: int
 ) -> None:
-    world, others = World(tmp_path, partition_count), [f"user-{n}" for n in range(50)]
+    world, others = Services(tmp_path, partition_count), [f"user-{n}" for n in range(50)]
     async with world.gateway() as gateway, world.reader(), world.writer():
         await open_with(gateway, dict.fromkeys(others, 5))
         await submit(gateway, limited("ann", 1_000, 128, 128))
@@ -108,7 +108,7 @@ async def test_a_random_batch_against_limits_has_the_outcomes_of_single_requests
     tmp_path: Path, protocol: Coordination, partition_count: int
 ) -> None:
     """Both run in one wallet, on accounts of their own. Account 0 begins below its limit."""
-    world, random = World(tmp_path, partition_count), Random(protocol + partition_count)
+    world, random = Services(tmp_path, partition_count), Random(protocol + partition_count)
     settings = [
         (random.choice([5, 1_000]), random.choice([None, 0, 9]), random.choice([None, 20, 40]))
         for _ in range(6)
@@ -134,7 +134,7 @@ async def test_a_random_batch_against_limits_has_the_outcomes_of_single_requests
 
 
 async def test_a_columnar_batch_counts_as_spent_except_what_comes_back(tmp_path: Path) -> None:
-    world = World(tmp_path, 2)
+    world = Services(tmp_path, 2)
     payer, near = islice(ids_in(0, world.slots), 2)
     far, missing = islice(ids_in(1, world.slots), 2)
     lines: list[Line] = [(payer, near, 1), (payer, far, 10), (payer, missing, 100)]
@@ -152,7 +152,7 @@ async def test_a_payroll_within_its_limits_takes_few_waves_even_on_a_new_day(
     tmp_path: Path,
 ) -> None:
     """The payee is another owner's, and the journal's last event still shows yesterday's sum."""
-    world = World(tmp_path, 2)
+    world = Services(tmp_path, 2)
     payer, payee = (next(ids_in(partition, world.slots)) for partition in range(2))
     world.clock_off_s = -(world.now_ms() / 1_000 + 5) % 86_400  # midnight is in 5 s
     ann = Caller("ann", may_debit_any=False)
@@ -167,7 +167,7 @@ async def test_a_payroll_within_its_limits_takes_few_waves_even_on_a_new_day(
             await asyncio.sleep(10)
 
 
-async def test_a_replacement_is_a_void_and_a_hold_to_subscribers(world: World) -> None:
+async def test_a_replacement_is_a_void_and_a_hold_to_subscribers(world: Services) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
         await open_with(gateway, {"ann": 30})
         for hold_id, amount, replaces in (("a", 20, ""), ("b", 25, "a"), ("c", 25, "b")):

@@ -27,7 +27,7 @@ from contracts.messages.queries import (
 from contracts.subjects import journal_stream
 from proxy.gateway.gateway import Gateway
 from simulation.broker.jetstream import StreamConsumer
-from tests.proxy.world import World, opening, running, submit, transfer, turns
+from tests.proxy.world import Services, opening, running, submit, transfer, turns
 
 TRANSFERS: Final = 20
 READING_CLIENTS: Final = 3
@@ -107,7 +107,7 @@ async def run_clients(gateway: Gateway, read: Read, consistency: Consistency) ->
 
 
 async def record(folder: Path, read: Read, consistency: Consistency) -> list[Operation]:
-    world = World(folder)
+    world = Services(folder)
     async with world.gateway() as gateway, world.writer(), world.reader():
         await submit(gateway, opening("a"), opening("b"))
         consumers = world.server.stream(journal_stream(0)).consumers

@@ -7,12 +7,12 @@ import pytest
 from contracts.messages.queries import AccountQuery
 from proxy.gateway.gateway import Gateway
 from proxy.gateway.readers import Readers
-from tests.proxy.world import WAIT_MS, World, running, transfer
+from tests.proxy.world import WAIT_MS, Services, running, transfer
 
 pytestmark = pytest.mark.virtual_time
 
 
-async def frame_sizes(world: World, gateway: Gateway) -> list[int]:
+async def frame_sizes(world: Services, gateway: Gateway) -> list[int]:
     """Submit three transfers 2 ms apart, and return the sizes of the frames sent within 10 ms."""
     await asyncio.sleep(0.011 - asyncio.get_running_loop().time() % 0.01)
     requests = []
@@ -28,7 +28,7 @@ async def frame_sizes(world: World, gateway: Gateway) -> list[int]:
 
 @pytest.mark.parametrize(("query_count", "sizes"), [(0, [1, 1, 1]), (7, [1, 1, 1]), (8, [3])])
 async def test_commands_share_a_frame_while_many_queries_are_in_progress(
-    world: World, query_count: int, sizes: list[int]
+    world: Services, query_count: int, sizes: list[int]
 ) -> None:
     async with world.gateway() as gateway:
         queries = [
@@ -39,7 +39,7 @@ async def test_commands_share_a_frame_while_many_queries_are_in_progress(
             query.cancel()
 
 
-async def test_long_polls_do_not_make_an_idle_proxy_busy(world: World) -> None:
+async def test_long_polls_do_not_make_an_idle_proxy_busy(world: Services) -> None:
     readers = Readers(world.connect(), "proxy")
     async with running(readers.run()):
         polls = [

@@ -15,7 +15,7 @@ from contracts.messages.queries import (
 )
 from contracts.rejections import Rejection
 from proxy.gateway.gateway import Gateway
-from tests.proxy.world import WAIT_MS, World
+from tests.proxy.world import WAIT_MS, Services
 
 pytestmark = pytest.mark.virtual_time
 
@@ -27,7 +27,7 @@ PAGE = 5
 @asynccontextmanager
 async def wallet(folder: Path) -> AsyncIterator[Gateway]:
     """Open all accounts. Every second one belongs to a rival."""
-    world = World(folder, PARTITIONS)
+    world = Services(folder, PARTITIONS)
     async with world.gateway() as gateway, world.reader(), world.writer():
         for number, account_id in enumerate(ACCOUNT_IDS):
             owner = ("shop", "rival")[number % 2]

@@ -38,7 +38,7 @@ from proxy.gateway.gateway import Gateway
 from proxy.gateway.readers import CALLER, QUERIES_MAX
 from proxy.problems import Problem
 from simulation.broker.broker import MemoryBroker
-from tests.proxy.world import World, opening, submit, transfer, turns
+from tests.proxy.world import Services, opening, submit, transfer, turns
 
 pytestmark = pytest.mark.virtual_time
 
@@ -72,7 +72,7 @@ class ScriptedReader:
 
 
 @asynccontextmanager
-async def scripted_reader(world: World, response: Responder) -> AsyncIterator[ScriptedReader]:
+async def scripted_reader(world: Services, response: Responder) -> AsyncIterator[ScriptedReader]:
     """The in-memory broker picks subscribers in the order in which they subscribed."""
     scripted = ScriptedReader(world.server.connect(), response)
     await scripted.connection.subscribe(query_subject(0), scripted.receive, queue=READER_QUEUE)
@@ -107,7 +107,7 @@ async def timed(pending_query: Awaitable[Response]) -> tuple[float, Response]:
     return loop.time() - begin_s, response
 
 
-async def test_a_query_waits_for_a_reader_that_is_restarted(world: World) -> None:
+async def test_a_query_waits_for_a_reader_that_is_restarted(world: Services) -> None:
     async with world.gateway() as gateway, world.writer():
         in_flight = asyncio.create_task(gateway.query(AccountQuery("a")))
         await turns()
@@ -118,7 +118,7 @@ async def test_a_query_waits_for_a_reader_that_is_restarted(world: World) -> Non
             assert isinstance(await gateway.query(AccountQuery("a")), AccountResponse)
 
 
-async def test_a_query_that_no_reader_serves_times_out(world: World) -> None:
+async def test_a_query_that_no_reader_serves_times_out(world: Services) -> None:
     async with world.gateway() as gateway:
         with pytest.raises(Problem):
             await gateway.query(AccountQuery("a"))
@@ -138,7 +138,7 @@ async def test_a_query_that_no_reader_serves_times_out(world: World) -> None:
     ids=repr,
 )
 async def test_another_reader_soon_serves_a_query_that_went_to_a_dead_one(
-    world: World, query: Query
+    world: Services, query: Query
 ) -> None:
     async with (
         world.gateway() as gateway,
@@ -156,7 +156,7 @@ async def test_another_reader_soon_serves_a_query_that_went_to_a_dead_one(
 
 
 async def test_after_a_reader_dies_all_its_queries_are_served_within_a_second(
-    world: World,
+    world: Services,
 ) -> None:
     async with (
         world.gateway() as gateway,
@@ -176,7 +176,7 @@ async def test_after_a_reader_dies_all_its_queries_are_served_within_a_second(
 
 @pytest.mark.parametrize(("queries", "more"), [(100, 200), (1_000, 1_000)])
 async def test_queries_are_not_hedged_when_many_are_in_flight(
-    world: World, queries: int, more: int
+    world: Services, queries: int, more: int
 ) -> None:
     response = after(RETRY_S + 0.1)
     async with (
@@ -188,7 +188,7 @@ async def test_queries_are_not_hedged_when_many_are_in_flight(
     assert one.count + other.count == queries + more
 
 
-async def test_a_reader_that_cannot_serve_a_query_leaves_it_to_another(world: World) -> None:
+async def test_a_reader_that_cannot_serve_a_query_leaves_it_to_another(world: Services) -> None:
     async with (
         world.gateway() as gateway,
         scripted_reader(world, not_able),
@@ -199,7 +199,7 @@ async def test_a_reader_that_cannot_serve_a_query_leaves_it_to_another(world: Wo
     assert elapsed_s == pytest.approx(RETRY_S + 0.1)
 
 
-async def test_an_overloaded_reader_rejects_queries_immediately(world: World) -> None:
+async def test_an_overloaded_reader_rejects_queries_immediately(world: Services) -> None:
     async def too_busy() -> Raw:
         return encode_response(Overloaded())
 
@@ -209,7 +209,7 @@ async def test_an_overloaded_reader_rejects_queries_immediately(world: World) ->
         assert busy.count == 1
 
 
-async def test_a_query_over_the_limit_is_rejected_until_another_ends(world: World) -> None:
+async def test_a_query_over_the_limit_is_rejected_until_another_ends(world: Services) -> None:
     async with world.gateway() as gateway, scripted_reader(world, after(0.1)):
         held = [asyncio.create_task(gateway.query(AccountQuery("a"))) for _ in range(QUERIES_MAX)]
         await turns()
@@ -222,7 +222,7 @@ async def test_a_query_over_the_limit_is_rejected_until_another_ends(world: Worl
 
 
 @pytest.mark.slow
-async def test_a_full_table_of_queries_leaves_room_for_payments(world: World) -> None:
+async def test_a_full_table_of_queries_leaves_room_for_payments(world: Services) -> None:
     async with world.gateway() as gateway, world.writer(), world.reader():
         stuck = AccountQuery("a", min_sequence=1_000)
         held = [asyncio.create_task(gateway.query(stuck)) for _ in range(QUERIES_MAX)]
@@ -232,7 +232,9 @@ async def test_a_full_table_of_queries_leaves_room_for_payments(world: World) ->
         await asyncio.gather(*held)
 
 
-async def test_a_full_table_of_queries_does_not_hide_that_a_proxy_is_cut_off(world: World) -> None:
+async def test_a_full_table_of_queries_does_not_hide_that_a_proxy_is_cut_off(
+    world: Services,
+) -> None:
     async with world.gateway() as gateway:
         world.proxy_connection.cut()
         held = [asyncio.create_task(gateway.query(AccountQuery("a"))) for _ in range(QUERIES_MAX)]
@@ -243,7 +245,7 @@ async def test_a_full_table_of_queries_does_not_hide_that_a_proxy_is_cut_off(wor
         await asyncio.gather(*held, return_exceptions=True)
 
 
-async def test_a_small_response_overtakes_another_callers_large_ones(world: World) -> None:
+async def test_a_small_response_overtakes_another_callers_large_ones(world: Services) -> None:
     holds = [
         HoldResponse(0, 1, 1, "a", f"{n:064}", 1, "USD", None, "", HoldStatus.OPEN)
         for n in range(500)
@@ -268,7 +270,7 @@ async def test_a_listing_of_all_partitions_has_one_query_in_flight_at_a_time(
     tmp_path: Path,
 ) -> None:
     """This keeps listings from starving other queries."""
-    world, later = World(tmp_path, 3), list[bytes]()
+    world, later = Services(tmp_path, 3), list[bytes]()
     async with world.gateway() as gateway, scripted_reader(world, never) as first:
         await first.connection.subscribe(query_subject(1), later.append)
         with pytest.raises(Problem):
@@ -306,7 +308,7 @@ async def started(
     ],
 )
 async def test_a_caller_has_only_a_few_megabytes_of_pages_in_flight(
-    world: World, query: Query, at_once: int
+    world: Services, query: Query, at_once: int
 ) -> None:
     async with world.gateway() as gateway, scripted_reader(world, after(0.1)) as reader:
         reads = await started(gateway, "ann", [query] * 100)
@@ -316,7 +318,7 @@ async def test_a_caller_has_only_a_few_megabytes_of_pages_in_flight(
         await asyncio.gather(*reads)
 
 
-async def test_disconnecting_does_not_let_a_caller_request_more_pages(world: World) -> None:
+async def test_disconnecting_does_not_let_a_caller_request_more_pages(world: Services) -> None:
     async with world.gateway() as gateway, scripted_reader(world, after(0.1)) as reader:
         for _ in range(3):
             for read in await started(gateway, "ann", [PAGE] * 10):
@@ -328,7 +330,7 @@ async def test_disconnecting_does_not_let_a_caller_request_more_pages(world: Wor
         await asyncio.gather(*reads)
 
 
-async def test_many_heavy_callers_get_one_page_at_a_time(world: World) -> None:
+async def test_many_heavy_callers_get_one_page_at_a_time(world: Services) -> None:
     async with world.gateway() as gateway, scripted_reader(world, after(0.1)) as reader:
         reads = [each for n in range(20) for each in await started(gateway, f"c{n}", [PAGE] * 5)]
         assert 20 <= reader.count < 40
@@ -336,7 +338,7 @@ async def test_many_heavy_callers_get_one_page_at_a_time(world: World) -> None:
 
 
 async def test_pages_of_a_dead_partition_time_out_and_block_no_other(tmp_path: Path) -> None:
-    world = World(tmp_path, 2)
+    world = Services(tmp_path, 2)
     async with world.gateway() as gateway, scripted_reader(world, after(0)):
         stuck = await started(gateway, "ann", [PAGE] * 50, partition=1)
         await gateway.query_partition(0, PAGE)
@@ -348,7 +350,7 @@ async def test_pages_of_a_dead_partition_time_out_and_block_no_other(tmp_path: P
 async def test_listings_do_not_pile_up_pages_while_they_wait_for_a_partition(
     tmp_path: Path,
 ) -> None:
-    world = World(tmp_path, 2)
+    world = Services(tmp_path, 2)
     async with world.gateway() as gateway, scripted_reader(world, after(0)) as first:
         reads = (gateway.query_all_partitions(AccountsQuery(500), object) for _ in range(50))
         listings = asyncio.gather(*reads, return_exceptions=True)

@@ -6,13 +6,13 @@ import pytest
 
 from contracts.messages.status import WriterStatus, encode_status
 from contracts.subjects import status_subject
-from tests.proxy.world import World, turns
+from tests.proxy.world import Services, turns
 
 pytestmark = pytest.mark.virtual_time
 
 
 async def test_simultaneous_status_requests_share_one_response(
-    world: World,
+    world: Services,
 ) -> None:
     request_count, may_respond = 0, asyncio.Event()
 
@@ -37,7 +37,7 @@ async def test_simultaneous_status_requests_share_one_response(
 
 
 @pytest.mark.parametrize("report", [b'{"type": "writer"}', b'{"type": "\xff"}'])
-async def test_an_unreadable_status_does_not_stop_the_proxy(world: World, report: bytes) -> None:
+async def test_an_unreadable_status_does_not_stop_the_proxy(world: Services, report: bytes) -> None:
     """It comes from another version, or from an attacker."""
 
     async def respond(_: bytes) -> bytes:

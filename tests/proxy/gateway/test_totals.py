@@ -17,7 +17,7 @@ from contracts.protocols import PROTOCOLS
 from contracts.subjects import journal_stream
 from proxy.gateway.gateway import Gateway
 from proxy.problems import TIMESTAMP_IN_FUTURE, UNAVAILABLE, Problem
-from tests.proxy.world import World, opening, submit
+from tests.proxy.world import Services, opening, submit
 
 pytestmark = pytest.mark.virtual_time
 
@@ -26,7 +26,7 @@ ACCOUNT_IDS = [f"a{number}" for number in range(12)]
 
 
 @asynccontextmanager
-async def skewed(world: World) -> AsyncIterator[Gateway]:
+async def skewed(world: Services) -> AsyncIterator[Gateway]:
     """Run each partition on a writer of its own, with a clock of its own."""
     async with world.gateway() as gateway, world.reader(), AsyncExitStack() as writers:
         for partition, skew_s in SKEWS_S.items():
@@ -60,7 +60,7 @@ async def test_totals_under_load_are_consistent_and_never_change(
             )
             await asyncio.sleep(rng.random() / 100)
 
-    async with skewed(World(tmp_path, 3)) as gateway:
+    async with skewed(Services(tmp_path, 3)) as gateway:
         load = asyncio.gather(*map(pay, range(4)))
         while not load.done():
             at_ms, totals = await gateway.totals()
@@ -86,7 +86,7 @@ async def test_a_transfer_is_never_seen_half_done_in_the_wrong_order(
     tmp_path: Path, protocol: Coordination, partitions: tuple[int, int]
 ) -> None:
     """Two-phase commit credits first, and all other protocols debit first."""
-    world = World(tmp_path, 3)
+    world = Services(tmp_path, 3)
     ids = {world.slots.partition_of(each): each for each in ACCOUNT_IDS}
     payer, payee = (ids[partition] for partition in partitions)
     async with skewed(world) as gateway:
@@ -100,7 +100,7 @@ async def test_a_transfer_is_never_seen_half_done_in_the_wrong_order(
 
 
 async def test_polling_an_idle_wallet_adds_nothing_to_its_journals(tmp_path: Path) -> None:
-    world = World(tmp_path, 3)
+    world = Services(tmp_path, 3)
     async with skewed(world) as gateway:
         await gateway.totals()
         journals = [world.server.streams[journal_stream(each)].messages for each in range(3)]
@@ -113,7 +113,7 @@ async def test_polling_an_idle_wallet_adds_nothing_to_its_journals(tmp_path: Pat
 
 
 async def test_totals_exceed_64_bits_and_omit_what_came_later(tmp_path: Path) -> None:
-    async with skewed(World(tmp_path, 3)) as gateway:
+    async with skewed(Services(tmp_path, 3)) as gateway:
         before_ms, before = await gateway.totals()
         for number in range(4):
             bank, payee = f"bank{number}", f"payee{number}"
@@ -130,7 +130,7 @@ async def test_totals_exceed_64_bits_and_omit_what_came_later(tmp_path: Path) ->
 async def test_totals_are_available_after_the_clocks_are_set_back_by_an_hour(
     tmp_path: Path,
 ) -> None:
-    world = World(tmp_path, 2)
+    world = Services(tmp_path, 2)
     async with world.gateway() as gateway, world.reader():
         world.clock_off_s = 3_600
         async with world.writer(1):  # partition 1 never sees the wrong time
@@ -143,7 +143,7 @@ async def test_totals_are_available_after_the_clocks_are_set_back_by_an_hour(
 
 
 async def test_totals_that_could_still_change_are_not_returned(tmp_path: Path) -> None:
-    world = World(tmp_path, 2)
+    world = Services(tmp_path, 2)
     async with world.gateway() as gateway, world.reader():
         async with world.writer():
             await submit(gateway, *map(opening, ACCOUNT_IDS))

@@ -7,7 +7,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from tests.proxy.conftest import Wallet
+from tests.proxy.conftest import HttpWallet
 
 ARROW = "application/vnd.apache.arrow.stream"
 
@@ -23,7 +23,7 @@ def payment(transaction_id: str, amount_minor: int = 100, **other: Any) -> dict[
     } | other
 
 
-async def post(wallet: Wallet, body: bytes) -> tuple[int, bytes]:
+async def post(wallet: HttpWallet, body: bytes) -> tuple[int, bytes]:
     """Post a body, and return the response's status and body."""
     headers = {"Content-Type": ARROW}
     async with wallet.client.post(
@@ -33,7 +33,7 @@ async def post(wallet: Wallet, body: bytes) -> tuple[int, bytes]:
         return reply.status, await reply.read()
 
 
-async def send(wallet: Wallet, table: pa.Table) -> pa.Table:
+async def send(wallet: HttpWallet, table: pa.Table) -> pa.Table:
     """Send transfers, and return their outcomes."""
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, table.schema) as writer:

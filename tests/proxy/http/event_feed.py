@@ -6,7 +6,7 @@ import msgspec
 
 from ewallet_client import AsyncWalletClient
 from proxy.responses import events as documents
-from tests.proxy.conftest import Wallet
+from tests.proxy.conftest import HttpWallet
 
 Event = dict[str, Any]
 TYPES: Final = {
@@ -33,5 +33,5 @@ async def caught_up(url: str, cursor: str | None = None, limit: int = 500) -> li
     return events
 
 
-async def now(wallet: Wallet) -> str:
+async def now(wallet: HttpWallet) -> str:
     return str((await wallet.get("/wallet/events?cursor=now"))["body"]["cursor"])

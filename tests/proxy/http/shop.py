@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from contracts.slot_map import SlotMap
-from tests.proxy.conftest import Wallet
+from tests.proxy.conftest import HttpWallet
 
 SLOTS = SlotMap(4)
 ANN, SHOP, FEES, BANK = (
@@ -25,7 +25,7 @@ class Response(NamedTuple):
 
 
 async def call(
-    wallet: Wallet, method: str, path: str, body: Any = None, **headers: str
+    wallet: HttpWallet, method: str, path: str, body: Any = None, **headers: str
 ) -> Response:
     async with wallet.client.request(method, path, json=body, headers=headers) as response:
         return Response(response.status, await response.json(content_type=None), response.headers)
@@ -41,7 +41,9 @@ def leg(payer: str, payee: str, amount: str) -> dict[str, str]:
     }
 
 
-async def pay(wallet: Wallet, transaction_id: str, *legs: dict[str, str], **other: str) -> Response:
+async def pay(
+    wallet: HttpWallet, transaction_id: str, *legs: dict[str, str], **other: str
+) -> Response:
     """Send a transaction, or a transfer if there is one leg."""
     body = {"transaction_id": transaction_id, **other}
     if len(legs) == 1:
@@ -49,13 +51,13 @@ async def pay(wallet: Wallet, transaction_id: str, *legs: dict[str, str], **othe
     return await call(wallet, "POST", "/wallet/transactions", {**body, "transfers": legs})
 
 
-async def books(wallet: Wallet, field: str = "balance") -> list[str]:
+async def books(wallet: HttpWallet, field: str = "balance") -> list[str]:
     """Return a field of Ann's, the shop's and the fee account."""
     paths = [f"/wallet/accounts/{account_id}" for account_id in (ANN, SHOP, FEES)]
     return [(await call(wallet, "GET", path)).body[field] for path in paths]
 
 
-async def fund(wallet: Wallet) -> None:
+async def fund(wallet: HttpWallet) -> None:
     """Open the accounts, and give Ann 100 USD."""
     await wallet.open(BANK, overdraft="1000.00")
     for account_id in (ANN, SHOP, FEES):

@@ -12,7 +12,7 @@ from contracts.messages.commands import DefineAsset
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
 from tests.proxy.access.issuer import guarded_wallet, key_for
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 from tests.proxy.world import submit
 
 pytestmark = pytest.mark.server
@@ -22,7 +22,7 @@ def account(account_id: str, **other: object) -> dict[str, object]:
     return {"account_id": account_id, "currency": "USD"} | other
 
 
-async def open_all(wallet: Wallet, items: object, **headers: str) -> Any:
+async def open_all(wallet: HttpWallet, items: object, **headers: str) -> Any:
     async with wallet.client.post("/wallet/accounts", json=items, headers=headers) as response:
         return await response.json(content_type=None)
 
@@ -43,7 +43,7 @@ OUTCOMES = [
 ]
 
 
-async def test_each_account_has_its_own_outcome_and_a_retry_replays_it(wallet: Wallet) -> None:
+async def test_each_account_has_its_own_outcome_and_a_retry_replays_it(wallet: HttpWallet) -> None:
     await submit(wallet.gateway, DefineAsset("PTS", 0))
     for replays in ([2], [0, 2, 3]):
         outcomes = await open_all(wallet, [item for item, _ in OUTCOMES])
@@ -61,7 +61,7 @@ async def test_each_account_has_its_own_outcome_and_a_retry_replays_it(wallet: W
     assert (opened["owner"], opened["available"]) == ("shop", "5.00")
 
 
-async def test_a_batch_may_be_json_lines_or_empty_but_not_too_long(wallet: Wallet) -> None:
+async def test_a_batch_may_be_json_lines_or_empty_but_not_too_long(wallet: HttpWallet) -> None:
     lines = "".join(json.dumps(account(name)) + "\n" for name in ("cy", "di"))
     headers = {"Content-Type": "application/x-ndjson"}
     async with wallet.client.post("/wallet/accounts", data=lines, headers=headers) as response:

@@ -10,18 +10,18 @@ from contracts.messages.queries import Missing, NotFound, Response
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
 from tests.proxy.access.issuer import guarded_wallet, key_for
-from tests.proxy.conftest import Wallet
+from tests.proxy.conftest import HttpWallet
 
 pytestmark = pytest.mark.server
 
 
-async def change(wallet: Wallet, account_id: str, **payload: str) -> tuple[int, Any]:
+async def change(wallet: HttpWallet, account_id: str, **payload: str) -> tuple[int, Any]:
     """Update an account, and return the status and body."""
     async with wallet.client.patch(f"/wallet/accounts/{account_id}", json=payload) as response:
         return response.status, await response.json(content_type=None)
 
 
-async def test_an_update_returns_the_updated_account(wallet: Wallet) -> None:
+async def test_an_update_returns_the_updated_account(wallet: HttpWallet) -> None:
     status, changed = await change(wallet, "ann", owner="shop", overdraft_limit="5")
     settings = (changed["owner"], changed["status"], changed["available"], changed["sequence"])
     assert (status, settings) == (200, ("shop", "open", "5.00", 5))
@@ -32,7 +32,9 @@ async def test_an_update_returns_the_updated_account(wallet: Wallet) -> None:
     assert (before["owner"], before["status"], before["available"]) == ("", "open", "0.00")
 
 
-async def test_a_frozen_account_only_receives_and_a_closed_one_does_neither(wallet: Wallet) -> None:
+async def test_a_frozen_account_only_receives_and_a_closed_one_does_neither(
+    wallet: HttpWallet,
+) -> None:
     await wallet.transfer("t1", "3")
     await change(wallet, "ann", status="frozen")
     assert (await wallet.transfer("t2", "3"))["status"] == 201
@@ -45,7 +47,7 @@ async def test_a_frozen_account_only_receives_and_a_closed_one_does_neither(wall
     assert rejected["body"]["code"] == "to_account_closed"
 
 
-async def test_an_update_that_times_out_is_202_and_can_be_retried(wallet: Wallet) -> None:
+async def test_an_update_that_times_out_is_202_and_can_be_retried(wallet: HttpWallet) -> None:
     wallet.gateway.pause()
     async with wallet.client.patch(
         "/wallet/accounts/ann", json={"status": "frozen"}, headers={"Prefer": "wait=0"}
@@ -60,7 +62,7 @@ async def test_an_update_that_times_out_is_202_and_can_be_retried(wallet: Wallet
 
 
 async def test_a_change_that_no_reader_shows_in_time_is_202(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+    wallet: HttpWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ask = wallet.gateway.query_partition
 
@@ -74,12 +76,12 @@ async def test_a_change_that_no_reader_shows_in_time_is_202(
     assert (await wallet.get("/wallet/accounts/ann"))["body"]["status"] == "frozen"
 
 
-async def test_an_unknown_account_cannot_be_changed(wallet: Wallet) -> None:
+async def test_an_unknown_account_cannot_be_changed(wallet: HttpWallet) -> None:
     status, rejected = await change(wallet, "nobody", status="frozen")
     assert (status, rejected["code"]) == (404, "account_not_found")
 
 
-async def pages(wallet: Wallet, path: str, kind: str) -> list[list[Any]]:
+async def pages(wallet: HttpWallet, path: str, kind: str) -> list[list[Any]]:
     """Read all pages of a listing."""
     found, token = [], ""
     while True:
@@ -215,7 +217,7 @@ async def test_a_search_misses_nothing_when_partitions_stop_early_at_different_p
     assert ranks == sorted(ranks, reverse=True)
 
 
-async def test_a_statement_between_two_times_has_only_their_entries(wallet: Wallet) -> None:
+async def test_a_statement_between_two_times_has_only_their_entries(wallet: HttpWallet) -> None:
     for number in range(5):
         await wallet.transfer(f"t{number}", "1")
     span = "from=2023-11-14T22:13:25Z&until=2023-11-14T22:13:27Z"
@@ -223,7 +225,7 @@ async def test_a_statement_between_two_times_has_only_their_entries(wallet: Wall
     assert [[each["transaction_id"] for each in page] for page in found] == [["t3", "t2"], ["t1"]]
 
 
-async def test_every_range_of_entries_is_a_page(wallet: Wallet) -> None:
+async def test_every_range_of_entries_is_a_page(wallet: HttpWallet) -> None:
     """It is 14 November 2023, 22:13:25 UTC."""
     for number in range(2):
         await wallet.transfer(f"t{number}", "1")
@@ -244,7 +246,7 @@ async def test_every_range_of_entries_is_a_page(wallet: Wallet) -> None:
 
 
 async def test_reading_the_current_month_writes_nothing_and_shows_new_entries(
-    wallet: Wallet,
+    wallet: HttpWallet,
 ) -> None:
     for number in range(2):
         paid = (await wallet.transfer(f"t{number}", "1"))["body"]

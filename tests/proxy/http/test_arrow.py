@@ -9,14 +9,14 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from tests.proxy.conftest import Wallet
+from tests.proxy.conftest import HttpWallet
 from tests.proxy.http.arrow_requests import payment, post, send
 
 pytestmark = pytest.mark.server
 
 
 @pytest.mark.parametrize("terms", [{"force": True}, {"up_to": True}, {"refund_of": "t0"}])
-async def test_a_column_of_terms_is_invalid(wallet: Wallet, terms: dict[str, Any]) -> None:
+async def test_a_column_of_terms_is_invalid(wallet: HttpWallet, terms: dict[str, Any]) -> None:
     table, sink = pa.Table.from_pylist([payment("t1", **terms)]), pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, table.schema) as writer:
         writer.write_table(table)
@@ -38,7 +38,7 @@ OUTCOMES = [
 
 
 async def test_each_transfer_has_its_own_outcome_and_a_retry_replays_it(
-    wallet: Wallet,
+    wallet: HttpWallet,
 ) -> None:
     table = pa.Table.from_pylist([item for item, _ in OUTCOMES])
     for replays in ([1], [0, 1, 3, 4, 7, 8]):
@@ -53,7 +53,7 @@ async def test_each_transfer_has_its_own_outcome_and_a_retry_replays_it(
         assert account["balance"] == "-1.00"
 
 
-async def test_a_duplicate_is_recognised_across_request_formats(wallet: Wallet) -> None:
+async def test_a_duplicate_is_recognised_across_request_formats(wallet: HttpWallet) -> None:
     assert (await wallet.transfer("t1", "1.00"))["status"] == 201
     table = pa.Table.from_pylist([payment("t1"), payment("t2")])
     assert (await send(wallet, table))["status"].to_pylist() == ["completed"] * 2
@@ -61,11 +61,11 @@ async def test_a_duplicate_is_recognised_across_request_formats(wallet: Wallet) 
     assert again["headers"]["Idempotent-Replayed"] == "true"
 
 
-async def test_an_empty_batch_has_no_outcomes(wallet: Wallet) -> None:
+async def test_an_empty_batch_has_no_outcomes(wallet: HttpWallet) -> None:
     assert len(await send(wallet, pa.Table.from_pylist([payment("t1")])[:0])) == 0
 
 
-async def test_an_invalid_stream_is_rejected_with_the_expected_format(wallet: Wallet) -> None:
+async def test_an_invalid_stream_is_rejected_with_the_expected_format(wallet: HttpWallet) -> None:
     status, body = await post(wallet, b"[]")
     problem = json.loads(body)
     assert (status, problem["code"]) == (400, "invalid_arrow")
@@ -73,7 +73,7 @@ async def test_an_invalid_stream_is_rejected_with_the_expected_format(wallet: Wa
 
 
 async def test_a_wallet_without_pyarrow_says_what_to_install(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+    wallet: HttpWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("proxy.responses.arrow", "proxy.requests.arrow"):
         monkeypatch.delitem(sys.modules, name, raising=False)

@@ -9,21 +9,21 @@ import pytest
 
 from contracts.limits import ASSETS_MAX
 from contracts.messages.commands import DefineAsset, OpenAccount
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 from tests.proxy.http.arrow_requests import payment, send
 from tests.proxy.world import submit
 
 pytestmark = pytest.mark.server
 
 
-async def define(wallet: Wallet, code: str, decimals: object) -> tuple[int, Any, str | None]:
+async def define(wallet: HttpWallet, code: str, decimals: object) -> tuple[int, Any, str | None]:
     """Define an asset. Return the status, the body and `Idempotent-Replayed`."""
     async with wallet.client.put(f"/wallet/assets/{code}", json={"decimals": decimals}) as reply:
         body = await reply.json(content_type=None)
         return reply.status, body, reply.headers.get("Idempotent-Replayed")
 
 
-async def test_a_definition_is_replayed_and_its_decimals_never_change(wallet: Wallet) -> None:
+async def test_a_definition_is_replayed_and_its_decimals_never_change(wallet: HttpWallet) -> None:
     assert (await wallet.get("/wallet/assets/PTS"))["body"]["code"] == "asset_not_found"
     status, points, replayed = await define(wallet, "PTS", 0)
     assert (status, points["code"], points["decimals"], replayed) == (201, "PTS", 0, None)
@@ -36,7 +36,9 @@ async def test_a_definition_is_replayed_and_its_decimals_never_change(wallet: Wa
     assert (await wallet.get("/wallet/assets"))["body"] == {"assets": [gold, points]}
 
 
-async def test_an_invalid_definition_names_its_field_and_defines_nothing(wallet: Wallet) -> None:
+async def test_an_invalid_definition_names_its_field_and_defines_nothing(
+    wallet: HttpWallet,
+) -> None:
     codes = ("USD", "XAU", "XXX", "DEM", "PT", "ABCDEFGHI", "pts", "PTS%2F0", "PTS%0A", "%C3%84BC")
     cases: list[tuple[str, object, str]] = [(code, 0, "code") for code in codes]
     cases += [("PTS", value, "decimals") for value in (-1, 10, "2", 2.0, True, None, [2])]
@@ -46,14 +48,16 @@ async def test_an_invalid_definition_names_its_field_and_defines_nothing(wallet:
     assert (await wallet.get("/wallet/assets"))["body"] == {"assets": []}
 
 
-async def test_a_wallet_has_a_limited_number_of_assets(wallet: Wallet) -> None:
+async def test_a_wallet_has_a_limited_number_of_assets(wallet: HttpWallet) -> None:
     await submit(wallet.gateway, *(DefineAsset(f"A{n:03}", 0) for n in range(ASSETS_MAX)))
     status, problem, _ = await define(wallet, "PTS", 0)
     assert (status, problem["code"]) == (422, "too_many_assets")
     assert (await define(wallet, "A000", 0))[0] == 201
 
 
-async def test_an_asset_is_unknown_until_it_is_defined_and_usable_at_once(wallet: Wallet) -> None:
+async def test_an_asset_is_unknown_until_it_is_defined_and_usable_at_once(
+    wallet: HttpWallet,
+) -> None:
     for currency in ("PTS", "PTS/0"):
         (error,) = (await wallet.transfer("t1", "1", currency=currency))["body"]["errors"]
         assert (error["field"], error["code"]) == ("currency", "unknown_currency")
@@ -95,7 +99,9 @@ async def test_every_response_shows_an_assets_code_and_decimals(partition_count:
 
 
 @pytest.mark.parametrize("kind", ["json", "arrow"])
-async def test_a_batch_may_be_the_first_request_with_an_asset(wallet: Wallet, kind: str) -> None:
+async def test_a_batch_may_be_the_first_request_with_an_asset(
+    wallet: HttpWallet, kind: str
+) -> None:
     openings = (OpenAccount("mint", "PTS/0", 100), OpenAccount("fan", "PTS/0", 0))
     await submit(wallet.gateway, DefineAsset("PTS", 0), *openings)
     between = {"from_account_id": "mint", "to_account_id": "fan"}

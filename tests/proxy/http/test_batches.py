@@ -26,7 +26,7 @@ from tests.proxy.conftest import run_wallet
 from tests.proxy.world import turns
 
 if TYPE_CHECKING:
-    from tests.proxy.conftest import Wallet
+    from tests.proxy.conftest import HttpWallet
 
 pytestmark = pytest.mark.server
 
@@ -45,7 +45,7 @@ def payment(transaction_id: str, amount: str = "1.00", **other: Any) -> dict[str
 
 
 async def post(
-    wallet: Wallet, body: bytes, content_type: str = "application/json", **headers: str
+    wallet: HttpWallet, body: bytes, content_type: str = "application/json", **headers: str
 ) -> tuple[int, str]:
     """Post a batch, and return the response's status and body."""
     headers["Content-Type"] = content_type
@@ -54,7 +54,7 @@ async def post(
         return response.status, await response.text()
 
 
-async def send(wallet: Wallet, items: object, **headers: str) -> Any:
+async def send(wallet: HttpWallet, items: object, **headers: str) -> Any:
     """Post a batch, and return its outcomes."""
     status, text = await post(wallet, json.dumps(items).encode(), **headers)
     assert status == 200, text
@@ -66,7 +66,7 @@ def brief(outcomes: list[dict[str, Any]]) -> list[tuple[str | None, str]]:
     return [(each["transaction_id"], each.get("code", each["status"])) for each in outcomes]
 
 
-async def balance(wallet: Wallet, account_id: str) -> str:
+async def balance(wallet: HttpWallet, account_id: str) -> str:
     return str((await wallet.get(f"/wallet/accounts/{account_id}"))["body"]["balance"])
 
 
@@ -88,7 +88,7 @@ OUTCOMES = [
 
 
 async def test_each_transfer_has_its_own_outcome_and_a_retry_replays_it(
-    wallet: Wallet,
+    wallet: HttpWallet,
 ) -> None:
     items = [item for item, _ in OUTCOMES]
     outcomes = await send(wallet, items)
@@ -105,14 +105,14 @@ async def test_each_transfer_has_its_own_outcome_and_a_retry_replays_it(
 
 
 @pytest.mark.parametrize("size", [4, 200], ids=["as single commands", "as columns"])
-async def test_outcomes_say_which_transfers_are_replays(wallet: Wallet, size: int) -> None:
+async def test_outcomes_say_which_transfers_are_replays(wallet: HttpWallet, size: int) -> None:
     items = [payment(f"t{number}") for number in range(size)]
     assert not any("replayed" in each for each in await send(wallet, items[::2]))
     outcomes = await send(wallet, items)
     assert [each.get("replayed") for each in outcomes] == [True, None] * (size // 2)
 
 
-async def test_a_duplicate_is_recognised_across_request_formats(wallet: Wallet) -> None:
+async def test_a_duplicate_is_recognised_across_request_formats(wallet: HttpWallet) -> None:
     poor = payment("t2", "1000.01")
     single = await wallet.transfer("t1", "1.00")
     rejected = await wallet.transfer("t2", "1000.01")
@@ -148,7 +148,7 @@ async def test_a_duplicate_is_recognised_across_request_formats(wallet: Wallet) 
     ],
 )
 async def test_a_malformed_transfer_is_rejected_alone(
-    wallet: Wallet, item: str, transaction_id: str | None, code: str, field: str | None
+    wallet: HttpWallet, item: str, transaction_id: str | None, code: str, field: str | None
 ) -> None:
     good = json.dumps(payment("good"))
     for text, content_type in (
@@ -169,7 +169,7 @@ async def test_a_malformed_transfer_is_rejected_alone(
         assert brief([completed]) == [("good", "completed")]
 
 
-async def test_byte_order_marks_cost_no_transfer(wallet: Wallet) -> None:
+async def test_byte_order_marks_cost_no_transfer(wallet: HttpWallet) -> None:
     first, second, third = (json.dumps(payment(name)) for name in "abc")
     lines = f"\ufeff{first}\r\n\ufeff\r\n\ufeff{second}\r\n"
     _, response = await post(wallet, lines.encode(), "application/x-ndjson")
@@ -179,7 +179,7 @@ async def test_byte_order_marks_cost_no_transfer(wallet: Wallet) -> None:
 
 
 async def test_an_invalid_batch_does_not_amplify_the_response(
-    wallet: Wallet,
+    wallet: HttpWallet,
 ) -> None:
     errors = [{str(number): 1 for number in range(60)}] * 100
     outcomes = await send(wallet, errors)
@@ -204,17 +204,17 @@ async def test_an_invalid_batch_does_not_amplify_the_response(
     ],
 )
 async def test_a_body_that_is_not_a_batch_is_rejected_as_a_whole(
-    wallet: Wallet, body: bytes, content_type: str, status: int, code: str
+    wallet: HttpWallet, body: bytes, content_type: str, status: int, code: str
 ) -> None:
     rejected, problem = await post(wallet, body, content_type)
     assert (rejected, json.loads(problem)["code"]) == (status, code)
 
 
-async def test_an_empty_batch_has_no_outcomes(wallet: Wallet) -> None:
+async def test_an_empty_batch_has_no_outcomes(wallet: HttpWallet) -> None:
     assert await send(wallet, []) == []
 
 
-async def test_the_largest_batch_is_executed_in_full(wallet: Wallet) -> None:
+async def test_the_largest_batch_is_executed_in_full(wallet: HttpWallet) -> None:
     items = [payment(f"t{number}", "0.01") for number in range(JSON_BATCH_TRANSFERS_MAX)]
     outcomes = await send(wallet, items)
     assert brief(outcomes) == [(item["transaction_id"], "completed") for item in items]
@@ -254,7 +254,7 @@ async def test_a_transfer_that_times_out_is_pending_and_a_retry_gets_its_outcome
         assert brief(outcomes) == [("t1", "to_account_not_found"), ("t2", "completed")]
 
 
-async def test_single_requests_proceed_while_batches_wait(wallet: Wallet) -> None:
+async def test_single_requests_proceed_while_batches_wait(wallet: HttpWallet) -> None:
     connection = wallet.world.proxy_connection
     connection.cut()
     items = [payment(f"t{number}", "0.01") for number in range(1_000)]

@@ -18,7 +18,7 @@ from proxy.gateway.held import HeldRequests
 from tests.proxy.access.issuer import guarded_wallet, key_for
 
 if TYPE_CHECKING:
-    from tests.proxy.conftest import Wallet
+    from tests.proxy.conftest import HttpWallet
 
 pytestmark = pytest.mark.server
 
@@ -27,7 +27,7 @@ SUBSCRIBE = "/wallet/subscribe"
 Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
-async def connect(wallet: Wallet) -> Connection:
+async def connect(wallet: HttpWallet) -> Connection:
     return await asyncio.open_connection(wallet.host, wallet.port)
 
 
@@ -107,7 +107,9 @@ async def test_a_caller_with_too_many_requests_is_throttled_and_others_proceed(
         connection[1].close()
 
 
-async def test_without_a_rate_limit_responses_have_no_rate_limit_headers(wallet: Wallet) -> None:
+async def test_without_a_rate_limit_responses_have_no_rate_limit_headers(
+    wallet: HttpWallet,
+) -> None:
     connection = await connect(wallet)
     assert b"RateLimit" not in await ask(connection)
     connection[1].close()
@@ -139,7 +141,7 @@ def payment(transaction_id: str) -> dict[str, str]:
     return accounts | {"amount": "1.00", "currency": "USD", "transaction_id": transaction_id}
 
 
-async def until_submitted(wallet: Wallet, count: int) -> None:
+async def until_submitted(wallet: HttpWallet, count: int) -> None:
     async with asyncio.timeout(60):
         while wallet.gateway.submitted < count:
             await wallet.get("/healthz")

@@ -8,7 +8,7 @@ import pytest
 
 from contracts.limits import WAIT_MS_DEFAULT
 from proxy.http.files import PAGE_POLICY, read_files
-from tests.proxy.conftest import Wallet
+from tests.proxy.conftest import HttpWallet
 
 pytestmark = pytest.mark.server
 
@@ -26,7 +26,7 @@ def console_file(name: str) -> bytes:
     return body
 
 
-async def test_every_file_is_served_under_a_strict_policy(wallet: Wallet) -> None:
+async def test_every_file_is_served_under_a_strict_policy(wallet: HttpWallet) -> None:
     for path, file in FILES.items():
         async with wallet.client.get(path) as response:
             assert response.status == 200
@@ -73,7 +73,7 @@ def test_no_amount_goes_through_a_float() -> None:
 
 
 @pytest.mark.parametrize("path", ["/console/none.js", "/console/..%2fconfig.py", "/console/"])
-async def test_nothing_else_is_served(wallet: Wallet, path: str) -> None:
+async def test_nothing_else_is_served(wallet: HttpWallet, path: str) -> None:
     async with wallet.client.get(path) as response:
         assert response.status == 404
 
@@ -87,7 +87,7 @@ async def test_nothing_else_is_served(wallet: Wallet, path: str) -> None:
     ],
 )
 async def test_the_root_redirects_browsers_to_the_console_and_others_to_the_docs(
-    wallet: Wallet, accept: str, address: str
+    wallet: HttpWallet, accept: str, address: str
 ) -> None:
     headers = {"Accept": accept}
     async with wallet.client.get("/", headers=headers, allow_redirects=False) as response:
@@ -112,7 +112,7 @@ def test_the_pages_load_all_modules_at_once() -> None:
     assert set(re.findall(r'(?:href|src)="\.([^"]+\.js)"', pages)) == modules
 
 
-async def test_assets_are_cacheable_and_pages_are_not(wallet: Wallet) -> None:
+async def test_assets_are_cacheable_and_pages_are_not(wallet: HttpWallet) -> None:
     for path, file in FILES.items():
         is_kept = path.startswith("/console/")
         assert ("immutable" in file.cache_control) == is_kept, path

@@ -11,7 +11,7 @@ import pytest
 
 from contracts.coordination import Coordination
 from contracts.partitions import COORDINATOR
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 
 pytestmark = pytest.mark.server
 
@@ -24,7 +24,7 @@ PROTOCOLS = {
 
 
 @asynccontextmanager
-async def two_partitions(*absent: int) -> AsyncIterator[Wallet]:
+async def two_partitions(*absent: int) -> AsyncIterator[HttpWallet]:
     """Serve the accounts issuer and bob in one partition, and ann in the other."""
     async with run_wallet(partition_count=2, choices=[*Coordination][1:], absent=absent) as wallet:
         await wallet.open("issuer", overdraft="1000.00")
@@ -36,19 +36,19 @@ async def two_partitions(*absent: int) -> AsyncIterator[Wallet]:
 
 
 @pytest.fixture
-async def apart() -> AsyncIterator[Wallet]:
+async def apart() -> AsyncIterator[HttpWallet]:
     async with two_partitions() as wallet:
         yield wallet
 
 
 @pytest.fixture
-async def unfinished() -> AsyncIterator[Wallet]:
+async def unfinished() -> AsyncIterator[HttpWallet]:
     """A wallet without a coordinator, which does not finish the transfers of `start`."""
     async with two_partitions(COORDINATOR) as wallet:
         yield wallet
 
 
-async def start(wallet: Wallet, transaction_id: str) -> dict[str, Any]:
+async def start(wallet: HttpWallet, transaction_id: str) -> dict[str, Any]:
     """Start a transfer that needs the coordinator, and return the response."""
     headers = {"Prefer": "wait=0", "Wallet-Coordination": "tcc"}
     response = await wallet.transfer(transaction_id, "1", headers=headers)
@@ -57,7 +57,7 @@ async def start(wallet: Wallet, transaction_id: str) -> dict[str, Any]:
     return response
 
 
-async def when_finished(wallet: Wallet, transaction_id: str) -> dict[str, Any]:
+async def when_finished(wallet: HttpWallet, transaction_id: str) -> dict[str, Any]:
     """Poll a transfer until it has an outcome."""
     while True:
         found = await wallet.get(recorded(transaction_id))
@@ -71,7 +71,7 @@ def recorded(transaction_id: str) -> str:
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-async def test_the_chosen_protocol_is_used_and_reported(apart: Wallet, protocol: str) -> None:
+async def test_the_chosen_protocol_is_used_and_reported(apart: HttpWallet, protocol: str) -> None:
     response = await apart.transfer(
         "t1", "10.50", headers={"Wallet-Coordination": protocol.upper()}
     )
@@ -93,12 +93,12 @@ async def test_the_chosen_protocol_is_used_and_reported(apart: Wallet, protocol:
     assert (await apart.get("/wallet/accounts/ann"))["body"]["balance"] == "10.50"
 
 
-async def test_without_a_choice_the_default_protocol_is_used(apart: Wallet) -> None:
+async def test_without_a_choice_the_default_protocol_is_used(apart: HttpWallet) -> None:
     response = await apart.transfer("t1", "1")
     assert response["headers"]["Wallet-Coordination"] == "choreography"
 
 
-async def test_within_one_partition_no_protocol_is_needed(apart: Wallet) -> None:
+async def test_within_one_partition_no_protocol_is_needed(apart: HttpWallet) -> None:
     response = await apart.transfer(
         "t1", "1", to_account_id="bob", headers={"Wallet-Coordination": "2pc"}
     )
@@ -106,7 +106,7 @@ async def test_within_one_partition_no_protocol_is_needed(apart: Wallet) -> None
     assert response["body"]["coordination"] == response["headers"]["Wallet-Coordination"] == "none"
 
 
-async def test_a_retry_with_another_choice_gets_the_original_response(apart: Wallet) -> None:
+async def test_a_retry_with_another_choice_gets_the_original_response(apart: HttpWallet) -> None:
     first = await apart.transfer("t1", "1", headers={"Wallet-Coordination": "tcc"})
     again = await apart.transfer("t1", "1", headers={"Wallet-Coordination": "2pc"})
     assert (again["status"], again["body"]) == (201, first["body"])
@@ -115,7 +115,7 @@ async def test_a_retry_with_another_choice_gets_the_original_response(apart: Wal
 
 
 async def test_an_unknown_choice_is_a_problem_of_the_header_and_sends_nothing(
-    apart: Wallet,
+    apart: HttpWallet,
 ) -> None:
     sent = apart.gateway.submitted
     response = await apart.transfer("t1", "1", headers={"Wallet-Coordination": "none"})
@@ -140,7 +140,7 @@ async def test_by_default_no_client_can_lock_the_account_of_a_payee(open_wallet:
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_a_rejection_by_the_payee_is_rolled_back_and_shows_its_steps(
-    apart: Wallet, protocol: str
+    apart: HttpWallet, protocol: str
 ) -> None:
     stranger = next(f"s{n}" for n in range(99) if lives_with_ann(apart, f"s{n}"))
     response = await apart.transfer(
@@ -157,18 +157,18 @@ async def test_a_rejection_by_the_payee_is_rolled_back_and_shows_its_steps(
     assert (await apart.get("/wallet/accounts/issuer"))["body"]["balance"] == "0.00"
 
 
-def lives_with_ann(wallet: Wallet, account_id: str) -> bool:
+def lives_with_ann(wallet: HttpWallet, account_id: str) -> bool:
     slots = wallet.gateway.slots
     return slots.partition_of(account_id) == slots.partition_of("ann")
 
 
-async def test_a_rejection_before_the_start_used_no_protocol(apart: Wallet) -> None:
+async def test_a_rejection_before_the_start_used_no_protocol(apart: HttpWallet) -> None:
     response = await apart.transfer("t1", "1000.01", headers={"Wallet-Coordination": "tcc"})
     assert (response["status"], response["body"]["code"]) == (422, "insufficient_funds")
     assert response["headers"]["Wallet-Coordination"] == "none"
 
 
-async def test_a_transfer_in_progress_is_pending_until_it_finishes(unfinished: Wallet) -> None:
+async def test_a_transfer_in_progress_is_pending_until_it_finishes(unfinished: HttpWallet) -> None:
     response = await start(unfinished, "t1")
     assert response["status"] == 202
     assert "Wallet-Coordination" not in response["headers"]
@@ -181,7 +181,7 @@ async def test_a_transfer_in_progress_is_pending_until_it_finishes(unfinished: W
     assert (finished["status"], finished["body"]["status"]) == (200, "completed")
 
 
-async def test_without_the_payees_reader_there_is_no_partial_response(apart: Wallet) -> None:
+async def test_without_the_payees_reader_there_is_no_partial_response(apart: HttpWallet) -> None:
     await apart.transfer("t1", "1", headers={"Wallet-Coordination": "orchestration"})
     await apart.transfer("t2", "1", to_account_id="bob")
     apart.gateway.missing_readers = {apart.gateway.slots.partition_of("ann")}
@@ -192,7 +192,7 @@ async def test_without_the_payees_reader_there_is_no_partial_response(apart: Wal
 
 
 async def test_with_choreography_retries_and_records_need_only_the_payers_reader(
-    apart: Wallet,
+    apart: HttpWallet,
 ) -> None:
     first = await apart.transfer("t1", "1")
     await apart.transfer("t2", "2")
@@ -203,7 +203,7 @@ async def test_with_choreography_retries_and_records_need_only_the_payers_reader
     assert found["body"] == first["body"]
 
 
-async def test_unfinished_transfers_are_listed_and_counted(unfinished: Wallet) -> None:
+async def test_unfinished_transfers_are_listed_and_counted(unfinished: HttpWallet) -> None:
     for number in range(3):
         await start(unfinished, f"t{number}")
     listed = (await unfinished.get("/wallet/transfers/unfinished?limit=2"))["body"]

@@ -17,7 +17,7 @@ from proxy.http import whole_response as http_responses
 pytestmark = pytest.mark.server
 
 if TYPE_CHECKING:
-    from tests.proxy.conftest import Wallet
+    from tests.proxy.conftest import HttpWallet
 
 BODY = json.dumps(
     {
@@ -55,7 +55,7 @@ def read(response: bytes) -> tuple[int, dict[str, str], bytes]:
     return int(line.split()[1]), headers, body
 
 
-async def exchange(wallet: Wallet, sent: bytes) -> tuple[int, dict[str, str], dict[str, Any]]:
+async def exchange(wallet: HttpWallet, sent: bytes) -> tuple[int, dict[str, str], dict[str, Any]]:
     status, headers, body = read(await wallet.exchange(sent))
     assert int(headers["Content-Length"]) == len(body)
     return status, headers, json.loads(body)
@@ -144,7 +144,7 @@ async def exchange(wallet: Wallet, sent: bytes) -> tuple[int, dict[str, str], di
     ids=lambda value: value[:60] if isinstance(value, bytes) else None,
 )
 async def test_bad_input_is_a_precise_problem_and_moves_nothing(
-    wallet: Wallet, sent: bytes, status: int, code: str
+    wallet: HttpWallet, sent: bytes, status: int, code: str
 ) -> None:
     openings = wallet.gateway.submitted
     found, headers, problem = await exchange(wallet, sent)
@@ -174,7 +174,7 @@ async def test_bad_input_is_a_precise_problem_and_moves_nothing(
     "method", ["GET", "HEAD", "PUT", "POST", "PATCH", "DELETE", "OPTIONS", "TRACE"]
 )
 async def test_a_wrong_method_is_405_and_lists_the_allowed_ones(
-    wallet: Wallet, path: str, allowed: str, method: str
+    wallet: HttpWallet, path: str, allowed: str, method: str
 ) -> None:
     async with wallet.client.request(method, path) as response:
         if method in allowed.split(", "):
@@ -191,7 +191,7 @@ async def test_a_wrong_method_is_405_and_lists_the_allowed_ones(
     ["application/json", "application/json;charset=utf-8", 'Application/JSON; Charset="UTF-8"'],
 )
 async def test_json_in_utf8_is_accepted_however_it_is_spelt(
-    wallet: Wallet, content_type: str
+    wallet: HttpWallet, content_type: str
 ) -> None:
     sent = post(BODY, headers=b"Content-Type: " + content_type.encode() + b"\r\n")
     assert (await exchange(wallet, sent))[0] == 201
@@ -206,11 +206,11 @@ async def test_json_in_utf8_is_accepted_however_it_is_spelt(
         chunked(BODY[:7], BODY[7:], b""),
     ],
 )
-async def test_a_transfer_is_accepted_however_it_is_sent(wallet: Wallet, sent: bytes) -> None:
+async def test_a_transfer_is_accepted_however_it_is_sent(wallet: HttpWallet, sent: bytes) -> None:
     assert (await exchange(wallet, sent))[0] == 201
 
 
-async def test_a_body_may_arrive_after_its_headers(wallet: Wallet) -> None:
+async def test_a_body_may_arrive_after_its_headers(wallet: HttpWallet) -> None:
     reader, writer = await asyncio.open_connection(wallet.host, wallet.port)
     sent = post(BODY, headers=JSON + b"Expect: 100-continue\r\n")
     writer.write(sent[: -len(BODY)])
@@ -220,7 +220,7 @@ async def test_a_body_may_arrive_after_its_headers(wallet: Wallet) -> None:
     writer.close()
 
 
-async def test_a_body_on_a_get_is_ignored(wallet: Wallet) -> None:
+async def test_a_body_on_a_get_is_ignored(wallet: HttpWallet) -> None:
     sent = (
         get(b"/healthz", b"Host: localhost\r\nContent-Length: 5\r\n") + b"12345" + get(b"/healthz")
     )
@@ -228,7 +228,7 @@ async def test_a_body_on_a_get_is_ignored(wallet: Wallet) -> None:
     assert responses.count(b"HTTP/1.1 200 OK\r\n") == 2
 
 
-async def test_one_connection_carries_many_requests_in_order(wallet: Wallet) -> None:
+async def test_one_connection_carries_many_requests_in_order(wallet: HttpWallet) -> None:
     sent = (
         get(b"/healthz", b"Host: localhost\r\n")
         + get(b"/nowhere", b"Host: localhost\r\n")
@@ -238,7 +238,7 @@ async def test_one_connection_carries_many_requests_in_order(wallet: Wallet) -> 
     assert [part[:3] for part in responses.split(b"HTTP/1.1 ")[1:]] == [b"200", b"404", b"201"]
 
 
-async def test_head_is_get_without_the_body(wallet: Wallet) -> None:
+async def test_head_is_get_without_the_body(wallet: HttpWallet) -> None:
     full = read(await wallet.exchange(get(b"/wallet/accounts/ann")))
     bare = read(await wallet.exchange(get(b"/wallet/accounts/ann", method=b"HEAD")))
     assert bare[0] == full[0] == 200
@@ -247,7 +247,7 @@ async def test_head_is_get_without_the_body(wallet: Wallet) -> None:
     assert bare[1] | varying == full[1] | varying
 
 
-async def test_an_http_1_0_client_is_served_and_may_keep_its_connection(wallet: Wallet) -> None:
+async def test_an_http_1_0_client_is_served_and_may_keep_its_connection(wallet: HttpWallet) -> None:
     status, headers, _ = read(await wallet.exchange(b"GET /healthz HTTP/1.0\r\n\r\n"))
     assert (status, headers["Connection"]) == (200, "close")
     kept = b"GET /healthz HTTP/1.0\r\nConnection: keep-alive\r\n\r\n"
@@ -256,12 +256,12 @@ async def test_an_http_1_0_client_is_served_and_may_keep_its_connection(wallet: 
     assert responses.count(b"Connection: keep-alive\r\n") == 1
 
 
-async def test_every_response_is_dated(wallet: Wallet) -> None:
+async def test_every_response_is_dated(wallet: HttpWallet) -> None:
     headers = read(await wallet.exchange(get(b"/healthz")))[1]
     assert headers["Date"].endswith(" GMT")
 
 
-async def test_an_upgrade_to_a_websocket_is_not_accepted(wallet: Wallet) -> None:
+async def test_an_upgrade_to_a_websocket_is_not_accepted(wallet: HttpWallet) -> None:
     upgrade = (
         b"Host: localhost\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: x\r\n"
     )
@@ -286,7 +286,7 @@ async def test_a_body_that_never_ends_is_408(
 
 
 async def test_a_response_before_the_end_of_the_body_closes_the_connection(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+    wallet: HttpWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The next bytes could be the rest of the body or a new request."""
     monkeypatch.setattr(http_server, "LINGER_S", 0.1)
@@ -343,7 +343,7 @@ async def test_a_held_request_is_not_idle(open_wallet: Any) -> None:
 
 
 async def test_a_read_whose_connection_was_reset_is_dropped(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+    wallet: HttpWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     queried, dropped = asyncio.Event(), asyncio.Event()
 
@@ -412,7 +412,7 @@ async def test_a_connection_that_ends_without_a_whole_request_is_closed_at_once(
         writer.close()
 
 
-async def test_a_transfer_completes_after_its_client_disconnects(wallet: Wallet) -> None:
+async def test_a_transfer_completes_after_its_client_disconnects(wallet: HttpWallet) -> None:
     wallet.gateway.pause()
     submitted = wallet.gateway.submitted
     _, writer = await asyncio.open_connection(wallet.host, wallet.port)
@@ -429,7 +429,7 @@ async def test_a_transfer_completes_after_its_client_disconnects(wallet: Wallet)
 
 
 async def test_a_client_that_does_not_read_its_responses_is_cut_off(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+    wallet: HttpWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(http_responses, "SEND_TIMEOUT_S", 0.2)
     reader, writer = await asyncio.open_connection(wallet.host, wallet.port, limit=1)
@@ -476,7 +476,7 @@ async def _send_without_end(writer: asyncio.StreamWriter, data: bytes) -> NoRetu
         await writer.drain()
 
 
-async def _until_served(wallet: Wallet) -> dict[str, Any]:
+async def _until_served(wallet: HttpWallet) -> dict[str, Any]:
     """Retry until a connection slot is free. The server notices a close with a short delay."""
     async with asyncio.timeout(60):
         while True:

@@ -11,14 +11,14 @@ from proxy.problems import OVERLOADED, QUERY_TIMEOUT, UNAVAILABLE, Problem
 from tests.scraped import Scraped
 
 if TYPE_CHECKING:
-    from tests.proxy.conftest import Wallet
+    from tests.proxy.conftest import HttpWallet
 
 pytestmark = pytest.mark.server
 
 TRANSFER_T1 = "/wallet/accounts/issuer/transfers/t1"
 
 
-async def test_a_transfer_returns_the_payers_new_balance(wallet: Wallet) -> None:
+async def test_a_transfer_returns_the_payers_new_balance(wallet: HttpWallet) -> None:
     response = await wallet.transfer("t1", "10.5")
     assert response["status"] == 201
     assert response["headers"]["Location"] == TRANSFER_T1
@@ -44,7 +44,7 @@ async def test_a_transfer_returns_the_payers_new_balance(wallet: Wallet) -> None
     }
 
 
-async def test_a_retry_replays_the_original_response_and_says_so(wallet: Wallet) -> None:
+async def test_a_retry_replays_the_original_response_and_says_so(wallet: HttpWallet) -> None:
     first = await wallet.transfer("t1", "10.5")
     again = await wallet.transfer("t1", "10.50")
     assert (again["status"], again["body"]) == (201, first["body"])
@@ -52,7 +52,7 @@ async def test_a_retry_replays_the_original_response_and_says_so(wallet: Wallet)
     assert again["headers"]["Location"] == TRANSFER_T1
 
 
-async def test_a_retry_replays_the_original_rejection(wallet: Wallet) -> None:
+async def test_a_retry_replays_the_original_rejection(wallet: HttpWallet) -> None:
     first = await wallet.transfer("t1", "1000.01")
     again = await wallet.transfer("t1", "1000.01")
     assert first["status"] == 422
@@ -73,7 +73,7 @@ async def test_a_retry_replays_the_original_rejection(wallet: Wallet) -> None:
     ],
 )
 async def test_a_rejected_transfer_is_a_problem_and_moves_nothing(
-    wallet: Wallet, other: dict[str, str], status: int, code: str
+    wallet: HttpWallet, other: dict[str, str], status: int, code: str
 ) -> None:
     response = await wallet.transfer("t1", "1", **other)
     assert (response["status"], response["body"]["code"]) == (status, code)
@@ -83,14 +83,14 @@ async def test_a_rejected_transfer_is_a_problem_and_moves_nothing(
 
 
 async def test_reusing_an_idempotency_key_for_another_transfer_is_a_conflict(
-    wallet: Wallet,
+    wallet: HttpWallet,
 ) -> None:
     await wallet.transfer("t1", "1")
     response = await wallet.transfer("t1", "2")
     assert (response["status"], response["body"]["code"]) == (422, "idempotency_conflict")
 
 
-async def test_a_transfer_that_times_out_is_202_and_can_be_polled(wallet: Wallet) -> None:
+async def test_a_transfer_that_times_out_is_202_and_can_be_polled(wallet: HttpWallet) -> None:
     wallet.gateway.pause()
     response = await wallet.transfer("t1", "1", headers={"Prefer": "wait=0"})
     assert response["status"] == 202
@@ -114,7 +114,7 @@ async def test_a_transfer_that_times_out_is_202_and_can_be_polled(wallet: Wallet
 
 
 async def test_a_lost_transfer_is_eventually_reported_as_not_executed(
-    wallet: Wallet,
+    wallet: HttpWallet,
 ) -> None:
     wallet.gateway.pause()
     location = (await wallet.transfer("t1", "1", headers={"Prefer": "wait=0"}))["headers"][
@@ -130,14 +130,14 @@ async def test_a_lost_transfer_is_eventually_reported_as_not_executed(
     assert (await wallet.get(location))["body"]["status"] == "completed"
 
 
-async def test_a_recorded_transfer_is_the_same_as_its_response(wallet: Wallet) -> None:
+async def test_a_recorded_transfer_is_the_same_as_its_response(wallet: HttpWallet) -> None:
     response = await wallet.transfer("t1", "10.50")
     recorded = await wallet.get(TRANSFER_T1)
     expected = response["body"] | {"steps": [], "refunded": "0.00"}
     assert (recorded["status"], recorded["body"]) == (200, expected)
 
 
-async def test_a_recorded_rejection_says_why(wallet: Wallet) -> None:
+async def test_a_recorded_rejection_says_why(wallet: HttpWallet) -> None:
     response = await wallet.transfer("t1", "1000.01")
     recorded = await wallet.get(TRANSFER_T1)
     assert recorded["status"] == 200
@@ -161,7 +161,7 @@ async def test_a_recorded_rejection_says_why(wallet: Wallet) -> None:
     }
 
 
-async def test_opening_an_account_twice_gives_one_response(wallet: Wallet) -> None:
+async def test_opening_an_account_twice_gives_one_response(wallet: HttpWallet) -> None:
     payload = {"currency": "KRW", "overdraft_limit": "500"}
     async with wallet.client.put("/wallet/accounts/carl", json=payload) as first:
         assert first.status == 201
@@ -186,7 +186,7 @@ async def test_opening_an_account_twice_gives_one_response(wallet: Wallet) -> No
         assert (other.status, (await other.json())["code"]) == (409, "account_exists")
 
 
-async def test_an_opening_that_times_out_is_202(wallet: Wallet) -> None:
+async def test_an_opening_that_times_out_is_202(wallet: HttpWallet) -> None:
     wallet.gateway.pause()
     async with wallet.client.put(
         "/wallet/accounts/carl", json={"currency": "USD"}, headers={"Prefer": "wait=0"}
@@ -200,7 +200,7 @@ async def test_an_opening_that_times_out_is_202(wallet: Wallet) -> None:
         }
 
 
-async def test_an_account_shows_its_current_and_historical_state(wallet: Wallet) -> None:
+async def test_an_account_shows_its_current_and_historical_state(wallet: HttpWallet) -> None:
     await wallet.transfer("t1", "10.50")
     await wallet.transfer("t2", "0.25")
     now = await wallet.get("/wallet/accounts/issuer?min_sequence=6")
@@ -243,7 +243,7 @@ async def test_an_account_shows_its_current_and_historical_state(wallet: Wallet)
     ],
 )
 async def test_each_kind_of_missing_resource_has_its_own_code(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch, path: str, status: int, code: str
+    wallet: HttpWallet, monkeypatch: pytest.MonkeyPatch, path: str, status: int, code: str
 ) -> None:
     if code == "sequence_not_reached":  # these are stale, or the ReadIndex could time out first
         monkeypatch.setattr("reader.queries.dispatcher.QUERY_WAIT_S", 0.01)
@@ -252,7 +252,7 @@ async def test_each_kind_of_missing_resource_has_its_own_code(
     assert "Partition 0 is at sequence " in response["body"]["detail"]
 
 
-async def test_a_statement_is_paginated_without_gaps_or_duplicates(wallet: Wallet) -> None:
+async def test_a_statement_is_paginated_without_gaps_or_duplicates(wallet: HttpWallet) -> None:
     for number in range(1, 8):
         await wallet.transfer(f"t{number}", f"{number}")
     seen: list[str] = []
@@ -268,7 +268,7 @@ async def test_a_statement_is_paginated_without_gaps_or_duplicates(wallet: Walle
     assert seen == [f"t{number}" for number in range(7, 0, -1)]
 
 
-async def test_an_entry_shows_counterparty_amount_and_resulting_balance(wallet: Wallet) -> None:
+async def test_an_entry_shows_counterparty_amount_and_resulting_balance(wallet: HttpWallet) -> None:
     await wallet.transfer("t1", "10.50")
     statement = (await wallet.get("/wallet/accounts/issuer/entries"))["body"]
     assert statement == {
@@ -320,14 +320,14 @@ async def test_the_wallet_is_ready_only_with_all_its_components(open_wallet: Any
         assert (await wallet.get("/wallet/status"))["body"]["coordinators"] == []
 
 
-async def test_a_proxy_that_is_cut_off_tells_its_load_balancer(wallet: Wallet) -> None:
+async def test_a_proxy_that_is_cut_off_tells_its_load_balancer(wallet: HttpWallet) -> None:
     wallet.world.proxy_connection.cut()
     assert (await wallet.get("/quorumz"))["status"] == 503
     wallet.world.proxy_connection.reconnect()
     assert (await wallet.get("/quorumz"))["status"] == 200
 
 
-async def test_the_status_shows_writers_and_readers(wallet: Wallet) -> None:
+async def test_the_status_shows_writers_and_readers(wallet: HttpWallet) -> None:
     status = (await wallet.get("/wallet/status"))["body"]
     assert status["is_connected"] is True
     [partition] = status["partitions"]
@@ -346,7 +346,7 @@ ERRORS = [
 
 @pytest.mark.parametrize(("error", "code"), ERRORS)
 async def test_a_backend_failure_is_a_503_with_retry_after(
-    wallet: Wallet, error: Exception, code: str
+    wallet: HttpWallet, error: Exception, code: str
 ) -> None:
     wallet.gateway.raises = error
     responses = [
@@ -362,7 +362,7 @@ async def test_a_backend_failure_is_a_503_with_retry_after(
 
 
 async def test_a_bug_is_a_500_that_leaks_nothing_and_is_logged(
-    wallet: Wallet, caplog: pytest.LogCaptureFixture
+    wallet: HttpWallet, caplog: pytest.LogCaptureFixture
 ) -> None:
     wallet.gateway.raises = RuntimeError("secret")
     response = await wallet.transfer("t1", "1")
@@ -371,7 +371,7 @@ async def test_a_bug_is_a_500_that_leaks_nothing_and_is_logged(
     assert "secret" in caplog.text
 
 
-async def test_the_documents_are_served(wallet: Wallet) -> None:
+async def test_the_documents_are_served(wallet: HttpWallet) -> None:
     assert (await wallet.get("/openapi.json"))["body"]["openapi"] == "3.1.0"
     rejected = await wallet.transfer("t1", "0")
     for address in ("/docs", rejected["body"]["type"]):
@@ -383,13 +383,13 @@ async def test_the_documents_are_served(wallet: Wallet) -> None:
     assert 'id="invalid_request"' in text
 
 
-async def test_no_response_names_the_server_or_allows_other_origins(wallet: Wallet) -> None:
+async def test_no_response_names_the_server_or_allows_other_origins(wallet: HttpWallet) -> None:
     async with wallet.client.get("/healthz", headers={"Origin": "https://example.org"}) as response:
         names = {name.lower() for name in response.headers}
     assert not {name for name in names if name == "server" or name.startswith("access-control")}
 
 
-async def test_responses_are_counted_under_a_bounded_set_of_routes(wallet: Wallet) -> None:
+async def test_responses_are_counted_under_a_bounded_set_of_routes(wallet: HttpWallet) -> None:
     for path in (
         "/wallet/accounts/ann",
         "/wallet/accounts/nobody",

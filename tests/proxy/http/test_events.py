@@ -25,10 +25,10 @@ from proxy.access.identity import Scope
 from proxy.requests.feed_cursor import FeedCursor, parse_feed_cursor
 from tests.journals.recorded import FOLDER, read
 from tests.proxy.access.issuer import key_for
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 from tests.proxy.http.event_feed import Event, caught_up, now
 from tests.proxy.live.live_wallet import serve_live
-from tests.proxy.world import DEADLINE_S, World
+from tests.proxy.world import DEADLINE_S, Services
 
 pytestmark = pytest.mark.server
 OUTCOMES: Final = ("_completed", "_rejected")
@@ -36,7 +36,7 @@ RECORDINGS: Final = sorted(FOLDER.glob("format-*.jsonl"))
 
 
 @pytest.fixture
-async def wallet() -> AsyncIterator[Wallet]:
+async def wallet() -> AsyncIterator[HttpWallet]:
     """A wallet with two partitions. The issuer shares one with `near`, and not with `far`."""
     async with asyncio.timeout(DEADLINE_S), run_wallet(2) as served:
         await served.open("issuer", overdraft="1000.00")
@@ -45,15 +45,15 @@ async def wallet() -> AsyncIterator[Wallet]:
         yield served
 
 
-def near(wallet: Wallet) -> str:
+def near(wallet: HttpWallet) -> str:
     return id_in(wallet, wallet.world.slots.partition_of("issuer"), "near")
 
 
-def far(wallet: Wallet, name: str = "far") -> str:
+def far(wallet: HttpWallet, name: str = "far") -> str:
     return id_in(wallet, 1 - wallet.world.slots.partition_of("issuer"), name)
 
 
-def id_in(wallet: Wallet, partition: int, name: str) -> str:
+def id_in(wallet: HttpWallet, partition: int, name: str) -> str:
     names = (f"{name}{number}" for number in count())
     return next(each for each in names if wallet.world.slots.partition_of(each) == partition)
 
@@ -74,7 +74,7 @@ def told(events: list[Event], *fields: str) -> Counter[tuple[Any, ...]]:
     return Counter(tuple(event.get(field) for field in ("type", *fields)) for event in events)
 
 
-async def test_an_event_says_what_happened_in_the_terms_of_the_api(wallet: Wallet) -> None:
+async def test_an_event_says_what_happened_in_the_terms_of_the_api(wallet: HttpWallet) -> None:
     cursor = await now(wallet)
     paid = (await wallet.transfer("t1", "10.5", to_account_id=near(wallet), reference="Tea"))[
         "body"
@@ -110,7 +110,7 @@ async def test_an_event_says_what_happened_in_the_terms_of_the_api(wallet: Walle
     [("choreography", "return"), ("orchestration", "return"), ("tcc", "transfer")],
 )
 async def test_a_transfer_between_partitions_has_one_outcome_and_a_return_is_no_payment(
-    wallet: Wallet, protocol: str, kind: str
+    wallet: HttpWallet, protocol: str, kind: str
 ) -> None:
     cursor, headers = await now(wallet), {"Wallet-Coordination": protocol}
     for _retry in range(2):
@@ -125,7 +125,7 @@ async def test_a_transfer_between_partitions_has_one_outcome_and_a_return_is_no_
     }
 
 
-async def test_a_large_batch_comes_in_bounded_pages_with_the_same_ids(wallet: Wallet) -> None:
+async def test_a_large_batch_comes_in_bounded_pages_with_the_same_ids(wallet: HttpWallet) -> None:
     payees = [near(wallet), far(wallet), far(wallet), far(wallet, "gone")]
     content = {"from_account_id": "issuer", "amount": "0.01", "currency": "USD"}
     batch = [
@@ -143,14 +143,14 @@ async def test_a_large_batch_comes_in_bounded_pages_with_the_same_ids(wallet: Wa
     assert {each["id"]: each for each in again} == {each["id"]: each for each in events}
 
 
-async def test_a_busy_partition_does_not_starve_another(wallet: Wallet) -> None:
+async def test_a_busy_partition_does_not_starve_another(wallet: HttpWallet) -> None:
     async with AsyncWalletClient(wallet.url) as client:
         first = await client.events(limit=1)
         second = await client.events(first["cursor"], limit=1)
     assert [page["events"][0]["partition"] for page in (first, second)] == [0, 1]
 
 
-async def test_a_long_poll_returns_the_next_event_or_an_empty_page(wallet: Wallet) -> None:
+async def test_a_long_poll_returns_the_next_event_or_an_empty_page(wallet: HttpWallet) -> None:
     cursor = await now(wallet)
     async with AsyncWalletClient(wallet.url) as client:
         polls = [asyncio.create_task(client.events(cursor, wait_s=60)) for _ in range(3)]
@@ -186,7 +186,7 @@ async def test_a_long_poll_ends_when_its_key_is_revoked_or_the_proxy_stops() -> 
         assert (await poll)["status"] == 503
 
 
-async def test_the_synchronous_client_follows_the_feed(wallet: Wallet) -> None:
+async def test_the_synchronous_client_follows_the_feed(wallet: HttpWallet) -> None:
     def follow() -> list[str]:
         with WalletClient(wallet.url) as client:
             pages = client.follow("now")
@@ -197,7 +197,7 @@ async def test_the_synchronous_client_follows_the_feed(wallet: Wallet) -> None:
     assert await asyncio.to_thread(follow) == ["account_opened"]
 
 
-async def test_a_damaged_or_foreign_cursor_is_rejected_before_any_event(wallet: Wallet) -> None:
+async def test_a_damaged_or_foreign_cursor_is_rejected_before_any_event(wallet: HttpWallet) -> None:
     cursor = await now(wallet)
     lost = Position(2, 2, b"lost", 1)
     rejected = {
@@ -217,7 +217,7 @@ async def test_a_damaged_or_foreign_cursor_is_rejected_before_any_event(wallet: 
 
 
 async def test_the_cursor_of_the_largest_wallet_fits_in_a_request(tmp_path: Path) -> None:
-    world = World(tmp_path, PARTITION_COUNT_MAX)
+    world = Services(tmp_path, PARTITION_COUNT_MAX)
     cursor = FeedCursor((Position(),) * (PARTITION_COUNT_MAX - 1))
     async with world.gateway() as gateway, serve_live(world, gateway) as wallet:
         response = await wallet.client.get(f"/wallet/events?cursor={cursor}")
@@ -241,7 +241,7 @@ def test_a_cursor_parses_to_itself_and_other_text_to_nothing(
 async def test_the_feed_of_every_recorded_journal_adds_up_to_its_balances(
     path: Path, tmp_path: Path
 ) -> None:
-    recording, world = read(path), World(tmp_path, 2)
+    recording, world = read(path), Services(tmp_path, 2)
     currencies = {
         event.account_id: event.currency
         for message in recording.stored
@@ -294,7 +294,7 @@ def test_a_slice_of_a_columnar_frame_has_the_events_of_the_whole() -> None:
 
 @pytest.mark.parametrize("is_spread", [False, True], ids=["one partition", "two partitions"])
 async def test_a_transaction_is_one_event_and_a_rejected_one_moves_nothing(
-    wallet: Wallet, *, is_spread: bool
+    wallet: HttpWallet, *, is_spread: bool
 ) -> None:
     home = wallet.world.slots.partition_of("issuer")
     points = id_in(wallet, 1 - home if is_spread else home, "points")
@@ -321,7 +321,7 @@ async def test_a_transaction_is_one_event_and_a_rejected_one_moves_nothing(
     assert told(await caught_up(wallet.url), "code", "decimals")["asset_defined", "PTS", 3] == 1
 
 
-async def test_a_hold_is_reported_until_it_is_captured_or_voided(wallet: Wallet) -> None:
+async def test_a_hold_is_reported_until_it_is_captured_or_voided(wallet: HttpWallet) -> None:
     cursor, holds = await now(wallet), "/wallet/accounts/issuer/holds"
     for hold_id in ("here", "there", "unused"):
         await wallet.client.put(f"{holds}/{hold_id}", json={"amount": "5"})
@@ -345,7 +345,7 @@ async def test_a_hold_is_reported_until_it_is_captured_or_voided(wallet: Wallet)
 
 
 async def test_a_hold_that_is_voided_or_expires_is_reported_with_its_reference(
-    wallet: Wallet,
+    wallet: HttpWallet,
 ) -> None:
     holds, expires_at = "/wallet/accounts/issuer/holds", "2023-11-14T22:14:00Z"
     for hold_id in ("ride", "room"):

@@ -6,7 +6,7 @@ from typing import Any
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from proxy.requests.timestamps import format_timestamp
-from tests.proxy.conftest import Wallet
+from tests.proxy.conftest import HttpWallet
 from tests.proxy.world import DEADLINE_S
 
 PAYER, PAYEE = (SlotMap(2).any_account_of(partition) for partition in range(2))
@@ -43,7 +43,7 @@ async def test_a_late_outcome_changes_only_the_search_and_reaches_the_event_feed
 
 
 async def test_entries_until_a_time_that_the_writer_has_not_reached_are_not_passed_off_as_final(
-    wallet: Wallet,
+    wallet: HttpWallet,
 ) -> None:
     wallet.world.clock_off_s = -30
     wallet.time.passed_ms += 60_000

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
-    from tests.proxy.conftest import Wallet
+    from tests.proxy.conftest import HttpWallet
 
 pytestmark = pytest.mark.server
 
@@ -62,7 +62,7 @@ def post(headers: bytes, body: bytes, version: bytes = b"1.1") -> bytes:
     ],
 )
 async def test_an_ambiguously_framed_request_is_rejected_with_all_that_follows(
-    wallet: Wallet, doubtful: bytes
+    wallet: HttpWallet, doubtful: bytes
 ) -> None:
     responses = (await wallet.exchange(doubtful + SECOND)).split(b"HTTP/1.1 ")[1:]
     assert len(responses) == 1
@@ -82,7 +82,7 @@ async def test_an_ambiguously_framed_request_is_rejected_with_all_that_follows(
     ],
 )
 async def test_a_request_pipelined_after_a_well_framed_one_is_served(
-    wallet: Wallet, clear: bytes
+    wallet: HttpWallet, clear: bytes
 ) -> None:
     responses = (await wallet.exchange(clear + SECOND)).split(b"HTTP/1.1 ")[1:]
     assert [response[:3] for response in responses] == [b"400", b"200"]  # {} is not a transfer

@@ -10,7 +10,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 from tests.proxy.live.live_wallet import run_live_wallet
 
 pytestmark = pytest.mark.server
@@ -25,14 +25,14 @@ TRANSFER = {
 
 
 @pytest.fixture
-async def wallet() -> AsyncIterator[Wallet]:
-    async with run_wallet(hosts=["Wallet.Example", "proxy_1"]) as wallet:
+async def wallet() -> AsyncIterator[HttpWallet]:
+    async with run_wallet(hosts=["HttpWallet.Example", "proxy_1"]) as wallet:
         await wallet.open("issuer", overdraft="5")
         await wallet.open("ann")
         yield wallet
 
 
-async def status_of(wallet: Wallet, host: str, path: str = "/wallet/accounts/ann") -> int:
+async def status_of(wallet: HttpWallet, host: str, path: str = "/wallet/accounts/ann") -> int:
     lines = f"GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
     return int((await wallet.exchange(lines.encode())).split()[1])
 
@@ -55,7 +55,7 @@ async def status_of(wallet: Wallet, host: str, path: str = "/wallet/accounts/ann
     ],
 )
 async def test_ip_addresses_localhost_and_configured_hosts_are_allowed(
-    wallet: Wallet, host: str
+    wallet: HttpWallet, host: str
 ) -> None:
     assert await status_of(wallet, host) == 200
 
@@ -79,7 +79,9 @@ async def test_ip_addresses_localhost_and_configured_hosts_are_allowed(
         ":8080",
     ],
 )
-async def test_clients_that_use_another_name_get_only_an_error(wallet: Wallet, host: str) -> None:
+async def test_clients_that_use_another_name_get_only_an_error(
+    wallet: HttpWallet, host: str
+) -> None:
     body = json.dumps(TRANSFER).encode()
     submitted = wallet.gateway.submitted
     for method, path in (("GET", "/wallet/accounts/ann"), ("POST", "/wallet/transfer")):
@@ -94,12 +96,12 @@ async def test_clients_that_use_another_name_get_only_an_error(wallet: Wallet, h
 
 
 @pytest.mark.parametrize("target", ["http://localhost/wallet/accounts/ann", "*"])
-async def test_a_target_without_a_path_is_rejected(wallet: Wallet, target: str) -> None:
+async def test_a_target_without_a_path_is_rejected(wallet: HttpWallet, target: str) -> None:
     """Otherwise the host in the request target would override the Host header."""
     assert await status_of(wallet, "localhost", target) == 400
 
 
-async def test_a_request_without_a_host_is_served_if_http_allows_it(wallet: Wallet) -> None:
+async def test_a_request_without_a_host_is_served_if_http_allows_it(wallet: HttpWallet) -> None:
     """No browser sends such a request, and HTTP/1.1 does not allow it."""
     for version, status in (("1.0", b"200"), ("1.1", b"400")):
         sent = f"GET /wallet/accounts/ann HTTP/{version}\r\nConnection: close\r\n\r\n"
@@ -107,7 +109,7 @@ async def test_a_request_without_a_host_is_served_if_http_allows_it(wallet: Wall
 
 
 @pytest.mark.parametrize("path", ["/healthz", "/readyz", "/quorumz"])
-async def test_health_checks_may_use_any_name(wallet: Wallet, path: str) -> None:
+async def test_health_checks_may_use_any_name(wallet: HttpWallet, path: str) -> None:
     assert await status_of(wallet, "pod-17.cluster.internal:8080", path) == 200
 
 

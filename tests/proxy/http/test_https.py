@@ -18,7 +18,7 @@ from proxy.http.certificate import Certificate, read_certificate
 from tests.certificates import Pair, make_certificate
 
 if TYPE_CHECKING:
-    from tests.proxy.conftest import Wallet
+    from tests.proxy.conftest import HttpWallet
 
 pytestmark = pytest.mark.server
 
@@ -31,14 +31,14 @@ def pair(tmp_path: Path) -> Pair:
 
 
 @pytest.fixture
-async def secure(open_wallet: Any, pair: Pair) -> AsyncIterator[Wallet]:
+async def secure(open_wallet: Any, pair: Pair) -> AsyncIterator[HttpWallet]:
     """A wallet that serves HTTPS."""
     certificate = Certificate(str(pair.certificate), str(pair.key))
     async with open_wallet(certificate=certificate) as wallet:
         yield wallet
 
 
-async def respond(wallet: Wallet, trusted: Pair, client: socket.socket | None = None) -> bytes:
+async def respond(wallet: HttpWallet, trusted: Pair, client: socket.socket | None = None) -> bytes:
     """Send a request on a connection. Raise SSLError if the proxy has a different certificate."""
     client = client or socket.create_connection((wallet.host, wallet.port))
     reader, writer = await asyncio.open_connection(
@@ -51,7 +51,7 @@ async def respond(wallet: Wallet, trusted: Pair, client: socket.socket | None = 
 
 
 async def test_a_new_certificate_is_used_for_new_connections(
-    secure: Wallet, pair: Pair, tmp_path: Path
+    secure: HttpWallet, pair: Pair, tmp_path: Path
 ) -> None:
     """Even if its key is of a different type."""
     old = Pair(tmp_path / "old.pem", tmp_path / "old.key")
@@ -68,7 +68,7 @@ async def test_a_new_certificate_is_used_for_new_connections(
 
 
 async def test_a_broken_new_certificate_leaves_the_old_one_and_is_logged(
-    secure: Wallet, pair: Pair, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    secure: HttpWallet, pair: Pair, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     old = Pair(tmp_path / "old.pem", tmp_path / "old.key")
     old.replace_by(pair)
@@ -102,7 +102,7 @@ def test_unusable_certificate_files_are_rejected(pair: Pair, tmp_path: Path) -> 
 
 
 async def test_clients_that_stall_in_the_handshake_are_evicted(
-    secure: Wallet, pair: Pair, monkeypatch: pytest.MonkeyPatch
+    secure: HttpWallet, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(port, "HANDSHAKES_MAX", 3)
     silent = [await asyncio.open_connection(secure.host, secure.port) for _ in range(10)]
@@ -114,7 +114,9 @@ async def test_clients_that_stall_in_the_handshake_are_evicted(
         writer.close()
 
 
-async def test_a_slow_handshake_times_out(secure: Wallet, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_slow_handshake_times_out(
+    secure: HttpWallet, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(port, "HANDSHAKE_S", 0.1)
     async with asyncio.timeout(60):
         assert await secure.exchange(b"") == b""
@@ -122,7 +124,7 @@ async def test_a_slow_handshake_times_out(secure: Wallet, monkeypatch: pytest.Mo
 
 
 async def test_connections_that_the_kernel_had_accepted_are_served(
-    secure: Wallet, pair: Pair, monkeypatch: pytest.MonkeyPatch
+    secure: HttpWallet, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Their handshakes happen during shutdown."""
     monkeypatch.setattr(port, "_DRAIN_HANDSHAKES_S", 5.0)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from contracts.messages.commands import Force, LinkedTransfer, Transaction
-from tests.proxy.conftest import Wallet
+from tests.proxy.conftest import HttpWallet
 from tests.proxy.world import submit
 
 pytestmark = pytest.mark.server
@@ -17,7 +17,7 @@ LIMITS = {"max_balance": "50.00", "spending_limit": DAILY}
 FROM_ANN = {"from_account_id": "ann", "to_account_id": "bob"}
 
 
-async def call(wallet: Wallet, method: str, path: str, **payload: object) -> Any:
+async def call(wallet: HttpWallet, method: str, path: str, **payload: object) -> Any:
     """Send a request about an account, and return the response's body."""
     url = f"/wallet/accounts/{path}"
     async with wallet.client.request(method, url, json=payload or None) as response:
@@ -28,12 +28,14 @@ def limits_of(body: dict[str, Any]) -> dict[str, Any]:
     return {name: body[name] for name in LIMITS}
 
 
-async def events(wallet: Wallet, prefix: str) -> list[dict[str, Any]]:
+async def events(wallet: HttpWallet, prefix: str) -> list[dict[str, Any]]:
     page = (await wallet.get("/wallet/events"))["body"]
     return [each for each in page["events"] if each["type"].startswith(prefix)]
 
 
-async def test_an_account_opens_with_limits_and_a_retry_must_repeat_them(wallet: Wallet) -> None:
+async def test_an_account_opens_with_limits_and_a_retry_must_repeat_them(
+    wallet: HttpWallet,
+) -> None:
     opened = await call(wallet, "PUT", "eve", currency="USD", **LIMITS)
     assert limits_of(opened) == LIMITS
     assert await call(wallet, "PUT", "eve", currency="USD", **LIMITS) == opened
@@ -50,7 +52,7 @@ async def test_an_account_opens_with_limits_and_a_retry_must_repeat_them(wallet:
     assert limits_of(listed[3]) == LIMITS == limits_of((await events(wallet, "account"))[-1])
 
 
-async def test_a_change_keeps_an_omitted_limit_and_null_removes_one(wallet: Wallet) -> None:
+async def test_a_change_keeps_an_omitted_limit_and_null_removes_one(wallet: HttpWallet) -> None:
     changes: list[dict[str, Any]] = [
         {"max_balance": "50"},
         {"spending_limit": DAILY},
@@ -73,7 +75,7 @@ async def test_a_change_keeps_an_omitted_limit_and_null_removes_one(wallet: Wall
     assert (await wallet.transfer("t", "0.01"))["body"]["code"] == "max_balance_exceeded"
 
 
-async def test_invalid_limits_are_reported_by_field(wallet: Wallet) -> None:
+async def test_invalid_limits_are_reported_by_field(wallet: HttpWallet) -> None:
     cases: list[tuple[dict[str, Any], dict[str, str]]] = [
         ({"max_balance": 5}, {"max_balance": "invalid_type"}),
         ({"max_balance": "-1"}, {"max_balance": "invalid_amount"}),
@@ -97,7 +99,7 @@ async def test_invalid_limits_are_reported_by_field(wallet: Wallet) -> None:
             assert {each["field"]: each["code"] for each in body["errors"]} == expected
 
 
-async def test_spent_counts_debits_and_holds_until_midnight(wallet: Wallet) -> None:
+async def test_spent_counts_debits_and_holds_until_midnight(wallet: HttpWallet) -> None:
     await call(wallet, "PATCH", "ann", **LIMITS)
     await wallet.transfer("top-up", "50")
     await wallet.transfer("t1", "20", **FROM_ANN)
@@ -117,13 +119,13 @@ async def test_spent_counts_debits_and_holds_until_midnight(wallet: Wallet) -> N
     assert then["accounts"][0] == now | {"spent": None}
 
 
-async def test_an_account_below_its_limit_shows_a_negative_available(wallet: Wallet) -> None:
+async def test_an_account_below_its_limit_shows_a_negative_available(wallet: HttpWallet) -> None:
     chargeback = (LinkedTransfer("ann", "issuer", 5, "USD"),)
     await submit(wallet.gateway, Transaction("chargeback", chargeback, terms=Force()))
     assert (await call(wallet, "PATCH", "ann", status="frozen"))["available"] == "-0.05"
 
 
-async def test_a_hold_replaces_another_in_one_step_or_changes_nothing(wallet: Wallet) -> None:
+async def test_a_hold_replaces_another_in_one_step_or_changes_nothing(wallet: HttpWallet) -> None:
     await wallet.transfer("top-up", "30")
     old = await call(wallet, "PUT", "ann/holds/h1", amount="20", reference="ride")
     too_large = await call(wallet, "PUT", "ann/holds/big", amount="31", replaces="h1")

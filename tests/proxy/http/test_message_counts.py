@@ -21,7 +21,7 @@ from proxy.http.app import App
 from proxy.http.server import HttpServer
 from proxy.live.watches import Watches
 from tests.proxy.http.client_socket import status_of
-from tests.proxy.world import World, submit
+from tests.proxy.world import Services, submit
 
 pytestmark = pytest.mark.virtual_time
 
@@ -104,7 +104,7 @@ def mix(key: str, accounts: Sequence[str]) -> bytes:
 async def serving(
     folder: Path, partitions: int, network: CountingNetwork
 ) -> AsyncIterator[HttpServer]:
-    world = World(folder, partitions)
+    world = Services(folder, partitions)
     world.server.network_model = network
     connection = world.server.connect()
     gateway = Gateway(connection, "proxy", world.slots)

@@ -10,7 +10,7 @@ import pytest
 
 from contracts.limits import CHANGE_FRAME_CHANGES_MAX, PAGE_ENTRIES_MAX
 from tests.memos import LARGEST_METADATA, LONGEST_REFERENCE
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 from tests.proxy.http.event_feed import caught_up, now
 from tests.proxy.http.shop import ANN, BANK, FEES, HOLD, SHOP, call, fund, leg
 
@@ -22,13 +22,13 @@ LARGEST = {"reference": LONGEST_REFERENCE, "metadata": LARGEST_METADATA}
 
 
 @pytest.fixture
-async def wallet() -> AsyncIterator[Wallet]:
+async def wallet() -> AsyncIterator[HttpWallet]:
     async with run_wallet(4) as served:
         await fund(served)
         yield served
 
 
-async def get(wallet: Wallet, path: str) -> Any:
+async def get(wallet: HttpWallet, path: str) -> Any:
     response = await call(wallet, "GET", f"/wallet/{path}")
     assert response.status == 200, response.body
     return response.body
@@ -40,7 +40,7 @@ def labels_in(documents: list[Any]) -> list[tuple[str | None, Any]]:
 
 
 async def test_a_retry_repeats_the_metadata_in_any_order_and_all_readers_see_it(
-    wallet: Wallet,
+    wallet: HttpWallet,
 ) -> None:
     cursor, tea = await now(wallet), {"reference": "Tea"}
     legs = [leg(ANN, SHOP, "5") | tea, leg(ANN, FEES, "1") | {"reference": "Fee"}]
@@ -71,7 +71,7 @@ async def test_a_retry_repeats_the_metadata_in_any_order_and_all_readers_see_it(
 
 
 async def test_a_patch_replaces_an_accounts_metadata_and_the_past_keeps_its_own(
-    wallet: Wallet,
+    wallet: HttpWallet,
 ) -> None:
     cursor, path = await now(wallet), "/wallet/accounts/new"
     opening = {"currency": "USD", "metadata": LABELS}
@@ -88,7 +88,7 @@ async def test_a_patch_replaces_an_accounts_metadata_and_the_past_keeps_its_own(
     assert labelled.body["code"] == "account_exists"
 
 
-async def test_full_frames_and_pages_of_the_largest_memos_are_delivered(wallet: Wallet) -> None:
+async def test_full_frames_and_pages_of_the_largest_memos_are_delivered(wallet: HttpWallet) -> None:
     cursor, count = await now(wallet), CHANGE_FRAME_CHANGES_MAX + 80
     for payee, status in (("nobody", "rejected"), (SHOP, "completed")):
         line = leg(BANK, payee, "0.01") | LARGEST

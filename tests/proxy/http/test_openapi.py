@@ -20,7 +20,7 @@ from proxy.http.openapi import describe
 from proxy.problems import ALL_KINDS, BY_REJECTION
 from proxy.requests.fields import FIELD_ERRORS, JSON_RULES, RULES
 from proxy.requests.schemas import SpendingLimitRequest
-from tests.proxy.conftest import Wallet
+from tests.proxy.conftest import HttpWallet
 
 DOCUMENT: dict[str, Any] = orjson.loads(orjson.dumps(describe(SECTIONS)))
 SCHEMAS: dict[str, Any] = DOCUMENT["components"]["schemas"]
@@ -192,7 +192,7 @@ def test_the_errors_page_escapes_its_content(monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.server
-async def test_every_example_works_on_a_new_wallet(wallet: Wallet) -> None:
+async def test_every_example_works_on_a_new_wallet(wallet: HttpWallet) -> None:
     """Try them in the order of the API reference, except for WebSocket."""
     for section in DOCUMENT["tags"]:
         for path, methods in DOCUMENT["paths"].items():

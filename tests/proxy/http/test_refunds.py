@@ -24,7 +24,7 @@ from contracts.subjects import journal_stream, query_all_subject, query_subject
 from contracts.versions import PREVIOUS_RELEASE, RELEASE, Version
 from proxy.problems import UNAVAILABLE, Problem
 from reader.core.projection import COLUMNS_MIN
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 from tests.proxy.http.shop import (
     ANN,
     BANK,
@@ -37,7 +37,7 @@ from tests.proxy.http.shop import (
     fund,
     leg,
 )
-from tests.proxy.world import DEADLINE_S, World, submit
+from tests.proxy.world import DEADLINE_S, Services, submit
 
 pytestmark = pytest.mark.server
 
@@ -45,13 +45,15 @@ ORDER = {"from_account_id": ANN, "transaction_id": "order"}
 
 
 @pytest.fixture(params=[1, 4], ids=["one partition", "four partitions"])
-async def wallet(request: pytest.FixtureRequest) -> AsyncIterator[Wallet]:
+async def wallet(request: pytest.FixtureRequest) -> AsyncIterator[HttpWallet]:
     async with run_wallet(request.param) as served:
         await fund(served)
         yield served
 
 
-async def pay(wallet: Wallet, transaction_id: str, *legs: dict[str, str], **other: Any) -> Response:
+async def pay(
+    wallet: HttpWallet, transaction_id: str, *legs: dict[str, str], **other: Any
+) -> Response:
     """Send a transaction, or a transfer if there is one leg."""
     body = {"transaction_id": transaction_id, **other}
     if len(legs) == 1:
@@ -59,11 +61,11 @@ async def pay(wallet: Wallet, transaction_id: str, *legs: dict[str, str], **othe
     return await call(wallet, "POST", "/wallet/transactions", {**body, "transfers": legs})
 
 
-async def record(wallet: Wallet, payer: str, transaction_id: str) -> Any:
+async def record(wallet: HttpWallet, payer: str, transaction_id: str) -> Any:
     return (await call(wallet, "GET", f"/wallet/accounts/{payer}/transfers/{transaction_id}")).body
 
 
-async def reports(wallet: Wallet, payer: str, transaction_id: str) -> list[Any]:
+async def reports(wallet: HttpWallet, payer: str, transaction_id: str) -> list[Any]:
     """Return a payment's record, its row in the listing, and its outcome in the feed."""
     rows = (await call(wallet, "GET", "/wallet/transfers")).body["transfers"]
     events = (await call(wallet, "GET", "/wallet/events")).body["events"]
@@ -73,7 +75,7 @@ async def reports(wallet: Wallet, payer: str, transaction_id: str) -> list[Any]:
     return [await record(wallet, payer, transaction_id), *found]
 
 
-async def test_fifty_concurrent_refunds_of_5_return_25_of_28(wallet: Wallet) -> None:
+async def test_fifty_concurrent_refunds_of_5_return_25_of_28(wallet: HttpWallet) -> None:
     await pay(wallet, "stock", leg(BANK, SHOP, "500.00"))
     await pay(wallet, "order", leg(ANN, SHOP, "28.00"))
     assert (await record(wallet, ANN, "order"))["refunded"] == "0.00"
@@ -88,7 +90,7 @@ async def test_fifty_concurrent_refunds_of_5_return_25_of_28(wallet: Wallet) -> 
     assert await books(wallet) == ["97.00", "503.00", "0.00"]
 
 
-async def test_a_refund_names_its_original_everywhere_and_is_paid_once(wallet: Wallet) -> None:
+async def test_a_refund_names_its_original_everywhere_and_is_paid_once(wallet: HttpWallet) -> None:
     await pay(wallet, "order", leg(ANN, SHOP, "12.00"))
     first, again = [await pay(wallet, "r", leg(SHOP, ANN, "4.00"), refund_of=ORDER) for _ in "12"]
     assert (first.status, again.body) == (201, first.body)
@@ -99,7 +101,7 @@ async def test_a_refund_names_its_original_everywhere_and_is_paid_once(wallet: W
     assert (await pay(wallet, "r", leg(SHOP, ANN, "4.00"))).error[1] == "idempotency_conflict"
 
 
-async def test_only_the_payee_of_a_completed_payment_can_refund_it(wallet: Wallet) -> None:
+async def test_only_the_payee_of_a_completed_payment_can_refund_it(wallet: HttpWallet) -> None:
     await pay(wallet, "order", leg(ANN, SHOP, "12.00"))
     await pay(wallet, "failed", leg(ANN, SHOP, "999.00"))
     await pay(wallet, "r", leg(SHOP, ANN, "4.00"), refund_of=ORDER)
@@ -116,7 +118,7 @@ async def test_only_the_payee_of_a_completed_payment_can_refund_it(wallet: Walle
             assert (shown["code"], shown["refund_of"]) == ("original_not_found", key)
 
 
-async def test_a_transaction_shows_what_is_refunded_for_each_pair(wallet: Wallet) -> None:
+async def test_a_transaction_shows_what_is_refunded_for_each_pair(wallet: HttpWallet) -> None:
     paid = (leg(ANN, SHOP, "20.00"), leg(ANN, FEES, "3.00"), leg(ANN, SHOP, "5.00"))
     await pay(wallet, "order", *paid, leg(ANN, BANK, "1.00"))
     back = (leg(SHOP, ANN, "10.00"), leg(FEES, ANN, "2.00"), leg(SHOP, ANN, "11.00"))
@@ -136,7 +138,7 @@ async def test_a_transaction_shows_what_is_refunded_for_each_pair(wallet: Wallet
     ]
 
 
-async def test_a_forced_debit_takes_an_account_below_zero(wallet: Wallet) -> None:
+async def test_a_forced_debit_takes_an_account_below_zero(wallet: HttpWallet) -> None:
     forced = await pay(wallet, "chargeback", leg(ANN, BANK, "140.00"), force=True)
     assert (forced.status, forced.body["balance"]) == (201, "-40.00")
     for shown in (forced.body, *await reports(wallet, ANN, "chargeback")):
@@ -145,7 +147,7 @@ async def test_a_forced_debit_takes_an_account_below_zero(wallet: Wallet) -> Non
     assert plain.error[1] == "insufficient_funds"
 
 
-async def test_up_to_shows_the_same_amount_in_every_retry_and_report(wallet: Wallet) -> None:
+async def test_up_to_shows_the_same_amount_in_every_retry_and_report(wallet: HttpWallet) -> None:
     async def payout(transaction_id: str, payee: str) -> Response:
         return await pay(wallet, transaction_id, leg(ANN, payee, "250.00"), up_to=True)
 
@@ -217,7 +219,7 @@ def refund(transaction_id: str, amount_minor: int, caller: Caller | None = None)
 async def test_a_refund_waits_for_a_pending_original_but_tells_a_stranger_nothing(
     tmp_path: Path,
 ) -> None:
-    world = World(tmp_path, 4)
+    world = Services(tmp_path, 4)
     shop, eve = (Caller(name, may_debit_any=False) for name in ("shop", "eve"))
     openings = OpenAccount(ANN, "USD", 1_000), OpenAccount(SHOP, "USD", 0, "shop")
     async with asyncio.timeout(DEADLINE_S), world.gateway() as gateway, world.reader():
@@ -239,7 +241,7 @@ async def test_a_refund_waits_for_a_pending_original_but_tells_a_stranger_nothin
 
 
 async def test_the_total_refunded_survives_flushes_and_a_restart(tmp_path: Path) -> None:
-    world = World(tmp_path)
+    world = Services(tmp_path)
     world.settings = replace(world.settings, snapshot_events=4)
     query = RefundedQuery(ANN, "order", [(ANN, SHOP)])
     async with asyncio.timeout(DEADLINE_S), world.gateway() as gateway, world.writer():
@@ -259,16 +261,16 @@ async def test_the_total_refunded_survives_flushes_and_a_restart(tmp_path: Path)
 DAILY = {"spending_limit": {"amount": "10.00", "per": "day"}}
 
 
-async def hold(wallet: Wallet, hold_id: str, amount: str, **other: str) -> Response:
+async def hold(wallet: HttpWallet, hold_id: str, amount: str, **other: str) -> Response:
     path = f"/wallet/accounts/{ANN}/holds/{hold_id}"
     return await call(wallet, "PUT", path, {"amount": amount, **other})
 
 
-async def spent(wallet: Wallet, account_id: str) -> Any:
+async def spent(wallet: HttpWallet, account_id: str) -> Any:
     return (await call(wallet, "GET", f"/wallet/accounts/{account_id}")).body["spent"]
 
 
-async def test_a_chargeback_overdraws_its_payer_and_uses_up_the_payment(wallet: Wallet) -> None:
+async def test_a_chargeback_overdraws_its_payer_and_uses_up_the_payment(wallet: HttpWallet) -> None:
     await pay(wallet, "order", leg(ANN, SHOP, "40.00"))
     await pay(wallet, "payout", leg(SHOP, BANK, "40.00"))
     back = leg(SHOP, ANN, "40.00")
@@ -282,7 +284,7 @@ async def test_a_chargeback_overdraws_its_payer_and_uses_up_the_payment(wallet: 
 
 
 async def test_refunding_one_leg_of_a_circle_needs_room_but_an_honest_refund_does_not(
-    wallet: Wallet,
+    wallet: HttpWallet,
 ) -> None:
     await pay(wallet, "stock", leg(BANK, SHOP, "500.00"))
     await pay(wallet, "order", leg(ANN, SHOP, "40.00"))
@@ -296,7 +298,7 @@ async def test_refunding_one_leg_of_a_circle_needs_room_but_an_honest_refund_doe
     assert await books(wallet) == ["100.00", "500.00", "0.00"]
 
 
-async def test_a_forced_capture_bills_more_than_was_held(wallet: Wallet) -> None:
+async def test_a_forced_capture_bills_more_than_was_held(wallet: HttpWallet) -> None:
     await call(wallet, "PATCH", f"/wallet/accounts/{ANN}", DAILY)
     await hold(wallet, "h", "1.00")
     billed = await pay(wallet, "c", leg(ANN, SHOP, "1.01"), hold_id="h", force=True)
@@ -307,7 +309,7 @@ async def test_a_forced_capture_bills_more_than_was_held(wallet: Wallet) -> None
 
 
 async def test_force_combines_only_after_finalization_and_leaves_its_id_free(
-    wallet: Wallet,
+    wallet: HttpWallet,
 ) -> None:
     await pay(wallet, "order", leg(ANN, SHOP, "5.00"))
     await hold(wallet, "h", "1.00")
@@ -330,7 +332,7 @@ async def test_force_combines_only_after_finalization_and_leaves_its_id_free(
     ids=["decided before finalization", "retried through a proxy that lags"],
 )
 async def test_refunds_and_replacements_keep_the_rules_of_their_first_request(
-    wallet: Wallet, versions: tuple[Version, Version], counts: list[str]
+    wallet: HttpWallet, versions: tuple[Version, Version], counts: list[str]
 ) -> None:
     await pay(wallet, "order", leg(ANN, SHOP, "50.00"), leg(SHOP, FEES, "3.00"))
     await pay(wallet, "stock", leg(BANK, SHOP, "3.00"))
@@ -349,7 +351,7 @@ async def test_refunds_and_replacements_keep_the_rules_of_their_first_request(
 
 
 async def test_a_leader_raises_its_journals_format_once_after_finalization(tmp_path: Path) -> None:
-    world = World(tmp_path)
+    world = Services(tmp_path)
     world.writers_version.active = PREVIOUS_RELEASE
     async with world.gateway() as gateway, world.reader(), world.writer():
         for account_id in "abc":

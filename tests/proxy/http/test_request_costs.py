@@ -42,7 +42,7 @@ from tests.memos import LARGEST_METADATA, WIDEST_METADATA
 from tests.proxy.gateway.batch_lines import ids_in
 from tests.proxy.http.client_socket import status_of
 from tests.proxy.requests.arrow_streams import stream
-from tests.proxy.world import World, submit
+from tests.proxy.world import Services, submit
 from tests.reader.desk import Desk
 from tests.strategies import combinations_of, examples
 from writer.core.machine import Machine
@@ -249,8 +249,8 @@ class Cost(NamedTuple):
 
 
 @asynccontextmanager
-async def serving(folder: Path) -> AsyncIterator[tuple[World, HttpServer]]:
-    world = World(folder, SLOTS.partition_count)
+async def serving(folder: Path) -> AsyncIterator[tuple[Services, HttpServer]]:
+    world = Services(folder, SLOTS.partition_count)
     async with world.gateway() as gateway, world.reader(), world.writer(3):
         funds = {POOR: 1, RICH: 10**9, NEAR: 0, FAR: 0}
         await submit(gateway, *(OpenAccount(each, "USD", funds[each]) for each in funds))
@@ -258,14 +258,14 @@ async def serving(folder: Path) -> AsyncIterator[tuple[World, HttpServer]]:
         yield world, HttpServer(App(gateway, watches, Coordination.CHOREOGRAPHY))
 
 
-def journals_of(world: World) -> Journals:
+def journals_of(world: Services) -> Journals:
     return {
         partition: [each.data for each in world.server.streams[journal_stream(partition)].messages]
         for partition in all_partitions(SLOTS.partition_count)
     }
 
 
-def commands_queued(world: World) -> int:
+def commands_queued(world: Services) -> int:
     messages = world.server.streams[queue_stream(0)].messages
     frames = [decode_commands(each.data) for each in messages if each.subject == command_subject(0)]
     return sum(

@@ -15,7 +15,7 @@ from infra.runtime.logs import LogFormatter
 from proxy.http.request_log import RequestLog
 from proxy.problems import NOT_READY, UNAUTHENTICATED, Problem
 from tests.proxy.access.issuer import Issuer, authenticator_for
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 
 ID = "X-Request-Id"
 GENERATED = re.compile(r"[0-9a-f]{12}-\d+")
@@ -35,7 +35,9 @@ def lines(caplog: pytest.LogCaptureFixture) -> Lines:
     return read
 
 
-async def test_every_response_has_a_new_id_and_a_replay_has_the_same_body(wallet: Wallet) -> None:
+async def test_every_response_has_a_new_id_and_a_replay_has_the_same_body(
+    wallet: HttpWallet,
+) -> None:
     first, replay = [await wallet.transfer("t1", "1") for _ in range(2)]
     assert first["body"] == replay["body"]
     others = [await wallet.get("/nowhere"), await wallet.transfer("t2", "0")]
@@ -56,7 +58,7 @@ async def test_every_response_has_a_new_id_and_a_replay_has_the_same_body(wallet
     assert all(map(GENERATED.fullmatch, ids))
 
 
-async def test_a_clients_id_is_used_only_if_it_is_well_formed(wallet: Wallet) -> None:
+async def test_a_clients_id_is_used_only_if_it_is_well_formed(wallet: HttpWallet) -> None:
     for good in ("7", "0b8e2c0e-6d4f-4c56-9d1a-3f1f0c1e2d3a", "Root=1-67891233-ab", "x" * 128):
         assert (await wallet.get("/healthz", headers={ID: good}))["headers"][ID] == good
     for bad in ("", "a b", 'a"b', "é", "x" * 129):
@@ -65,7 +67,7 @@ async def test_a_clients_id_is_used_only_if_it_is_well_formed(wallet: Wallet) ->
 
 
 async def test_the_id_of_a_500_finds_the_request_and_its_traceback(
-    wallet: Wallet, lines: Lines
+    wallet: HttpWallet, lines: Lines
 ) -> None:
     await wallet.transfer("t0", "1")
     await wallet.get("/nowhere")
@@ -97,7 +99,7 @@ async def test_a_connection_beyond_the_limit_gets_an_id_and_a_line(lines: Lines)
     assert f"{ID}: {line['request_id']}\r\n" in head
 
 
-async def test_the_clients_errors_carry_the_id(wallet: Wallet, lines: Lines) -> None:
+async def test_the_clients_errors_carry_the_id(wallet: HttpWallet, lines: Lines) -> None:
     async with AsyncWalletClient(wallet.url) as client:
         with pytest.raises(RejectedError) as rejected:
             await client.account("nobody")
@@ -134,7 +136,7 @@ async def test_a_bug_that_a_client_can_repeat_logs_a_limited_number_of_traceback
 
 @pytest.mark.parametrize("name", ["Upgrade", "Sec-WebSocket-Version", "Sec-WebSocket-Key"])
 async def test_a_handshake_with_binary_headers_is_rejected_without_a_line(
-    wallet: Wallet, lines: Lines, name: str
+    wallet: HttpWallet, lines: Lines, name: str
 ) -> None:
     headers = {"Upgrade": "websocket", "Sec-WebSocket-Version": "13", name: "\xff"}
     head = "GET /wallet/subscribe HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade, close\r\n"
@@ -144,7 +146,7 @@ async def test_a_handshake_with_binary_headers_is_rejected_without_a_line(
 
 
 async def test_a_target_with_an_undecodable_host_ends_the_connection_without_a_line(
-    wallet: Wallet, lines: Lines
+    wallet: HttpWallet, lines: Lines
 ) -> None:
     assert await wallet.exchange(b"GET http://xn--/ HTTP/1.1\r\nHost: localhost\r\n\r\n") == b""
     assert lines() == []

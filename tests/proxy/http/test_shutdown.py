@@ -13,7 +13,7 @@ import pytest
 from tests.proxy.world import running
 
 if TYPE_CHECKING:
-    from tests.proxy.conftest import Wallet
+    from tests.proxy.conftest import HttpWallet
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
@@ -38,7 +38,7 @@ def post(path: bytes, payload: object) -> bytes:
     return head % (path, JSON, len(body)) + body
 
 
-async def closing(wallet: Wallet) -> asyncio.Task[None]:
+async def closing(wallet: HttpWallet) -> asyncio.Task[None]:
     """Start shutting the server down, and wait until it stops accepting connections."""
     ending = asyncio.create_task(wallet.open_port.close())
     await asyncio.sleep(0)  # the task begins, and runs until it has to wait
@@ -46,7 +46,9 @@ async def closing(wallet: Wallet) -> asyncio.Task[None]:
     return ending
 
 
-async def test_a_request_on_an_open_connection_is_served_and_is_its_last(wallet: Wallet) -> None:
+async def test_a_request_on_an_open_connection_is_served_and_is_its_last(
+    wallet: HttpWallet,
+) -> None:
     reader, writer = await asyncio.open_connection(wallet.host, wallet.port)
     writer.write(HEALTH)
     assert b"Connection: close" not in await reader.readuntil(b"\r\n\r\n")
@@ -59,7 +61,7 @@ async def test_a_request_on_an_open_connection_is_served_and_is_its_last(wallet:
     await ending
 
 
-async def test_connections_that_the_kernel_had_accepted_are_served(wallet: Wallet) -> None:
+async def test_connections_that_the_kernel_had_accepted_are_served(wallet: HttpWallet) -> None:
     """They stay in the listen backlog, because the event loop does not run before shutdown."""
     clients = [socket.create_connection((wallet.host, wallet.port)) for _ in range(20)]
     for client in clients:
@@ -70,7 +72,7 @@ async def test_connections_that_the_kernel_had_accepted_are_served(wallet: Walle
             assert client.recv(1_000).startswith(b"HTTP/1.1 200 OK\r\n")
 
 
-async def test_a_transfer_without_a_result_gets_202(wallet: Wallet) -> None:
+async def test_a_transfer_without_a_result_gets_202(wallet: HttpWallet) -> None:
     wallet.gateway.pause()
     held = asyncio.create_task(wallet.exchange(transfer()))
     submitted = wallet.gateway.submitted
@@ -101,7 +103,7 @@ async def test_a_pending_batch_gets_a_response_even_if_the_proxy_is_busy(
         assert b'"status":"pending"' in await held
 
 
-async def test_an_endless_body_does_not_block_shutdown(wallet: Wallet) -> None:
+async def test_an_endless_body_does_not_block_shutdown(wallet: HttpWallet) -> None:
     head = b"PUT /wallet/accounts/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n" + JSON
     waiting = asyncio.create_task(wallet.exchange(head + b"\r\n"))
     await asyncio.wait([waiting], timeout=0.05)

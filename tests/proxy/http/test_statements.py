@@ -12,7 +12,7 @@ import pytest
 
 from contracts.limits import PAGE_ENTRIES_MAX
 from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError, WalletClient
-from tests.proxy.conftest import Wallet
+from tests.proxy.conftest import HttpWallet
 from tests.proxy.live.live_wallet import LiveWallet, run_live_wallet
 
 DAY_MS = 24 * 3_600_000
@@ -30,14 +30,14 @@ def rows_in(data: bytes) -> list[dict[str, str]]:
     return list(csv.DictReader(data.decode().splitlines()))
 
 
-async def three_days(wallet: Wallet) -> None:
+async def three_days(wallet: HttpWallet) -> None:
     """Pay ann 1.00 on 14 November 2023, 2.00 on the 15th and 4.00 on the 16th, at 22:13 UTC."""
     for amount in "124":
         await wallet.transfer(f"t{amount}", amount, reference=f'Nº {amount}, "late"')
         wallet.time.passed_ms += DAY_MS
 
 
-async def test_a_statement_has_the_entries_between_its_two_balances(wallet: Wallet) -> None:
+async def test_a_statement_has_the_entries_between_its_two_balances(wallet: HttpWallet) -> None:
     await three_days(wallet)
     async with wallet.client.get(f"{PATH}?from=2023-11-15&until=2023-11-15") as response:
         assert response.headers["Content-Type"] == "text/csv; charset=utf-8"
@@ -54,7 +54,7 @@ async def test_a_statement_has_the_entries_between_its_two_balances(wallet: Wall
         ]
 
 
-async def test_a_range_includes_both_of_its_ends(wallet: Wallet) -> None:
+async def test_a_range_includes_both_of_its_ends(wallet: HttpWallet) -> None:
     await three_days(wallet)
     for span, balances in {
         "until=2023-11-16": "0 1 3 7 7",

@@ -12,7 +12,7 @@ from proxy.gateway.gateway import OneAccountQuery
 from proxy.requests.fields import COORDINATION_HEADER
 from proxy.requests.timestamps import format_timestamp
 from tests.proxy.access.issuer import Issuer, authenticator_for, key_for
-from tests.proxy.conftest import Wallet, run_wallet
+from tests.proxy.conftest import HttpWallet, run_wallet
 from tests.proxy.http.shop import (
     ANN,
     BANK,
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.server
 
 
 @pytest.fixture(params=[1, 4], ids=["one partition", "four partitions"])
-async def wallet(request: pytest.FixtureRequest) -> AsyncIterator[Wallet]:
+async def wallet(request: pytest.FixtureRequest) -> AsyncIterator[HttpWallet]:
     async with run_wallet(request.param) as served:
         await fund(served)
         yield served
@@ -41,7 +41,7 @@ UNTOUCHED = ["100.00", "0.00", "0.00"]
 NOTHING = ["0.00"] * 3
 
 
-async def test_a_purchase_with_a_fee_is_paid_once_and_can_be_found(wallet: Wallet) -> None:
+async def test_a_purchase_with_a_fee_is_paid_once_and_can_be_found(wallet: HttpWallet) -> None:
     paid = await pay(wallet, "order", *PURCHASE)
     assert (paid.status, paid.body["status"], paid.body["balance"]) == (201, "completed", "20.00")
     assert paid.body["transfers"] == list(PURCHASE)
@@ -66,7 +66,7 @@ async def test_a_purchase_with_a_fee_is_paid_once_and_can_be_found(wallet: Walle
 
 
 async def test_only_the_response_to_a_transaction_of_one_leg_has_a_transactions_shape(
-    wallet: Wallet,
+    wallet: HttpWallet,
 ) -> None:
     await call(wallet, "PUT", HOLD, {"amount": "5.00"})
     cursor = (await call(wallet, "GET", "/wallet/events?cursor=now")).body["cursor"]
@@ -94,7 +94,9 @@ async def test_only_the_response_to_a_transaction_of_one_leg_has_a_transactions_
     assert all(each["kind"] == each["transaction_id"] for each in entries)
 
 
-async def test_the_sequences_of_a_response_lead_to_the_balances_after_it(wallet: Wallet) -> None:
+async def test_the_sequences_of_a_response_lead_to_the_balances_after_it(
+    wallet: HttpWallet,
+) -> None:
     paid = await pay(wallet, "order", *PURCHASE)
     sequences = {each["partition"]: each["sequence"] for each in paid.body["sequences"]}
     assert list(sequences) == sorted(set(await books(wallet, "partition")))
@@ -104,7 +106,7 @@ async def test_the_sequences_of_a_response_lead_to_the_balances_after_it(wallet:
         assert found.body["balance"] == balance
 
 
-async def test_a_rejection_names_its_leg_every_time_and_moves_nothing(wallet: Wallet) -> None:
+async def test_a_rejection_names_its_leg_every_time_and_moves_nothing(wallet: HttpWallet) -> None:
     for name, last, status, code in (
         ("t1", leg(FEES, BANK, "2.41"), 422, "insufficient_funds"),
         ("t2", leg(ANN, "nobody", "1.00"), 404, "to_account_not_found"),
@@ -121,7 +123,7 @@ async def test_a_rejection_names_its_leg_every_time_and_moves_nothing(wallet: Wa
     assert (await call(wallet, "GET", f"/wallet/accounts/{FEES}/entries")).body["entries"] == []
 
 
-async def test_no_payer_can_use_the_id_again_even_with_reordered_legs(wallet: Wallet) -> None:
+async def test_no_payer_can_use_the_id_again_even_with_reordered_legs(wallet: HttpWallet) -> None:
     legs = (leg(ANN, SHOP, "10.00"), leg(SHOP, FEES, "1.00"))
     assert (await pay(wallet, "order", *legs)).status == 201
     for other in (legs[::-1], legs[:1], legs[1:], (leg(BANK, ANN, "1.00"), legs[1])):
@@ -129,13 +131,17 @@ async def test_no_payer_can_use_the_id_again_even_with_reordered_legs(wallet: Wa
     assert await books(wallet) == ["90.00", "9.00", "1.00"]
 
 
-async def test_a_reordered_retry_is_warned_that_the_original_may_have_paid(wallet: Wallet) -> None:
+async def test_a_reordered_retry_is_warned_that_the_original_may_have_paid(
+    wallet: HttpWallet,
+) -> None:
     legs = (leg(ANN, SHOP, "10.00"), leg(SHOP, FEES, "1.00"))
     assert (await pay(wallet, "order", *legs)).status == 201
     assert "The earlier one may have" in (await pay(wallet, "order", *legs[::-1])).body["detail"]
 
 
-async def test_an_invalid_transaction_names_its_leg_and_leaves_its_id_free(wallet: Wallet) -> None:
+async def test_an_invalid_transaction_names_its_leg_and_leaves_its_id_free(
+    wallet: HttpWallet,
+) -> None:
     invalid = await pay(wallet, "order", PURCHASE[0], leg(SHOP, FEES, "2.401"))
     assert invalid.error == (400, "invalid_request", 1)
     assert [error["field"] for error in invalid.body["errors"]] == ["transfers[1].amount"]
@@ -143,7 +149,7 @@ async def test_an_invalid_transaction_names_its_leg_and_leaves_its_id_free(walle
     assert (await pay(wallet, "order", *largest)).status == 201
 
 
-async def test_a_burst_of_transactions_on_the_same_accounts_is_paid(wallet: Wallet) -> None:
+async def test_a_burst_of_transactions_on_the_same_accounts_is_paid(wallet: HttpWallet) -> None:
     """Together they weigh more than one frame may."""
     legs = [leg(ANN, SHOP, "0.02"), leg(SHOP, FEES, "0.01")] * 8
     paid = await asyncio.gather(*(pay(wallet, f"t{number}", *legs) for number in range(40)))
@@ -151,7 +157,7 @@ async def test_a_burst_of_transactions_on_the_same_accounts_is_paid(wallet: Wall
     assert await books(wallet) == ["93.60", "3.20", "3.20"]
 
 
-async def test_a_capture_spends_part_of_a_hold_and_releases_the_rest(wallet: Wallet) -> None:
+async def test_a_capture_spends_part_of_a_hold_and_releases_the_rest(wallet: HttpWallet) -> None:
     placed = await call(wallet, "PUT", HOLD, {"amount": "90", "reference": "Ride"})
     assert (placed.status, placed.body["status"], placed.body["amount"]) == (201, "open", "90.00")
     assert (await call(wallet, "GET", placed.headers["Location"])).body == placed.body
@@ -180,7 +186,9 @@ async def test_a_capture_spends_part_of_a_hold_and_releases_the_rest(wallet: Wal
     )
 
 
-async def test_a_rejected_capture_leaves_the_hold_open_for_one_with_a_fee(wallet: Wallet) -> None:
+async def test_a_rejected_capture_leaves_the_hold_open_for_one_with_a_fee(
+    wallet: HttpWallet,
+) -> None:
     placed = await call(wallet, "PUT", HOLD, {"amount": "80.00"})
     for name, payment, hold_id, error in (
         ("t1", leg(ANN, SHOP, "80.01"), "h1", (422, "hold_exceeded", None)),
@@ -199,7 +207,7 @@ async def test_a_rejected_capture_leaves_the_hold_open_for_one_with_a_fee(wallet
     )
 
 
-async def test_a_voided_hold_stays_voided(wallet: Wallet) -> None:
+async def test_a_voided_hold_stays_voided(wallet: HttpWallet) -> None:
     for method in ("DELETE", "GET"):
         assert (await call(wallet, method, HOLD)).error == (404, "hold_not_found", None)
     await call(wallet, "PUT", HOLD, {"amount": "80.00"})
@@ -211,7 +219,7 @@ async def test_a_voided_hold_stays_voided(wallet: Wallet) -> None:
     assert (await books(wallet), await books(wallet, "held")) == (UNTOUCHED, NOTHING)
 
 
-async def test_of_a_capture_and_a_void_exactly_one_wins(wallet: Wallet) -> None:
+async def test_of_a_capture_and_a_void_exactly_one_wins(wallet: HttpWallet) -> None:
     await call(wallet, "PUT", HOLD, {"amount": "80.00"})
     paid, voided = await asyncio.gather(
         pay(wallet, "t1", *PURCHASE, hold_id="h1"), call(wallet, "DELETE", HOLD)
@@ -220,7 +228,7 @@ async def test_of_a_capture_and_a_void_exactly_one_wins(wallet: Wallet) -> None:
     assert await books(wallet, "held") == NOTHING
 
 
-async def test_an_expired_hold_can_be_neither_captured_nor_voided(wallet: Wallet) -> None:
+async def test_an_expired_hold_can_be_neither_captured_nor_voided(wallet: HttpWallet) -> None:
     body = {"amount": "80.00", "expires_at": format_timestamp(wallet.world.now_ms() + 5_000)}
     assert (await call(wallet, "PUT", HOLD, body)).body["expires_at"] == body["expires_at"]
     wallet.time.passed_ms += 6_000
@@ -231,7 +239,9 @@ async def test_an_expired_hold_can_be_neither_captured_nor_voided(wallet: Wallet
     assert await books(wallet, "held") == NOTHING
 
 
-def time_out(kind: type[OneAccountQuery], wallet: Wallet, monkeypatch: pytest.MonkeyPatch) -> None:
+def time_out(
+    kind: type[OneAccountQuery], wallet: HttpWallet, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Give the reader no time to learn the journal's end, for one kind of query."""
     send = wallet.gateway.query
 
@@ -245,7 +255,7 @@ def time_out(kind: type[OneAccountQuery], wallet: Wallet, monkeypatch: pytest.Mo
 
 
 async def test_a_hold_whose_account_cant_be_read_in_time_gets_503_and_can_be_retried(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+    wallet: HttpWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     time_out(AccountQuery, wallet, monkeypatch)
     assert (await call(wallet, "PUT", HOLD, {"amount": "80.00"})).status == 503
@@ -267,7 +277,7 @@ async def test_a_transfer_whose_payees_steps_cant_be_read_in_time_is_not_shown_w
         assert (await call(wallet, "GET", path)).status == 503
 
 
-async def test_a_rejected_hold_consumes_its_id(wallet: Wallet) -> None:
+async def test_a_rejected_hold_consumes_its_id(wallet: HttpWallet) -> None:
     first = await call(wallet, "PUT", HOLD, {"amount": "100.01"})
     await pay(wallet, "more", leg(BANK, ANN, "1.00"))
     again = await call(wallet, "PUT", HOLD, {"amount": "100.01"})
@@ -280,7 +290,7 @@ async def test_a_rejected_hold_consumes_its_id(wallet: Wallet) -> None:
 
 
 async def test_a_hold_in_the_wrong_currency_or_on_a_missing_account_leaves_its_id_free(
-    wallet: Wallet,
+    wallet: HttpWallet,
 ) -> None:
     await call(wallet, "PUT", "/wallet/assets/PTS", {"decimals": 1})
     path, body = "/wallet/accounts/points/holds/h1", {"amount": "2", "currency": "PTS"}
@@ -297,7 +307,9 @@ async def test_a_hold_in_the_wrong_currency_or_on_a_missing_account_leaves_its_i
     assert (await call(wallet, "PUT", path, body | {"currency": "USD"})).error == wrong.error
 
 
-async def test_a_cached_currency_that_a_restore_has_made_wrong_does_no_harm(wallet: Wallet) -> None:
+async def test_a_cached_currency_that_a_restore_has_made_wrong_does_no_harm(
+    wallet: HttpWallet,
+) -> None:
     for hold_id, amount in (("whole", "7"), ("cents", "7.00")):
         wallet.gateway.currencies.put((None, ANN), "JPY")
         placed = await call(wallet, "PUT", f"{HOLD}-{hold_id}", {"amount": amount})
@@ -305,7 +317,7 @@ async def test_a_cached_currency_that_a_restore_has_made_wrong_does_no_harm(wall
     assert (await books(wallet, "held"))[0] == "14.00"
 
 
-async def test_open_and_closed_holds_are_listed_in_pages(wallet: Wallet) -> None:
+async def test_open_and_closed_holds_are_listed_in_pages(wallet: HttpWallet) -> None:
     path = f"/wallet/accounts/{ANN}/holds"
     for hold_id in "dbca":
         await call(wallet, "PUT", f"{path}/{hold_id}", {"amount": "1.00"})

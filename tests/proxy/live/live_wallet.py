@@ -19,15 +19,15 @@ from proxy.http.port import OpenPort, listen
 from proxy.http.server import HttpServer
 from proxy.live.watches import Watches
 from tests.proxy.live.described import check_described
-from tests.proxy.world import World, running
+from tests.proxy.world import Services, running
 
 
 class LiveWallet:
-    """A running proxy over a `World`, and a client of it."""
+    """A running proxy over `Services`, and a client of it."""
 
     def __init__(
         self,
-        world: World,
+        world: Services,
         gateway: Gateway,
         server: HttpServer,
         open_port: OpenPort,
@@ -111,7 +111,7 @@ async def run_live_wallet(
     folder: Path, partition_count: int = 1, **options: Any
 ) -> AsyncIterator[LiveWallet]:
     """The accounts issuer (overdraft 1,000.00 USD), ann and bob."""
-    world = World(folder, partition_count)
+    world = Services(folder, partition_count)
     async with (
         world.gateway() as gateway,
         world.reader(),
@@ -125,7 +125,9 @@ async def run_live_wallet(
 
 
 @asynccontextmanager
-async def serve_live(world: World, gateway: Gateway, **options: Any) -> AsyncIterator[LiveWallet]:
+async def serve_live(
+    world: Services, gateway: Gateway, **options: Any
+) -> AsyncIterator[LiveWallet]:
     watches = Watches(world.proxy_connection, world.slots, gateway.query_partition)
     server = HttpServer(App(gateway, watches, Coordination.TCC, list(Coordination), **options))
     open_port = await listen(server, host="127.0.0.1", port=0)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.proxy.live.live_wallet import LiveWallet, run_live_wallet, serve_live
-from tests.proxy.world import World
+from tests.proxy.world import Services
 
 pytestmark = pytest.mark.server
 
@@ -25,7 +25,7 @@ async def wallet(tmp_path: Path) -> AsyncIterator[LiveWallet]:
 
 async def test_a_reader_that_is_restarted_loses_and_duplicates_nothing(tmp_path: Path) -> None:
     """The proxy backfills the changes that no reader pushed."""
-    world = World(tmp_path)
+    world = Services(tmp_path)
     async with (
         asyncio.timeout(DEADLINE_S),
         world.gateway() as gateway,

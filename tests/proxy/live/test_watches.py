@@ -25,7 +25,7 @@ from proxy.live.messages import AccountMessage
 from proxy.live.send_queue import Update
 from proxy.live.watches import Watches
 from proxy.problems import QUERY_TIMEOUT, Problem
-from tests.proxy.world import World, running, submit
+from tests.proxy.world import Services, running, submit
 
 pytestmark = pytest.mark.virtual_time
 
@@ -53,24 +53,24 @@ class Watcher:
 
 
 @asynccontextmanager
-async def watches(world: World, gateway: Gateway) -> AsyncIterator[Watches]:
+async def watches(world: Services, gateway: Gateway) -> AsyncIterator[Watches]:
     made = Watches(world.proxy_connection, world.slots, gateway.query_partition)
     async with running(made.run()):
         yield made
 
 
 @pytest.fixture
-async def world(tmp_path: Path) -> World:
-    return World(tmp_path, 2)
+async def world(tmp_path: Path) -> Services:
+    return Services(tmp_path, 2)
 
 
-def accounts_in(world: World, partition: int, number: int) -> list[str]:
+def accounts_in(world: Services, partition: int, number: int) -> list[str]:
     """Return account ids of a partition."""
     names = (f"a{each}" for each in count())
     return list(islice((n for n in names if world.slots.partition_of(n) == partition), number))
 
 
-async def test_changes_are_pushed_only_in_partitions_that_are_watched(world: World) -> None:
+async def test_changes_are_pushed_only_in_partitions_that_are_watched(world: Services) -> None:
     """The proxy stops listening when the last client has left."""
     heard: list[bytes] = []
     async with world.gateway() as gateway, world.reader(), world.writer():
@@ -94,7 +94,7 @@ async def test_changes_are_pushed_only_in_partitions_that_are_watched(world: Wor
     assert pushed == [(account_id, "t1") for account_id in pairs[0]]
 
 
-async def test_one_caller_watches_at_most_its_share(world: World) -> None:
+async def test_one_caller_watches_at_most_its_share(world: Services) -> None:
     callers = Callers(Limits(watches=2))
     async with world.gateway() as gateway, watches(world, gateway) as made:
         ann, bob = [Watcher(identify(name, list(Scope)), callers) for name in ("ann", "bob")]
@@ -107,7 +107,7 @@ async def test_one_caller_watches_at_most_its_share(world: World) -> None:
             made.watch(watcher, "c", None)
 
 
-async def test_a_backfill_may_span_several_queries(world: World) -> None:
+async def test_a_backfill_may_span_several_queries(world: Services) -> None:
     """This also holds when all of them have missed something."""
     number = 2 * CHANGES_QUERY_ACCOUNTS_MAX + 44
     ids = [f"a{each}" for each in range(number)]
@@ -141,7 +141,7 @@ async def test_a_backfill_may_span_several_queries(world: World) -> None:
     )
 
 
-async def test_a_bug_in_delivering_a_change_ends_the_process(world: World) -> None:
+async def test_a_bug_in_delivering_a_change_ends_the_process(world: Services) -> None:
     """Otherwise the other listeners would miss the change unnoticed."""
 
     class Broken(Watcher):
@@ -163,7 +163,7 @@ async def test_a_bug_in_delivering_a_change_ends_the_process(world: World) -> No
                     await ending
 
 
-async def test_a_future_sequence_is_rejected_and_affects_no_other(world: World) -> None:
+async def test_a_future_sequence_is_rejected_and_affects_no_other(world: Services) -> None:
     honest, *far = accounts_in(world, 0, 21)
     async with world.gateway() as gateway, world.reader(), world.writer():
         await submit(gateway, *map(opening, (honest, *far)))
@@ -178,7 +178,7 @@ async def test_a_future_sequence_is_rejected_and_affects_no_other(world: World) 
     assert {each.get("code") for each in others} == {"sequence_not_reached"}
 
 
-async def test_a_partition_without_a_reader_blocks_no_other(world: World) -> None:
+async def test_a_partition_without_a_reader_blocks_no_other(world: Services) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
         near, far = (accounts_in(world, partition, 1)[0] for partition in (0, 1))
         await submit(gateway, opening(near), opening(far))
@@ -199,7 +199,7 @@ async def test_a_partition_without_a_reader_blocks_no_other(world: World) -> Non
     assert (state["type"], state.get("account_id")) == ("state", near)
 
 
-async def test_a_busy_reader_is_not_queried_again_immediately(world: World) -> None:
+async def test_a_busy_reader_is_not_queried_again_immediately(world: Services) -> None:
     """Otherwise backfill queries would keep it overloaded."""
     seconds, queries = 10, 0
     async with world.gateway() as gateway, world.reader(), world.writer():

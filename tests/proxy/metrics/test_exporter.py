@@ -13,14 +13,14 @@ from proxy.access.authentication import Authenticator
 from proxy.gateway.gateway import Gateway
 from proxy.metrics.exporter import Exporter
 from proxy.problems import Problem
-from tests.proxy.world import World, opening, submit, transfer
+from tests.proxy.world import Services, opening, submit, transfer
 from tests.scraped import Scraped
 
 pytestmark = pytest.mark.virtual_time
 
 
 @asynccontextmanager
-async def proxy(world: World, name: str = "proxy") -> AsyncIterator[tuple[Gateway, Exporter]]:
+async def proxy(world: Services, name: str = "proxy") -> AsyncIterator[tuple[Gateway, Exporter]]:
     connection = world.server.connect()
     gateway = Gateway(connection, name, world.slots)
     exporter = Exporter(gateway, Authenticator(is_off=True), world.now_ms)
@@ -39,7 +39,7 @@ async def scrape(exporter: Exporter) -> Scraped:
         return Scraped(await exporter.scrape())
 
 
-async def test_every_response_counts_under_its_outcome(world: World) -> None:
+async def test_every_response_counts_under_its_outcome(world: Services) -> None:
     async with proxy(world) as (gateway, exporter), world.reader():
         async with world.writer():
             await submit(gateway, opening("a"), opening("b"))
@@ -56,7 +56,7 @@ async def test_every_response_counts_under_its_outcome(world: World) -> None:
     assert found.sum("transfer_duration_seconds_count") == 3
 
 
-async def test_a_scrape_never_shares_a_collection_that_began_before_it(world: World) -> None:
+async def test_a_scrape_never_shares_a_collection_that_began_before_it(world: Services) -> None:
     async with (
         proxy(world, "busy") as (gateway, _),
         proxy(world, "scraped") as (_, exporter),
@@ -77,7 +77,7 @@ async def test_a_scrape_never_shares_a_collection_that_began_before_it(world: Wo
     assert later[0] is later[1] is later[2]
 
 
-async def test_the_status_poll_carries_no_metrics(world: World) -> None:
+async def test_the_status_poll_carries_no_metrics(world: Services) -> None:
     async with proxy(world) as (gateway, exporter), world.reader(), world.writer():
         await gateway.status()  # it may have begun before the others were there
         status = await gateway.status()
@@ -86,7 +86,7 @@ async def test_the_status_poll_carries_no_metrics(world: World) -> None:
     assert (own.metrics, status.writers[0].metrics, status.readers[0].metrics) == (None,) * 3
 
 
-async def test_a_frozen_writer_or_reader_counts_as_missing(world: World) -> None:
+async def test_a_frozen_writer_or_reader_counts_as_missing(world: Services) -> None:
     frozen = world.server.connect()
     for role in ("writer", "reader"):
         await frozen.serve(status_subject(role), never)
@@ -97,7 +97,7 @@ async def test_a_frozen_writer_or_reader_counts_as_missing(world: World) -> None
     assert found.sum("nats_connected") == 1
 
 
-async def test_a_proxy_without_nats_reports_its_own_counters(world: World) -> None:
+async def test_a_proxy_without_nats_reports_its_own_counters(world: Services) -> None:
     gateway = Gateway(world.proxy_connection, "alone", world.slots)
     gateway.metrics.record(0.001, None)
     await world.proxy_connection.close()
@@ -108,7 +108,7 @@ async def test_a_proxy_without_nats_reports_its_own_counters(world: World) -> No
 
 @pytest.mark.parametrize("skew_s", [-30, 0, 30])
 async def test_a_wrong_clock_shows_in_either_direction(tmp_path: Path, skew_s: int) -> None:
-    world = World(tmp_path)
+    world = Services(tmp_path)
     async with proxy(world) as (_, exporter), world.writer(skew_s=skew_s):
         found = await scrape(exporter)
     assert found.sum("clock_offset_seconds") == pytest.approx(skew_s, abs=0.01)

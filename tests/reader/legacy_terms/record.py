@@ -22,7 +22,7 @@ from contracts.messages.commands import (
     Transaction,
 )
 from contracts.subjects import journal_stream
-from tests.proxy.world import World, submit
+from tests.proxy.world import Services, submit
 
 RECORDINGS: Final = Path(__file__).with_name("1.1.msgpack.xz")
 
@@ -40,7 +40,7 @@ def _legs(*pairs: tuple[str, str]) -> tuple[LinkedTransfer, ...]:
 
 
 async def _record(folder: Path, partitions: int) -> Recording:
-    world = World(folder, partitions)
+    world = Services(folder, partitions)
     world.settings = replace(world.settings, snapshot_events=1)
     refund = Refund(ANN, "order", ())
     async with world.gateway() as gateway, world.writer(), world.reader():

@@ -31,7 +31,7 @@ from contracts.subjects import query_subject, response_subject, result_subject
 from infra.broker.port import Broker
 from proxy.requests.columns import columns_of
 from reader.core.projection import COLUMNS_MIN
-from tests.proxy.world import DEADLINE_S, WAIT_MS, World, opening, submit
+from tests.proxy.world import DEADLINE_S, WAIT_MS, Services, opening, submit
 from tests.reader.histories import issuer_and_anna, transfer
 from tests.reader.query_client import response_to, sent
 from tests.reader.running import Journals, Running
@@ -56,7 +56,7 @@ async def journals_with(transfers: int = 0) -> Journals:
 @asynccontextmanager
 async def after_batches(folder: Path) -> AsyncIterator[Broker]:
     """Run a wallet with idle accounts, and then batches that are each a part of the memtable."""
-    world = World(folder)
+    world = Services(folder)
     async with world.gateway() as gateway, world.writer(), world.reader():
         await submit(
             gateway, opening("a"), opening("b"), *(opening(f"idle-{n}") for n in range(IDLE))

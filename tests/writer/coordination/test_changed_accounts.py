@@ -7,7 +7,7 @@ from contracts.messages.commands import AccountStatus
 from contracts.messages.events import AccountChangeRejected, TransferRejected
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
-from tests.writer.world import World, changed, opened, outcomes, transfer
+from tests.writer.world import Cores, changed, opened, outcomes, transfer
 
 ALL_PROTOCOLS = pytest.mark.parametrize("protocol", PROTOCOLS)
 OPEN, FROZEN, CLOSED = AccountStatus
@@ -17,7 +17,7 @@ OPEN, FROZEN, CLOSED = AccountStatus
 def test_a_frozen_account_receives_from_another_partition_but_does_not_pay(
     protocol: Coordination,
 ) -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     world.command(changed(world, ids["alice"], FROZEN))
     (rejected,) = world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
@@ -33,7 +33,7 @@ def test_a_frozen_account_receives_from_another_partition_but_does_not_pay(
 def test_a_transfer_to_a_closed_account_is_rejected_and_the_payer_keeps_its_money(
     protocol: Coordination,
 ) -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     world.command(changed(world, ids["bob"], CLOSED))
     world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
@@ -50,7 +50,7 @@ def test_a_payment_that_has_begun_ends_though_both_accounts_are_frozen(
     """Only first steps are rejected. Otherwise money that has left its payer could get lost."""
     reasons = set()
     for after in range(12):
-        world = World(2)
+        world = Cores(2)
         ids = opened(world, alice=0, bob=1)
         world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
         for _ in range(after):
@@ -78,7 +78,7 @@ def test_no_step_violates_the_new_settings_whenever_an_account_is_changed(
     """Closing is rejected while a refund, a release or a reserved credit could still arrive."""
     for after in range(12):
         for name in ("alice", "bob"):
-            world = World(2)
+            world = Cores(2)
             ids = opened(world, alice=0, bob=1, carol=0)
             if salary:
                 world.command(transfer(ids["carol"], ids["alice"], salary, "salary"))
@@ -96,7 +96,7 @@ def test_no_step_violates_the_new_settings_whenever_an_account_is_changed(
 
 
 def test_an_account_is_not_closed_while_a_refund_a_release_or_a_payment_may_come() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1, carol=0, dave=0)
     world.command(transfer(ids["carol"], ids["alice"], 30, "salary"))
     world.command(transfer(ids["dave"], ids["bob"], 20, protocol=Coordination.TCC))
@@ -116,7 +116,7 @@ def test_an_account_is_not_closed_while_a_refund_a_release_or_a_payment_may_come
 
 def test_a_change_waits_while_its_account_is_locked() -> None:
     """The vote of a locked account depends on its settings."""
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 60, protocol=Coordination.TWO_PHASE_COMMIT))
     while not world.partitions()[0].layer.reservations.locks:

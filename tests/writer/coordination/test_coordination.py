@@ -22,14 +22,14 @@ from contracts.partitions import COORDINATOR
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
 from tests.strategies import examples
-from tests.writer.world import World, opened, outcomes, shake, transfer
+from tests.writer.world import Cores, opened, outcomes, shake, transfer
 
 ALL_PROTOCOLS = pytest.mark.parametrize("protocol", PROTOCOLS)
 
 
 @ALL_PROTOCOLS
 def test_a_transfer_reaches_another_partition(protocol: Coordination) -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
     world.settle()
@@ -43,7 +43,7 @@ def test_a_transfer_reaches_another_partition(protocol: Coordination) -> None:
 def test_the_journals_of_both_branches_record_the_reference(
     protocol: Coordination, payee: str
 ) -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1) | {"nobody": world.account("nobody", 1)}
     world.command(transfer(ids["alice"], ids[payee], 30, protocol=protocol, memo="rent for May"))
     world.settle()
@@ -65,7 +65,7 @@ def test_the_journals_of_both_branches_record_the_reference(
 def test_a_rejected_transfer_moves_nothing(
     protocol: Coordination, amount: int, payee: str, reason: Rejection
 ) -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     ids |= {name: world.account(name, 1) for name in ("nobody", "euro", "full", "rich")}
     world.command(OpenAccount(ids["euro"], "EUR", 0))
@@ -89,7 +89,7 @@ def test_the_funds_check_runs_before_the_payee_is_contacted(
     protocol: Coordination,
 ) -> None:
     """The payee's response would reveal its headroom, and so its balance."""
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     (event,) = world.command(transfer(ids["alice"], ids["bob"], 101, protocol=protocol))
     assert isinstance(event, TransferRejected)
@@ -101,7 +101,7 @@ def test_the_funds_check_runs_before_the_payee_is_contacted(
 def test_an_early_retry_waits_for_the_outcome_and_a_later_one_replays_it(
     protocol: Coordination,
 ) -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     command = transfer(ids["alice"], ids["bob"], 30, protocol=protocol)
     other_protocol = transfer(ids["alice"], ids["bob"], 30)
@@ -126,7 +126,7 @@ def test_an_early_retry_waits_for_the_outcome_and_a_later_one_replays_it(
 
 @ALL_PROTOCOLS
 def test_every_step_is_idempotent(protocol: Coordination) -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
     while world.bag:
@@ -149,7 +149,7 @@ def test_any_partition_may_crash_after_any_message(
     """Each run crashes one partition after one more message than the run before."""
     for crash_at in range(20):
         for partition in (0, 1, COORDINATOR):
-            world = World(2)
+            world = Cores(2)
             ids = opened(world, alice=0, bob=1) | {"nobody": "nobody"}
             if world.slots.partition_of(ids["nobody"]) != 1:
                 ids["nobody"] = world.account("nobody", 1)
@@ -172,7 +172,7 @@ def test_a_recovered_partition_resends_its_pending_requests_immediately(
 ) -> None:
     """No time passes here, so no partition resends on a tick."""
     for dies_at in range(12):
-        world = World(2)
+        world = Cores(2)
         ids = opened(world, alice=0, bob=1)
         world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
         for _ in range(dies_at):
@@ -191,7 +191,7 @@ def test_transfers_stay_atomic_under_loss_duplication_delay_and_crashes(
     protocol: Coordination, seed: int
 ) -> None:
     rng = Random(seed)
-    world = World(3)
+    world = Cores(3)
     ids = opened(world, a=0, b=1, c=2, d=0)
     sent: list[Transfer] = []
     for number in range(12):
@@ -209,7 +209,7 @@ def test_transfers_stay_atomic_under_loss_duplication_delay_and_crashes(
     check_books(world, sent)
 
 
-def check_books(world: World, sent: list[Transfer]) -> None:
+def check_books(world: Cores, sent: list[Transfer]) -> None:
     """Check that balances follow from the outcomes, and that each transfer has one outcome."""
     books: dict[str, int] = {}
     by_name = {(each.from_account_id, each.transaction_id): each for each in sent}

@@ -29,7 +29,7 @@ from contracts.messages.steps import StepResponse, TakeStep, Tick
 from contracts.partitions import COORDINATOR
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
-from tests.writer.world import COORDINATED, World, opened, outcomes, transfer
+from tests.writer.world import COORDINATED, Cores, opened, outcomes, transfer
 from writer.core.accounts.keys import content_of
 
 
@@ -45,7 +45,7 @@ from writer.core.accounts.keys import content_of
 def test_a_try_that_its_cancel_overtook_has_no_effect(
     protocol: Coordination, requested: Step, aborts: Step
 ) -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
     world.deliver()  # to the coordinator
@@ -73,7 +73,7 @@ def test_a_try_that_its_cancel_overtook_has_no_effect(
 
 @pytest.mark.parametrize("protocol", [Coordination.TCC, Coordination.TWO_PHASE_COMMIT])
 def test_a_transfer_is_aborted_if_a_partition_never_responds(protocol: Coordination) -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
     world.deliver()  # to the coordinator
@@ -86,7 +86,7 @@ def test_a_transfer_is_aborted_if_a_partition_never_responds(protocol: Coordinat
 
 
 def test_a_reservation_is_not_available_and_expires_on_its_own() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 30, protocol=Coordination.TCC))
     world.deliver()
@@ -108,7 +108,7 @@ def test_a_reservation_is_not_available_and_expires_on_its_own() -> None:
 
 
 def test_a_confirmation_after_the_expiry_is_rejected_and_the_payee_gets_nothing() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 30, protocol=Coordination.TCC))
     while not any(
@@ -124,7 +124,7 @@ def test_a_confirmation_after_the_expiry_is_rejected_and_the_payee_gets_nothing(
 
 
 def test_commands_on_a_locked_account_wait_in_order() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1, carol=0)
     world.command(transfer(ids["alice"], ids["bob"], 60, protocol=Coordination.TWO_PHASE_COMMIT))
     while not any(isinstance(event, StepTaken) for event in world.deliver()):
@@ -150,7 +150,7 @@ def test_an_abandoned_command_does_not_wait_for_a_lock_indefinitely(ahead_ms: in
 
     The journal's time may stand still, because a writer's clock was wrong before.
     """
-    world = World(2, now_ms=1_000 + ahead_ms)
+    world = Cores(2, now_ms=1_000 + ahead_ms)
     ids = opened(world, alice=0, bob=1, carol=0)
     world.now_ms -= ahead_ms
     world.command(transfer(ids["alice"], ids["bob"], 60, protocol=Coordination.TWO_PHASE_COMMIT))
@@ -167,7 +167,7 @@ def test_an_abandoned_command_does_not_wait_for_a_lock_indefinitely(ahead_ms: in
 
 
 def test_an_abandoned_command_is_dropped_even_after_a_second_lock() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1, carol=0)
     first, second = (
         transfer(ids["alice"], ids["bob"], 1, name, Coordination.TWO_PHASE_COMMIT)
@@ -192,7 +192,7 @@ def test_an_abandoned_command_is_dropped_even_after_a_second_lock() -> None:
 
 
 def test_opposite_2pc_transfers_do_not_deadlock() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     protocol = Coordination.TWO_PHASE_COMMIT
     for number in range(5):
@@ -204,7 +204,7 @@ def test_opposite_2pc_transfers_do_not_deadlock() -> None:
 
 
 def test_waiting_commands_are_bounded() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1, carol=0)
     world.command(transfer(ids["alice"], ids["bob"], 60, protocol=Coordination.TWO_PHASE_COMMIT))
     while not any(isinstance(event, StepTaken) for event in world.deliver()):
@@ -218,7 +218,7 @@ def test_waiting_commands_are_bounded() -> None:
 
 def test_a_refund_always_fits() -> None:
     """Amounts that the payer receives in the meantime must leave headroom for the refund."""
-    world = World(2)
+    world = Cores(2)
     top = world.account("top", 0)
     bank = world.account("bank", 0)
     world.command(OpenAccount(top, "USD", 0), OpenAccount(bank, "USD", AMOUNT_MINOR_MAX))
@@ -236,7 +236,7 @@ def test_a_refund_always_fits() -> None:
 @pytest.mark.parametrize("protocol", [Coordination.TCC, Coordination.CHOREOGRAPHY])
 def test_held_and_reserved_amounts_fit_in_64_bits(protocol: Coordination) -> None:
     """Funds may be almost 2^64: a balance of 2^63 - 1 with an overdraft of as much."""
-    world = World(2)
+    world = Cores(2)
     top, bank = world.account("top", 0), world.account("bank", 0)
     world.command(*(OpenAccount(each, "USD", AMOUNT_MINOR_MAX) for each in (top, bank)))
     world.command(transfer(bank, top, AMOUNT_MINOR_MAX, "all"))
@@ -256,7 +256,7 @@ def test_held_and_reserved_amounts_fit_in_64_bits(protocol: Coordination) -> Non
 
 
 def test_a_rejected_credit_stays_rejected_when_the_account_is_opened_later() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0)
     late = world.account("late", 1)
     world.command(transfer(ids["alice"], late, 10))
@@ -273,7 +273,7 @@ def test_the_coordinator_recovers_from_a_crash_in_each_stage_of_each_protocol() 
     for protocol in COORDINATED:
         for payee in ("bob", "nobody"):
             for dies_at in range(12):
-                world = World(2)
+                world = Cores(2)
                 ids = opened(world, alice=0, bob=1) | {"nobody": world.account("nobody", 1)}
                 world.command(transfer(ids["alice"], ids[payee], 10, protocol=protocol))
                 world.command(transfer(ids["alice"], ids[payee], 10, "t2", protocol))
@@ -297,7 +297,7 @@ def test_the_coordinator_recovers_from_a_crash_in_each_stage_of_each_protocol() 
 def test_a_coordinator_that_was_down_resends_before_it_aborts_a_transfer() -> None:
     """A failover must look like latency: the coordinator's own absence doesn't count."""
     for protocol in (Coordination.TCC, Coordination.TWO_PHASE_COMMIT):
-        world = World(2)
+        world = Cores(2)
         ids = opened(world, alice=0, bob=1)
         world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
         begin = world.bag.pop()
@@ -311,7 +311,7 @@ def test_a_coordinator_that_was_down_resends_before_it_aborts_a_transfer() -> No
 
 def test_a_command_that_waits_for_a_lock_is_forgotten_with_the_epoch() -> None:
     """Its sender resends it to the next leader."""
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1, carol=0)
     world.command(transfer(ids["alice"], ids["bob"], 60, protocol=Coordination.TWO_PHASE_COMMIT))
     while not any(isinstance(event, StepTaken) for event in world.deliver()):
@@ -326,7 +326,7 @@ def test_a_command_that_waits_for_a_lock_is_forgotten_with_the_epoch() -> None:
 
 
 def test_many_reservations_that_end_at_once_end_in_frames_of_bounded_size() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, bob=1)
     rich = world.account("rich-with-a-long-name-" + "x" * 30, 0)
     world.command(OpenAccount(rich, "USD", AMOUNT_MINOR_MAX))
@@ -348,7 +348,7 @@ def test_many_reservations_that_end_at_once_end_in_frames_of_bounded_size() -> N
 def test_unfinished_coordinated_transfers_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     protocol = Coordination.TCC
     monkeypatch.setattr("writer.core.coordination.branches.DESTINATION_TRANSFERS_MAX", 10)
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1, carol=0)
     sent = [transfer(ids["alice"], ids["bob"], 1, f"t{number}", protocol) for number in range(12)]
     started = [event for each in sent for event in world.command(each)]
@@ -362,7 +362,7 @@ def test_unfinished_coordinated_transfers_are_bounded(monkeypatch: pytest.Monkey
 
 
 def test_a_duplicate_gets_its_response_while_its_account_is_locked() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1, carol=0)
     near = transfer(ids["alice"], ids["carol"], 5, "near")
     far = transfer(ids["bob"], ids["alice"], 5, "far")
@@ -382,7 +382,7 @@ def test_a_duplicate_gets_its_response_while_its_account_is_locked() -> None:
 
 
 def test_a_saga_cannot_spend_the_funds_that_a_2pc_vote_relied_on() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 70, "voted", Coordination.TWO_PHASE_COMMIT))
     world.deliver()  # to the coordinator
@@ -399,7 +399,7 @@ def test_a_saga_cannot_spend_the_funds_that_a_2pc_vote_relied_on() -> None:
 def test_2pc_aborts_if_either_vote_is_missing_in_either_lock_order(
     silent: Step, payer: str, payee: str
 ) -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids[payer], ids[payee], 30, protocol=Coordination.TWO_PHASE_COMMIT))
     while getattr(world.bag[0].message, "step", None) is not silent:
@@ -413,7 +413,7 @@ def test_2pc_aborts_if_either_vote_is_missing_in_either_lock_order(
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_a_rejected_transfer_is_undone_without_waiting_for_a_resend(protocol: Coordination) -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0)
     world.command(transfer(ids["alice"], world.account("nobody", 1), 30, protocol=protocol))
     world.deliver_all()
@@ -422,7 +422,7 @@ def test_a_rejected_transfer_is_undone_without_waiting_for_a_resend(protocol: Co
 
 
 def test_a_lost_step_is_resent_at_the_first_resend_interval() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 30))
     world.lose_all()
@@ -438,7 +438,7 @@ def test_a_lost_step_is_resent_at_the_first_resend_interval() -> None:
 def test_a_response_to_a_step_that_the_payer_did_not_request_is_ignored(
     protocol: Coordination, reason: Rejection | None
 ) -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
     assert world.step(0, StepResponse(Step.TRY_CREDIT, ids["alice"], "t1", reason)) == []
@@ -447,7 +447,7 @@ def test_a_response_to_a_step_that_the_payer_did_not_request_is_ignored(
 
 
 def test_a_commit_cannot_be_rejected() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 30, protocol=Coordination.TWO_PHASE_COMMIT))
     while getattr(world.bag[0].message, "step", None) is not Step.COMMIT_CREDIT:

@@ -39,7 +39,7 @@ from simulation.checks.states import state_of
 from tests.strategies import examples
 from tests.transfer_batches import batch_frame_of, queued
 from tests.writer.stories import outcome
-from tests.writer.world import World, changed, opened, outcomes, shake, transfer
+from tests.writer.world import Cores, changed, opened, outcomes, shake, transfer
 from writer.core.machine import CreditCommitGroup, Machine, QueuedBatch, QueuedFrame
 from writer.core.snapshot import dump_state, load_state
 from writer.service.queue import Queued, next_commit_group, queued_steps
@@ -51,7 +51,7 @@ def payments(payer: str, payee: str, count: int, prefix: str = "t") -> list[Tran
     return [transfer(payer, payee, 1, f"{prefix}{number}") for number in range(count)]
 
 
-def send(world: World, transfers: list[Transfer]) -> list[str]:
+def send(world: Cores, transfers: list[Transfer]) -> list[str]:
     submit = world.command if len(transfers) == 1 else world.transfer_batch
     return [*map(outcome, submit(*transfers))]
 
@@ -70,7 +70,7 @@ def send(world: World, transfers: list[Transfer]) -> list[str]:
 def test_a_credit_is_applied_or_returned_and_a_retry_gets_the_same_outcome(
     count: int, payee: str, reason: Rejection | None
 ) -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, open=1, frozen=1, closed=1)
     ids |= {name: world.account(name, 1) for name in ("missing", "euro")}
     world.command(OpenAccount(ids["euro"], "EUR", 0))
@@ -88,7 +88,7 @@ def test_a_credit_is_applied_or_returned_and_a_retry_gets_the_same_outcome(
 
 
 def test_a_retry_of_an_unsettled_batch_is_deferred_until_it_settles() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     first, second, *_ = transfers = payments(ids["alice"], ids["bob"], 20)
     conflict = transfer(ids["alice"], ids["bob"], 2, second.transaction_id)
@@ -102,7 +102,7 @@ def test_a_retry_of_an_unsettled_batch_is_deferred_until_it_settles() -> None:
 
 
 def test_deferred_transfers_are_not_stored_and_duplicates_have_no_reference() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1, carol=0, dave=0)
     far, large, small, own = (
         transfer(ids[payer], ids[payee], amount, reference, memo=reference)
@@ -128,7 +128,7 @@ def test_deferred_transfers_are_not_stored_and_duplicates_have_no_reference() ->
 
 
 def test_a_retry_in_the_commit_group_that_settles_its_batch_is_not_paid_again() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     transfers = payments(ids["alice"], ids["bob"], 20)
     send(world, transfers)
@@ -141,7 +141,7 @@ def test_a_retry_in_the_commit_group_that_settles_its_batch_is_not_paid_again() 
 
 @EVERY_SIZE
 def test_a_former_owner_can_retry_what_was_unsettled_when_it_lost_the_account(count: int) -> None:
-    world = World(2)
+    world = Cores(2)
     alice, bob = world.account("alice", 0), opened(world, bob=1)["bob"]
     world.command(OpenAccount(alice, "USD", 100, "ann"))
     ann = Caller("ann", may_debit_any=False)
@@ -156,7 +156,7 @@ def test_a_former_owner_can_retry_what_was_unsettled_when_it_lost_the_account(co
 
 
 def test_a_whole_batch_of_rejected_credits_with_long_references_is_returned() -> None:
-    world, count = World(2), BATCH_FRAME_TRANSFERS_MAX
+    world, count = Cores(2), BATCH_FRAME_TRANSFERS_MAX
     alice, nobody = world.account("a" * 60, 0), world.account("n" * 60, 1)
     world.command(OpenAccount(alice, "USD", count))
     world.transfer_batch(*(transfer(alice, nobody, 1, f"{n}", memo="r" * 25) for n in range(count)))
@@ -166,7 +166,7 @@ def test_a_whole_batch_of_rejected_credits_with_long_references_is_returned() ->
 
 
 def test_a_full_outbox_delays_only_the_transfers_to_its_partition() -> None:
-    world = World(3, outbox_capacity=2)
+    world = Cores(3, outbox_capacity=2)
     ids = opened(world, alice=0, bob=1, carol=2)
     transfers = [
         *payments(ids["alice"], ids["bob"], 3),
@@ -182,14 +182,14 @@ def test_a_full_outbox_delays_only_the_transfers_to_its_partition() -> None:
 
 def test_an_outbox_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("writer.core.outbox.outbox.OUTBOX_BYTES_MAX", 200)
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     assert send(world, [transfer(ids["alice"], ids["bob"], 1, memo="r" * 140)]) == ["sent"]
     assert send(world, payments(ids["alice"], ids["bob"], 2, "u")) == ["deferred"] * 2
 
 
 def test_a_waiting_transfer_that_is_no_longer_resent_never_executes() -> None:
-    world = World(2, outbox_capacity=1)
+    world = Cores(2, outbox_capacity=1)
     ids = opened(world, alice=0, bob=1)
     world.command(*payments(ids["alice"], ids["bob"], 2))
     world.now_ms += WAIT_MS_DEFAULT + 1
@@ -198,7 +198,7 @@ def test_a_waiting_transfer_that_is_no_longer_resent_never_executes() -> None:
 
 
 def test_a_leaderless_partition_gets_probes_and_then_one_copy_of_what_was_lost() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     send(world, payments(ids["alice"], ids["bob"], 20))
     world.lose_all()
@@ -211,7 +211,7 @@ def test_a_leaderless_partition_gets_probes_and_then_one_copy_of_what_was_lost()
 
 
 def test_a_lost_acknowledgement_is_covered_by_the_next_unless_it_had_a_rejection() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1) | {"nobody": world.account("nobody", 1)}
     for number, payee in enumerate(("bob", "bob", "nobody", "bob")):
         world.command(transfer(ids["alice"], ids[payee], 1, f"t{number}"))
@@ -227,7 +227,7 @@ def test_a_lost_acknowledgement_is_covered_by_the_next_unless_it_had_a_rejection
 @pytest.mark.slow
 def test_a_full_outbox_returns_its_oldest_credit_although_all_acknowledgements_are_lost() -> None:
     """If the inbox forgot the rejection, the payer would lose an amount that nobody received."""
-    world, count = World(2), OUTBOX_TRANSFERS_MAX - 1
+    world, count = Cores(2), OUTBOX_TRANSFERS_MAX - 1
     alice, bob = world.account("alice", 0), opened(world, bob=1)["bob"]
     world.command(OpenAccount(alice, "USD", 2 * count))
     world.command(transfer(alice, world.account("nobody", 1), 500, "rejected"))
@@ -246,7 +246,7 @@ def test_a_full_outbox_returns_its_oldest_credit_although_all_acknowledgements_a
 
 @EVERY_SIZE
 def test_credits_pass_a_lock_but_leave_the_headroom_of_its_vote(count: int) -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     bank = world.account("bank", 1)
     world.command(OpenAccount(bank, "USD", AMOUNT_MINOR_MAX))
@@ -269,7 +269,7 @@ def test_credits_pass_a_lock_but_leave_the_headroom_of_its_vote(count: int) -> N
 
 
 def test_what_a_batch_sends_fits_in_64_bits() -> None:
-    world = World(2)
+    world = Cores(2)
     top, bank, bob = world.account("top", 0), world.account("bank", 0), world.account("bob", 1)
     world.command(*(OpenAccount(each, "USD", AMOUNT_MINOR_MAX) for each in (top, bank)))
     world.command(transfer(bank, top, AMOUNT_MINOR_MAX), transfer(top, bob, AMOUNT_MINOR_MAX - 1))
@@ -277,7 +277,7 @@ def test_what_a_batch_sends_fits_in_64_bits() -> None:
 
 
 def test_a_forged_batch_that_lists_a_remote_payee_twice_cannot_overflow_its_balance() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, top=1)
     top, bank = ids["top"], world.account("bank", 1)
     world.command(OpenAccount(bank, "USD", AMOUNT_MINOR_MAX))
@@ -294,7 +294,7 @@ def test_a_forged_batch_that_lists_a_remote_payee_twice_cannot_overflow_its_bala
 
 
 def test_waiting_ranges_of_all_senders_share_a_frame_that_is_dated_after_them() -> None:
-    world = World(3)
+    world = Cores(3)
     ids = opened(world, alice=0, bob=1, carol=2)
     send(world, payments(ids["alice"], ids["carol"], 20))
     send(world, payments(ids["bob"], ids["carol"], 20))
@@ -316,7 +316,7 @@ def test_waiting_ranges_of_all_senders_share_a_frame_that_is_dated_after_them() 
 
 
 def test_credits_and_acknowledgements_share_a_frame_with_commands() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 1))
     credit = Credit(ids["bob"], ids["alice"], 1, "USD", "t1", 1, 0)
@@ -326,7 +326,7 @@ def test_credits_and_acknowledgements_share_a_frame_with_commands() -> None:
     assert [*map(type, events)] == [CreditApplied, OutboxSettled, TransferSent]
 
 
-def check_recoverable(world: World, partition: int) -> None:
+def check_recoverable(world: Cores, partition: int) -> None:
     """Assert that a replay and a snapshot both equal the live machine, then lead from either."""
     live, restored = world.machines[partition], Machine(partition, world.slots)
     load_state(restored, dump_state(live, 1))
@@ -344,7 +344,7 @@ def test_batches_have_their_serial_outcomes_under_loss_duplication_reordering_an
     seed: int,
 ) -> None:
     """The payers share a partition; they pay each other, and accounts that may not exist."""
-    rng, world, serial = Random(seed), World(3), World(1)
+    rng, world, serial = Random(seed), Cores(3), Cores(1)
     payers = [world.account(f"payer{n}-", 0) for n in range(3)]
     payees = [*payers, *(world.account(f"payee{n}-", 1 + n % 2) for n in range(6))]
     for account_id in payees[:-2]:

@@ -10,7 +10,7 @@ from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
 from tests.transfer_batches import queued
 from tests.writer.stories import outcome
-from tests.writer.world import World, opened, transfer
+from tests.writer.world import Cores, opened, transfer
 from writer.service.queue import parts_of
 
 
@@ -18,7 +18,7 @@ class Shop:
     """The account `shop` can pay 10. `near` shares its partition, `nobody` doesn't exist."""
 
     def __init__(self) -> None:
-        self.world = world = World(3)
+        self.world = world = Cores(3)
         self.ids = opened(world, near=0, alice=1, far=2)
         self.ids |= {"shop": world.account("shop", 0), "nobody": world.account("nobody", 1)}
         world.command(OpenAccount(self.ids["shop"], "USD", 10))

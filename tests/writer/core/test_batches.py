@@ -36,7 +36,7 @@ from simulation.checks.states import state_of
 from tests.strategies import combinations_of, examples
 from tests.transfer_batches import batch_frame_of, outcomes_of, queued
 from tests.writer.stories import outcome
-from tests.writer.world import World, opened, transfer
+from tests.writer.world import Cores, opened, transfer
 from writer.core import batches
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.machine import Decision, Machine, QueuedBatch, QueuedFrame
@@ -238,7 +238,7 @@ def test_amounts_whose_sum_overflows_64_bits_still_need_funds() -> None:
     )
 
 
-def decided_batch(world: World, *transfers: Transfer) -> list[str] | None:
+def decided_batch(world: Cores, *transfers: Transfer) -> list[str] | None:
     """Return the outcomes of a batch in partition 0, or None if it must be decided in parts."""
     machine, batched = world.machines[0], queued(transfers)
     decision = machine.decide_batch(batched, machine.batch(batched, world.now_ms), {})
@@ -249,7 +249,7 @@ def decided_batch(world: World, *transfers: Transfer) -> list[str] | None:
 
 
 def test_an_unfinished_transfer_has_consumed_its_idempotency_key() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, payer=0, payee=0, other=1)
     world.command(transfer(ids["payer"], ids["other"], 1, "t1"))
     transfers = [transfer(ids["payer"], ids["payee"], 1, name) for name in ("t1", "t2")]
@@ -259,7 +259,7 @@ def test_an_unfinished_transfer_has_consumed_its_idempotency_key() -> None:
 
 
 def test_a_batch_is_decided_whole_if_its_payers_are_local_and_no_account_is_locked() -> None:
-    world = World(2)
+    world = Cores(2)
     ids = opened(world, payer=0, payee=0, locked=0, other=1)
     world.command(transfer(ids["locked"], ids["other"], 1, protocol=Coordination.TWO_PHASE_COMMIT))
     world.deliver()

@@ -28,8 +28,8 @@ from contracts.subjects import (
 )
 from infra.broker.port import AppendTimeoutError
 from simulation.broker.broker import MemoryBroker
-from tests.writer.one_partition import DEADLINE_S, LoneLeadership, World
-from tests.writer.running import PARTITIONS, Wallet
+from tests.writer.one_partition import DEADLINE_S, LoneLeadership, OnePartition
+from tests.writer.running import PARTITIONS, WriterCluster
 from writer.leadership.leadership import Leadership
 from writer.service.leader import Leader
 from writer.service.steps import StepSender
@@ -38,9 +38,9 @@ pytestmark = pytest.mark.virtual_time
 
 
 @pytest.fixture
-def divided(tmp_path: Path) -> World:
+def divided(tmp_path: Path) -> OnePartition:
     """A world of 2 partitions: bar and baz are in 0, whose writer runs, and foo is in 1."""
-    return World(tmp_path, partition_count=2)
+    return OnePartition(tmp_path, partition_count=2)
 
 
 DIVIDED: list[Command] = [OpenAccount("bar", "USD", 100)]
@@ -51,7 +51,7 @@ CREDIT = TakeStep(Step.CREDIT, "foo", "bar", 10, "USD", "t1", 1)
 
 @asynccontextmanager
 async def leading(
-    world: World,
+    world: OnePartition,
     name: str = "w",
     connection: MemoryBroker | None = None,
     kind: type[Leadership] = LoneLeadership,
@@ -65,7 +65,7 @@ async def leading(
 
 
 async def test_a_step_is_sent_once_its_event_is_durable_and_resent_until_it_has_a_response(
-    divided: World,
+    divided: OnePartition,
 ) -> None:
     durable: list[int] = []
     requests = await divided.credits(durable)
@@ -81,7 +81,7 @@ async def test_a_step_is_sent_once_its_event_is_durable_and_resent_until_it_has_
         await divided.until(OutboxSettled, 1)
 
 
-async def test_a_new_writer_resends_steps_that_have_no_response(divided: World) -> None:
+async def test_a_new_writer_resends_steps_that_have_no_response(divided: OnePartition) -> None:
     async with divided.writer("first"):
         await divided.send(*DIVIDED, CROSSING)
         await divided.until(TransferSent, 1)
@@ -91,7 +91,7 @@ async def test_a_new_writer_resends_steps_that_have_no_response(divided: World) 
 
 
 async def test_a_stall_produces_only_one_tick(
-    divided: World, monkeypatch: pytest.MonkeyPatch
+    divided: OnePartition, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the rules would time out partitions whose responses are still in the queue."""
     connection = divided.server.connect()
@@ -131,7 +131,7 @@ async def test_a_transfer_whose_step_was_lost_with_a_leader_still_finishes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The payer's partition resends it. Both partitions are led by the same process."""
-    wallet, slots = Wallet(tmp_path), SlotMap(PARTITIONS)
+    wallet, slots = WriterCluster(tmp_path), SlotMap(PARTITIONS)
     ids = [next(f"{n}" for n in count() if slots.partition_of(f"{n}") == each) for each in (0, 1)]
     lost: list[bytes] = []
     async with wallet.writer("a"):
@@ -158,11 +158,11 @@ async def test_a_transfer_whose_step_was_lost_with_a_leader_still_finishes(
     assert lost
 
 
-def steps_taken(world: World) -> list[Event]:
+def steps_taken(world: OnePartition) -> list[Event]:
     return [event for event in world.events() if isinstance(event, StepTaken)]
 
 
-async def test_a_step_on_the_subject_of_commands_is_ignored(divided: World) -> None:
+async def test_a_step_on_the_subject_of_commands_is_ignored(divided: OnePartition) -> None:
     """Proxies may publish there: a forged credit would make money."""
     forged = StepFrame("proxy", 1, [CREDIT])
     async with divided.writer():

@@ -28,7 +28,7 @@ from contracts.messages.frames import CommandFrame
 from contracts.messages.steps import TakeStep
 from contracts.rejections import Rejection
 from tests.transfer_batches import queued
-from tests.writer.world import World, changed, transfer
+from tests.writer.world import Cores, changed, transfer
 from writer.core import snapshot
 from writer.core.fencing import FENCE_MS, FENCES_MIN, Fences
 from writer.core.machine import Machine, QueuedFrame
@@ -39,13 +39,13 @@ OPEN = AccountStatus.OPEN
 
 
 @pytest.fixture
-def world() -> World:
-    world = World(1)
+def world() -> Cores:
+    world = Cores(1)
     world.command(OpenAccount("a", "USD", 100, ANN.name), OpenAccount("b", "USD", 0))
     return world
 
 
-def recover(world: World, how: str) -> None:
+def recover(world: Cores, how: str) -> None:
     if how == "journal":
         world.restart(0)
     elif how == "snapshot":
@@ -55,14 +55,14 @@ def recover(world: World, how: str) -> None:
         snapshot.load_state(world.machines[0], snapshot.dump_state(before, 1))
 
 
-def is_decided(world: World, command: Command, number: int, sender_id: str = "proxy") -> bool:
+def is_decided(world: Cores, command: Command, number: int, sender_id: str = "proxy") -> bool:
     commit_group = [QueuedFrame(number, CommandFrame(sender_id, number, [command]))]
     return world.machines[0].decide(commit_group, world.now_ms, defaultdict(bytes)).data is not None
 
 
 @pytest.mark.parametrize("recovery", ["none", "journal", "snapshot"])
 def test_a_forbidden_transfer_that_arrives_again_or_late_moves_nothing(
-    world: World, recovery: str
+    world: Cores, recovery: str
 ) -> None:
     assert world.command(PAYMENT) == [TransferForbidden()]
     rejected = world.machines[0].position.first_number
@@ -77,7 +77,7 @@ def test_a_forbidden_transfer_that_arrives_again_or_late_moves_nothing(
 
 
 @pytest.mark.parametrize("recovery", ["none", "journal", "snapshot"])
-def test_a_rejected_closing_that_arrives_again_closes_nothing(world: World, recovery: str) -> None:
+def test_a_rejected_closing_that_arrives_again_closes_nothing(world: Cores, recovery: str) -> None:
     world.command(transfer("a", "b", 7))
     closing = changed(world, "b", AccountStatus.CLOSED)
     assert [type(each) for each in world.command(closing)] == [AccountChangeRejected]
@@ -87,7 +87,7 @@ def test_a_rejected_closing_that_arrives_again_closes_nothing(world: World, reco
     assert not is_decided(world, closing, rejected)
 
 
-def test_a_copy_that_waits_for_a_lock_is_dropped_when_a_newer_one_is_rejected(world: World) -> None:
+def test_a_copy_that_waits_for_a_lock_is_dropped_when_a_newer_one_is_rejected(world: Cores) -> None:
     payment = replace(PAYMENT, caller=ANN)
     world.step(0, TakeStep(Step.PREPARE_CREDIT, "far", "b", 1, "USD", "vote", 1))
     assert world.command(payment) == []
@@ -99,7 +99,7 @@ def test_a_copy_that_waits_for_a_lock_is_dropped_when_a_newer_one_is_rejected(wo
     assert world.columns("a") == (0, 0, 0)
 
 
-def test_a_rejection_fences_no_other_caller_and_no_other_proxy(world: World) -> None:
+def test_a_rejection_fences_no_other_caller_and_no_other_proxy(world: Cores) -> None:
     world.command(PAYMENT)
     assert is_decided(world, replace(PAYMENT, caller=ANN), 1)
     assert is_decided(world, PAYMENT, 1, "other-proxy")
@@ -120,7 +120,7 @@ def test_a_rejection_fences_no_other_caller_and_no_other_proxy(world: World) -> 
     ],
 )
 def test_a_routine_rejection_fences_no_payment_and_a_final_one_nothing(
-    world: World, recovery: str, command: Command, reason: Rejection, *, is_fenced: bool
+    world: Cores, recovery: str, command: Command, reason: Rejection, *, is_fenced: bool
 ) -> None:
     world.command(PlaceHold("a", "captured", 1), PlaceHold("a", "expired", 1, world.now_ms + 1_000))
     world.command(Transaction("capture", (LinkedTransfer("a", "b", 1, "USD"),), "captured"))
@@ -144,7 +144,7 @@ def test_a_routine_rejection_fences_no_payment_and_a_final_one_nothing(
     ],
 )
 def test_every_forbidden_command_fences_its_copies_but_no_opening(
-    world: World, command: Command
+    world: Cores, command: Command
 ) -> None:
     world.command(command)
     rejected = world.machines[0].position.first_number
@@ -173,7 +173,7 @@ def test_a_clock_jump_does_not_expire_a_fence() -> None:
 def test_a_transfer_that_finishes_under_a_new_owner_is_replayed_to_the_old_one(
     recovery: str,
 ) -> None:
-    world = World(2)
+    world = Cores(2)
     payer, payee = world.account("a", 0), world.account("b", 1)
     world.command(OpenAccount(payer, "USD", 100, ANN.name))
     world.command(OpenAccount(payee, "USD", 0))

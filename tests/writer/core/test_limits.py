@@ -25,7 +25,7 @@ from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
 from tests.strategies import combinations_of, examples
 from tests.transfer_batches import queued
-from tests.writer.world import World, changed, transfer
+from tests.writer.world import Cores, changed, transfer
 
 MAX: Final = AMOUNT_MINOR_MAX
 NO_FUNDS: Final = Rejection.INSUFFICIENT_FUNDS
@@ -41,7 +41,7 @@ class Ledger:
     """Two partitions. The accounts under test are in partition 0."""
 
     def __init__(self) -> None:
-        self.world = World(2)
+        self.world = Cores(2)
         self._count = 0
 
     def open(
@@ -207,7 +207,7 @@ def test_holds_and_reservations_of_one_account_add_up_to_the_largest_amount_at_m
 
 
 def test_a_batch_neither_debits_nor_reveals_the_transfers_of_another_owner() -> None:
-    world, ann = World(1), Caller("ann", may_debit_any=False)
+    world, ann = Cores(1), Caller("ann", may_debit_any=False)
     world.command(OpenAccount("alice", "USD", 100, ann.name), OpenAccount("bob", "USD", 0))
     paid = replace(transfer("alice", "bob", 10, "paid"), caller=ann)
     world.transfer_batch(paid)
@@ -226,7 +226,7 @@ def test_a_batch_neither_debits_nor_reveals_the_transfers_of_another_owner() -> 
 def test_a_retry_finds_its_first_outcome_after_billions_of_events(
     first_route: str, retry_route: str
 ) -> None:
-    world, sequence = World(1), 5 * 2**32 + 7
+    world, sequence = Cores(1), 5 * 2**32 + 7
     world.command(OpenAccount("alice", "USD", 100), OpenAccount("bob", "USD", 0))
     world.machines[0].tip = replace(world.machines[0].tip, sequence=sequence - 1)
     paid = transfer("alice", "bob", 10)

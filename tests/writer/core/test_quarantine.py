@@ -13,15 +13,15 @@ from contracts.subjects import journal_stream, journal_subject
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.port import StoredMessage
 from simulation.broker.broker import MemoryBroker
-from tests.writer.running import ALL, Wallet
+from tests.writer.running import ALL, WriterCluster
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 
 pytestmark = pytest.mark.virtual_time
 
 
 @pytest.fixture
-def wallet(tmp_path: Path) -> Wallet:
-    return Wallet(tmp_path)
+def wallet(tmp_path: Path) -> WriterCluster:
+    return WriterCluster(tmp_path)
 
 
 def advance_high_water_mark(folder: Path, partition: int) -> None:
@@ -31,13 +31,13 @@ def advance_high_water_mark(folder: Path, partition: int) -> None:
     high_water_mark.close()
 
 
-def led(wallet: Wallet) -> set[int]:
+def led(wallet: WriterCluster) -> set[int]:
     return set(wallet.epochs())
 
 
 @pytest.mark.parametrize("partition", [1, COORDINATOR])
 async def test_a_high_water_mark_mismatch_quarantines_only_its_own_partition(
-    wallet: Wallet, tmp_path: Path, partition: int
+    wallet: WriterCluster, tmp_path: Path, partition: int
 ) -> None:
     advance_high_water_mark(tmp_path / "a", partition)
     async with wallet.writer("a") as a:
@@ -52,7 +52,7 @@ async def test_a_high_water_mark_mismatch_quarantines_only_its_own_partition(
 
 
 async def test_a_journal_that_triggers_a_bug_quarantines_only_its_own_partition(
-    wallet: Wallet,
+    wallet: WriterCluster,
 ) -> None:
     events: list[Event] = [
         EpochOpened("writer", bytes(FINGERPRINT_KEY_BYTES)),
@@ -66,7 +66,9 @@ async def test_a_journal_that_triggers_a_bug_quarantines_only_its_own_partition(
         assert "KeyError('nobody')" in a.quarantine.reasons[2]
 
 
-async def test_an_unbalanced_snapshot_quarantines_only_its_own_partition(wallet: Wallet) -> None:
+async def test_an_unbalanced_snapshot_quarantines_only_its_own_partition(
+    wallet: WriterCluster,
+) -> None:
     wallet.snapshot_events = 1
     async with wallet.writer("a") as a:
         await wallet.until(lambda: led(wallet) == {*ALL})
@@ -79,7 +81,7 @@ async def test_an_unbalanced_snapshot_quarantines_only_its_own_partition(wallet:
 
 
 async def test_an_unresponsive_journal_blocks_no_other_partition(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     wallet.snapshot_events = 1
     async with wallet.writer("a") as a:
@@ -103,7 +105,7 @@ async def test_an_unresponsive_journal_blocks_no_other_partition(
 
 
 async def test_a_partition_that_one_writer_quarantines_is_led_by_another(
-    wallet: Wallet, tmp_path: Path
+    wallet: WriterCluster, tmp_path: Path
 ) -> None:
     advance_high_water_mark(tmp_path / "a", 1)
     async with wallet.writer("a") as a:
@@ -113,7 +115,7 @@ async def test_a_partition_that_one_writer_quarantines_is_led_by_another(
             assert any(each.partition == 1 and each.leader is not None for each in b.all_partitions)
 
 
-async def test_a_lost_journal_is_not_recreated(wallet: Wallet) -> None:
+async def test_a_lost_journal_is_not_recreated(wallet: WriterCluster) -> None:
     async with wallet.writer("a"):
         await wallet.until(lambda: led(wallet) == {*ALL})
     wallet.server.lose_stream(journal_stream(1))

@@ -18,16 +18,16 @@ from infra.storage.sorted_runs import by_fingerprint
 from simulation.checks.states import state_of
 from tests.strategies import examples
 from tests.writer.snapshots import STREAM_SEQUENCE, frozen, replayed, restored
-from tests.writer.world import World, changed, opened, shake, transfer
+from tests.writer.world import Cores, changed, opened, shake, transfer
 from writer.core.machine import Machine
 from writer.core.snapshot import dump_state, load_state
 
 PROTOCOLS = [protocol for protocol in Coordination if protocol is not Coordination.NONE]
 
 
-def busy_world(seed: int, rounds: int) -> World:
+def busy_world(seed: int, rounds: int) -> Cores:
     """Return a wallet in the middle of its work."""
-    rng, world = Random(seed), World(3)
+    rng, world = Random(seed), Cores(3)
     ids = list(opened(world, alice=0, bob=1, carol=2, dave=0).values())
     for number in range(rounds):
         payer, payee = rng.sample(ids, 2)
@@ -112,7 +112,7 @@ def test_a_snapshot_excludes_events_after_it_was_taken(seed: int, later: int) ->
 
 
 def test_balances_and_sums_beyond_64_bits_are_kept() -> None:
-    world = World(2)
+    world = Cores(2)
     top = AMOUNT_MINOR_MAX
     payers = [world.account(f"payer{number}", 0) for number in range(3)]
     payees = [world.account(f"payee{number}", 1) for number in range(3)]
@@ -152,7 +152,7 @@ def test_accounts_of_many_blocks_and_currencies_come_back_in_their_rows() -> Non
 
 
 def test_a_snapshot_of_another_version_is_not_used() -> None:
-    world = World(2)
+    world = Cores(2)
     first, *rest = list(frozen(world, 0))
     other = msgpack.encode([4, *msgpack.decode(first)[1:]])
     for chunks in ([b"ewallet snapshot \x04", *rest], [other, *rest], [first, rest[0]]):
@@ -161,7 +161,7 @@ def test_a_snapshot_of_another_version_is_not_used() -> None:
 
 
 def test_unbalanced_books_never_get_into_a_snapshot() -> None:
-    world = World(1)
+    world = Cores(1)
     opened(world, alice=0)
     world.partitions()[0].accounts.posted_minor[0] += 1
     with pytest.raises(AssertionError, match="money was made"):
@@ -169,7 +169,7 @@ def test_unbalanced_books_never_get_into_a_snapshot() -> None:
 
 
 def test_a_restored_machine_knows_the_decimals_of_its_assets() -> None:
-    world = World(2)
+    world = Cores(2)
     world.command(DefineAsset("PTS", 0))
     world.machines[0] = restored(list(frozen(world, 0)), 0, world.slots)
     assert list(frozen(world, 0)) == list(dump_state(replayed(world, 0), STREAM_SEQUENCE))

@@ -28,7 +28,7 @@ from contracts.messages.events import (
 )
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap, slot_of
-from tests.writer.world import World, transfer
+from tests.writer.world import Cores, transfer
 from writer.core.accounts.ownership import OwnerLimits
 from writer.core.machine import Machine
 from writer.core.snapshot import dump_state, load_state
@@ -38,14 +38,14 @@ ANN, BOB, CY, DI = map(FINAL.any_account_of, range(4))
 """Ann and Cy stay together in the first split, as do Bob and Di."""
 
 
-def wallet(limits: Limits = Limits()) -> World:  # noqa: B008  # immutable
-    world = World(1)
+def wallet(limits: Limits = Limits()) -> Cores:  # noqa: B008  # immutable
+    world = Cores(1)
     for account_id in (ANN, BOB, CY, DI):
         world.command(OpenAccount(account_id, "USD", 100, limits=limits))
     return world
 
 
-def from_snapshots(world: World) -> None:
+def from_snapshots(world: Cores) -> None:
     """Replace each machine with one that is restored from its snapshot."""
     for partition in range(world.partition_count):
         old, new = world.machines[partition], Machine(partition, world.slots)
@@ -166,7 +166,7 @@ def test_an_old_payment_can_be_refunded_up_to_what_is_left() -> None:
 
 
 def test_an_owners_limit_counts_only_the_accounts_that_stayed() -> None:
-    world = World(1, owner_limits=OwnerLimits(accounts=2))
+    world = Cores(1, owner_limits=OwnerLimits(accounts=2))
     world.command(*(OpenAccount(each, "USD", 0, "shop") for each in (ANN, BOB)))
     world.split(2)
     third = world.account("x", 0)

@@ -10,7 +10,7 @@ import pytest
 from contracts.limits import ELECTION_MS_MAX, QUEUE_OUTAGE_MS_MAX
 from contracts.subjects import journal_subject, lease_subject
 from infra.broker.port import APPEND_S_MAX, AppendTimeoutError, NoResponseError
-from tests.writer.running import ALL, PARTITIONS, Wallet, faulty, never
+from tests.writer.running import ALL, PARTITIONS, WriterCluster, faulty, never
 from writer.bootstrap import writer_status
 from writer.leadership.leadership import Leadership
 from writer.leadership.leases import LEASE_RENEWED_MS
@@ -19,8 +19,8 @@ pytestmark = pytest.mark.virtual_time
 
 
 @pytest.fixture
-def wallet(tmp_path: Path) -> Wallet:
-    return Wallet(tmp_path)
+def wallet(tmp_path: Path) -> WriterCluster:
+    return WriterCluster(tmp_path)
 
 
 def test_leadership_that_is_withdrawn_before_its_use_delays_no_other_writer() -> None:
@@ -31,12 +31,12 @@ def test_leadership_that_is_withdrawn_before_its_use_delays_no_other_writer() ->
     assert not leadership.is_used
 
 
-async def test_a_writer_alone_leads_everything(wallet: Wallet) -> None:
+async def test_a_writer_alone_leads_everything(wallet: WriterCluster) -> None:
     async with wallet.writer("a"):
         await wallet.until_even()
 
 
-async def test_writers_that_come_and_go_share_evenly(wallet: Wallet) -> None:
+async def test_writers_that_come_and_go_share_evenly(wallet: WriterCluster) -> None:
     async with wallet.writer("a"):
         await wallet.until_even()
         async with wallet.writer("b"):
@@ -47,7 +47,9 @@ async def test_writers_that_come_and_go_share_evenly(wallet: Wallet) -> None:
         await wallet.until_even()
 
 
-async def test_a_writer_that_stops_hands_over_without_waiting_for_its_lease(wallet: Wallet) -> None:
+async def test_a_writer_that_stops_hands_over_without_waiting_for_its_lease(
+    wallet: WriterCluster,
+) -> None:
     async with wallet.writer("a") as leaving, wallet.writer("b") as staying:
         await wallet.until_even()
         await leaving.election.leave()
@@ -59,7 +61,7 @@ async def test_a_writer_that_stops_hands_over_without_waiting_for_its_lease(wall
 
 
 async def test_a_writer_whose_broker_stores_nothing_no_longer_says_that_it_leads(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """For example when two of three NATS servers are down. A NATS election takes less time."""
     async with wallet.writer("a") as writers:
@@ -72,7 +74,7 @@ async def test_a_writer_whose_broker_stores_nothing_no_longer_says_that_it_leads
         assert (status.partitions, status.coordinators) == ([], [])
 
 
-async def test_a_dead_writers_partitions_are_taken_over(wallet: Wallet) -> None:
+async def test_a_dead_writers_partitions_are_taken_over(wallet: WriterCluster) -> None:
     async with wallet.writer("a"), wallet.writer("b"):
         await wallet.until_even()
         wallet.connections["a"].die()
@@ -80,7 +82,7 @@ async def test_a_dead_writers_partitions_are_taken_over(wallet: Wallet) -> None:
         await wallet.until(lambda: wallet.load()["b"] == len(ALL))
 
 
-async def test_no_partition_is_handed_to_a_dead_writer(wallet: Wallet) -> None:
+async def test_no_partition_is_handed_to_a_dead_writer(wallet: WriterCluster) -> None:
     async with wallet.writer("b"):
         async with wallet.writer("a"):
             await wallet.until_even()
@@ -91,7 +93,7 @@ async def test_no_partition_is_handed_to_a_dead_writer(wallet: Wallet) -> None:
             await wallet.until_even()
 
 
-async def test_a_writer_that_was_isolated_comes_back_as_one_of_two(wallet: Wallet) -> None:
+async def test_a_writer_that_was_isolated_comes_back_as_one_of_two(wallet: WriterCluster) -> None:
     async with wallet.writer("a"), wallet.writer("b"):
         await wallet.until_even()
         wallet.connections["a"].cut()
@@ -101,7 +103,7 @@ async def test_a_writer_that_was_isolated_comes_back_as_one_of_two(wallet: Walle
         await wallet.until_even()
 
 
-async def test_leases_that_were_lost_with_their_server_are_recreated(wallet: Wallet) -> None:
+async def test_leases_that_were_lost_with_their_server_are_recreated(wallet: WriterCluster) -> None:
     async with wallet.writer("a"), wallet.writer("b"):
         await wallet.until_even()
         wallet.lose_leases()
@@ -110,7 +112,7 @@ async def test_leases_that_were_lost_with_their_server_are_recreated(wallet: Wal
             await wallet.until_even()
 
 
-async def test_messages_that_are_not_leases_stop_no_writer(wallet: Wallet) -> None:
+async def test_messages_that_are_not_leases_stop_no_writer(wallet: WriterCluster) -> None:
     """With a reader's password, NATS can be made to store its own responses among the leases."""
     acknowledgement = b'{"stream":"CMD_0","seq":1}'
     async with wallet.writer("a"), wallet.writer("b"):
@@ -124,7 +126,7 @@ async def test_messages_that_are_not_leases_stop_no_writer(wallet: Wallet) -> No
 
 @pytest.mark.parametrize("silent_s", [0.6, 0.8, 1.5, 3.0])
 async def test_while_no_renewals_arrive_all_writers_keep_their_partitions(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch, silent_s: float
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch, silent_s: float
 ) -> None:
     """The lease bucket is briefly leaderless, while the journals may still have leaders."""
 
@@ -144,7 +146,7 @@ async def test_while_no_renewals_arrive_all_writers_keep_their_partitions(
 
 
 async def test_a_standby_takes_over_while_a_leader_recovers(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     is_over = asyncio.Event()
     async with wallet.writer("a") as a, wallet.writer("b") as b:
@@ -171,7 +173,7 @@ async def test_a_standby_takes_over_while_a_leader_recovers(
 
 
 async def test_a_writer_that_always_fails_as_the_leader_seldom_interrupts_others(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with wallet.writer("a"):
         await wallet.until_even()
@@ -186,7 +188,7 @@ async def test_a_writer_that_always_fails_as_the_leader_seldom_interrupts_others
 
 
 async def test_a_writer_that_stayed_on_standby_leads_as_soon_as_the_partition_has_no_leader(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with wallet.writer("a"):
         await wallet.until_even()
@@ -201,7 +203,7 @@ async def test_a_writer_that_stayed_on_standby_leads_as_soon_as_the_partition_ha
 
 
 async def test_a_writer_that_stayed_on_standby_leads_as_soon_as_the_leader_cannot(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with wallet.writer("a"):
         await wallet.until_even()
@@ -220,7 +222,7 @@ async def test_a_writer_that_stayed_on_standby_leads_as_soon_as_the_leader_canno
 
 
 async def test_a_writer_that_stops_hands_over_when_its_frame_in_flight_is_abandoned(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The journal's stream is briefly leaderless."""
     is_out = asyncio.Event()

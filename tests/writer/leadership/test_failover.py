@@ -9,19 +9,19 @@ import msgspec
 import pytest
 
 from contracts.subjects import journal_subject, lease_subject
-from tests.writer.running import ALL, PARTITIONS, Wallet, faulty, never
+from tests.writer.running import ALL, PARTITIONS, WriterCluster, faulty, never
 
 pytestmark = pytest.mark.virtual_time
 
 
 @pytest.fixture
-def wallet(tmp_path: Path) -> Wallet:
-    return Wallet(tmp_path)
+def wallet(tmp_path: Path) -> WriterCluster:
+    return WriterCluster(tmp_path)
 
 
 @pytest.mark.parametrize("situation", ["it recovers", "it can't lead"])
 async def test_a_standby_takes_over_from_a_leader_that_fails(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch, situation: str
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch, situation: str
 ) -> None:
     """Also if it can't read another partition's journal."""
     async with wallet.writer("d"), wallet.writer("a") as a:
@@ -50,7 +50,7 @@ async def test_a_standby_takes_over_from_a_leader_that_fails(
 
 
 async def test_a_writer_that_fails_does_not_take_the_partition_again_before_it_has_recovered(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with wallet.writer("a") as a, wallet.writer("b") as b:
         await wallet.until_even()
@@ -65,7 +65,7 @@ async def test_a_writer_that_fails_does_not_take_the_partition_again_before_it_h
 
 
 async def test_a_writer_that_reads_a_journal_again_gets_no_partition_meanwhile(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with wallet.writer("a") as a, wallet.writer("b") as b:
         await wallet.until_even()
@@ -81,7 +81,7 @@ async def test_a_writer_that_reads_a_journal_again_gets_no_partition_meanwhile(
 
 
 async def test_a_writer_that_still_reads_journals_only_gets_partitions_without_a_leader(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     is_over = asyncio.Event()
     async with wallet.writer("a"):
@@ -108,7 +108,7 @@ async def test_a_writer_that_still_reads_journals_only_gets_partitions_without_a
 
 
 async def test_a_dead_writers_last_renewal_gets_no_partition_when_it_is_redelivered(
-    wallet: Wallet,
+    wallet: WriterCluster,
 ) -> None:
     """NATS keeps it for a minute, and a writer that reconnects reads all leases again."""
     async with wallet.writer("a"), wallet.writer("b") as dead:
@@ -127,7 +127,7 @@ async def test_a_dead_writers_last_renewal_gets_no_partition_when_it_is_redelive
 
 @pytest.mark.parametrize("first", ["the new one", "the old one"])
 async def test_a_leader_that_comes_back_while_another_one_begins_does_not_stop_both(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch, first: str
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch, first: str
 ) -> None:
     """The one that appends first leads."""
     is_begun = asyncio.Event()

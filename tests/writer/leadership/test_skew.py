@@ -6,15 +6,15 @@ from pathlib import Path
 import pytest
 
 from contracts.subjects import journal_stream
-from tests.writer.running import ALL, Wallet
+from tests.writer.running import ALL, WriterCluster
 from writer.bootstrap import Writers, writer_status
 
 pytestmark = pytest.mark.virtual_time
 
 
 @pytest.fixture
-def wallet(tmp_path: Path) -> Wallet:
-    return Wallet(tmp_path)
+def wallet(tmp_path: Path) -> WriterCluster:
+    return WriterCluster(tmp_path)
 
 
 async def led_after(seconds: float, *writers: Writers) -> list[int]:
@@ -24,7 +24,7 @@ async def led_after(seconds: float, *writers: Writers) -> list[int]:
 
 
 async def test_a_writer_whose_clock_is_ahead_does_not_lead_even_alone(
-    wallet: Wallet, caplog: pytest.LogCaptureFixture
+    wallet: WriterCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     wallet.skews_s["fast"] = 3_600
     async with wallet.writer("fast") as fast:
@@ -40,7 +40,7 @@ async def test_a_writer_whose_clock_is_ahead_does_not_lead_even_alone(
         assert await led_after(10, fast) == [0]
 
 
-async def test_a_leader_steps_down_while_its_clock_is_ahead(wallet: Wallet) -> None:
+async def test_a_leader_steps_down_while_its_clock_is_ahead(wallet: WriterCluster) -> None:
     async with wallet.writer("a") as first, wallet.writer("b") as second:
         await wallet.until_even()
         wallet.skews_s["a"] = 3_600
@@ -52,21 +52,23 @@ async def test_a_leader_steps_down_while_its_clock_is_ahead(wallet: Wallet) -> N
 
 @pytest.mark.parametrize("skew_s", [-3_600, 1.9])
 async def test_a_clock_that_is_behind_or_slightly_ahead_is_tolerated(
-    wallet: Wallet, skew_s: float
+    wallet: WriterCluster, skew_s: float
 ) -> None:
     wallet.skews_s["a"] = skew_s
     async with wallet.writer("a") as writer:
         assert await led_after(10, writer) == [len(ALL)]
 
 
-async def test_a_single_machine_keeps_working_when_its_clock_is_set_back(wallet: Wallet) -> None:
+async def test_a_single_machine_keeps_working_when_its_clock_is_set_back(
+    wallet: WriterCluster,
+) -> None:
     async with wallet.writer("a") as writer:
         await wallet.until_even()
         wallet.skews_s.update(a=-3_600, nats=-3_600)
         assert await led_after(10, writer) == [len(ALL)]
 
 
-async def test_two_writers_outvote_a_slow_clock_of_nats(wallet: Wallet) -> None:
+async def test_two_writers_outvote_a_slow_clock_of_nats(wallet: WriterCluster) -> None:
     async with wallet.writer("a") as first, wallet.writer("b") as second:
         await wallet.until_even()
         wallet.skews_s["nats"] = -60

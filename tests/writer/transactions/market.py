@@ -1,4 +1,4 @@
-"""A `World` with named accounts, and a short notation for transactions and their outcomes."""
+"""`Cores` with named accounts, and a short notation for transactions and their outcomes."""
 
 from dataclasses import dataclass, field
 
@@ -17,7 +17,7 @@ from contracts.messages.commands import (
 )
 from contracts.messages.events import Event, OutboxSettled, TransferDeduplicated
 from contracts.rejections import Rejection
-from tests.writer.world import World, changed
+from tests.writer.world import Cores, changed
 
 HOMES = {"ann": 1, "bob": 2, "cat": 0, "dan": 3, "amy": 1, "nobody": 2, "bank": 3}
 """Each account's partition, if there are four. `nobody` is never opened."""
@@ -29,7 +29,7 @@ Outcome = tuple[Rejection, int] | Rejection | None
 
 
 @dataclass
-class Market(World):
+class Market(Cores):
     """Ann, Bob, Cat and Dan have 100 USD each. Ann also owns `amy` and `yen`, which are empty.
 
     `bank` (USD) and `mint` (JPY) have the largest overdraft limit.
@@ -39,7 +39,7 @@ class Market(World):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        spread = World(4)
+        spread = Cores(4)
         for name, home in (HOMES | YEN_HOMES).items():
             self.ids[name] = account_id = spread.account(name, home)
             limit_minor = AMOUNT_MINOR_MAX if name in {"bank", "mint"} else 0

@@ -38,7 +38,7 @@ from tests.memos import LARGEST_MEMO, LONGEST_REFERENCE
 from tests.writer.snapshots import frozen, restored
 from tests.writer.transactions.market import ANN, BOB, Market, outcome_of
 from tests.writer.transactions.requests import lock
-from tests.writer.world import COORDINATED, World, changed
+from tests.writer.world import COORDINATED, Cores, changed
 from writer.core.accounts.keys import key_of
 from writer.core.machine import Machine
 from writer.core.rules import Message, weight_of
@@ -236,7 +236,7 @@ def test_a_partition_without_a_leader_takes_only_its_own_capacity(market: Market
 def test_the_largest_transaction_and_its_events_are_no_larger_than_their_weight(
     count: int, payer_partitions: int, *, is_rejected: bool, is_refund: bool
 ) -> None:
-    world, caller = World(2), Caller("c" * CALLER_LENGTH_MAX, may_debit_any=True)
+    world, caller = Cores(2), Caller("c" * CALLER_LENGTH_MAX, may_debit_any=True)
     names = (f"{number:0{ID_LENGTH_MAX}}" for number in range(1_000))
     currency, transfers = "POINTS12", []
     for index in range(count):
