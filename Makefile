@@ -209,6 +209,11 @@ format: $(DEV)
 sim: $(DEV)           ## run the simulation: make sim SEEDS=<how many> SEED_START=<first>
 	$(BIN)/python -m simulation $(SEEDS) $(SEED_START)
 
+.PHONY: cost
+cost: $(DEV)          ## instructions per request, beside the baseline: make cost OPTIONS="mix json --partitions 1"
+	tests/provide-program valgrind valgrind
+	$(BIN)/python -m bench.cost $(OPTIONS)
+
 bench: $(DEV)         ## compare with the PostgreSQL peer; measure fairness, numbers of partitions, and the commit protocols
 	$(BIN)/python -m bench
 	$(BIN)/python -m bench.latency
