@@ -14,7 +14,7 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from ewallet.cli.operator.cluster_config import write_files
-from ewallet.embedded.ports import free_loopback_ports
+from ewallet.host.ports import free_loopback_ports
 from ewallet.nats.binary import find_nats_server
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.monitoring import fetch

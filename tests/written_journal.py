@@ -14,7 +14,7 @@ import nats
 from nats.aio.client import Client
 
 from contracts.subjects import journal_subject
-from ewallet.embedded.ports import free_loopback_ports
+from ewallet.host.ports import free_loopback_ports
 from ewallet.nats.binary import find_nats_server
 from infra.broker.nats.streams import journal_config
 from tests.connections import DEADLINE_S

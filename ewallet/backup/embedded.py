@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from ewallet.embedded.child import Child
-from ewallet.embedded.data_folder import DataFolder, lock_folder, open_data_folder
+from ewallet.host.child import Child
+from ewallet.host.data_folder import DataFolder, lock_folder, open_data_folder
 from ewallet.nats.binary import find_nats_server
 from ewallet.nats.server import nats_program
 from infra.runtime.settings import ServerSettings, read_settings

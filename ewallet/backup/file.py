@@ -26,6 +26,7 @@ from contracts.limits import FRAME_BYTES_MAX, PARTITION_COUNT_MAX, TIMESTAMP_MS_
 from contracts.messages.frames import DECODE_ERRORS, peek_prev_hash
 from contracts.partitions import partition_name, partition_title
 from contracts.slot_map import SlotMap
+from contracts.timestamps import parse_timestamp
 from contracts.versions import UNRECORDED, Version
 from ewallet.backup.history import (
     DamagedHistoryError,
@@ -37,7 +38,6 @@ from ewallet.backup.history import (
 )
 from infra.runtime.process import FatalError
 from infra.storage.s3 import S3Path
-from proxy.requests.timestamps import parse_timestamp
 
 VERSION: Final = 1
 CHECKSUM_BYTES: Final = 32

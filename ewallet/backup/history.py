@@ -17,8 +17,8 @@ from contracts.messages.events import PartitionSplit
 from contracts.messages.frames import JournalFrame
 from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
+from contracts.timestamps import format_timestamp
 from infra.runtime.process import FatalError
-from proxy.requests.timestamps import format_timestamp
 
 _LACKS_SPLIT: Final = "the journal lacks the record of a split"
 

@@ -29,6 +29,7 @@ from contracts.messages.frames import EventFrame, JournalFrame
 from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, SLOT_MAP_SUBJECT, journal_stream, journal_subject
+from contracts.timestamps import format_timestamp
 from contracts.versions import RELEASE, Version
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup
@@ -37,7 +38,6 @@ from ewallet.backup.stored_history import StoredHistory
 from infra.broker.port import AppendRejectedError, AppendTimeoutError, Broker, DisconnectedError
 from infra.broker.slot_map import RESTORING, ObsoleteReleaseError, encode_slot_map
 from infra.runtime.process import FatalError
-from proxy.requests.timestamps import format_timestamp
 
 _log = logging.getLogger(__name__)
 

@@ -31,7 +31,7 @@ from ewallet.backup.file import BackupWriter, Header
 from ewallet.backup.history import Frame, History, Progress
 from ewallet.backup.snapshots import advance_writer, journal_messages
 from ewallet.backup.stored_cuts import JournalCut
-from ewallet.embedded.split_draft import link_files
+from ewallet.host.split_draft import link_files
 from infra.broker.archive import Archive, in_archive_thread
 from infra.broker.port import Broker
 from infra.broker.slot_map import read_cluster_version

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from contracts.chain import Tip
 from contracts.slot_map import SlotMap
+from contracts.timestamps import format_timestamp
 from contracts.versions import RELEASE, Version
 from ewallet.backup.history import DamagedHistoryError
 from infra.broker.archive import Archive
@@ -24,7 +25,6 @@ from infra.broker.port import StoredMessage
 from infra.broker.slot_map import ObsoleteReleaseError
 from infra.broker.timeline import BrokenSealError, recent, seal, timeline_of, timelines, unseal
 from infra.runtime.process import FatalError
-from proxy.requests.timestamps import format_timestamp
 
 _DIGITS: Final = 12
 

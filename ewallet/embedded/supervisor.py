@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from ewallet.embedded.child import Child
+from ewallet.host.child import Child
 
 _LOG = logging.getLogger("ewallet")
 

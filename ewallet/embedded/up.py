@@ -22,10 +22,10 @@ import uvloop
 
 from contracts.partitions import divide_into_groups, format_ranges
 from contracts.subjects import SLOT_MAP_SUBJECT
-from ewallet.embedded.child import Child, Program
-from ewallet.embedded.data_folder import DataFolder, lock_folder, open_data_folder, write_private
-from ewallet.embedded.ports import http_url, reserve_http_port
 from ewallet.embedded.supervisor import Children, supervise
+from ewallet.host.child import Child, Program
+from ewallet.host.data_folder import DataFolder, lock_folder, open_data_folder, write_private
+from ewallet.host.ports import http_url, reserve_http_port
 from ewallet.nats.binary import find_nats_server, version_of
 from ewallet.nats.configuration import NatsSettings
 from ewallet.nats.permissions import Role

@@ -11,10 +11,10 @@ import pyarrow.parquet as pq
 
 from contracts.partitions import partition_title
 from ewallet.backup.history import History, Progress, no_progress
-from ewallet.embedded.data_folder import new_private_file
 from ewallet.export.rows import TABLES, Row, final_schema
 from ewallet.export.state import Snapshot, State
 from ewallet.export.tables import add_frame
+from ewallet.host.data_folder import new_private_file
 from infra.runtime.process import FatalError
 
 _NAMES: Final = {kind: name for name, kind in TABLES.items()}

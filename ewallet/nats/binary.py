@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ewallet.embedded.data_folder import PRIVATE_FOLDER, DataFolder, write_private
+from ewallet.host.data_folder import PRIVATE_FOLDER, DataFolder, write_private
 from infra.broker.nats.streams import SERVER_VERSION_MIN
 from infra.runtime.process import FatalError
 from infra.storage.checked_file import make_folder

@@ -8,9 +8,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from ewallet.embedded.child import Program
-from ewallet.embedded.data_folder import DataFolder, write_private
-from ewallet.embedded.ports import free_loopback_ports
+from ewallet.host.child import Program
+from ewallet.host.data_folder import DataFolder, write_private
+from ewallet.host.ports import free_loopback_ports
 from ewallet.nats.binary import record_version
 from ewallet.nats.configuration import HOST, NatsSettings, render
 from ewallet.nats.permissions import Role, permissions_of_roles

@@ -12,7 +12,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from ewallet.embedded.parent_death import die_with
+from ewallet.host.parent_death import die_with
 from ewallet.watchdog.decision import Reason, Verdict, reason_to_be_out
 from ewallet.watchdog.probes import Probes
 

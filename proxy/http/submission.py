@@ -35,6 +35,7 @@ from contracts.messages.queries import (
 )
 from contracts.messages.results import Result
 from contracts.rejections import Rejection
+from contracts.timestamps import format_timestamp
 from infra.runtime.wall_clock import unix_us
 from proxy.gateway.gateway import PAYMENTS, WAIT_MS_MIN, OneAccountQuery
 from proxy.http.app import App, Request
@@ -49,7 +50,6 @@ from proxy.problems import (
 )
 from proxy.requests.fields import COORDINATION_HEADER
 from proxy.requests.preferences import Preferences, parse_preferences
-from proxy.requests.timestamps import format_timestamp
 from proxy.responses.holds import hold_pending, hold_placed, hold_state
 from proxy.responses.recorded import credited_at
 from proxy.responses.representations import (

@@ -12,9 +12,9 @@ from contracts.memos import metadata_of, reference_of
 from contracts.messages.changes import Change, Direction
 from contracts.messages.queries import AccountChanges, ChangesResponse
 from contracts.money import currency_code, format_amount
+from contracts.timestamps import format_timestamp
 from proxy.problems import ErrorCode, FieldProblem, Problem
 from proxy.requests.fields import Metadata, Owner, Reference, Status
-from proxy.requests.timestamps import format_timestamp
 from proxy.responses.outcomes import TransferOutcome
 from proxy.responses.representations import (
     ENTRY_KINDS,

@@ -30,10 +30,10 @@ from contracts.messages.commands import AccountStatus, Period
 from contracts.messages.queries import Consistency, EntryDirection, Order, Rank
 from contracts.money import AMOUNT_PATTERN, CODE_PATTERN, is_asset_code, is_code
 from contracts.references import REFERENCE_PATTERN, reference_problem
+from contracts.timestamps import TIMESTAMP_PATTERN, format_timestamp, parse_timestamp
 from proxy.problems import FieldProblem
 from proxy.requests.feed_cursor import NOW, parse_feed_cursor
 from proxy.requests.page_tokens import PageToken, parse_page_token
-from proxy.requests.timestamps import TIMESTAMP_PATTERN, format_timestamp, parse_timestamp
 
 SEQUENCE_MAX: Final = 2**63 - 1
 

@@ -10,9 +10,9 @@ from contracts.messages import events
 from contracts.messages.commands import LinkedTransfer, Refund
 from contracts.messages.feed import FeedRecord
 from contracts.money import currency_code, format_amount
+from contracts.timestamps import format_timestamp
 from proxy.problems import BY_REJECTION, RejectionCode
 from proxy.requests.fields import Metadata, Owner, Reference, Status
-from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import (
     KIND_NAMES,
     AccountId,

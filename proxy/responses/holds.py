@@ -9,10 +9,10 @@ from contracts.messages.commands import PlaceHold, VoidHold
 from contracts.messages.queries import HoldResponse, HoldsResponse, HoldStatus
 from contracts.messages.results import Result
 from contracts.money import currency_code, format_amount
+from contracts.timestamps import format_timestamp
 from proxy.problems import BY_REJECTION, RejectionCode
 from proxy.requests.fields import Metadata, Reference
 from proxy.requests.page_tokens import CLOSED_HOLDS, PageToken
-from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import (
     AccountId,
     Currency,

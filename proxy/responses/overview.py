@@ -14,9 +14,9 @@ from contracts.messages.status import (
     WriterStatus,
 )
 from contracts.partitions import COORDINATOR, format_ranges
+from contracts.timestamps import format_timestamp
 from infra.runtime.memory import MEMORY_PERCENT_MAX
 from proxy.problems import FieldProblem
-from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import Timestamp
 from proxy.responses.traffic import MetricsSummary
 

@@ -22,8 +22,8 @@ from contracts.messages.queries import (
 )
 from contracts.money import format_amount
 from contracts.postings import PAYING_STEPS
+from contracts.timestamps import format_timestamp
 from proxy.problems import BY_REJECTION, RejectionCode
-from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import (
     CoordinationName,
     NextPage,

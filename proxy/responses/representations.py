@@ -35,11 +35,11 @@ from contracts.messages.queries import (
 )
 from contracts.messages.results import Result
 from contracts.money import currency_code, format_amount
+from contracts.timestamps import format_timestamp
 from contracts.totals import Totals
 from proxy.requests.fields import STATUSES, Metadata, Owner, Reference, Status
 from proxy.requests.page_tokens import PageToken, entries_listing
 from proxy.requests.schemas import MAX_BALANCE, SPENDING_LIMIT
-from proxy.requests.timestamps import format_timestamp
 
 AccountId = Annotated[str, Meta(examples=["alice"])]
 TransactionId = Annotated[str, Meta(examples=["order-4711"])]

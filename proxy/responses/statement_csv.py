@@ -10,7 +10,7 @@ from contracts.memos import metadata_of, reference_of
 from contracts.messages.queries import EntriesResponse, Entry, StatementQuery
 from contracts.money import currency_code, format_amount
 from contracts.references import without_formulas
-from proxy.requests.timestamps import format_timestamp
+from contracts.timestamps import format_timestamp
 from proxy.responses.representations import KIND_NAMES, EntryTermsFields, add_entry_terms
 
 HEADER: Final = (

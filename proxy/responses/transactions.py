@@ -14,9 +14,9 @@ from contracts.messages.commands import LinkedTransfer, Refund, Terms, Transacti
 from contracts.messages.queries import Pair, TransferRecord, TransferResponse
 from contracts.messages.results import Result
 from contracts.money import currency_code, format_amount
+from contracts.timestamps import format_timestamp
 from proxy.problems import BY_REJECTION, LegIndex, RejectionCode
 from proxy.requests.fields import Metadata, Reference
-from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import (
     AccountId,
     Currency,

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, Page, Route, expect
 
-from ewallet.embedded.ports import free_loopback_ports
+from ewallet.host.ports import free_loopback_ports
 from tests.browser.browsing import Visit
 from tests.browser.views import NARROW, WIDE, check_view, search
 from tests.system.embedded_stack import Stack

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ewallet.embedded.child import exit_reason
+from ewallet.host.child import exit_reason
 
 
 @pytest.mark.parametrize(

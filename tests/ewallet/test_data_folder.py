@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ewallet.embedded.data_folder import (
+from ewallet.host.data_folder import (
     DataFolder,
     lock_folder,
     open_data_folder,
@@ -24,7 +24,7 @@ def folder(tmp_path: Path) -> DataFolder:
 async def test_second_wallet_on_a_folder_is_rejected_until_the_first_is_gone(
     folder: DataFolder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ewallet.embedded.data_folder.PREDECESSOR_GRACE_S", 0.01)
+    monkeypatch.setattr("ewallet.host.data_folder.PREDECESSOR_GRACE_S", 0.01)
     first = await lock_folder(folder)
     with pytest.raises(FatalError, match=rf"process {os.getpid()}\) or its nats-server runs on"):
         await lock_folder(folder)
@@ -55,7 +55,7 @@ def test_secrets_are_readable_by_the_owner_alone(folder: DataFolder) -> None:
 def test_only_a_log_over_its_size_limit_is_rotated(
     folder: DataFolder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ewallet.embedded.data_folder.LOG_BYTES_MAX", 4)
+    monkeypatch.setattr("ewallet.host.data_folder.LOG_BYTES_MAX", 4)
     log = folder.log("writer")
     rotate_log(log)
     log.write_text("1234")

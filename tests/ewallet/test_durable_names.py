@@ -13,7 +13,7 @@ import pytest
 from ewallet.cli.events.cursor import StoredCursor
 from ewallet.cli.operator.backup import new_backup
 from ewallet.cli.operator.cluster_config import write_files
-from ewallet.embedded.data_folder import open_data_folder
+from ewallet.host.data_folder import open_data_folder
 from infra.broker.archive import Archive
 from infra.broker.archive_locations import Folder
 from tests.writer.archived_journal import JOURNAL, MESSAGES

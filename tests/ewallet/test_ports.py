@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from ewallet.embedded.ports import free_loopback_ports, http_url, reserve_http_port
+from ewallet.host.ports import free_loopback_ports, http_url, reserve_http_port
 from infra.runtime.process import FatalError
 from tests.platforms import needs_linux
 

@@ -14,8 +14,8 @@ from contracts.partitions import COORDINATOR, all_partitions
 from contracts.subjects import journal_stream
 from ewallet.backup.split_cost import estimate
 from ewallet.cli.main import main
-from ewallet.embedded.data_folder import DataFolder, finish_split, lock_folder, open_data_folder
-from ewallet.embedded.split_draft import new_draft, share_history
+from ewallet.host.data_folder import DataFolder, finish_split, lock_folder, open_data_folder
+from ewallet.host.split_draft import new_draft, share_history
 from infra.broker.port import Extent
 from infra.runtime.process import FatalError
 
@@ -180,7 +180,7 @@ def test_a_split_that_is_done_or_impossible_changes_nothing(
 async def test_a_running_wallet_is_not_split(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ewallet.embedded.data_folder.PREDECESSOR_GRACE_S", 0.01)
+    monkeypatch.setattr("ewallet.host.data_folder.PREDECESSOR_GRACE_S", 0.01)
     lock = await lock_folder(old_wallet(tmp_path))
     words = ["split", "--partitions=4", f"--data-dir={tmp_path}"]
     result = await asyncio.to_thread(CliRunner().invoke, main, words)

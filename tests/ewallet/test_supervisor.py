@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from ewallet.embedded.child import Child, Program
 from ewallet.embedded.supervisor import Children, supervise
 from ewallet.embedded.up import await_ready_line
+from ewallet.host.child import Child, Program
 from infra.runtime.process import FatalError
 from tests.platforms import LIKE_MACOS, is_alive
 
@@ -199,7 +199,7 @@ async def test_the_terminal_says_why_a_child_does_not_get_ready(
     stage: Stage, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The child keeps dying, or it hangs."""
-    monkeypatch.setattr("ewallet.embedded.child.STILL_STARTING_S", 0.05)
+    monkeypatch.setattr("ewallet.host.child.STILL_STARTING_S", 0.05)
     caplog.set_level("INFO", "ewallet")
     running = stage.supervise(stage.child("a", "die", "hang"))
     await until(lambda: "a is still starting. Last log line: the disk is full" in caplog.messages)
@@ -212,7 +212,7 @@ async def test_the_terminal_says_why_a_child_does_not_get_ready(
 async def test_child_that_ignores_the_request_to_stop_is_killed(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ewallet.embedded.child.STOP_GRACE_S", 0.5)
+    monkeypatch.setattr("ewallet.host.child.STOP_GRACE_S", 0.5)
     stubborn = stage.child("a", "stubborn")
     running = stage.supervise(stubborn)
     await until(lambda: stage.was_ready)
@@ -252,7 +252,7 @@ SUPERVISOR = """
 import asyncio, os, sys
 from pathlib import Path
 import uvloop
-from ewallet.embedded.child import Child, Program
+from ewallet.host.child import Child, Program
 from ewallet.embedded.supervisor import Children, supervise
 from ewallet.embedded.up import await_ready_line
 

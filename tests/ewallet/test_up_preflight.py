@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ewallet.embedded.data_folder import lock_folder, open_data_folder
+from ewallet.host.data_folder import lock_folder, open_data_folder
 from tests.system.commands import environment
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from ewallet.embedded.ports import free_loopback_ports
+from ewallet.host.ports import free_loopback_ports
 from tests.certificates import Pair, make_certificate
 from tests.ipv6 import HAS_IPV6
 from tests.polling import until

@@ -18,7 +18,7 @@ from contracts.messages.queries import (
     Query,
 )
 from contracts.subjects import journal_subject, query_subject
-from ewallet.embedded.ports import free_loopback_ports
+from ewallet.host.ports import free_loopback_ports
 from ewallet.nats.binary import find_nats_server
 from infra.broker.nats.broker import NatsBroker
 from infra.storage.partition_store import history_folder

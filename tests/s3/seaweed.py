@@ -15,7 +15,7 @@ from urllib.request import urlopen
 import pytest
 from obstore.store import S3Store
 
-from ewallet.embedded.ports import free_loopback_ports
+from ewallet.host.ports import free_loopback_ports
 from infra.storage.s3 import S3Path
 
 SECRET: Final = "never-in-a-log"  # noqa: S105  # of a throwaway server

@@ -14,7 +14,7 @@ import pytest
 
 from ewallet.backup.metrics import FAILURES_METRIC, LAG_METRIC
 from ewallet.backup.stored_cuts import choose_timeline, cut_numbers
-from ewallet.embedded.ports import free_loopback_ports
+from ewallet.host.ports import free_loopback_ports
 from infra.broker.archive_locations import Bucket, Folder
 from infra.broker.port import ArchiveUnavailableError
 from infra.runtime.wall_clock import unix_ms

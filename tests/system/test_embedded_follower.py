@@ -7,8 +7,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from ewallet.embedded.data_folder import DataFolder
-from ewallet.embedded.ports import free_loopback_ports
+from ewallet.host.data_folder import DataFolder
+from ewallet.host.ports import free_loopback_ports
 from ewallet_client import WalletClient
 from tests.monitoring.prometheus import get
 from tests.polling import until

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from ewallet.embedded.data_folder import DataFolder
+from ewallet.host.data_folder import DataFolder
 from ewallet_client import WalletClient
 from tests.nats_cluster import clustered
 from tests.system.commands import COMMAND_S_MAX, environment, ewallet, run

@@ -16,7 +16,7 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream, journal_subject
 from ewallet.backup.embedded import locked_server
 from ewallet.cli.operator.connection import connected
-from ewallet.embedded.data_folder import DataFolder, lock_folder
+from ewallet.host.data_folder import DataFolder, lock_folder
 from ewallet.nats.binary import find_nats_server
 from ewallet.nats.permissions import Role
 from ewallet_client import WalletClient

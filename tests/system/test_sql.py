@@ -15,7 +15,7 @@ import pytest
 
 from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.slot_map import SlotMap
-from ewallet.embedded.data_folder import DataFolder
+from ewallet.host.data_folder import DataFolder
 from ewallet.nats.configuration import read_urls
 from ewallet.nats.permissions import Role
 from ewallet_client import AsyncWalletClient

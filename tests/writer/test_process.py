@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ewallet.embedded.ports import free_loopback_ports
+from ewallet.host.ports import free_loopback_ports
 from ewallet.nats.binary import find_nats_server
 from tests.nats_cluster import SERVERS, NatsCluster
 

@@ -16,6 +16,7 @@ import click
 
 from contracts.money import currency_code, format_amount
 from contracts.subjects import AUDIT_INBOX
+from contracts.timestamps import format_timestamp
 from ewallet.audit import verifier
 from ewallet.audit.books import Books
 from ewallet.audit.checkpoint import (
@@ -43,14 +44,13 @@ from ewallet.cli.operator.history import (
 )
 from ewallet.cli.operator.report import TOTAL_FIELDS, report_of, report_text, total_rows
 from ewallet.cli.tables import render_documents
-from ewallet.embedded.data_folder import DataFolder
+from ewallet.host.data_folder import DataFolder
 from infra.broker.archive_locations import location_at
 from infra.broker.snapshot_store import in_snapshot_thread
 from infra.runtime.process import FatalError, raise_open_file_limit
 from infra.runtime.settings import ServerSettings, read_settings
 from infra.runtime.wall_clock import unix_ms
 from infra.storage.partition_store import FILES_MAX
-from proxy.requests.timestamps import format_timestamp
 
 _FINDING: Final = 1
 _BALANCE_FIELDS: Final = ("account_id", "currency", "balance", "held")

@@ -11,6 +11,7 @@ from typing import Any, BinaryIO, Final
 
 import click
 
+from contracts.timestamps import format_timestamp
 from ewallet.backup.backup import take_backup
 from ewallet.backup.file import BackupWriter, End, Header
 from ewallet.cli.operator.connection import nats_options, run_command
@@ -20,11 +21,10 @@ from ewallet.cli.operator.history import (
     shown_progress,
 )
 from ewallet.cli.tables import counted
-from ewallet.embedded.data_folder import new_private_file
+from ewallet.host.data_folder import new_private_file
 from infra.runtime.process import FatalError
 from infra.storage.checked_file import sync_folder, sync_output
 from infra.storage.s3 import S3Path
-from proxy.requests.timestamps import format_timestamp
 
 _MIB: Final = 1_024 * 1_024
 

@@ -21,7 +21,7 @@ from contracts.chain import UnsupportedFormatError
 from contracts.limits import PARTITION_COUNT_MAX
 from contracts.subjects import journal_stream
 from ewallet.cli.options import Function, setting
-from ewallet.embedded.data_folder import DataFolder
+from ewallet.host.data_folder import DataFolder
 from ewallet.nats.configuration import read_urls
 from ewallet.nats.permissions import Role
 from infra.broker.nats.broker import NatsBroker

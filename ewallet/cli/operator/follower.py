@@ -18,7 +18,7 @@ from ewallet.backup.metrics import FollowerMetrics
 from ewallet.backup.snapshots import SnapshotPublisher
 from ewallet.backup.stored_cuts import read_cut
 from ewallet.cli.operator.connection import environment_of, marks_folder
-from ewallet.embedded.data_folder import PRIVATE_FOLDER, try_lock
+from ewallet.host.data_folder import PRIVATE_FOLDER, try_lock
 from ewallet.nats.permissions import Role
 from infra.broker.archive_locations import Folder, Location
 from infra.broker.slot_map import ObsoleteReleaseError

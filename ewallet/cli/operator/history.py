@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import click
 
+from contracts.timestamps import format_timestamp, parse_timestamp
 from ewallet.backup.cut import CLOSE_TIMEOUT_S, WalletHistory
 from ewallet.backup.embedded import server_on
 from ewallet.backup.file import Backup
@@ -19,12 +20,11 @@ from ewallet.backup.stored_cuts import choose_timeline, read_cut
 from ewallet.backup.stored_history import StoredHistory
 from ewallet.cli.operator.connection import connected, marks_folder, nats_options
 from ewallet.cli.options import Function
-from ewallet.embedded.data_folder import DataFolder, is_locked
+from ewallet.host.data_folder import DataFolder, is_locked
 from infra.broker.archive_locations import Location, location_at
 from infra.broker.slot_map import read_slot_map
 from infra.runtime.settings import ServerSettings, read_settings
 from infra.storage.s3 import S3Path
-from proxy.requests.timestamps import format_timestamp, parse_timestamp
 
 _REDRAW_S: Final = 0.1
 _LOG_S: Final = 2.0

@@ -12,6 +12,7 @@ from msgspec import to_builtins
 from contracts.messages.commands import Limits
 from contracts.money import currency_code, format_amount
 from contracts.partitions import partition_name
+from contracts.timestamps import format_timestamp
 from contracts.totals import Totals
 from ewallet.audit.privileges import (
     LISTED_MAX,
@@ -26,7 +27,6 @@ from ewallet.audit.verifier import Verification
 from ewallet.backup.history import proven_ms
 from ewallet.cli.escaping import escape_line
 from ewallet.cli.tables import counted, render_documents
-from proxy.requests.timestamps import format_timestamp
 
 TOTAL_FIELDS: Final = ("currency", "positive", "negative", "in_transit", "sum")
 SHOWN_MAX: Final = 10

@@ -12,6 +12,7 @@ import click
 
 from contracts.chain import UnsupportedFormatError
 from contracts.partitions import partition_title
+from contracts.timestamps import format_timestamp
 from contracts.versions import RELEASE
 from ewallet.backup.continuation import Origin, check_past, continuing
 from ewallet.backup.embedded import server_on
@@ -35,7 +36,7 @@ from ewallet.cli.operator.history import (
 )
 from ewallet.cli.options import setting
 from ewallet.cli.tables import counted
-from ewallet.embedded.data_folder import open_data_folder
+from ewallet.host.data_folder import open_data_folder
 from infra.broker.archive import Archive
 from infra.broker.archive_locations import Location, location_at
 from infra.broker.nats.broker import NatsBroker
@@ -44,7 +45,6 @@ from infra.runtime.process import FatalError
 from infra.runtime.settings import ServerSettings, read_settings
 from infra.storage.checked_file import make_folder
 from infra.storage.s3 import S3Path
-from proxy.requests.timestamps import format_timestamp
 from writer.config import REPLICAS_MAX
 
 _say: Final = partial(click.echo, err=True)

@@ -36,14 +36,14 @@ from ewallet.cli.operator.connection import (
 from ewallet.cli.operator.history import PathOrS3, show_copying, shown_progress
 from ewallet.cli.options import setting
 from ewallet.cli.tables import counted
-from ewallet.embedded.data_folder import (
+from ewallet.host.data_folder import (
     DataFolder,
     finish_split,
     is_locked,
     lock_folder,
     open_data_folder,
 )
-from ewallet.embedded.split_draft import link_files, new_draft, share_history
+from ewallet.host.split_draft import link_files, new_draft, share_history
 from ewallet.nats.binary import find_nats_server
 from infra.broker.archive import Archive, in_archive_thread
 from infra.broker.archive_locations import Folder

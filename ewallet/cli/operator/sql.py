@@ -28,7 +28,7 @@ from ewallet.cli.operator.connection import (
 from ewallet.cli.operator.history import shown_progress
 from ewallet.cli.options import setting
 from ewallet.cli.tables import render_table
-from ewallet.embedded.data_folder import new_private_file
+from ewallet.host.data_folder import new_private_file
 from infra.runtime.ownership import SERVICE_FOLDERS, check_owner
 from infra.runtime.packages import install_command
 from infra.runtime.process import FatalError

@@ -3,6 +3,7 @@
 from typing import Final
 
 from contracts.messages.queries import UnfinishedQuery, UnfinishedResponse
+from contracts.timestamps import format_timestamp
 from proxy import problems
 from proxy.access.authorization import check_reads_all
 from proxy.access.identity import Scope
@@ -12,7 +13,6 @@ from proxy.http.whole_response import WholeResponse, json_response
 from proxy.metrics.exposition import CONTENT_TYPE
 from proxy.problems import NOT_READY, Problem
 from proxy.requests.parameters import UnfinishedParameters
-from proxy.requests.timestamps import format_timestamp
 from proxy.responses.overview import (
     GatewayStatus,
     Healthy,

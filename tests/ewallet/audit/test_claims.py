@@ -27,9 +27,9 @@ from contracts.messages.events import (
     TransferCompleted,
 )
 from contracts.messages.frames import JournalFrame
+from contracts.timestamps import format_timestamp
 from ewallet.audit.privileges import LISTED_MAX
 from ewallet.cli.operator.report import SHOWN_MAX
-from proxy.requests.timestamps import format_timestamp
 from tests.ewallet.audit.forgery import decoded, frame_of, header_of, rechained, run
 from tests.ewallet.backup.backup_world import History, end_of, sealed
 from tests.writer.world import transfer

@@ -12,7 +12,7 @@ from contracts.messages.commands import OpenAccount
 from contracts.messages.events import CreditApplied, TransferCompleted
 from contracts.messages.frames import EventFrame, decode_events
 from contracts.partitions import COORDINATOR
-from proxy.requests.timestamps import format_timestamp
+from contracts.timestamps import format_timestamp
 from tests.ewallet.audit.forgery import (
     decoded,
     encoded,

@@ -35,7 +35,7 @@ from contracts.messages.events import (
 from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, ReceivedBatch
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
-from proxy.requests.timestamps import format_timestamp
+from contracts.timestamps import format_timestamp
 from tests.ewallet.audit import stories
 from tests.ewallet.audit.forgery import (
     Contents,

@@ -6,7 +6,7 @@ from typing import Final
 
 import pytest
 
-from ewallet.embedded.data_folder import DataFolder, open_data_folder
+from ewallet.host.data_folder import DataFolder, open_data_folder
 from ewallet.nats.binary import find_nats_server
 from ewallet.nats.server import nats_program
 from infra.runtime.process import FatalError

@@ -23,7 +23,7 @@ from contracts.subjects import (
     queue_stream,
     step_subject,
 )
-from ewallet.embedded.data_folder import open_data_folder
+from ewallet.host.data_folder import open_data_folder
 from ewallet.nats.binary import find_nats_server
 from ewallet.nats.configuration import NatsSettings, render
 from ewallet.nats.permissions import Role, permissions_of_roles

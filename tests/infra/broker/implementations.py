@@ -13,7 +13,7 @@ from typing import Final
 
 from nats.aio.client import Client
 
-from ewallet.embedded.ports import free_loopback_ports
+from ewallet.host.ports import free_loopback_ports
 from ewallet.nats.binary import find_nats_server
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import Broker

@@ -5,7 +5,7 @@ from typing import Any
 
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
-from proxy.requests.timestamps import format_timestamp
+from contracts.timestamps import format_timestamp
 from tests.proxy.conftest import HttpWallet
 from tests.proxy.world import DEADLINE_S
 

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from contracts.messages.queries import AccountQuery, CreditStepsQuery
+from contracts.timestamps import format_timestamp
 from proxy.access.identity import Scope
 from proxy.gateway.gateway import OneAccountQuery
 from proxy.requests.fields import COORDINATION_HEADER
-from proxy.requests.timestamps import format_timestamp
 from tests.proxy.access.issuer import Issuer, authenticator_for, key_for
 from tests.proxy.conftest import HttpWallet, run_wallet
 from tests.proxy.http.shop import (

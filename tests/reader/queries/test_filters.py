@@ -23,9 +23,9 @@ from contracts.messages.queries import (
     Missing,
     NotFound,
 )
+from contracts.timestamps import format_timestamp
 from proxy.problems import Problem
 from proxy.requests.parameters import EntriesParameters, HoldsParameters, entries_query, holds_query
-from proxy.requests.timestamps import format_timestamp
 from proxy.requests.validation import validate
 from proxy.responses.holds import hold_list
 from proxy.responses.representations import statement

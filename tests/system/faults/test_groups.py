@@ -14,8 +14,8 @@ from typing import Any
 import aiohttp
 import pytest
 
-from ewallet.embedded.data_folder import open_data_folder
-from ewallet.embedded.ports import free_loopback_ports
+from ewallet.host.data_folder import open_data_folder
+from ewallet.host.ports import free_loopback_ports
 from ewallet.nats.binary import find_nats_server
 from ewallet.nats.permissions import Role
 from ewallet.nats.server import nats_program

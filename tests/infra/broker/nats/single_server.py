@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from ewallet.embedded.ports import free_loopback_ports
+from ewallet.host.ports import free_loopback_ports
 from ewallet.nats.binary import find_nats_server
 from tests.connections import DEADLINE_S
 

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from contracts.partitions import partition_name
-from ewallet.embedded.data_folder import DataFolder, open_data_folder
+from ewallet.host.data_folder import DataFolder, open_data_folder
 from infra.runtime.process import FatalError
 from infra.storage.checked_file import sync_file, sync_folder
 from infra.storage.partition_store import history_folder

@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from ewallet.embedded.data_folder import PRIVATE_FILE, rotate_log
-from ewallet.embedded.parent_death import die_with, killed_if_orphaned
+from ewallet.host.data_folder import PRIVATE_FILE, rotate_log
+from ewallet.host.parent_death import die_with, killed_if_orphaned
 from infra.runtime.logs import message_of
 from infra.runtime.process import FatalError
 from infra.runtime.waits import first_of

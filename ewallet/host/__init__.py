@@ -1,0 +1,1 @@
+"""What a wallet uses of its own machine: the data folder, ports and child processes."""
