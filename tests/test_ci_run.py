@@ -3,6 +3,7 @@
 The tools that it calls are stub scripts here, and the engine is a sleeping process.
 """
 
+import json
 import os
 import re
 import subprocess
@@ -20,16 +21,12 @@ RUN: Final = Path(__file__).parent.parent / ".ci" / "run"
 DEADLINE_S: Final = 60.0
 
 MAKE: Final = 'echo "make $*" >>$CALLS; [ "$*" != "$FAILS" ]'
-LAST: Final = (
-    "--jobs 3 --output-sync e2e test-slow lint-macos monitoring site workflow chart"
-    " TESTS=not server NICE=nice WORKERS=auto"
-)
+LAST: Final = "--jobs 2 --output-sync e2e-kills test-slow TESTS=not server NICE=nice WORKERS=auto"
 """The arguments of the call that needs a Docker engine."""
 PHASES: Final = [
     "make install",
     "make test",
-    "make --jobs 2 --output-sync test-slow external TESTS=server",
-    "make browser",
+    "make --jobs 2 --output-sync test-slow typescript TESTS=server",
     f"make {LAST}",
 ]
 DOCKER: Final = '[ -n "${DOCKER_HOST:-}" ]'
@@ -128,12 +125,16 @@ def test_no_engine_is_started_if_one_is_reachable(machine: Machine) -> None:
     assert machine.calls() == PHASES
 
 
-def test_the_hosted_jobs_together_run_each_phase_once(machine: Machine) -> None:
+def test_the_hosted_jobs_run_the_gate_for_a_change_and_every_phase_at_night(
+    machine: Machine, capfd: pytest.CaptureFixture[str]
+) -> None:
     workflow = yaml.safe_load((RUN.parents[1] / ".github/workflows/ci.yml").read_text())
-    for phase in workflow["jobs"]["linux"]["strategy"]["matrix"]["phase"]:
-        assert machine.run(RUN, phase) == 0
-    calls = [call for call in machine.calls() if call != "make install"]
-    assert calls == [*PHASES[1:-1], "setup", PHASES[-1], "teardown"]
+    phases = workflow["jobs"]["linux"]["strategy"]["matrix"]["phase"]
+    for_a_change, at_night = map(json.loads, re.findall(r"\[.*?\]", phases))
+    assert machine.run(RUN, *for_a_change) == 0
+    assert machine.calls() == ["setup", *PHASES, "teardown"]
+    machine.run(RUN, "unknown")
+    assert f"Choose from: {' '.join(at_night)}." in capfd.readouterr().err
 
 
 def test_a_misspelt_phase_fails_the_build(machine: Machine) -> None:
@@ -143,8 +144,8 @@ def test_a_misspelt_phase_fails_the_build(machine: Machine) -> None:
 @pytest.mark.parametrize(
     ("fails", "phases"),
     [
-        ("", ["install", "quick", "servers", "browser", "cluster", "total"]),
-        ("browser", ["install", "quick", "servers", "browser, FAILED", "total"]),
+        ("", ["install", "quick", "servers", "kills", "total"]),
+        ("test", ["install", "quick, FAILED", "total"]),
     ],
 )
 def test_a_run_ends_with_the_time_of_each_phase_even_if_one_fails(

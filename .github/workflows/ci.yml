@@ -4,6 +4,9 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "47 2 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -21,7 +24,11 @@ jobs:
       fail-fast: false
       matrix:
         python: ["3.11", "3.14"]
-        phase: [quick, servers, browser, cluster]
+        # A change runs the gate. The nightly run and a manual one have every phase.
+        phase: >-
+          ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request')
+          && '["quick", "servers", "kills"]'
+          || '["quick", "servers", "kills", "browser", "s3", "nginx", "chart", "monitoring", "packages", "cluster"]') }}
     steps:
       - uses: actions/checkout@v6
         with:

@@ -17,7 +17,7 @@ from tests.nats_cluster import SERVERS, NatsCluster, clustered, leader_of
 from writer.bootstrap import Writers, make_writers, provide
 from writer.leadership.leases import LEASE_MS, LEASE_RENEWED_MS, Renewal
 
-pytestmark = [pytest.mark.server, pytest.mark.faults]
+pytestmark = [pytest.mark.server, pytest.mark.faults, pytest.mark.elections]
 
 PARTITIONS: Final = 3
 NAMES: Final = "ab"

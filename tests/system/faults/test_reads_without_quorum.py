@@ -21,7 +21,7 @@ from tests.proxy.world import running
 from tests.reader.histories import issuer_and_anna
 from writer.bootstrap import provide
 
-pytestmark = [pytest.mark.server, pytest.mark.faults]
+pytestmark = [pytest.mark.server, pytest.mark.faults, pytest.mark.elections]
 
 STREAM: Final = journal_stream(0)
 

@@ -30,7 +30,12 @@ from tests.connections import connected
 from tests.nats_cluster import RETRY_S, SERVERS, NatsCluster, clustered, leader_of
 from writer.bootstrap import provide
 
-pytestmark = [pytest.mark.server, pytest.mark.faults, pytest.mark.xdist_group("cluster")]
+pytestmark = [
+    pytest.mark.server,
+    pytest.mark.faults,
+    pytest.mark.elections,
+    pytest.mark.xdist_group("cluster"),
+]
 
 HANG_S: Final = 60.0
 """Only ends a test that hangs."""

@@ -1,0 +1,128 @@
+"""Run the long checks of a release, and write their results to docs/release-checks.md.
+
+Without arguments, run every check that has not passed for this version, so that a second run
+resumes the first. Named checks run even if they have passed. A failure doesn't stop the others.
+Exits with 0 if every selected check has passed.
+"""
+
+import argparse
+import json
+import re
+import subprocess
+import sys
+import time
+import tomllib
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final, NamedTuple
+
+PAGE: Final = Path("docs/release-checks.md")
+VERSION: Final = tomllib.loads(Path("pyproject.toml").read_text())["project"]["version"]
+FOLDER: Final = Path(".release-check", VERSION)
+"""Holds the result and the output of each check."""
+
+
+class Check(NamedTuple):
+    """A command, and how many of the last lines of its output the page quotes."""
+
+    command: str
+    quoted_lines: int = 0
+
+
+class Result(NamedTuple):
+    """A check's row on the page."""
+
+    outcome: str = "not run"
+    commit: str = ""
+    date: str = ""
+    minutes: str = ""
+
+
+_PHASES: Final = ("browser", "s3", "nginx", "chart", "monitoring", "packages", "cluster")
+CHECKS: Final = {
+    "gate": Check(".ci/run", quoted_lines=5),
+    **{phase: Check(f".ci/run {phase}") for phase in _PHASES},
+    "seeds": Check("make sim SEEDS=1000"),
+    "availability": Check("make availability", quoted_lines=25),
+    "soak": Check("make chaos", quoted_lines=50),
+    "kubernetes": Check("make k8s"),
+    "cost": Check("make cost", quoted_lines=18),
+    "bench": Check("make bench"),
+    "scale": Check("make scale"),
+}
+
+
+def main() -> int:
+    """Run the checks that the command line selects, and return the exit status."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("checks", nargs="*", help=f"any of {', '.join(CHECKS)}")
+    names = parser.parse_args().checks
+    if unknown := set(names) - set(CHECKS):
+        parser.error(f"there is no check {min(unknown)}")
+    if not names:
+        names = [name for name in CHECKS if _result(name).outcome != "passed"]
+    FOLDER.mkdir(parents=True, exist_ok=True)
+    for name in names:
+        _run(name)
+    return 0 if all(_result(name).outcome == "passed" for name in names) else 1
+
+
+def _run(name: str) -> None:
+    log = FOLDER / f"{name}.log"
+    print(f"{name}: running, with its output in {log}", flush=True)
+    result = Result("**unfinished**", _commit(), f"{datetime.now(UTC):%Y-%m-%d}")
+    began_s = time.monotonic()
+    with log.open("w") as output:
+        _record(name, result)  # stands if this process is killed
+        command = CHECKS[name].command.split()
+        run = subprocess.run(command, stdout=output, stderr=subprocess.STDOUT, check=False)
+    outcome = "passed" if run.returncode == 0 else "**failed**"
+    minutes = (time.monotonic() - began_s) / 60
+    _record(name, result._replace(outcome=outcome, minutes=f"{minutes:.1f}"))
+    print(f"{name}: {outcome.strip('*')}", flush=True)
+
+
+def _commit() -> str:
+    """Name the code under test. The checks themselves change documents, so those don't count."""
+    commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], text=True).strip()
+    changes = subprocess.check_output(["git", "status", "--porcelain", ":!docs", ":!README.md"])
+    return f"{commit}, modified" if changes else commit
+
+
+def _result(name: str) -> Result:
+    path = FOLDER / f"{name}.json"
+    return Result(**json.loads(path.read_text())) if path.exists() else Result()
+
+
+def _record(name: str, result: Result) -> None:
+    """Store a result, and rewrite the generated part of this version's section of the page."""
+    (FOLDER / f"{name}.json").write_text(json.dumps(result._asdict()))
+    start = f"<!-- results of {VERSION} -->\n"
+    end = f"<!-- end of {VERSION} -->\n"
+    page = PAGE.read_text()
+    if start not in page:
+        page = page.replace("\n## ", f"\n## {VERSION}\n\n{start}{end}\n## ", 1)
+    before = page.partition(start)[0]
+    after = page.partition(end)[2]
+    PAGE.write_text(f"{before}{start}\n{_report()}\n\n{end}{after}")
+
+
+def _report() -> str:
+    rows = ["| check | command | outcome | commit | date | minutes |", "|---|---|---|---|---|--:|"]
+    quotes = []
+    for name, check in CHECKS.items():
+        result = _result(name)
+        rows.append(f"| {name} | `{check.command}` | {' | '.join(result)} |")
+        if check.quoted_lines and result.minutes:
+            quotes.append(_quote(name, check.quoted_lines))
+    return "\n\n".join(["\n".join(rows), *quotes])
+
+
+def _quote(name: str, count: int) -> str:
+    output = (FOLDER / f"{name}.log").read_text(errors="replace").replace(str(Path.cwd()), ".")
+    lines = [line for line in output.splitlines() if not re.match(r"make\[\d+\]: ", line)]
+    return "\n".join([f"The output of `{name}` ends with:", "", "```text", *lines[-count:], "```"])
+
+
+if __name__ == "__main__":
+    sys.exit(main())
