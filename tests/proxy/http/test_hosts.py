@@ -26,7 +26,7 @@ TRANSFER = {
 
 @pytest.fixture
 async def wallet() -> AsyncIterator[HttpWallet]:
-    async with run_wallet(hosts=["HttpWallet.Example", "proxy_1"]) as wallet:
+    async with run_wallet(hosts=["Wallet.Example", "proxy_1"]) as wallet:
         await wallet.open("issuer", overdraft="5")
         await wallet.open("ann")
         yield wallet
