@@ -17,11 +17,17 @@ class Version(NamedTuple):
         return f"{self.major}.{self.minor}"
 
 
-RELEASE: Final = Version(1, 2)
+RELEASE: Final = Version(2, 0)
 """The version of this code, and the cluster version of a wallet that it creates."""
 
-PREVIOUS_RELEASE: Final = Version(1, 1)
-"""The only other cluster version under which this release's services run."""
+OLDEST_COMPATIBLE: Final = Version(2, 0)
+"""The oldest cluster version under which this release's services run.
+
+That is the previous minor release, if the major version has one. Older wallets upgrade with a stop.
+"""
+
+RELEASE_TAG: Final = f"ewallet:{RELEASE}"
+"""The tag of a NATS server that has this release's configuration and permissions."""
 
 UNRECORDED: Final = Version(1, 1)
 """The cluster version of a wallet or backup that records none, because 1.0 or 1.1 created it."""

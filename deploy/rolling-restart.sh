@@ -75,7 +75,7 @@ check_release() {
     next=${active%.*}.$((${active#*.} + 1))
     [ "$wanted" = "$active" ] || [ "$wanted" = "$next" ] ||
         fail "The cluster version is $active, so only $active and $next can roll, but the image is" \
-            "$wanted. Nothing was replaced. See \"Upgrade\" in docs/operate/backup-and-upgrade.md."
+            "$wanted. Nothing was replaced. See \"Upgrade with a stop\" in docs/operate/backup-and-upgrade.md."
 }
 
 # Broken services come first, because their peers would wait for them, such as in a rollback. The

@@ -66,8 +66,6 @@ FORCED_CAPTURE: Final = "capture forced beyond its hold"
 REFUND_COUNTED: Final = "refund counted against a spending limit"
 REFUND_EXEMPT: Final = "refund exempt from a spending limit"
 ROOM_KEPT: Final = "credit rejected to keep room for a return"
-FORMAT_RAISED: Final = "journal format raised within an epoch"
-RETRIED_ACROSS_VERSIONS: Final = "refund retried under another cluster version"
 
 SPLIT: Final = "split"
 SPLIT_TWICE: Final = "split twice"
@@ -182,8 +180,6 @@ REQUIRED: Final = (
     REFUND_COUNTED,
     REFUND_EXEMPT,
     ROOM_KEPT,
-    FORMAT_RAISED,
-    RETRIED_ACROSS_VERSIONS,
     SPLIT,
     SPLIT_TWICE,
     SPLIT_REJECTED,

@@ -18,7 +18,6 @@ from typing import Any, Final, TypeVar
 from contracts.slot_map import SlotMap
 from infra.broker.archive import Archive
 from infra.broker.slot_map import ensure_slot_map, read_slot_map
-from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.process import retry_until_success, run_until, until_closed
 from infra.runtime.quarantine import Quarantine
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
@@ -67,7 +66,6 @@ class Process(ABC):
             snapshot_events=snapshot_events,
             archive=archive,
         )
-        self.cluster_version = ClusterVersion()
         self.rng = rng
         self._server = server
         self._life: asyncio.Task[None] | None = None
@@ -193,7 +191,6 @@ class WriterProcess(Process):
                 fresh_key=self._fresh_key,
                 clock=Clock(_steady_ns, self.wall_ns),
                 outbox_capacity=self.outbox_capacity,
-                cluster_version=self.cluster_version,
             )
             self.led = writers.all_partitions
             writers.quarantine.needed = frozenset()  # report any quarantine to the auditor
@@ -236,7 +233,7 @@ class ProxyProcess(Process):
         slots = await retry_until_success(
             connection, partial(read_slot_map, connection), "the slot map"
         )
-        self.gateway = Gateway(connection, self.proxy_id, slots, self.cluster_version)
+        self.gateway = Gateway(connection, self.proxy_id, slots)
         self.watches = Watches(connection, slots, self.gateway.query_partition)
         works = until_closed(connection), self.gateway.run(), self.watches.run()
         await run_until(asyncio.Event(), *works)

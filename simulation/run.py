@@ -16,7 +16,6 @@ from msgspec import Struct
 from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
-from contracts.versions import PREVIOUS_RELEASE, RELEASE
 from infra.broker.port import BrokerError
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import InvariantError, check
@@ -149,7 +148,6 @@ class _Run:
 
     async def _play(self) -> None:
         self._world.start()
-        self._schedule_finalization()
         batches = BatchClient(
             self._world, self._auditor.books, Random(f"{self._seed} batches"), self._slots
         )
@@ -181,17 +179,6 @@ class _Run:
             await feed.finish()
         await check_verified(self._world)
         self._responses.check_rejected(self._clients.only_rejected)
-
-    def _schedule_finalization(self) -> None:
-        """Begin some runs under the previous cluster version. Processes leave it one by one."""
-        rng = Random(f"{self._seed} upgrade")
-        if rng.random() < 0.3:
-            finalized_s = rng.uniform(1, 10)
-            for process in self._world.alive:
-                version = process.cluster_version
-                version.active = PREVIOUS_RELEASE
-                noticed_s = finalized_s + rng.uniform(0, 5)
-                self._loop.call_later(noticed_s, setattr, version, "active", RELEASE)
 
     async def _settle(self, work: Awaitable[object]) -> None:
         """Await work that must end soon, because the faults are over."""

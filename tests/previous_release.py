@@ -1,4 +1,4 @@
-"""The source of the previous minor release, from which the upgrade tests roll."""
+"""The source of the previous release, from which the tests upgrade a cluster."""
 
 import shutil
 import subprocess
@@ -7,10 +7,8 @@ from typing import Final
 
 import pytest
 
-from contracts.versions import PREVIOUS_RELEASE
-
-PREVIOUS_COMMIT: Final = "6bb991c636d985ec7b49c2e40f7cc1e72b8db72e"
-"""Release 1.1.0."""
+PREVIOUS_COMMIT: Final = "cdc9b8310ea0817ce2a25cd516c139f7c2f2c5e0"
+"""Release 1.2.0."""
 
 REPOSITORY: Final = Path(__file__).parents[1]
 
@@ -22,7 +20,7 @@ def extract_previous_release(folder: Path) -> Path:
     archived = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
     if archived.returncode:
         pytest.fail(
-            f"This test builds release {PREVIOUS_RELEASE} from commit {PREVIOUS_COMMIT}, which is"
+            f"This test builds the previous release from commit {PREVIOUS_COMMIT}, which is"
             " missing here. In a shallow clone, run `git fetch --unshallow`."
             f" ({archived.stderr.decode().strip()})"
         )

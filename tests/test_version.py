@@ -8,7 +8,7 @@ from typing import Final
 
 from click.testing import CliRunner
 
-from contracts.versions import PREVIOUS_RELEASE, RELEASE
+from contracts.versions import OLDEST_COMPATIBLE, RELEASE
 from ewallet.cli.main import main
 
 ROOT: Final = Path(__file__).parents[1]
@@ -19,9 +19,9 @@ def test_the_command_line_shows_the_version() -> None:
     assert CliRunner().invoke(main, ["--version"]).output.split()[-1] == VERSION
 
 
-def test_the_services_know_their_release_and_the_previous_one() -> None:
+def test_the_services_know_their_release_and_the_one_from_which_they_roll() -> None:
     assert VERSION.startswith(f"{RELEASE}.")
-    assert (RELEASE.major, RELEASE.minor - 1) == PREVIOUS_RELEASE
+    assert (RELEASE.major, max(RELEASE.minor - 1, 0)) == OLDEST_COMPATIBLE
 
 
 def test_the_clients_and_the_chart_have_the_servers_version() -> None:

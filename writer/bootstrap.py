@@ -31,7 +31,7 @@ from infra.broker.nats.monitoring import check_sync_always, watch_health
 from infra.broker.nats.reader_consumers import serve_reader_consumers
 from infra.broker.port import Broker
 from infra.broker.slot_map import ensure_slot_map
-from infra.runtime.cluster_version import ClusterVersion
+from infra.runtime.cluster_version import ClusterVersion, upgrade_stopped_wallet
 from infra.runtime.connection import connect
 from infra.runtime.logs import name_process
 from infra.runtime.memory import memory_percent
@@ -120,6 +120,8 @@ async def serve(stop: asyncio.Event) -> None:
     broker, silent = await unless_stopped(stop, _connect(settings, writer_id))
     try:
         slots = await unless_stopped(stop, provide(broker, settings.partition_count))
+        upgrade = partial(upgrade_stopped_wallet, broker, settings.nats_monitor_url, writer_id)
+        await unless_stopped(stop, retry_until_success(broker, upgrade, "the upgrade"))
         cluster_version = await unless_stopped(stop, ClusterVersion.load(broker))
         with ExitStack() as stack:
             writers = make_writers(
@@ -132,7 +134,6 @@ async def serve(stop: asyncio.Event) -> None:
                 name=settings.name,
                 needs_callers=settings.has_authentication,
                 owner_limits=OwnerLimits(settings.owner_accounts_max, settings.owner_holds_max),
-                cluster_version=cluster_version,
             )
             await serve_status(broker, writers)
             works = (
@@ -192,7 +193,6 @@ def make_writers(
     clock: Clock | None = None,
     outbox_capacity: int = OUTBOX_TRANSFERS_MAX,
     owner_limits: OwnerLimits = NO_OWNER_LIMITS,
-    cluster_version: ClusterVersion | None = None,
 ) -> Writers:
     """Create a writer for each partition in `led`. Closing `stack` closes their files."""
     shared = Shared(
@@ -206,7 +206,6 @@ def make_writers(
         needs_callers,
         outbox_capacity,
         owner_limits,
-        cluster_version or ClusterVersion(),
     )
     election = Election(broker, writer_id, sorted(led), SkewMonitor(shared.clock.read))
     restore_lock = asyncio.Lock()

@@ -9,10 +9,8 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
+from contracts.limits import CHANGE_FRAME_CHANGES_MAX
 from contracts.messages.commands import Refund, Terms, is_forced
-
-_ACCEPTED_CHANGES_MAX: Final = 720
-"""What readers of 1.1 push in one frame, which is more than CHANGE_FRAME_CHANGES_MAX."""
 
 
 class Direction(IntEnum):
@@ -103,5 +101,5 @@ class ChangeFrame(Struct, frozen=True, array_like=True):
     """Sequence of the event before the first one."""
     tip_sequence: int
     """Sequence of the last one."""
-    changes: Annotated[list[Change], Meta(max_length=_ACCEPTED_CHANGES_MAX)]
+    changes: Annotated[list[Change], Meta(max_length=CHANGE_FRAME_CHANGES_MAX)]
     """Ordered by sequence."""

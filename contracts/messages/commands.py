@@ -213,8 +213,8 @@ _PerTransfer = Annotated[tuple[Limit, ...], Meta(max_length=TRANSACTION_TRANSFER
 class Refund(StrictStruct, frozen=True, tag=1):
     """The terms of a transaction that returns money of an earlier payment, the original.
 
-    A refund with this tag spends nothing and needs no room. From cluster version 1.2 on, proxies
-    send a `CountedRefund` instead.
+    A refund with this tag, as in journal format 9, spends nothing and needs no room. Proxies send a
+    `CountedRefund` or a `ForcedRefund`.
     """
 
     from_account_id: Id
@@ -231,7 +231,7 @@ class Refund(StrictStruct, frozen=True, tag=1):
     """
 
     def uncited(self) -> "Refund":
-        """Return what the client requested, which is the same under every cluster version."""
+        """Return what the client requested, which is the same in every journal format."""
         kind = ForcedRefund if isinstance(self, ForcedRefund) else Refund
         return kind(self.from_account_id, self.transaction_id, ())
 
@@ -323,13 +323,8 @@ class PlaceHold(_OfAccount, frozen=True, tag=11):
     currency: Currency | None = None
     """The currency that the account must have; None for any."""
     replaces: OptionalId = ""
-    """An open hold of the account that is voided in the same step; empty for none."""
-
-
-class ReplaceHold(PlaceHold, frozen=True, tag=13):
-    """Replace a hold, and spend only the increase. Proxies send it from cluster version 1.2 on.
-
-    It is a duplicate of a `PlaceHold` with the same fields, and vice versa.
+    """An open hold of the account that is voided in the same step; empty for none. The new hold
+    spends only its increase.
     """
 
 
@@ -342,14 +337,7 @@ class VoidHold(_OfAccount, frozen=True, tag=12):
 
 
 ClientCommand = (
-    DefineAsset
-    | OpenAccount
-    | Transfer
-    | ChangeAccount
-    | Transaction
-    | PlaceHold
-    | ReplaceHold
-    | VoidHold
+    DefineAsset | OpenAccount | Transfer | ChangeAccount | Transaction | PlaceHold | VoidHold
 )
 """Commands that clients can issue."""
 

@@ -47,9 +47,6 @@ from contracts.rejections import Rejection
 JOURNAL_FORMAT: Final = 10
 """The format that writers produce. Increase it with each new recording in `tests/journals`."""
 
-PREVIOUS_JOURNAL_FORMAT: Final = 9
-"""The format that they produce until the upgrade to this release is finalized."""
-
 
 class _OfKey(StrictStruct, frozen=True):
     """The leading fields of events that carry only a transfer's idempotency key."""
@@ -83,7 +80,7 @@ class EpochOpened(StrictStruct, frozen=True, tag=0):
 class FormatRaised(StrictStruct, frozen=True, tag=71):
     """The leader learned that an upgrade was finalized. The event has a frame of its own.
 
-    It changes no state. A writer or reader of the previous release stops here.
+    It changes no state. Only release 1.2 wrote it.
     """
 
     journal_format: int
@@ -513,7 +510,8 @@ class HoldPlaced(_OfHold, frozen=True, tag=40):
 class HoldReplaced(HoldPlaced, frozen=True, tag=46):
     """A hold took over from the one in `replaced`, and only an increase was counted as spent.
 
-    A `HoldPlaced` that replaces a hold releases all of the old one, and counts all of the new one.
+    In format 9, a `HoldPlaced` replaces a hold: it releases all of the old one, and counts all of
+    the new one.
     """
 
 

@@ -147,7 +147,7 @@ async def continuing(
     for partition in origin.partitions:
         await _begin_archive(broker, origin, archive, partition)
     yield
-    # Earlier releases can't read inherited parts, whatever version the old wallet had turned on.
+    # This release has written the new journals, whatever version the old wallet had turned on.
     await open_wallet(broker, revision, origin.slots, RELEASE, origin.api_keys)
 
 

@@ -8,14 +8,12 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from contracts.limits import COMMAND_QUEUE_BYTES_MAX, FRAME_BYTES_MAX, PARTITION_COUNT_MAX
-from contracts.versions import RELEASE
+from contracts.versions import RELEASE_TAG
 from ewallet.nats.accounts import accounts
 from ewallet.nats.permissions import Permissions, Role
 
 HOST: Final = "127.0.0.1"
 
-RELEASE_TAG: Final = f"ewallet:{RELEASE}"
-"""The tag by which a server shows that it has loaded this release's permissions."""
 
 PAYLOAD_BYTES_MAX: Final = FRAME_BYTES_MAX + 64 * 1024
 """A frame and up to 64 KiB of headers: `max_payload` counts both."""

@@ -5,9 +5,10 @@ import logging
 from functools import partial
 from typing import Final, Self
 
-from contracts.versions import PREVIOUS_RELEASE, RELEASE, Version
+from contracts.versions import OLDEST_COMPATIBLE, RELEASE, Version
 from infra.broker.port import Broker, BrokerError
-from infra.broker.slot_map import ObsoleteReleaseError, read_cluster_version
+from infra.broker.slot_map import ObsoleteReleaseError, raise_cluster_version, read_cluster_version
+from infra.runtime.census import take_census
 from infra.runtime.process import FatalError, retry_until_success
 
 _log = logging.getLogger(__name__)
@@ -25,18 +26,12 @@ class ClusterVersion:
 
     @classmethod
     async def load(cls, broker: Broker) -> Self:
-        """Wait until the wallet exists, and read its version.
+        """Wait until the wallet exists and has a version under which this release runs.
 
-        Raise FatalError or ObsoleteReleaseError if this release can't run under it.
+        Raise ObsoleteReleaseError if it has a later one.
         """
-        read = partial(read_cluster_version, broker)
+        read = partial(_read_compatible, broker)
         active = await retry_until_success(broker, read, "the cluster version")
-        if active < PREVIOUS_RELEASE:
-            raise FatalError(
-                f"The cluster version is {active}, and {RELEASE} can roll only from"
-                f" {PREVIOUS_RELEASE}. Upgrade and finalize one minor release at a time, or stop"
-                f" all services and run `ewallet upgrade finalize` of {RELEASE}."
-            )
         if active < RELEASE:
             _log.warning(
                 "The cluster version is %s, so what is new in %s is off. When all processes are"
@@ -62,3 +57,33 @@ class ClusterVersion:
             if stored > self.active:  # a deposed NATS leader may return an earlier value
                 self.active = stored
                 _log.info("The upgrade is finalized: the cluster version is %s.", stored)
+
+
+async def _read_compatible(broker: Broker) -> Version:
+    active = await read_cluster_version(broker)
+    if active < OLDEST_COMPATIBLE:
+        raise BrokerError(f"{_cannot_roll(active)} The first writer of {RELEASE} then upgrades it.")
+    return active
+
+
+async def upgrade_stopped_wallet(broker: Broker, monitor_urls: str, own_name: str) -> None:
+    """Turn this release on if the wallet is too old to roll to it. Otherwise do nothing.
+
+    It needs a writer's connection, called `own_name`. Raise BrokerError, which says what to do,
+    while a process or a NATS configuration of another release may be in use.
+    """
+    active = await read_cluster_version(broker)
+    if active >= OLDEST_COMPATIBLE:
+        return
+    try:
+        census = await asyncio.to_thread(take_census, monitor_urls, own_name)
+    except FatalError as error:  # a server may still be starting
+        raise BrokerError(str(error)) from error
+    if obstacles := list(census.obstacles()):
+        raise BrokerError(" ".join([_cannot_roll(active), *obstacles]))
+    await raise_cluster_version(broker)
+    _log.info("The wallet is upgraded from %s: the cluster version is %s.", active, RELEASE)
+
+
+def _cannot_roll(active: Version) -> str:
+    return f"A wallet of {active} can't roll to {RELEASE}, so stop all its old processes."

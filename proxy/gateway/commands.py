@@ -26,12 +26,6 @@ _log = logging.getLogger(__name__)
 
 _FRAMES_IN_FLIGHT_MAX: Final = 4
 """Frames in flight per partition. At the limit, new commands wait and share the next frame."""
-_LINGER_S: Final = 0.01
-"""While a proxy is busy with queries, it sends commands only at multiples of this interval.
-
-Like Kafka's `linger.ms`, that makes fewer and larger frames. The queries use the CPU meanwhile. All
-processes of a machine share the clock, so their frames also share a group commit.
-"""
 _NOT_SENT: Final = "The queue is not available; nothing was sent. Retry in a few seconds."
 _STOPPING: Final = "This proxy is stopping; nothing was sent. Send the request again."
 _RETRY_S: Final = 0.1
@@ -44,17 +38,9 @@ Waiter = asyncio.Future[Result | None]
 class Commands:
     """Sends the commands of one proxy process: the I/O shell around `HeldRequests`."""
 
-    def __init__(
-        self,
-        broker: Broker,
-        proxy_id: str,
-        slots: SlotMap,
-        pushes: Histogram,
-        should_linger: Callable[[], bool],
-    ) -> None:
+    def __init__(self, broker: Broker, proxy_id: str, slots: SlotMap, pushes: Histogram) -> None:
         """`pushes` gets the time that each frame of results took from its reader."""
         self._pushes = pushes
-        self._should_linger = should_linger
         self._broker = broker
         self.proxy_id: Final = proxy_id
         self._slots = slots
@@ -127,9 +113,6 @@ class Commands:
         work = self._work[partition]
         while True:
             await work.wait()
-            if self._should_linger():
-                until_tick_s = -self._loop.time() % _LINGER_S
-                await asyncio.sleep(until_tick_s)  # noqa: TID251  # linger
             await yield_for_group_commit()
             work.clear()
             while (sent := self._held.next_frame(partition, self._now_ms())) is not None:

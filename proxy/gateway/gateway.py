@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 import msgspec
 import numpy as np
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
 from contracts.assets import ASSET_PARTITION, Assets
 from contracts.identifiers import IdempotencyKey
@@ -19,12 +19,7 @@ from contracts.limits import OUTCOMES_QUERY_KEYS_MAX, SEQUENCE_WAIT_MS
 from contracts.messages.batches import COMPLETED, DUPLICATE
 from contracts.messages.commands import (
     Command,
-    CountedRefund,
-    Force,
-    ForcedRefund,
-    PlaceHold,
     Refund,
-    ReplaceHold,
     Transaction,
     Transfer,
     UpTo,
@@ -143,9 +138,7 @@ class Gateway:
         self.monitor: Final = Monitor(["push"])
         self._loop = asyncio.get_running_loop()
         self._readers = Readers(broker, proxy_id)
-        self._commands = Commands(
-            broker, proxy_id, slots, self.monitor.hops["push"], self._readers.is_busy
-        )
+        self._commands = Commands(broker, proxy_id, slots, self.monitor.hops["push"])
         self.assets: Final = AssetCache(self.query_partition, slots.partition_count)
         """Parses requests whose currency may be a custom asset."""
         self.currencies: Final = AccountCurrencies()
@@ -185,23 +178,6 @@ class Gateway:
                 " with the same id after the operator has run `ewallet upgrade finalize`.",
             )
 
-    def _for_cluster_version(self, command: Command) -> Command:
-        """Return a command in the newest form that is turned on. Raise Problem if it has none."""
-        since = Version(1, 2)
-        is_on = self.cluster_version.active >= since
-        match command:
-            case Transaction(terms=ForcedRefund()):
-                self.require_version(since, "`force` with `refund_of`")
-            case Transaction(terms=Force()) if command.hold_id:
-                self.require_version(since, "`force` with `hold_id`")
-            case Transaction(terms=Refund(paid_minor=()) as refund) if is_on:
-                return replace(command, terms=CountedRefund(*astuple(refund)))
-            case PlaceHold() if command.replaces and is_on:
-                return ReplaceHold(*astuple(command))
-            case _:
-                pass
-        return command
-
     async def submit(
         self, command: Command, *, wait_ms: int, timing: Timing | None = None
     ) -> Result | None:
@@ -211,8 +187,6 @@ class Gateway:
         cite its original's amounts yet gets them here. `timing` records the timestamps of the
         stages. Raise Problem if nothing was sent.
         """
-        if type(command) is not Transfer:
-            command = self._for_cluster_version(command)
         if not isinstance(command, PAYMENTS):
             return await self._commands.enqueue(command, wait_ms, timing).waiter
         started_s = perf_counter()

@@ -56,9 +56,6 @@ QUERIES_MAX: Final = 4_096
 QUORUM_PROBE: Final = ClockQuery()
 """Never shed, because the table fills just when a proxy is cut off. Send one at a time."""
 
-_BUSY_QUERIES_MIN: Final = 8
-"""With this many queries in progress, a proxy is busy, and its commands linger."""
-
 _HEDGING_QUERIES_MAX: Final = 256
 """With more held queries the readers may be overloaded, so resends go to only one of them."""
 
@@ -105,7 +102,6 @@ class Readers:
         self._loop = asyncio.get_running_loop()
         self._numbers = count(1)
         self._held: dict[int, _HeldQuery] = {}
-        self._long_polls = 0
         self._unsent = defaultdict[str, list[_HeldQuery]](list)
         """The queries for the next frames, by subject."""
         self._has_unsent = asyncio.Event()
@@ -140,12 +136,9 @@ class Readers:
             encoded = await self._query_page(partition, query, size, deadline_s)
         else:
             held = self._enqueue(partition, query, long_poll_s + _RETRY_S, deadline_s)
-            is_long_poll = long_poll_s > 0
-            self._long_polls += is_long_poll
             try:
                 encoded = await held.waiter
             finally:
-                self._long_polls -= is_long_poll
                 del self._held[held.number]
         if encoded is None:
             raise _timeout(partition)
@@ -178,10 +171,6 @@ class Readers:
             yield
         finally:
             self._windows.release(key, size)
-
-    def is_busy(self) -> bool:
-        """Return whether many queries are in progress. Long polls are idle, so they don't count."""
-        return len(self._held) - self._long_polls >= _BUSY_QUERIES_MIN
 
     def stop_waiting(self) -> None:
         """Time out all held queries, and all later ones."""

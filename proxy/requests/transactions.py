@@ -8,11 +8,11 @@ from contracts.coordination import Coordination
 from contracts.limits import TRANSACTION_TRANSFERS_MAX
 from contracts.messages.commands import (
     Caller,
+    CountedRefund,
     Force,
     ForcedRefund,
     LinkedTransfer,
     PlaceHold,
-    Refund,
     Terms,
     Transaction,
     Transfer,
@@ -188,7 +188,7 @@ def _pop_terms(values: dict[str, Any], problems: list[FieldProblem]) -> Terms | 
     if problems:
         return None
     if key:
-        kind = ForcedRefund if is_forced else Refund
+        kind = ForcedRefund if is_forced else CountedRefund
         return kind(**key, paid_minor=())
     if is_forced:
         return Force()

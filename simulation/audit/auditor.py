@@ -9,8 +9,6 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final
 
-from msgspec.structs import astuple
-
 from contracts.assets import Asset
 from contracts.coordination import Coordination
 from contracts.limits import PARTITION_COUNT_MAX
@@ -24,13 +22,11 @@ from contracts.messages.commands import (
     DefineAsset,
     OpenAccount,
     PlaceHold,
-    ReplaceHold,
     Transaction,
     VoidHold,
 )
 from contracts.messages.commands import Transfer as TransferCommand
 from contracts.messages.events import (
-    JOURNAL_FORMAT,
     AccountChanged,
     AccountChangeRejected,
     AccountOpenDeduplicated,
@@ -45,7 +41,6 @@ from contracts.messages.events import (
     CreditRejected,
     EpochOpened,
     Event,
-    FormatRaised,
     HoldExpired,
     HoldPlaced,
     HoldVoided,
@@ -98,7 +93,6 @@ from simulation.cases import (
     COLUMNS_RECEIVED,
     DUPLICATE_CONFIRM,
     FORBIDDEN,
-    FORMAT_RAISED,
     FORMER_OWNER,
     KEY_OF_TRANSACTION,
     LIMITS_CHANGED_IN_FLIGHT,
@@ -152,14 +146,12 @@ class Auditor:
             TransferCommand: self._transfer,
             Transaction: self._transactions.requested,
             PlaceHold: self._holds.place,
-            ReplaceHold: self._holds.place,
             VoidHold: self._holds.void,
             CloseTimestamp: lambda _command, event, _position: compare(event, TimestampClosed()),
         }
         """By the type of a command, the check of the event that it causes."""
         self._appliers: dict[type, Callable[[Any, Position], None]] = {
             EpochOpened: self._epoch_opened,
-            FormatRaised: self._format_raised,
             PartitionSplit: self._splits.recorded,
             ShareReserved: self._transactions.reserved,
             SharePosted: self._transactions.posted,
@@ -272,10 +264,7 @@ class Auditor:
                 (position, event)
             )
             if isinstance(event, _EFFECTS):
-                command = self._commands[position.sender_id, position.number]
-                if isinstance(command, ReplaceHold):
-                    command = PlaceHold(*astuple(command))  # as its client sent it
-                self.effective.add(command)
+                self.effective.add(self._commands[position.sender_id, position.number])
 
     # --- commands ---
 
@@ -306,10 +295,6 @@ class Auditor:
         journal.fingerprint_key = event.fingerprint_key
         self._outboxes.epoch_opened(position.partition)
         self._transactions.epoch_opened(position.partition)
-
-    def _format_raised(self, event: FormatRaised, _position: Position) -> None:
-        compare(event, FormatRaised(JOURNAL_FORMAT))
-        self.cases[FORMAT_RAISED] += 1
 
     def _definition(self, command: DefineAsset, event: Event, position: Position) -> None:
         known = self.books.assets.get(command.code)

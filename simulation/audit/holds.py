@@ -3,7 +3,7 @@
 from collections import Counter
 
 from contracts.limits import AMOUNT_MINOR_MAX
-from contracts.messages.commands import AccountStatus, PlaceHold, ReplaceHold, VoidHold
+from contracts.messages.commands import AccountStatus, PlaceHold, VoidHold
 from contracts.messages.events import (
     Event,
     HoldDeduplicated,
@@ -59,7 +59,7 @@ class Holds:
         compare(event, _rejected(command, reason))
         check(reason in reasons, f"the books justify only {reasons}")
         if reason in SHORTFALLS:
-            name, need = hold_name(command.hold_id), self._need(command, position)
+            name, need = hold_name(command.hold_id), self._need(command)
             self._phantoms.lacked(command.account_id, name, need, position.at_ms)
         if reason in LIMITS:
             self._cases[rejected("hold", reason)] += 1
@@ -80,16 +80,15 @@ class Holds:
         hold = Hold(command, sequence, at_ms)
         increase_minor = amount_minor
         if (old := self._replaced(command)) is not None:
-            if isinstance(command, ReplaceHold):
-                hold.parts, old.parts = old.parts, []
-                increase_minor -= old.command.amount_minor
+            hold.parts, old.parts = old.parts, []
+            increase_minor -= old.command.amount_minor
             check(old.claimant is None, "a hold was replaced while its capture was undecided")
             replaced = Replaced(command.replaces, old.command.amount_minor)
             old.replaced_by = hold_id
             self._cases[HOLD_REPLACED] += amount_minor > account.available_minor
             self._books.close_hold(old, HoldStatus.VOIDED, sequence, at_ms)
         terms = amount_minor, account.opened.currency, command.expires_at_ms, command.memo
-        kind = HoldReplaced if isinstance(command, ReplaceHold) else HoldPlaced
+        kind = HoldReplaced if command.replaces else HoldPlaced
         compare(event, kind(*key, *terms, replaced))
         self._books.holds[key] = hold
         if increase_minor > 0:
@@ -108,7 +107,7 @@ class Holds:
 
     def _reasons(self, command: PlaceHold, position: Position) -> set[Rejection]:
         """Return every reason to reject a new hold."""
-        account, need = self._books.accounts[command.account_id], self._need(command, position)
+        account, need = self._books.accounts[command.account_id], self._need(command)
         old = self._replaced(command)
         reasons = {
             Rejection.EXPIRY_IN_PAST: 0 < command.expires_at_ms <= position.at_ms,
@@ -129,16 +128,13 @@ class Holds:
         old = self._books.holds.get((command.account_id, command.replaces))
         return old if old is not None and old.status is HoldStatus.OPEN else None
 
-    def _need(self, command: PlaceHold, position: Position) -> Need:
+    def _need(self, command: PlaceHold) -> Need:
         """Return what a hold needs beyond what the one that it replaces gives back."""
         amount_minor, old = command.amount_minor, self._replaced(command)
         if old is None:
             return Need(amount_minor, amount_minor)
         increase_minor = amount_minor - old.command.amount_minor
-        if isinstance(command, ReplaceHold):
-            return Need(increase_minor, increase_minor)
-        account = self._books.accounts[command.account_id]
-        return Need(increase_minor, amount_minor - account.counted_minor(old, position.at_ms))
+        return Need(increase_minor, increase_minor)
 
     def void(self, command: VoidHold, event: Event, position: Position) -> None:
         """Check the event that a request to void a hold caused, and record it."""

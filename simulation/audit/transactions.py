@@ -120,8 +120,6 @@ class Transactions:
             conflict = Rejection.IDEMPOTENCY_CONFLICT
             return TransactionRejected(key[1], *content, conflict, 0, (), command.terms)
         self._cases[cases.UP_TO_RETRIED] += known.command != known.request
-        is_same_kind = type(known.request.terms) is type(command.terms)
-        self._cases[cases.RETRIED_ACROSS_VERSIONS] += not is_same_kind
         if known.ending is None:
             return TransferAwaited(*key)
         return TransferDeduplicated(*key, known.ending.sequence)
@@ -500,7 +498,8 @@ def _check_terms(transaction: Transaction, terms: Terms | None) -> None:
 def as_sent(command: Command) -> Command:
     """Return a command without what a proxy adds to a client's request."""
     terms = command.terms
-    terms = terms.uncited() if isinstance(terms, Refund) else terms
+    if isinstance(terms, Refund):
+        terms = type(terms)(terms.from_account_id, terms.transaction_id, ())
     return replace(command, caller=None, terms=terms)
 
 

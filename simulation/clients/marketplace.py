@@ -20,6 +20,7 @@ from contracts.messages.commands import (
     AccountStatus,
     ChangeAccount,
     ClientCommand,
+    CountedRefund,
     Force,
     ForcedRefund,
     LinkedTransfer,
@@ -214,7 +215,7 @@ class Marketplace:
         transfers = [self._reversed(each) for each in rng.choices(paid, k=number)]
         if rng.random() < 0.25:  # it may fail in another partition, after reserving its allowance
             transfers.append(self._failing(self._partitions))
-        kind = ForcedRefund if len(transfers) == 1 and rng.random() < 0.3 else Refund
+        kind = ForcedRefund if len(transfers) == 1 and rng.random() < 0.3 else CountedRefund
         terms = kind(original.from_account_id, original.transaction_id, ())
         return self._labelled(f"x{next(self._numbers)}", transfers, terms=terms)
 

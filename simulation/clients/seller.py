@@ -10,6 +10,7 @@ from random import Random
 from contracts.coordination import Coordination
 from contracts.messages.commands import (
     ClientCommand,
+    CountedRefund,
     Force,
     ForcedRefund,
     Limits,
@@ -17,7 +18,6 @@ from contracts.messages.commands import (
     OpenAccount,
     Period,
     PlaceHold,
-    Refund,
     SpendingLimit,
     Terms,
     Transaction,
@@ -64,7 +64,7 @@ def seller_rounds(rng: Random) -> Iterator[list[ClientCommand]]:
     ]
     yield [
         *(
-            payment((seller, buyer, rng.choice((15, 40))), *legs, terms=Refund(*original))
+            payment((seller, buyer, rng.choice((15, 40))), *legs, terms=CountedRefund(*original))
             for legs in rng.sample(further_legs, 4)
         ),
         payment((seller, buyer, 40), terms=ForcedRefund(*original)),

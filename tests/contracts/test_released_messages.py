@@ -1,41 +1,38 @@
 """The previous release runs beside this one, so all that it can say keeps its encoding.
 
 `released_messages.txt` was recorded from that release. Edit it only to follow a renaming that
-changes no bytes. CONTRIBUTING.md says how to change a message.
+changes no bytes. CONTRIBUTING.md says how to change a message. Nothing rolls to a new major
+version, so until that is released, record a deliberate change with
+`python -m tests.contracts.wire_format`. What a release has stored must stay readable even then.
 """
 
-from pathlib import Path
 from typing import Annotated, Any, Final
 
 import pytest
 from msgspec import Meta, defstruct
 
-from tests.contracts.wire_format import type_facts, wire_format
+from contracts.versions import OLDEST_COMPATIBLE, RELEASE
+from tests.contracts.wire_format import RECORDING, type_facts, wire_format
 
-RELEASED: Final = set(Path(__file__).with_name("released_messages.txt").read_text().splitlines())
+RECORDED_RELEASE, *RELEASED = RECORDING.read_text().splitlines()
 
-ADDED: Final[dict[str, str]] = {
-    "EntryTerms": "It occurs only in the next two.",
-    "Entry.08.terms": "1.1 ignores further fields of a response.",
-    "Change.13.terms": "Likewise.",
-    "Header.cluster_version": "1.1 ignores unknown fields of a backup's header.",
-    "stored slot map": "1.1 ignores its new member, the cluster version.",
-    "Version ": "It occurs only in those two.",
-    "Version.": "Likewise.",
-    "NatsServer.round_trips_us": "1.1 ignores unknown members of a status report.",
-}
+ADDED: Final[dict[str, str]] = {}
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""
 
-GATED: Final = ("CountedRefund", "ForcedRefund", "ReplaceHold", "HoldReplaced", "FormatRaised")
+GATED: Final[tuple[str, ...]] = ()
 """New structs, which are neither sent nor journaled before finalization."""
 
 
+def test_the_recording_is_of_this_release_or_the_one_from_which_it_rolls() -> None:
+    assert RECORDED_RELEASE in {str(OLDEST_COMPATIBLE), str(RELEASE)}
+
+
 def test_nothing_that_was_released_has_changed() -> None:
-    assert sorted(RELEASED - wire_format()) == []
+    assert sorted(set(RELEASED) - wire_format()) == []
 
 
 def test_every_addition_says_why_it_is_safe_during_an_upgrade() -> None:
-    added = sorted(wire_format() - RELEASED)
+    added = sorted(wire_format() - set(RELEASED))
     added = [fact for fact in added if not fact.startswith(GATED) and not fact.endswith(GATED)]
     assert [fact for fact in added if not fact.startswith(tuple(ADDED))] == []
     assert [start for start in ADDED if not any(fact.startswith(start) for fact in added)] == []

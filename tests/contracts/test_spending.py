@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.messages.commands import Period, SpendingLimit
-from contracts.messages.events import HoldExpired, HoldPlaced, HoldVoided
+from contracts.messages.events import HoldExpired, HoldPlaced, HoldVoided, Replaced
 from contracts.spending import Spending
 
 MIDNIGHT_MS = 86_400_000
@@ -41,6 +41,14 @@ def test_a_released_hold_returns_its_allowance(ending: type[HoldVoided | HoldExp
     spending = holding("ann")
     spending.apply(ending("ann", "h", 30, "USD"), sequence=3, at_ms=0)
     assert spending.allowance_minor("ann", 0) == 100
+
+
+@pytest.mark.parametrize("at_ms", [0, MIDNIGHT_MS])
+def test_a_replacement_of_format_9_counts_its_whole_amount_anew(at_ms: int) -> None:
+    spending = holding("ann")
+    replacement = HoldPlaced("ann", "new", 20, "USD", 0, "", Replaced("h", 30))
+    spending.apply(replacement, sequence=3, at_ms=at_ms)
+    assert spending.allowance_minor("ann", at_ms) == 80
 
 
 def test_a_limit_can_be_removed_while_a_hold_counts_against_it() -> None:

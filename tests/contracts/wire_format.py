@@ -1,6 +1,6 @@
 """Describes all that crosses versions during a rolling upgrade, as one fact per line.
 
-To record a release: python -m tests.contracts.wire_format > tests/contracts/released_messages.txt
+To record a release: python -m tests.contracts.wire_format
 
 Every compatible change only adds lines. What an addition would break is therefore part of its
 struct's own line: the number of required fields, and for a strict struct the number of all fields.
@@ -11,6 +11,7 @@ struct's own line: the number of required fields, and for a strict struct the nu
 import inspect
 from collections.abc import Iterator
 from enum import Enum
+from pathlib import Path
 from typing import Any, Final
 
 from msgspec import NODEFAULT, structs
@@ -21,13 +22,13 @@ from contracts.cursors import CURSOR_PATTERN, EventCursor
 from contracts.histogram import BOUNDS_US
 from contracts.memos import memo_of
 from contracts.messages import batches, frames, queries, status
-from contracts.messages.events import PREVIOUS_JOURNAL_FORMAT
+from contracts.messages.events import JOURNAL_FORMAT
 from contracts.messages.feed import Position
 from contracts.messages.results import format_decision_times
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from contracts.totals import encode_totals
-from contracts.versions import Version
+from contracts.versions import RELEASE, Version
 from ewallet.backup import file as backup
 from ewallet.nats.permissions import permissions_of_roles
 from infra.broker import slot_map
@@ -39,6 +40,9 @@ from proxy.requests.feed_cursor import FeedCursor
 from proxy.requests.page_tokens import CLOSED_HOLDS, PageToken, entries_listing
 from proxy.responses.recorded import transfer_list
 from writer.leadership.leases import LEASE_MS, LEASE_RENEWED_MS, Renewal
+
+RECORDING: Final = Path(__file__).with_name("released_messages.txt")
+"""The number of a minor release, followed by its facts."""
 
 _CODECS: Final = {
     name: codec for name, codec in vars(frames).items() if isinstance(codec, frames._Codec)
@@ -135,7 +139,7 @@ def _samples() -> dict[str, object]:
         "encoded query": bytes(queries.encode_query(queries.UnfinishedQuery(5))),
         "encoded response": bytes(queries.encode_response(queries.Overloaded())),
         "encoded slot map": SlotMap(4, (1, 2)).encode(),
-        "journal format before finalizing": PREVIOUS_JOURNAL_FORMAT,
+        "journal format": JOURNAL_FORMAT,
         "stored slot map": slot_map.encode_slot_map(SlotMap(1), Version(1, 2)),
         "restore marker": slot_map.RESTORING,
         "header of a note": appends.NOTE,
@@ -183,4 +187,4 @@ def _permissions() -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    print(*sorted(wire_format()), sep="\n")  # noqa: T201
+    RECORDING.write_text("\n".join([str(RELEASE), *sorted(wire_format())]) + "\n")

@@ -1,6 +1,6 @@
-# Over the docker-compose.yml of either release, for the test of a rolling upgrade.
+# Over the docker-compose.yml of either release, for the test of an upgrade and a rolling restart.
 x-snapshots: &snapshots
-  environment: {EWALLET_SNAPSHOT_EVENTS: "200"} # so that each release finds the other's files
+  environment: {EWALLET_SNAPSHOT_EVENTS: "200"} # so that the new release finds the old one's files
 
 services:
   writer-1: *snapshots

@@ -1,4 +1,4 @@
-"""`ewallet upgrade finalize` on three real NATS servers, with clients that name no release."""
+"""An upgrade is finalized, by the command or by a writer, on three real NATS servers."""
 
 import asyncio
 import json
@@ -13,10 +13,12 @@ from click.testing import CliRunner, Result
 
 from contracts.slot_map import SlotMap
 from contracts.subjects import SLOT_MAP_SUBJECT
-from contracts.versions import RELEASE
+from contracts.versions import RELEASE, Version
 from ewallet.cli.main import main
-from ewallet.nats.census import take_census
 from infra.broker.nats.retrying_broker import RetryingBroker
+from infra.broker.port import BrokerError
+from infra.broker.slot_map import encode_slot_map
+from infra.runtime.cluster_version import upgrade_stopped_wallet
 from tests.nats_cluster import START_S_MAX, NatsCluster, clustered
 from tests.polling import until
 
@@ -25,14 +27,14 @@ pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[NatsCluster]:
-    """Return servers with a wallet as release 1.1 creates it."""
+    """Return servers with a wallet of release 1.2."""
 
     async def create(url: str) -> None:
         broker = await RetryingBroker.connect(
             url, name="exited", role="writer", replicas=3, reconnect_timeout_s=START_S_MAX
         )
         await broker.ensure_streams(1)
-        await broker.put(SLOT_MAP_SUBJECT, SlotMap(1).encode())
+        await broker.put(SLOT_MAP_SUBJECT, encode_slot_map(SlotMap(1), Version(1, 2)))
         await broker.close()
 
     with clustered(tmp_path, 1) as servers:
@@ -51,7 +53,7 @@ def upgrade(cluster: NatsCluster, *words: str) -> Result:
 def rejection(cluster: NatsCluster, *options: str) -> str:
     ended = upgrade(cluster, "finalize", *options)
     assert ended.exit_code == os.EX_CONFIG, ended.output
-    assert upgrade(cluster, "status").stdout.startswith("cluster version 1.1\n")
+    assert upgrade(cluster, "status").stdout.startswith("cluster version 1.2\n")
     return ended.stderr
 
 
@@ -69,12 +71,9 @@ def paused_client(url: str, name: str) -> socket.socket:
 
 def test_an_older_process_blocks_finalization_even_while_it_is_paused(cluster: NatsCluster) -> None:
     urls = cluster.nats_urls("reader")
-    with paused_client(urls[1], "lost"), paused_client(urls[2], "resumed"):
-        assert "lost at 127.0.0.1 runs 1.1 or older" in rejection(cluster)
-        until(
-            lambda: take_census(cluster.monitor_urls).processes,
-            lambda processes: all(each.is_silent for each in processes),
-        )
+    with paused_client(urls[1], "lost@1.2"), paused_client(urls[2], "resumed"):
+        assert "lost at 127.0.0.1 runs 1.2" in rejection(cluster)
+        until(lambda: upgrade(cluster, "status").stdout, lambda shown: shown.count("--gone") == 2)
         assert "--gone resumed" in rejection(cluster, "--gone", "lost")
     paused_client(urls[0], "resumed").close()  # it has reconnected elsewhere, and exited
     assert "--gone lost" in rejection(cluster)
@@ -88,3 +87,27 @@ def test_finalization_needs_to_see_every_nats_server(cluster: NatsCluster) -> No
     option = "--nats-monitor-url"
     assert "names 2 of 3" in rejection(cluster, option, f"{first},{second},{second}")
     assert "is not responding" in rejection(cluster, option, f"{first},{second},http://127.0.0.1:1")
+
+
+def test_a_writer_upgrades_a_wallet_of_1_2_only_once_its_processes_are_gone(
+    cluster: NatsCluster,
+) -> None:
+    async def start_writer() -> None:
+        url = cluster.nats_urls("writer")[0]
+        broker = await RetryingBroker.connect(
+            url, name=f"new@{RELEASE}", role="writer", reconnect_timeout_s=START_S_MAX
+        )
+        try:
+            await upgrade_stopped_wallet(broker, ",".join(cluster.monitor_urls), "new")
+        finally:
+            await broker.close()
+
+    with (
+        paused_client(cluster.nats_urls("proxy")[1], "old@1.2"),
+        pytest.raises(BrokerError, match=r"can't roll .* old at 127\.0\.0\.1 runs 1\.2"),
+    ):
+        asyncio.run(start_writer())
+    shown = until(lambda: upgrade(cluster, "status").stdout, lambda shown: "old at" not in shown)
+    assert shown.startswith("cluster version 1.2\n")
+    asyncio.run(start_writer())
+    assert upgrade(cluster, "status").stdout.startswith(f"cluster version {RELEASE}\n")

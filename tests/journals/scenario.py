@@ -22,7 +22,6 @@ from contracts.messages.commands import (
     Period,
     PlaceHold,
     Refund,
-    ReplaceHold,
     SpendingLimit,
     Transaction,
     Transfer,
@@ -30,7 +29,6 @@ from contracts.messages.commands import (
     VoidHold,
 )
 from contracts.messages.events import (
-    PREVIOUS_JOURNAL_FORMAT,
     AccountOpenRejected,
     AssetDefinitionRejected,
     Event,
@@ -52,7 +50,7 @@ BANK: Final = Caller("bank", may_debit_any=True)
 
 def play_scenario() -> Cores:
     """Play the scenario on a wallet with two partitions and the coordinator."""
-    world = Cores(2, journal_format=PREVIOUS_JOURNAL_FORMAT)
+    world = Cores(2)
     ids = {name: world.account(name, 0) for name in ("alice", "carol", "frank")}
     ids |= {name: world.account(name, 1) for name in ("bob", "dave", "full", "rich", "euro")}
     _open_accounts(world, ids)
@@ -71,7 +69,6 @@ def play_scenario() -> Cores:
     _place_holds(world, ids)
     _pay_with_terms(world, ids)
     _reach_limits(world, ids)
-    world.finalize()
     _combine_rules(world, ids)
     world.command(CloseTimestamp(ids["alice"]))
     _add_what_machines_do_not_decide(world, ids)
@@ -339,7 +336,7 @@ def _combine_rules(world: Cores, ids: dict[str, str]) -> None:
             replace(_transaction(f"counted-{name}", (seller, buyer, 9)), terms=counted),
             replace(_transaction(f"forced-{name}", (seller, buyer, 1)), terms=forced, caller=BANK),
             PlaceHold(seller, name, 4),
-            ReplaceHold(seller, f"raised-{name}", 6, replaces=name),
+            PlaceHold(seller, f"raised-{name}", 6, replaces=name),
             replace(overrun, terms=Force(), caller=BANK),
         )
     _run(world, transfer(seller, ids["carol"], 1, "all-spent"))

@@ -123,9 +123,6 @@ class Cluster:
         values = json.dumps(self.values)
         self._helm("upgrade", "--install", "wallet", self._chart, "-f-", *options, stdin=values)
 
-    def roll_back(self) -> None:
-        self._helm("rollback", "wallet")
-
     def _helm(self, *arguments: str | Path, stdin: str = "") -> None:
         options = f"--namespace={self.namespace}", "--wait", f"--timeout={HANG_S}s"
         _run("helm", *arguments, *options, stdin=stdin)

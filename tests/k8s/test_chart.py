@@ -186,18 +186,18 @@ def test_values_that_cannot_work_are_rejected(values: Object, message: str) -> N
 @pytest.mark.parametrize(
     ("running", "may_roll"),
     [
-        ("1.2.3", True),
-        ("1.1.0", True),
-        ("1.3.0", True),
-        ("1.0.0", False),
-        ("1.4.0", False),
-        ("2.2.0", False),
+        ("2.2.3", True),
+        ("2.1.0", True),
+        ("2.3.0", True),
+        ("2.0.0", False),
+        ("2.4.0", False),
+        ("1.2.0", False),
     ],
 )
 def test_only_adjacent_minor_releases_roll(running: str, tmp_path: Path, *, may_roll: bool) -> None:
     """The chart reads the running version from a cluster, so this calls its check directly."""
     chart = shutil.copytree(CHART, tmp_path / "chart")
-    call = f'include "ewallet.checkRoll" (dict "running" "{running}" "wanted" "1.2.0")'
+    call = f'include "ewallet.checkRoll" (dict "running" "{running}" "wanted" "2.2.0")'
     (chart / "templates" / "roll.yaml").write_text("{{ " + call + " }}")
     done = helm("template", "wallet", chart, values={})
     assert (done.returncode == 0) == may_roll, done.stderr

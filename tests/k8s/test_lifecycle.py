@@ -65,22 +65,19 @@ def check_started_from_snapshots(cluster: Cluster) -> None:
         assert re.search(r"fetched \d+ bytes", cluster.kubectl("logs", pod)), pod
 
 
-async def test_a_client_that_retries_sees_no_failure_during_an_upgrade(
+async def test_the_previous_release_is_upgraded_with_one_stop(
     cluster: Cluster, clients: Clients
 ) -> None:
+    async with clients.at_work():
+        pass
     cluster.build()
-    steps = {
-        f"the chart rolls to {RELEASE}": cluster.upgrade,
-        "it rolls back": cluster.roll_back,
-        "it rolls forward again": cluster.upgrade,
-        "the upgrade is finalized": lambda: cluster.ewallet("upgrade", "finalize"),
-    }
-    async with clients.at_work() as work:
-        for event, step in steps.items():
-            _, retried = clients.count(event)
-            await asyncio.to_thread(step)
-            await work.settle()
-            assert not retried.errors, event
+    with pytest.raises(AssertionError, match="only adjacent minor releases roll"):
+        cluster.upgrade()
+    cluster.upgrade("run=nats")
+    cluster.upgrade()
+    assert cluster.ewallet("upgrade", "status").startswith(f"cluster version {RELEASE}\n")
+    async with clients.at_work():
+        pass
 
 
 async def test_a_running_wallet_adopts_a_continuous_backup(

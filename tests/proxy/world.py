@@ -17,7 +17,6 @@ from contracts.subjects import (
     queue_stream,
 )
 from infra.broker.archive import Archive
-from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.settings import JournalSettings
 from proxy.gateway.gateway import Gateway
 from reader.bootstrap import serve_on
@@ -48,7 +47,6 @@ class Services:
         self.proxy_connection = self.server.connect()
         self._passed_ns = passed_ns or _loop_ns
         self.outbox_capacity = OUTBOX_TRANSFERS_MAX
-        self.writers_version = ClusterVersion()
         self.clock_off_s = 0.0
         """Error of the clock on the machine that runs NATS and the writers."""
         self.archive: Archive | None = None
@@ -93,7 +91,6 @@ class Services:
                 fresh_key=lambda: b"k" * FINGERPRINT_KEY_BYTES,
                 clock=Clock(self._passed_ns, lambda: self._wall_ns() + int(skew_s * 1e9)),
                 outbox_capacity=self.outbox_capacity,
-                cluster_version=self.writers_version,
             )
             await serve_status(connection, writers)
             for work in writers.works():

@@ -21,7 +21,6 @@ from contracts.messages.commands import (
     is_forced,
 )
 from contracts.messages.events import (
-    JOURNAL_FORMAT,
     Event,
     OutboxSettled,
     PartitionSplit,
@@ -70,7 +69,6 @@ class Cores:
     machines: dict[int, Machine] = field(default_factory=dict)
     decided_count: int = 0
     """Messages given to the machines, including those that resumed after a wait."""
-    journal_format: int = JOURNAL_FORMAT
     _numbers: int = 0
 
     def __post_init__(self) -> None:
@@ -90,12 +88,6 @@ class Cores:
     def restart(self, partition: int) -> None:
         """Forget a machine and replay its journal."""
         self._lead(partition, self._replayed(partition))
-
-    def finalize(self) -> None:
-        """Go on in this release's journal format."""
-        self.journal_format = JOURNAL_FORMAT
-        for partition, machine in self.machines.items():
-            self._written(partition, machine.raise_format(self.now_ms))
 
     def split(self, partition_count: int) -> None:
         """Finish what is in flight, fork the journals, and start the wallet again."""
@@ -291,9 +283,7 @@ class Cores:
 
     def _lead(self, partition: int, machine: Machine) -> None:
         self.machines[partition] = machine
-        self._written(
-            partition, machine.open_epoch("writer", KEY, self.now_ms, self.journal_format)
-        )
+        self._written(partition, machine.open_epoch("writer", KEY, self.now_ms))
 
     def _number(self, count: int) -> int:
         first = self._numbers + 1

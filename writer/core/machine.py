@@ -24,7 +24,7 @@ from contracts.limits import (
 from contracts.messages import commands, steps
 from contracts.messages.batches import Columns, TransferBatch
 from contracts.messages.commands import CloseTimestamp, Command, Transfer
-from contracts.messages.events import JOURNAL_FORMAT, EpochOpened, Event, FormatRaised
+from contracts.messages.events import JOURNAL_FORMAT, EpochOpened, Event
 from contracts.messages.frames import (
     DECIDED_BATCH,
     EVENT_FRAME,
@@ -219,26 +219,18 @@ class Machine:
         assert isinstance(self.rules, Partition), "the coordinator has no accounts"
         return self.rules
 
-    def open_epoch(
-        self, writer_id: str, fresh_key: bytes, now_ms: int, journal_format: int = JOURNAL_FORMAT
-    ) -> Decision:
+    def open_epoch(self, writer_id: str, fresh_key: bytes, now_ms: int) -> Decision:
         """Begin a new epoch by creating its first frame, before any command.
 
         `fresh_key` is FINGERPRINT_KEY_BYTES random bytes, used if the journal has no key yet. The
         decision also resends all requests that other partitions have yet to respond to.
         """
         known = self.rules.outcomes.key
-        opened = EpochOpened(writer_id, fresh_key if known is None else known, journal_format)
+        opened = EpochOpened(writer_id, fresh_key if known is None else known, JOURNAL_FORMAT)
         draft = Draft(self.tip, now_ms, self.timestamp(now_ms))
         self._evolve(draft, opened)
         draft.outgoing += self.rules.pending_requests()
         return self._chain_events(self.tip.epoch + 1, draft)
-
-    def raise_format(self, now_ms: int) -> Decision:
-        """Record that an epoch of the previous format goes on in this release's."""
-        draft = Draft(self.tip, now_ms, self.timestamp(now_ms))
-        self._evolve(draft, FormatRaised(JOURNAL_FORMAT))
-        return self._chain_events(self.tip.epoch, draft)
 
     def keys(self, commit_group: Sequence[QueuedFrame]) -> list[bytes]:
         """Return the fingerprints of all idempotency keys that `decide` may look up."""

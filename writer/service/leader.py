@@ -68,7 +68,6 @@ class Leader:
         self._leadership = context.leadership
         self._high_water_mark = context.high_water_mark
         self._snapshots = context.snapshots
-        self._journal_format = context.shared.journal_format
         self._queue: Consumer | None = None
         self._buffer: deque[Queued] = deque()
         """Buffered frames from the queue and from this process's other partitions. After each
@@ -104,9 +103,7 @@ class Leader:
         if self._is_withdrawn:
             return False  # opening an epoch would needlessly fence the new leader
         shared.clock.note_journal(machine.tip.at_ms)
-        opened = machine.open_epoch(
-            shared.writer_id, shared.fresh_key(), shared.clock.now_ms(), self._journal_format
-        )
+        opened = machine.open_epoch(shared.writer_id, shared.fresh_key(), shared.clock.now_ms())
         assert opened.data is not None, "an epoch is an event"
         self._note_durable(opened, await (await self._append(opened.data)))
         self._leadership.epoch = self.epoch
@@ -208,8 +205,6 @@ class Leader:
         """Decide one commit group at a time, each after the preceding events are durable."""
         hops = self._shared.monitor.hops
         while commit_group := await self._next_commit_group():
-            if self._journal_format < self._shared.journal_format:
-                await self._raise_format()
             taken_us, taken_s = unix_us(), perf_counter()
             if queued_ns := queued_since_ns(commit_group):
                 hops["queue"].observe(taken_us - queued_ns // 1_000)
@@ -231,13 +226,6 @@ class Leader:
             # Avoid head-of-line blocking: single requests overtake the remaining batches and parts.
             if _is_from_batch(commit_group):
                 self._buffer = deque(sorted(self._buffer, key=_is_batch_or_part))
-
-    async def _raise_format(self) -> None:
-        raised = self.machine.raise_format(self._shared.clock.now_ms())
-        assert raised.data is not None, "a new format is an event"
-        self._note_durable(raised, await (await self._append(raised.data)))
-        self._buffer.extendleft(reversed(raised.resumed))
-        self._journal_format = self._shared.journal_format
 
     def _decide(self, commit_group: CommitGroup) -> Decision:
         """Decide without awaiting, so that no key is flushed between lookup and decision."""

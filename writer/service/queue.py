@@ -29,7 +29,6 @@ from contracts.messages.commands import (
     OpenAccount,
     PlaceHold,
     Refund,
-    ReplaceHold,
     Terms,
     Transaction,
     Transfer,
@@ -170,8 +169,6 @@ def _is_valid(command: Command) -> bool:
         return is_asset_code(command.code)
     if isinstance(command, Transaction):
         return _is_valid_transaction(command)
-    if isinstance(command, ReplaceHold) and not command.replaces:
-        return False
     return not isinstance(command, PlaceHold | ChangeAccount) or _are_memos([command.memo or ""])
 
 

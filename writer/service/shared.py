@@ -5,12 +5,9 @@ from collections.abc import Callable
 from msgspec import Struct, field
 
 from contracts.limits import OUTBOX_TRANSFERS_MAX
-from contracts.messages.events import JOURNAL_FORMAT, PREVIOUS_JOURNAL_FORMAT
 from contracts.slot_map import SlotMap
-from contracts.versions import RELEASE
 from infra.broker.high_water_mark import HighWaterMarkFile
 from infra.broker.port import Broker
-from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.monitor import Monitor
 from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.leadership.leadership import Leadership
@@ -37,13 +34,7 @@ class Shared(Struct, frozen=True):
     outbox_capacity: int = OUTBOX_TRANSFERS_MAX
     """Unsettled transfers from one partition to another."""
     owner_limits: OwnerLimits = NO_OWNER_LIMITS
-    cluster_version: ClusterVersion = field(default_factory=ClusterVersion)
     monitor: Monitor = field(default_factory=lambda: Monitor(("queue", "decide", "append")))
-
-    @property
-    def journal_format(self) -> int:
-        """The format that the cluster version allows."""
-        return PREVIOUS_JOURNAL_FORMAT if self.cluster_version.active < RELEASE else JOURNAL_FORMAT
 
 
 class PartitionContext(Struct, frozen=True):

@@ -3507,18 +3507,6 @@ export interface operations {
                     };
                 };
             };
-            /** @description `upgrade_not_finalized`: The request needs a release that is installed but not turned on, so nothing was done. Retry with the same id after the operator has run `ewallet upgrade finalize`. */
-            503: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
-                        /** @example upgrade_not_finalized */
-                        code?: string;
-                    };
-                };
-            };
             /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */
             default: {
                 headers: {

@@ -18,7 +18,6 @@ from contracts.limits import PARTITION_COUNT_MAX
 from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import LEASES_STREAM, journal_stream
-from contracts.versions import Version
 from ewallet.backup.continuation import continuing
 from ewallet.backup.embedded import locked_server
 from ewallet.backup.restore import APPEND_TIMEOUT_S
@@ -49,7 +48,7 @@ from infra.broker.archive import Archive, in_archive_thread
 from infra.broker.archive_locations import Folder
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import Broker, BrokerError, Extent, FatalBrokerError, JournalLostError
-from infra.broker.slot_map import read_cluster_version, read_slot_map
+from infra.broker.slot_map import read_slot_map
 from infra.broker.snapshot_store import SnapshotStore
 from infra.runtime.ownership import check_owner
 from infra.runtime.process import FatalError
@@ -60,11 +59,7 @@ from writer.leadership.leases import LEASE_MS
 
 _LISTED_COUNTS: Final = 4
 
-_FIRST_WITH_PARENTS: Final = Version(1, 2)
-"""Earlier releases can't read a journal that continues another."""
-_NEEDS_ARCHIVE: Final = (
-    "Only a cluster with EWALLET_ARCHIVE and a finalized upgrade is split without copying its past."
-)
+_NEEDS_ARCHIVE: Final = "Only a cluster with EWALLET_ARCHIVE is split without copying its past."
 
 _say: Final = partial(click.echo, err=True)
 """Prints to stderr, because the file may go to stdout."""
@@ -340,8 +335,6 @@ async def _plan(
         settings = read_settings(ServerSettings, os.environ)
         if settings.backup and settings.backup_secret:
             snapshots = SnapshotStore(settings.backup, settings.backup_secret, archive)
-        if await read_cluster_version(broker) < _FIRST_WITH_PARENTS:
-            archive = None
     archived = None
     if archive:
         archived = await in_archive_thread(_archived_counts, archive, extents)

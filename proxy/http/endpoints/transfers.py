@@ -273,7 +273,6 @@ TRANSFERS: Final = EndpointSection(
             problems=(
                 *_REJECTED_TRANSFERS,
                 problems.COORDINATION_TIMED_OUT,
-                problems.UPGRADE_NOT_FINALIZED,
             ),
         ),
         Endpoint(

@@ -23,7 +23,7 @@ from contracts.messages.events import TransactionCompleted, TransactionFinished
 from contracts.protocols import PROTOCOLS
 from tests.ewallet.backup.backup_world import History
 from tests.writer.transactions.market import Market
-from tests.writer.transactions.requests import chargeback, cited, replacement
+from tests.writer.transactions.requests import chargeback, cited
 from tests.writer.world import changed
 
 DAY_MS = 86_400_000
@@ -103,7 +103,7 @@ def _request(market: Market, rng: Random, key: str, payments: list[Transaction])
     choices: list[Command] = [
         replace(single, terms=Force(), hold_id=rng.choice(["", hold_id])),
         replace(single, terms=UpTo(single.transfers[0].amount_minor)),
-        rng.choice([hold, replacement(hold)]) if hold_id else hold,
+        hold,
         market.transaction(legs, key, hold_id),
         market.transaction(legs, key),
         *(market.transfer(_leg(rng), key, rng.choice([*PROTOCOLS])) for _ in range(2)),
@@ -123,7 +123,7 @@ def _refund(rng: Random, original: Transaction, key: str) -> Transaction:
         LinkedTransfer(each.to_account_id, each.from_account_id, rng.choice([1, 10]), "USD")
         for each in rng.choices(original.transfers, k=rng.randint(1, 2))
     )
-    refund = cited(Transaction(key, transfers), original, is_finalized=rng.random() < 0.7)
+    refund = cited(Transaction(key, transfers), original, is_counted=rng.random() < 0.7)
     is_forced = len(transfers) == 1 and rng.random() < 0.5
     return chargeback(refund) if is_forced else refund
 

@@ -26,7 +26,7 @@ from contracts.messages.commands import (
     Limits,
     OpenAccount,
     Period,
-    ReplaceHold,
+    PlaceHold,
     SpendingLimit,
     Transfer,
     UpTo,
@@ -236,7 +236,7 @@ def test_a_forced_refund_and_a_forced_capture_show_both_their_terms(partitions: 
     market = Market(partitions)
     ann = market.ids["ann"]
     market.command(market.hold(20, "a"))
-    market.command(ReplaceHold(ann, "b", 10, replaces="a"))
+    market.command(PlaceHold(ann, "b", 10, replaces="a"))
     market.run(replace(market.transaction("ann bob 30", "1", hold_id="b"), terms=Force()))
     market.run(replace(market.transaction("bob ann 4", "2"), terms=ForcedRefund(ann, "1", (30,))))
     tables = tables_of(frames_of(market))

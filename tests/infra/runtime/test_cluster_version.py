@@ -6,7 +6,7 @@ import pytest
 
 from contracts.slot_map import SlotMap
 from contracts.subjects import SLOT_MAP_SUBJECT
-from contracts.versions import PREVIOUS_RELEASE, RELEASE, Version
+from contracts.versions import RELEASE, Version
 from infra.broker.port import Broker
 from infra.broker.slot_map import (
     ObsoleteReleaseError,
@@ -17,7 +17,6 @@ from infra.broker.slot_map import (
     read_slot_map,
 )
 from infra.runtime.cluster_version import REFRESH_S, ClusterVersion
-from infra.runtime.process import FatalError
 from proxy.gateway.gateway import Gateway
 from proxy.problems import Problem, document
 from simulation.broker.broker import MemoryServer
@@ -25,6 +24,7 @@ from simulation.broker.broker import MemoryServer
 pytestmark = pytest.mark.virtual_time
 
 SLOTS = SlotMap(2, (1,))
+OLDER = Version(1, 2)
 
 
 @pytest.fixture
@@ -58,9 +58,9 @@ async def test_a_wallet_of_1_1_keeps_its_version_until_it_is_finalized(broker: B
 
 
 async def test_a_new_feature_gets_a_retryable_error_until_finalization(broker: Broker) -> None:
-    await store(broker, PREVIOUS_RELEASE)
-    gateway = Gateway(broker, "proxy", SLOTS, await ClusterVersion.load(broker))
-    gateway.require_version(PREVIOUS_RELEASE, "An old feature")
+    await store(broker, OLDER)
+    gateway = Gateway(broker, "proxy", SLOTS, ClusterVersion(OLDER))
+    gateway.require_version(OLDER, "An old feature")
     with pytest.raises(Problem) as raised:
         gateway.require_version(RELEASE, "A new feature")
     error = document(raised.value)
@@ -72,7 +72,7 @@ async def test_a_new_feature_gets_a_retryable_error_until_finalization(broker: B
 
 async def test_neither_a_stale_read_nor_an_outage_turns_a_release_off(broker: Broker) -> None:
     version = ClusterVersion(RELEASE)
-    await store(broker, PREVIOUS_RELEASE)
+    await store(broker, OLDER)
     await follow_briefly(version, broker)
     await broker.close()
     await follow_briefly(version, broker)
@@ -86,11 +86,12 @@ async def test_a_service_stops_once_a_later_release_is_finalized(broker: Broker)
             await attempt(broker)
 
 
-async def test_a_service_that_skips_a_release_starts_only_after_finalization(
-    broker: Broker,
+async def test_a_service_waits_while_the_wallet_is_too_old_to_roll(
+    broker: Broker, caplog: pytest.LogCaptureFixture
 ) -> None:
-    await store(broker, Version(RELEASE.major, RELEASE.minor - 2))
-    with pytest.raises(FatalError, match="one minor release at a time"):
-        await ClusterVersion.load(broker)
+    await store(broker, OLDER)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(ClusterVersion.load(broker), 60)
+    assert f"A wallet of 1.2 can't roll to {RELEASE}" in caplog.text
     await raise_cluster_version(broker)
     assert (await ClusterVersion.load(broker)).active == RELEASE

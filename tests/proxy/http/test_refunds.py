@@ -17,11 +17,8 @@ from contracts.messages.commands import (
     Transaction,
     Transfer,
 )
-from contracts.messages.events import AccountOpened, EpochOpened, FormatRaised
-from contracts.messages.frames import decode_event_frame
 from contracts.messages.queries import RefundedQuery, RefundedResponse
-from contracts.subjects import journal_stream, query_all_subject, query_subject
-from contracts.versions import PREVIOUS_RELEASE, RELEASE, Version
+from contracts.subjects import query_all_subject, query_subject
 from proxy.problems import UNAVAILABLE, Problem
 from reader.core.projection import COLUMNS_MIN
 from tests.proxy.conftest import HttpWallet, run_wallet
@@ -308,58 +305,15 @@ async def test_a_forced_capture_bills_more_than_was_held(wallet: HttpWallet) -> 
     assert (await books(wallet), await spent(wallet, ANN)) == (["98.99", "1.01", "0.00"], "1.00")
 
 
-async def test_force_combines_only_after_finalization_and_leaves_its_id_free(
+async def test_a_refund_spends_what_was_passed_on_and_a_replacement_its_increase(
     wallet: HttpWallet,
-) -> None:
-    await pay(wallet, "order", leg(ANN, SHOP, "5.00"))
-    await hold(wallet, "h", "1.00")
-    for version, outcome in (
-        (PREVIOUS_RELEASE, (503, "upgrade_not_finalized")),
-        (RELEASE, (201, None)),
-    ):
-        wallet.gateway.cluster_version.active = version
-        refund = await pay(wallet, "r", leg(SHOP, ANN, "5.00"), refund_of=ORDER, force=True)
-        capture = await pay(wallet, "c", leg(ANN, SHOP, "2.00"), hold_id="h", force=True)
-        assert refund.error[:2] == capture.error[:2] == outcome
-
-
-@pytest.mark.parametrize(
-    ("versions", "counts"),
-    [
-        ((PREVIOUS_RELEASE, RELEASE), ["0.00", "6.00"]),
-        ((RELEASE, PREVIOUS_RELEASE), ["3.00", "0.00"]),
-    ],
-    ids=["decided before finalization", "retried through a proxy that lags"],
-)
-async def test_refunds_and_replacements_keep_the_rules_of_their_first_request(
-    wallet: HttpWallet, versions: tuple[Version, Version], counts: list[str]
 ) -> None:
     await pay(wallet, "order", leg(ANN, SHOP, "50.00"), leg(SHOP, FEES, "3.00"))
     await pay(wallet, "stock", leg(BANK, SHOP, "3.00"))
     await hold(wallet, "old", "8.00")
     for account_id in (ANN, SHOP):
         await call(wallet, "PATCH", f"/wallet/accounts/{account_id}", DAILY)
-    bodies = []
-    for version in versions:
-        wallet.gateway.cluster_version.active = version
-        refund = await pay(wallet, "r", leg(SHOP, ANN, "50.00"), refund_of=ORDER)
-        lowered = await hold(wallet, "new", "6.00", replaces="old")
-        assert refund.status == lowered.status == 201
-        assert [await spent(wallet, SHOP), await spent(wallet, ANN)] == counts
-        bodies.append((refund.body, lowered.body))
-    assert bodies[0] == bodies[1]
-
-
-async def test_a_leader_raises_its_journals_format_once_after_finalization(tmp_path: Path) -> None:
-    world = Services(tmp_path)
-    world.writers_version.active = PREVIOUS_RELEASE
-    async with world.gateway() as gateway, world.reader(), world.writer():
-        for account_id in "abc":
-            await submit(gateway, OpenAccount(account_id, "USD", 0))
-            world.writers_version.active = RELEASE
-    messages = world.server.streams[journal_stream(0)].messages
-    opened, *later = (event for each in messages for event in decode_event_frame(each.data).events)
-    assert isinstance(opened, EpochOpened)
-    assert opened.journal_format == 9
-    a, b, c = (AccountOpened(each, "USD", 0) for each in "abc")
-    assert later == [a, FormatRaised(10), b, c]
+    refund = await pay(wallet, "r", leg(SHOP, ANN, "50.00"), refund_of=ORDER)
+    lowered = await hold(wallet, "new", "6.00", replaces="old")
+    assert refund.status == lowered.status == 201
+    assert [await spent(wallet, SHOP), await spent(wallet, ANN)] == ["3.00", "0.00"]

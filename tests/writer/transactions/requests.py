@@ -13,7 +13,6 @@ from contracts.messages.commands import (
     ForcedRefund,
     PlaceHold,
     Refund,
-    ReplaceHold,
     Transaction,
     Transfer,
     UpTo,
@@ -32,14 +31,14 @@ def refund(market: Market, text: str, transaction_id: str = "r", of: str = "orde
     return replace(market.transaction(text, transaction_id), terms=terms)
 
 
-def cited(command: Transaction, original: Transaction, *, is_finalized: bool = True) -> Transaction:
+def cited(command: Transaction, original: Transaction, *, is_counted: bool = True) -> Transaction:
     """Return a transaction as a refund of a completed one, as a proxy sends it."""
     sums = Counter[tuple[str, str]]()
     for each in original.transfers:
         sums[each.from_account_id, each.to_account_id] += each.amount_minor
     pairs = [(each.to_account_id, each.from_account_id) for each in command.transfers]
     head = original.from_account_id, original.transaction_id, tuple(sums[each] for each in pairs)
-    if not is_finalized:
+    if not is_counted:
         return replace(command, terms=Refund(*head))
     exempt = tuple(exempt_part_minor(sums, each) for each in pairs)
     received = tuple(received_minor(sums, each.to_account_id) for each in command.transfers)
@@ -50,10 +49,6 @@ def chargeback(command: Transaction) -> Transaction:
     """Return a refund with `force`."""
     assert isinstance(command.terms, Refund)
     return replace(command, terms=ForcedRefund(*astuple(command.terms)[:3]))
-
-
-def replacement(hold: PlaceHold) -> ReplaceHold:
-    return ReplaceHold(*astuple(hold))
 
 
 def forced(market: Market, text: str, transaction_id: str = "forced") -> Transaction:

@@ -33,7 +33,6 @@ from tests.writer.transactions.requests import (
     forced,
     lock,
     refund,
-    replacement,
     up_to,
 )
 from tests.writer.world import changed, shake
@@ -379,7 +378,7 @@ def test_concurrent_payments_pass_neither_limit_and_survive_a_snapshot(seed: int
 
 
 def replacing(market: Market, amount: int, old: str = "h") -> PlaceHold:
-    return replacement(replace(market.hold(amount, "new"), replaces=old))
+    return replace(market.hold(amount, "new"), replaces=old)
 
 
 @pytest.mark.parametrize(
@@ -458,15 +457,6 @@ def test_a_hold_releases_its_newest_part_first(market: Market, end: str | int, c
     else:
         market.run(market.transaction(f"ann bob {end}", hold_id="new"))
     assert (market.held(), spent(market)) == (0, 5 + count)
-
-
-def test_a_replacement_of_1_1_counts_its_whole_amount_anew(market: Market) -> None:
-    limit(market, "ann", spending=100)
-    market.run(market.hold(80))
-    market.now_ms = DAY_MS
-    market.run(replace(market.hold(60, "new"), replaces="h"))
-    assert isinstance(market.last_event(replacing(market, 60)), HoldDeduplicated)
-    assert spent(market) == 60
 
 
 # --- what a refund spends ---
@@ -573,7 +563,7 @@ def test_a_forced_refund_and_one_of_1_1_need_no_room_and_keep_their_outcome(mark
     market.run(original)
     limit(market, "ann", balance=100)
     old = market.transaction("bob ann 40", "old")
-    assert market.run(cited(old, original, is_finalized=False)) is None
+    assert market.run(cited(old, original, is_counted=False)) is None
     assert market.run(cited(old, original)) is None
     assert market.run(chargeback(cited(market.transaction("bob ann 50", "new"), original))) is None
     assert market.posted("ann") == [190]

@@ -32,7 +32,7 @@ from contracts.messages.commands import (
 from ewallet.audit.books import Books
 from tests.strategies import examples
 from tests.writer.transactions.market import Market
-from tests.writer.transactions.requests import PROTOCOLS, cited, replacement
+from tests.writer.transactions.requests import PROTOCOLS, cited
 from tests.writer.world import changed
 
 NAMES: Final = ("ann", "bob", "cat")
@@ -54,11 +54,11 @@ STRATEGIES: Final = (
 class Owner:
     """Sends random requests, and delivers only some of the partitions' messages in between."""
 
-    def __init__(self, partition_count: int, seed: int, *, is_finalized: bool = True) -> None:
+    def __init__(self, partition_count: int, seed: int, *, is_counted: bool = True) -> None:
         self._market = market = Market(partition_count)
         self._rng = rng = Random(seed)
         self._target = rng.choice(("ann", "cat"))
-        self._is_finalized = is_finalized
+        self._is_counted = is_counted
         self._originals: dict[str, Transaction] = {}
         self._completed: list[Transaction] = []
         self._holds: list[PlaceHold] = []
@@ -153,7 +153,7 @@ class Owner:
         ]
         if rng.random() < 0.2:  # it fails last, when the other debits are reserved
             legs += self._market.transaction("dan nobody 1").transfers
-        return cited(Transaction(name, tuple(legs)), original, is_finalized=self._is_finalized)
+        return cited(Transaction(name, tuple(legs)), original, is_counted=self._is_counted)
 
     def _doomed(self, name: str) -> Command:
         return self._payment(f"{self._target} nobody", name)
@@ -174,8 +174,6 @@ class Owner:
         if self._holds and rng.random() < 0.6:
             old = rng.choice(self._holds[-3:])
             hold = replace(hold, account_id=old.account_id, replaces=old.hold_id)
-            if self._is_finalized:
-                hold = replacement(hold)
         self._holds.append(hold)
         return hold
 
@@ -233,8 +231,8 @@ def test_no_sequence_of_requests_beats_a_limit(partition_count: int, seed: int) 
 
 @pytest.mark.parametrize("partition_count", [1, 4])
 @pytest.mark.parametrize("limit", ["spending_limit", "max_balance"])
-def test_the_search_beats_each_limit_with_the_refunds_of_1_1(
+def test_the_search_beats_each_limit_with_the_refunds_of_format_9(
     limit: str, partition_count: int
 ) -> None:
-    owners = (Owner(partition_count, seed, is_finalized=False) for seed in range(100))
+    owners = (Owner(partition_count, seed, is_counted=False) for seed in range(100))
     assert any(limit in owner.search() for owner in owners)

@@ -25,7 +25,7 @@ from infra.storage.sorted_runs import by_fingerprint
 from tests.strategies import examples
 from tests.writer.snapshots import frozen, restored
 from tests.writer.transactions.market import BOB, Market, Outcome, outcome_of
-from tests.writer.transactions.requests import chargeback, forced, lock, refund, replacement, up_to
+from tests.writer.transactions.requests import chargeback, forced, lock, refund, up_to
 from tests.writer.world import changed, shake
 from writer.service.queue import queued_frame
 
@@ -255,7 +255,6 @@ def test_a_writer_drops_terms_that_no_proxy_would_send() -> None:
         replace(two, terms=ForcedRefund("a", "t", (5, 5))),
         replace(one, terms=CountedRefund("a", "t", (5,), received_minor=(0,))),
         replace(one, terms=CountedRefund("a", "t", (5,), exempt_minor=(5,))),
-        replacement(market.hold(5)),
         replace(two, terms=Refund("a", "t", (5,))),
         replace(one, terms=Refund("a", "t", (5,), (0,))),
         replace(one, terms=Refund("a\0", "t", (5,))),

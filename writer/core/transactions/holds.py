@@ -11,7 +11,7 @@ the rejection, or what a later capture is told.
 
 from typing import Final
 
-from contracts.messages.commands import PlaceHold, ReplaceHold, VoidHold
+from contracts.messages.commands import PlaceHold, VoidHold
 from contracts.messages.events import (
     Event,
     HoldDeduplicated,
@@ -136,7 +136,7 @@ class Holds:
             return _rejected(command, Rejection.EXPIRY_IN_PAST)
         if old is None and holds.is_full(account_id):
             return self._decide_full(command)
-        kind = HoldReplaced if isinstance(command, ReplaceHold) else HoldPlaced
+        kind = HoldReplaced if command.replaces else HoldPlaced
         return kind(
             account_id,
             command.hold_id,
@@ -149,17 +149,11 @@ class Holds:
 
     def _debit(self, command: PlaceHold, currency: str, old: HoldPlaced | None) -> Debit:
         """Return what a hold needs beyond what the hold that it replaces gives back."""
-        account_id, amount_minor = command.account_id, command.amount_minor
-        spending_minor = amount_minor
+        need_minor = command.amount_minor
         if old is not None:
-            amount_minor -= old.amount_minor
-        if isinstance(command, ReplaceHold):
-            spending_minor = amount_minor
-        elif old is not None:
-            spending, now_ms = self._accounts.spending, self._holds.due_ms
-            spending_minor -= spending.counted_minor(account_id, old.hold_id, now_ms)
+            need_minor -= old.amount_minor
         return Debit(
-            account_id, currency, amount_minor, spending_minor, command.hold_id, Namespace.HOLD
+            command.account_id, currency, need_minor, need_minor, command.hold_id, Namespace.HOLD
         )
 
     def _decide_full(self, command: PlaceHold) -> Event | Awaits:

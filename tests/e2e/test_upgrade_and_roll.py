@@ -1,0 +1,115 @@
+"""A cluster is upgraded with one stop, and then restarted under load, as the documents say."""
+
+import asyncio
+import secrets
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from contracts.versions import RELEASE
+from tests.e2e.clients.audit import check
+from tests.e2e.clients.load import LATENCY, STOPPED, UNREACHABLE, Load, PacedBank, connected, loaded
+from tests.e2e.cluster import (
+    TAG,
+    WORKING_TREE,
+    Checkout,
+    Cluster,
+    missing_for_docker,
+)
+from tests.polling import until
+from tests.previous_release import extract_previous_release
+from tests.s3.seaweed import new_prefix
+from tests.system.bank import open_accounts
+
+pytestmark = [pytest.mark.e2e, pytest.mark.server]
+
+
+@pytest.fixture
+def previous(tmp_path: Path) -> Checkout:
+    """Return the previous release, with its own Dockerfile and docker-compose.yml."""
+    return Checkout(extract_previous_release(tmp_path), f"{TAG}-previous")
+
+
+@pytest.fixture
+def old_cluster(previous: Checkout) -> Iterator[Cluster]:
+    """Build both releases, and start a cluster of the previous one."""
+    if lack := missing_for_docker():
+        pytest.fail(f"The end-to-end tests run on docker compose, and {lack}.")
+    cluster = Cluster(f"ewallet-e2e-{secrets.token_hex(4)}")
+    cluster.files = ("docker-compose.yml", str(Path(__file__).with_name("upgrade.yml")))
+    cluster.build()
+    cluster.checkout = previous
+    cluster.build()
+    try:
+        cluster.up()
+        yield cluster
+        cluster.check_no_quarantine()
+    finally:
+        cluster.down(forget=True)
+
+
+async def replace(
+    cluster: Cluster, load: Load, *services: str, errors: frozenset[str] = LATENCY
+) -> None:
+    """Replace services, by default all, and check that clients see only these errors."""
+    cost = load.bank.count(f"{', '.join(services)} replaced by {cluster.checkout.tag}")
+    await asyncio.to_thread(cluster.replace, *services)
+    await load.settle()
+    assert cost.seen <= errors, services
+
+
+async def run_in(cluster: Cluster, service: str, *command: str) -> str:
+    return await asyncio.to_thread(cluster.run_in, service, *command)
+
+
+async def upgrade_with_a_stop(cluster: Cluster) -> None:
+    cluster.checkout = WORKING_TREE
+    running = cluster.containers()
+    with pytest.raises(AssertionError, match=f"the image is {RELEASE}. Nothing was replaced"):
+        cluster.replace()
+    assert cluster.containers() == running
+    cluster.down()
+    cluster.up()
+    status = await run_in(cluster, "writer-1", "ewallet", "upgrade", "status")
+    assert status.startswith(f"cluster version {RELEASE}\n")
+    assert "No upgrade is under way" in status
+    assert "is not used" not in cluster.logs_since(0), "writers and readers keep their files"
+
+
+async def replace_readers_with_a_slow_rebuild(cluster: Cluster, load: Load) -> None:
+    peer = await run_in(cluster, "reader-2", "hostname")
+    await run_in(cluster, "reader-1", "touch", "/data/hold")
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(replace(cluster, load, "reader-1", "reader-2"))
+        held = f"ewallet:{cluster.checkout.tag} unhealthy"
+        await asyncio.to_thread(until, lambda: cluster.image_and_health("reader-1"), held.__eq__)
+        await load.settle()
+        assert await run_in(cluster, "reader-2", "hostname") == peer
+        await run_in(cluster, "reader-1", "rm", "-r", "/data/history", "/data/hold")
+
+
+async def test_a_cluster_is_upgraded_with_one_stop_and_then_rolls_under_load(
+    old_cluster: Cluster, bucket_access: dict[str, str]
+) -> None:
+    """The rolling restart also adds a continuous backup."""
+    cluster = old_cluster
+    books = PacedBank(cluster.url)
+    await open_accounts(cluster.url)
+    async with connected() as session, loaded(books, session) as load:
+        await load.settle()
+
+    await upgrade_with_a_stop(cluster)
+
+    async with connected() as session:
+        async with loaded(books, session) as load:
+            await replace_readers_with_a_slow_rebuild(cluster, load)
+            cluster.files = (*cluster.files, "deploy/backup.yml")
+            cluster.variables = bucket_access | {"EWALLET_BACKUP": str(new_prefix())}
+            before = await asyncio.to_thread(cluster.containers)
+            await replace(cluster, load, errors=UNREACHABLE | STOPPED)
+            assert not before & await asyncio.to_thread(cluster.containers)
+        await check(session, books)
+    cluster.await_snapshots()
+    cluster.verify()
+    assert cluster.left_to_do() == []
