@@ -51,7 +51,7 @@ class _Share(Struct):
 
     accounts: set[str] = field(default_factory=set)
     payers: set[str] = field(default_factory=set)
-    missing: int = Sides.NONE
+    unreserved_sides: int = Sides.NONE
     """The `Sides` that it has, and has not reserved."""
     held_minor: Counter[str] = field(default_factory=Counter)
     end: SharePosted | ShareReleased | None = None
@@ -66,6 +66,12 @@ class _Transaction(Struct):
     begun_ms: int
     driver: int
     shares: dict[int, _Share]
+    """By partition."""
+
+    @property
+    def driver_share(self) -> _Share:
+        """The share whose end is the decision: posted for a commit, released for an abort."""
+        return self.shares[self.driver]
 
 
 class Transactions:
@@ -81,11 +87,15 @@ class Transactions:
         """Return, by currency, what was debited minus what was credited."""
         sums = Counter[str]()
         for transaction in self._transactions.values():
-            shares = transaction.shares.values()
-            posted = {a for s in shares if isinstance(s.end, SharePosted) for a in s.accounts}
-            for each in transaction.begun.transfers:
-                units = (each.from_account_id in posted) - (each.to_account_id in posted)
-                sums[each.currency] += units * each.amount_minor
+            posted_accounts: set[str] = set()
+            for share in transaction.shares.values():
+                if isinstance(share.end, SharePosted):
+                    posted_accounts |= share.accounts
+            for transfer in transaction.begun.transfers:
+                is_debited = transfer.from_account_id in posted_accounts
+                is_credited = transfer.to_account_id in posted_accounts
+                sums[transfer.currency] += transfer.amount_minor if is_debited else 0
+                sums[transfer.currency] -= transfer.amount_minor if is_credited else 0
         return sums
 
     def in_flight_count(self) -> int:
@@ -100,14 +110,16 @@ class Transactions:
         """Return how much of a payer's debits, which were just checked, is no spending."""
         if isinstance(event.terms, CountedRefund):
             return self._refunds.exempted_minor(event, event.terms, payer)
-        is_held = hold_of(event) and payer == event.from_account_id
-        if is_held or isinstance(event.terms, Refund | Force):
+        if isinstance(event.terms, Refund | Force):
+            return _net_debit_minor(event, payer)
+        if hold_of(event) and payer == event.from_account_id:  # it counted when the hold was placed
             return _net_debit_minor(event, payer)
         return 0
 
     def complete(self, at: Context, event: TransactionCompleted) -> None:
         """Check a transaction within one partition."""
-        for payer in dict.fromkeys(each.from_account_id for each in event.transfers):
+        payers = dict.fromkeys(transfer.from_account_id for transfer in event.transfers)
+        for payer in payers:
             at.check_payer(payer, at.caller, is_forced=is_forced(event.terms))
             at.consume(payer, event.transaction_id)
         self._capture(event)
@@ -115,19 +127,20 @@ class Transactions:
             return
         self._check_terms(at, event)
         if isinstance(event.terms, Refund):
-            payers = {each.from_account_id for each in event.transfers}
-            self._refunds.reserve(event, event.terms, payers)
-            self._refunds.end(event, event.terms, payers, is_posted=True)
+            self._refunds.reserve(event, event.terms, set(payers))
+            self._refunds.end(event, event.terms, set(payers), is_posted=True)
         if is_forced(event.terms):
             _list_forced(at, event, at.caller)
 
     def _check_terms(self, at: Context, event: TransactionCompleted | TransactionBegun) -> None:
-        terms, amount_minor = event.terms, event.transfers[0].amount_minor
-        allows_hold = isinstance(terms, Force)
-        allows_several = isinstance(terms, Refund) and not is_forced(terms)
-        if (hold_of(event) and not allows_hold) or (event.transfers[1:] and not allows_several):
-            detail = f"{_name(event)} has terms that exclude its hold or its further transfers"
-            raise ViolationError(_RULE, detail)
+        terms = event.terms
+        amount_minor = event.transfers[0].amount_minor
+        excluded = f"{_name(event)} has terms that exclude its hold or its further transfers"
+        if hold_of(event) and not isinstance(terms, Force):
+            raise ViolationError(_RULE, excluded)
+        is_plain_refund = isinstance(terms, Refund) and not is_forced(terms)
+        if len(event.transfers) > 1 and not is_plain_refund:
+            raise ViolationError(_RULE, excluded)
         if isinstance(terms, Refund):
             self._refunds.cite(at, event, terms)
         elif isinstance(terms, UpTo) and amount_minor > terms.requested_minor:
@@ -149,27 +162,33 @@ class Transactions:
         key = event.from_account_id, event.transaction_id
         if key in self._transactions:
             raise ViolationError("idempotency", f"{_name(event)} has already begun")
-        if at.caller not in {None, event.caller}:
+        if at.caller is not None and at.caller != event.caller:
             raise ViolationError("authorisation", f"{_name(event)} names another caller")
         if self._slots.partition_of(event.from_account_id) != at.partition:
             raise ViolationError(_RULE, f"{_name(event)} begins outside its first payer's journal")
         at.check_owner(event.from_account_id, event.caller)
-        at.consume(*key)
+        at.consume(event.from_account_id, event.transaction_id)
         if event.terms is not None:
             self._check_terms(at, event)
-        transaction = _Transaction(event, at.frame_ms, at.partition, self._shares_of(event))
+        transaction = _Transaction(
+            begun=event, begun_ms=at.frame_ms, driver=at.partition, shares=self._shares_of(event)
+        )
         self._transactions[key] = transaction
         self._reserve(at, transaction, event)
 
     def _shares_of(self, event: TransactionBegun) -> dict[int, _Share]:
         shares: dict[int, _Share] = {}
-        for each in event.transfers:
-            payer, payee = each.from_account_id, each.to_account_id
-            for account_id, side in ((payer, Sides.DEBITS), (payee, Sides.CREDITS)):
-                share = shares.setdefault(self._slots.partition_of(account_id), _Share())
-                share.accounts.add(account_id)
-                share.missing |= side
-            shares[self._slots.partition_of(payer)].payers.add(payer)
+        for transfer in event.transfers:
+            payer = transfer.from_account_id
+            debited = shares.setdefault(self._slots.partition_of(payer), _Share())
+            debited.accounts.add(payer)
+            debited.payers.add(payer)
+            debited.unreserved_sides |= Sides.DEBITS
+
+            payee = transfer.to_account_id
+            credited = shares.setdefault(self._slots.partition_of(payee), _Share())
+            credited.accounts.add(payee)
+            credited.unreserved_sides |= Sides.CREDITS
         return shares
 
     def reserve(self, at: Context, event: ShareReserved) -> None:
@@ -181,19 +200,28 @@ class Transactions:
     def _reserve(
         self, at: Context, transaction: _Transaction, event: TransactionBegun | ShareReserved
     ) -> None:
-        begun, share = transaction.begun, transaction.shares[at.partition]
-        held = _held_by_account(event.reservations)
-        if event.sides & ~share.missing or not share.accounts.issuperset(held):
-            raise ViolationError(_RULE, f"{_name(begun)} reserves something that it does not need")
-        share.missing &= ~event.sides
-        share.held_minor.update(held)
+        share = transaction.shares[at.partition]
+        held_minor = _held_by_account(event.reservations)
+        has_extra_side = event.sides & ~share.unreserved_sides
+        has_extra_account = not share.accounts.issuperset(held_minor)
+        if has_extra_side or has_extra_account:
+            detail = f"{_name(transaction.begun)} reserves something that it does not need"
+            raise ViolationError(_RULE, detail)
+        share.unreserved_sides &= ~event.sides
+        share.held_minor.update(held_minor)
         share.at_ms = at.frame_ms
-        if not event.sides & Sides.DEBITS:
-            return
+        if event.sides & Sides.DEBITS:
+            self._reserve_debits(at, transaction, event)
+
+    def _reserve_debits(
+        self, at: Context, transaction: _Transaction, event: TransactionBegun | ShareReserved
+    ) -> None:
+        begun = transaction.begun
+        share = transaction.shares[at.partition]
         for payer in sorted(share.payers):
             at.check_payer(payer, begun.caller, is_forced=is_forced(begun.terms))
             covered_minor = share.held_minor[payer]
-            if payer != begun.from_account_id:
+            if payer != begun.from_account_id:  # `begin` consumed the first payer's key
                 at.consume(payer, begun.transaction_id)
             elif begun.hold_id:
                 covered_minor += self._holds.amount_minor(payer, begun.hold_id)
@@ -201,68 +229,67 @@ class Transactions:
                 raise ViolationError(_RULE, f"{_name(begun)} reserves less than {payer} pays")
         if isinstance(event.terms, Refund):
             if event.transfers != begun.transfers:
-                raise ViolationError(
-                    _RULE, f"{_name(begun)} has other transfers than when it began"
-                )
+                detail = f"{_name(begun)} has other transfers than when it began"
+                raise ViolationError(_RULE, detail)
             self._refunds.reserve(begun, event.terms, share.payers)
 
     def post(self, at: Context, event: SharePosted) -> None:
         """Check a posted share. The driver's is the commit, which needs all reservations."""
         transaction = self._with_open_share(at, event)
+        share = transaction.shares[at.partition]
         is_driver = at.partition == transaction.driver
-        for partition, share in transaction.shares.items():
-            is_due = share.missing if is_driver else partition == transaction.driver
-            if isinstance(share.end, ShareReleased):
-                detail = f"{_name(event)} is posted here, but released in partition {partition}"
-                raise ViolationError(_RULE, detail)
-            if is_due and share.end is None:
-                lack = "reserved its share" if is_driver else "committed it"
-                detail = f"{_name(event)} is posted, but partition {partition} has not {lack}"
-                raise MissingCauseError(partition, _RULE, detail)
-            if is_driver or is_due:
-                at.check_after(share.at_ms, partition)
-        accounts = sorted(each.account_id for each in event.reservations)
-        if accounts != sorted(transaction.shares[at.partition].accounts):
+        if is_driver:
+            _check_all_reserved(at, transaction, event)
+        else:
+            _check_committed(at, transaction, event)
+        posted_accounts = sorted(reservation.account_id for reservation in event.reservations)
+        if posted_accounts != sorted(share.accounts):
             raise ViolationError(_RULE, f"{_name(event)} does not post to exactly its accounts")
-        hold_id = event.capture.hold_id if event.capture else ""
-        if hold_id != (transaction.begun.hold_id if is_driver else ""):
+        named_hold_id = transaction.begun.hold_id if is_driver else ""
+        captured_hold_id = event.capture.hold_id if event.capture else ""
+        if captured_hold_id != named_hold_id:
             raise ViolationError("hold", f"{_name(event)} does not capture the hold that it named")
         self._capture(event)
         _check_same_terms(event, transaction.begun)
-        _end(at, transaction, event)
+        _end(at, share, event)
         if isinstance(event.terms, Refund):
-            payers = transaction.shares[at.partition].payers
-            self._refunds.end(event, event.terms, payers, is_posted=True)
+            self._refunds.end(event, event.terms, share.payers, is_posted=True)
         if is_driver and is_forced(event.terms):
             _list_forced(at, event, transaction.begun.caller)
 
     def release(self, at: Context, event: ShareReleased) -> None:
         """Check a released share. The driver's is the abort."""
         transaction = self._with_open_share(at, event)
-        drivers = transaction.shares[transaction.driver]
-        if isinstance(drivers.end, SharePosted):
+        share = transaction.shares[at.partition]
+        if isinstance(transaction.driver_share.end, SharePosted):
             raise ViolationError(_RULE, f"{_name(event)} is released here, but was committed")
-        if at.partition != transaction.driver and not transaction.shares[at.partition].missing:
-            if drivers.end is None:  # a share that is wholly reserved has nothing left to reject
-                detail = f"{_name(event)} is released here, but was not aborted"
-                raise MissingCauseError(transaction.driver, _RULE, detail)
-            at.check_after(drivers.at_ms, transaction.driver)
+        is_driver = at.partition == transaction.driver
+        # Another partition may reject its share only while it has something left to reserve.
+        if not is_driver and share.unreserved_sides == Sides.NONE:
+            _check_aborted(at, transaction, event)
         if event.reason is Rejection.INSUFFICIENT_FUNDS:
-            short = self._slots.partition_of(_failed_payer(event))
-            if short == at.partition:
-                _check_shortfall(at, event, transaction.begun.hold_id, transaction.begun.terms)
-            elif at.partition == transaction.driver:
-                end = transaction.shares[short].end
-                if not isinstance(end, ShareReleased) or end.reason is not event.reason:
-                    detail = f"{_name(event)} is rejected for funds, but not by partition {short}"
-                    raise MissingCauseError(short, "rejection", detail)
-                at.check_after(transaction.shares[short].at_ms, short)
+            self._check_lack_of_funds(at, transaction, event)
         for payer in event.payer_ids:
             at.consume(payer, event.transaction_id)
-        _end(at, transaction, event)
-        share, terms = transaction.shares[at.partition], transaction.begun.terms
-        if isinstance(terms, Refund) and not share.missing & Sides.DEBITS:
+        _end(at, share, event)
+        terms = transaction.begun.terms
+        are_debits_reserved = not share.unreserved_sides & Sides.DEBITS
+        if isinstance(terms, Refund) and are_debits_reserved:
             self._refunds.end(event, terms, share.payers, is_posted=False)
+
+    def _check_lack_of_funds(
+        self, at: Context, transaction: _Transaction, event: ShareReleased
+    ) -> None:
+        """The payer's partition must show the shortfall, and the driver may only repeat it."""
+        partition = self._slots.partition_of(_failed_payer(event))
+        if at.partition == partition:
+            _check_shortfall(at, event, transaction.begun.hold_id, transaction.begun.terms)
+        elif at.partition == transaction.driver:
+            share = transaction.shares[partition]
+            if _reason_of(share) is not Rejection.INSUFFICIENT_FUNDS:
+                detail = f"{_name(event)} is rejected for funds, but not by partition {partition}"
+                raise MissingCauseError(partition, "rejection", detail)
+            at.check_after(share.at_ms, partition)
 
     def finish(self, at: Context, event: TransactionFinished) -> None:
         """Check that the outcome is that of all shares."""
@@ -272,21 +299,18 @@ class Transactions:
                 detail = f"{_name(event)} finishes without the share of partition {partition}"
                 raise MissingCauseError(partition, _RULE, detail)
             at.check_after(share.at_ms, partition)
-        decision = transaction.shares[transaction.driver].end
-        reason = decision.reason if isinstance(decision, ShareReleased) else None
-        if at.partition != transaction.driver or event.reason is not reason:
+        is_driver = at.partition == transaction.driver
+        is_as_decided = event.reason is _reason_of(transaction.driver_share)
+        if not is_driver or not is_as_decided:
             raise ViolationError(_RULE, f"the outcome of {_name(event)} is not what was decided")
         del self._transactions[event.from_account_id, event.transaction_id]
 
     def _capture(self, event: TransactionCompleted | SharePosted) -> None:
-        if event.capture is not None:
-            payer = event.from_account_id
-            self._holds.capture(
-                payer,
-                event.capture,
-                _net_debit_minor(event, payer),
-                is_forced=is_forced(event.terms),
-            )
+        if event.capture is None:
+            return
+        payer = event.from_account_id
+        debit_minor = _net_debit_minor(event, payer)
+        self._holds.capture(payer, event.capture, debit_minor, is_forced=is_forced(event.terms))
 
     def _find(self, event: _LaterEvent) -> _Transaction:
         transaction = self._transactions.get((event.from_account_id, event.transaction_id))
@@ -313,6 +337,46 @@ def hold_of(event: TransactionCompleted | TransactionBegun) -> str:
     return event.capture.hold_id if event.capture else ""
 
 
+def _check_all_reserved(at: Context, transaction: _Transaction, event: SharePosted) -> None:
+    """The driver commits only after every partition has reserved its whole share."""
+    for partition, share in transaction.shares.items():
+        _check_not_released(share, partition, event)
+        if share.unreserved_sides != Sides.NONE and share.end is None:
+            lack = f"partition {partition} has not reserved its share"
+            raise MissingCauseError(partition, _RULE, f"{_name(event)} is posted, but {lack}")
+        at.check_after(share.at_ms, partition)
+
+
+def _check_committed(at: Context, transaction: _Transaction, event: SharePosted) -> None:
+    """Another partition posts only after the driver has."""
+    for partition, share in transaction.shares.items():
+        _check_not_released(share, partition, event)
+        if partition != transaction.driver:
+            continue
+        if share.end is None:
+            detail = f"{_name(event)} is posted, but partition {partition} has not committed it"
+            raise MissingCauseError(partition, _RULE, detail)
+        at.check_after(share.at_ms, partition)
+
+
+def _check_not_released(share: _Share, partition: int, event: SharePosted) -> None:
+    if isinstance(share.end, ShareReleased):
+        detail = f"{_name(event)} is posted here, but released in partition {partition}"
+        raise ViolationError(_RULE, detail)
+
+
+def _check_aborted(at: Context, transaction: _Transaction, event: ShareReleased) -> None:
+    if transaction.driver_share.end is None:
+        detail = f"{_name(event)} is released here, but was not aborted"
+        raise MissingCauseError(transaction.driver, _RULE, detail)
+    at.check_after(transaction.driver_share.at_ms, transaction.driver)
+
+
+def _reason_of(share: _Share) -> Rejection | None:
+    """Return why a share was released, or None if it wasn't."""
+    return share.end.reason if isinstance(share.end, ShareReleased) else None
+
+
 def _check_same_terms(event: ShareReserved | SharePosted, begun: TransactionBegun) -> None:
     terms = event.terms
     if isinstance(terms, Refund) and isinstance(begun.terms, Refund):
@@ -322,19 +386,27 @@ def _check_same_terms(event: ShareReserved | SharePosted, begun: TransactionBegu
 
 
 def _list_forced(at: Context, event: OfTransaction, caller: Caller | None) -> None:
-    (each,) = event.transfers
-    place = at.at_ms, at.partition, at.sequence
-    payment = each.from_account_id, each.to_account_id, event.transaction_id, each.currency
-    debit = ForcedDebit(each.amount_minor, *place, *payment, caller)
+    (transfer,) = event.transfers
+    debit = ForcedDebit(
+        amount_minor=transfer.amount_minor,
+        at_ms=at.at_ms,
+        partition=at.partition,
+        sequence=at.sequence,
+        from_account_id=transfer.from_account_id,
+        to_account_id=transfer.to_account_id,
+        transaction_id=event.transaction_id,
+        currency=transfer.currency,
+        caller=caller,
+    )
     for privileges in at.privileges:
-        privileges.forced_debits.add(debit, each.amount_minor)
+        privileges.forced_debits.add(debit, transfer.amount_minor)
 
 
-def _end(at: Context, transaction: _Transaction, event: SharePosted | ShareReleased) -> None:
-    share = transaction.shares[at.partition]
+def _end(at: Context, share: _Share, event: SharePosted | ShareReleased) -> None:
     if _held_by_account(event.reservations) != share.held_minor:
         raise ViolationError(_RULE, f"{_name(event)} does not release what it reserved")
-    share.end, share.at_ms = event, at.frame_ms
+    share.end = event
+    share.at_ms = at.frame_ms
 
 
 def _held_by_account(reservations: Iterable[Reservation]) -> Counter[str]:
@@ -347,11 +419,12 @@ def _held_by_account(reservations: Iterable[Reservation]) -> Counter[str]:
 
 
 def _net_debit_minor(transaction: OfTransaction, account_id: str) -> int:
-    net_minor = sum(
-        ((each.from_account_id == account_id) - (each.to_account_id == account_id))
-        * each.amount_minor
-        for each in transaction.transfers
-    )
+    net_minor = 0
+    for transfer in transaction.transfers:
+        if transfer.from_account_id == account_id:
+            net_minor += transfer.amount_minor
+        if transfer.to_account_id == account_id:
+            net_minor -= transfer.amount_minor
     return max(net_minor, 0)
 
 

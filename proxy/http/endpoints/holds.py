@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from contracts.messages.commands import VoidHold
+from contracts.messages.commands import PlaceHold, VoidHold
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
@@ -53,39 +53,63 @@ async def place_hold(app: App, request: Request) -> WholeResponse:
     rejected, the old one stays as it is.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
-    key = account_id, _ = request.values["account_id"], request.values["hold_id"]
-    owner, caller = request.identity.owner, request.identity.caller
-    parse, cache = app.gateway.assets.parse, app.gateway.currencies
+    account_id = request.values["account_id"]
+    cache_key = (request.identity.owner, account_id)
+    currencies = app.gateway.currencies
+
+    # Usually no query is needed, because the body or the cache has the currency.
     try:
-        if command := await parse(parse_hold, key, body, cache.get((owner, account_id)), caller):
+        command = await _parse(app, request, body, currencies.get(cache_key))
+        if command is not None:
             return await submit(app, request, command)
     except Problem as problem:
         if problem.kind not in _NEEDS_QUERY:
             raise
-        cache.discard((owner, account_id))
-    currency = await _currency(app, *key, owner)
-    command = await parse(parse_hold, key, body, currency, caller)
+        currencies.discard(cache_key)
+
+    currency = await _query_currency(app, request)
+    command = await _parse(app, request, body, currency)
     assert command is not None
     if command.currency != currency:
         raise Problem(problems.CURRENCY_MISMATCH, problems.HOLD_DETAILS[problems.CURRENCY_MISMATCH])
     return await submit(app, request, command)
 
 
-async def _currency(app: App, account_id: str, hold_id: str, owner: str | None) -> str:
+async def _parse(app: App, request: Request, body: bytes, currency: str | None) -> PlaceHold | None:
+    """Return the command, or None if neither the body nor `currency` gives a currency."""
+    key = (request.values["account_id"], request.values["hold_id"])
+    return await app.gateway.assets.parse(parse_hold, key, body, currency, request.identity.caller)
+
+
+async def _query_currency(app: App, request: Request) -> str:
     """Return the currency of a hold to be placed. Raise Problem if the client may not know it."""
+    account_id = request.values["account_id"]
+    owner = request.identity.owner
     try:
         account = await query_reader(app, AccountQuery(account_id, owner=owner), AccountResponse)
     except Problem as problem:
         if problem.kind is not problems.ACCOUNT_NOT_FOUND:
             raise
         # A former owner can't read the account, but may retry a hold that it placed.
-        query = HoldQuery(account_id, hold_id, owner=owner)
-        try:
-            return (await query_reader(app, query, HoldResponse)).currency
-        except Problem as second:  # if only the hold is missing, the account was opened meanwhile
-            raise (problem if second.kind is problems.HOLD_NOT_FOUND else second) from None
+        placed = await _find_hold(app, request)
+        if placed is None:
+            raise
+        return placed.currency
     app.gateway.currencies.put((owner, account_id), account.currency)
     return account.currency
+
+
+async def _find_hold(app: App, request: Request) -> HoldResponse | None:
+    """Return the request's hold, or None if its account has none. Raise any other Problem."""
+    query = HoldQuery(
+        request.values["account_id"], request.values["hold_id"], owner=request.identity.owner
+    )
+    try:
+        return await query_reader(app, query, HoldResponse)
+    except Problem as problem:
+        if problem.kind is not problems.HOLD_NOT_FOUND:
+            raise
+        return None
 
 
 async def void_hold(app: App, request: Request) -> WholeResponse:
@@ -94,13 +118,15 @@ async def void_hold(app: App, request: Request) -> WholeResponse:
     Idempotent: voiding a voided hold succeeds. A void waits for a capture that has claimed the
     hold, but can overtake one that is still on its way.
     """
-    return await submit(app, request, VoidHold(**request.values, caller=request.identity.caller))
+    command = VoidHold(**request.values, caller=request.identity.caller)
+    return await submit(app, request, command)
 
 
 async def hold(app: App, request: Request) -> WholeResponse:
     """Retrieve a hold, open or not."""
     query = HoldQuery(**request.values, owner=request.identity.owner)
-    return json_response(200, hold_state(await query_reader(app, query, HoldResponse)))
+    response = await query_reader(app, query, HoldResponse)
+    return json_response(200, hold_state(response))
 
 
 async def holds(app: App, request: Request) -> WholeResponse:
@@ -111,7 +137,8 @@ async def holds(app: App, request: Request) -> WholeResponse:
     nothing, and are in neither list.
     """
     query = holds_query(request.values, request.identity.owner)
-    return json_response(200, hold_list(await query_reader(app, query, HoldsResponse)))
+    response = await query_reader(app, query, HoldsResponse)
+    return json_response(200, hold_list(response))
 
 
 _HOLD: Final = "/wallet/accounts/{account_id}/holds/{hold_id}"

@@ -16,7 +16,7 @@ journaled: a waiting debit is undecided, and its sender resends it.
 """
 
 from collections.abc import Callable
-from enum import IntEnum
+from enum import Enum, IntEnum, auto
 from typing import Final
 
 from msgspec import Struct
@@ -52,8 +52,30 @@ class Debit(Struct, frozen=True, gc=False):
 
 def debit_of(transfer: HasContent) -> Debit:
     """Return the debit of a transfer."""
-    payer_id, amount_minor = transfer.from_account_id, transfer.amount_minor
-    return Debit(payer_id, transfer.currency, amount_minor, amount_minor, transfer.transaction_id)
+    return Debit(
+        account_id=transfer.from_account_id,
+        currency=transfer.currency,
+        amount_minor=transfer.amount_minor,
+        spending_minor=transfer.amount_minor,
+        request_id=transfer.transaction_id,
+    )
+
+
+class _Outcome(Enum):
+    """What becomes of a debit, each time that it is checked."""
+
+    PASSES = auto()
+    """Enough is available."""
+    QUEUES = auto()
+    """Enough is available, but an overtaken debit goes first."""
+    IS_REJECTED = auto()
+    """Too little can come back, or too little did."""
+    BEGINS_TO_WAIT = auto()
+    """It is new, and enough may come back."""
+    KEEPS_WAITING = auto()
+    """A transfer that it waits for is still unsettled."""
+    IS_OVERTAKEN = auto()
+    """Enough came back, but later debits took it."""
 
 
 class _Wait(Struct):
@@ -101,41 +123,58 @@ class Shortfalls:
         *,
         takes_any: bool = False,
     ) -> AwaitsFunds | None:
-        """Queue a debit and return its wait, or dequeue it and let the funds check stand.
+        """Return what a debit must wait for, or None if the result of its funds check is final.
 
         `lacking_minor` is what it lacks in funds or allowance, and `returnable_minor` what may
         come back to the account. A debit that `takes_any` amount is overtaken by every later one.
         """
         payer = self.payers.get(account) or _Payer()
-        wait = payer.waits.get(debit)
-        if lacking_minor <= 0 and payer.overtaken not in {None, debit}:
-            return AwaitsFunds(account)
-        if not 0 < lacking_minor <= returnable_minor:
-            self._forget(account, debit)
-            return None
-        if wait is not None:
-            wait.idle_ticks = 0
-            if self._has_debit(account, wait.sequence):
-                return AwaitsFunds(account, payer.overtaken == debit)
-            if payer.returned_minor < wait.needed_minor:
+        needed_minor = 0 if takes_any else payer.returned_minor + lacking_minor
+        match self._outcome(account, payer, debit, lacking_minor, returnable_minor):
+            case _Outcome.PASSES | _Outcome.IS_REJECTED:
                 self._forget(account, debit)
                 return None
-            payer.overtaken = payer.overtaken or debit
-        if wait is not None or self._count < _DEBITS_MAX:
-            self._count += wait is None
-            needed_minor = 0 if takes_any else payer.returned_minor + lacking_minor
-            payer.waits[debit] = _Wait(self.sequence, needed_minor)
-            self.payers[account] = payer
-        return AwaitsFunds(account, payer.overtaken == debit)
+            case _Outcome.QUEUES:
+                pass
+            case _Outcome.BEGINS_TO_WAIT:
+                if self._count < _DEBITS_MAX:
+                    self._count += 1
+                    self.payers[account] = payer
+                    payer.waits[debit] = _Wait(self.sequence, needed_minor)
+            case _Outcome.KEEPS_WAITING:
+                payer.waits[debit].idle_ticks = 0
+            case _Outcome.IS_OVERTAKEN:
+                payer.waits[debit] = _Wait(self.sequence, needed_minor)
+                if payer.overtaken is None:
+                    payer.overtaken = debit
+        return AwaitsFunds(account, is_overtaken=payer.overtaken == debit)
+
+    def _outcome(
+        self, account: int, payer: _Payer, debit: Debit, lacking_minor: int, returnable_minor: int
+    ) -> _Outcome:
+        if lacking_minor <= 0:
+            is_first = payer.overtaken is None or payer.overtaken == debit
+            return _Outcome.PASSES if is_first else _Outcome.QUEUES
+        if lacking_minor > returnable_minor:
+            return _Outcome.IS_REJECTED
+        wait = payer.waits.get(debit)
+        if wait is None:
+            return _Outcome.BEGINS_TO_WAIT
+        if self._has_debit(account, wait.sequence):
+            return _Outcome.KEEPS_WAITING
+        if payer.returned_minor < wait.needed_minor:
+            return _Outcome.IS_REJECTED
+        return _Outcome.IS_OVERTAKEN
 
     def resolved(self, account: int, returned_minor: int = 0) -> None:
         """Note that unsettled money of an account came back or is gone for good."""
         payer = self.payers.get(account)
-        if payer is not None:
-            payer.returned_minor += returned_minor
-            if payer.overtaken:
-                self._wake(AwaitsFunds(account, is_overtaken=True))
-            self._wake(AwaitsFunds(account))
+        if payer is None:
+            return
+        payer.returned_minor += returned_minor
+        if payer.overtaken is not None:
+            self._wake(AwaitsFunds(account, is_overtaken=True))
+        self._wake(AwaitsFunds(account))
 
     def tick(self) -> None:
         """Forget the debits that are no longer resent."""
@@ -147,8 +186,9 @@ class Shortfalls:
 
     def _forget(self, account: int, debit: Debit) -> None:
         payer = self.payers.get(account)
-        if payer is None or payer.waits.pop(debit, None) is None:
+        if payer is None or debit not in payer.waits:
             return
+        del payer.waits[debit]
         self._count -= 1
         if payer.overtaken == debit:
             payer.overtaken = None
