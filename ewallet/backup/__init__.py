@@ -1,1 +1,9 @@
-"""A wallet's history outside its services: read from NATS or a file, backed up and restored."""
+"""A wallet's history outside its services: read from NATS or a file, backed up and restored.
+
+Invariants:
+
+- Nothing is in flight at a split, and all its events have one timestamp, later than every earlier
+  event.
+- A split never changes the old wallet.
+- `History.frames` yields the past that forks inherit only once.
+"""

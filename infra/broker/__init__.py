@@ -2,4 +2,14 @@
 
 `port` defines the interface. `nats` implements it on NATS JetStream, and `simulation.broker` in
 memory. `high_water_mark` records each journal's newest durable frame outside the broker.
+
+Invariants:
+
+- Every program that reads a journal uses `verifier.ChainVerifier`, which skips fenced frames and
+  duplicates. It stops if the chain is broken or misses the high-water mark.
+- No program skips a gap in a journal. It reads the archive or another server's copy, or stops with
+  a message that says what to do.
+- A bucket that can't be used is never taken for a missing or corrupt part.
+- Archived parts are never deleted, because the journals of a later split or restore may inherit
+  them.
 """

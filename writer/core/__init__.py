@@ -1,1 +1,9 @@
-"""The writer's pure core: commands come in, event frames go out."""
+"""The writer's pure core: commands come in, event frames go out.
+
+Invariants:
+
+- A request costs the journals, and the state of writers and readers, a small multiple of its
+  decoded size. Duplicates and deferred transfers store no memos, and a frame stores at most one
+  deferred transfer.
+- The content of a forbidden transfer is not stored.
+"""

@@ -1,1 +1,8 @@
-"""The writer's I/O shell: one loop per partition, between its queue and its journal."""
+"""The writer's I/O shell: one loop per partition, between its queue and its journal.
+
+Invariants:
+
+- A step, a credit or an acknowledgement is sent only after the event that caused it is durable.
+- A journal is truncated in NATS only after its messages are archived and read back: in a bucket, in
+  two locations, or in `journal-parts/` beside an embedded wallet's only NATS store.
+"""

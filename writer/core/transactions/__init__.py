@@ -1,1 +1,10 @@
-"""Atomic transactions, and the holds that they capture."""
+"""Atomic transactions, and the holds that they capture.
+
+Invariants:
+
+- Every share of a transaction ends as its driver decided, in one event. Only that decision ends a
+  reservation, unless the partition rejects its own share.
+- Debits are reserved in ascending partition order (`rounds`).
+- A hold is captured, voided, replaced or expires exactly once, and its id is never used again.
+- Between two accounts, all refunds of a payment return at most what it paid (`refunds`).
+"""
