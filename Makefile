@@ -186,6 +186,11 @@ chaos: $(DEV)         ## an hour of the everyday mix and random faults on such a
 availability: $(DEV)  ## bad seconds per fault on such a cluster; needs root: make availability OPTIONS="--faults isolate --trials 1"
 	$(BIN)/python -m tests.e2e.availability $(OPTIONS)
 
+.PHONY: stale-reads
+stale-reads: $(DEV)   ## provoke stale reads on such a cluster, with one and four partitions; needs root and strace
+	$(BIN)/python -m tests.e2e.availability --stale-reads --trials 10 --partitions 1 $(OPTIONS)
+	$(BIN)/python -m tests.e2e.availability --stale-reads --trials 10 --partitions 4 $(OPTIONS)
+
 .PHONY: s3
 s3: $(DEV)            ## the archive and backups against a real S3 server, which is installed if missing
 	tests/provide-program weed seaweedfs=4.18

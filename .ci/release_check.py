@@ -44,6 +44,7 @@ CHECKS: Final = {
     **{phase: Check(f".ci/run {phase}") for phase in _PHASES},
     "seeds": Check("make sim SEEDS=1000"),
     "availability": Check("make availability", quoted_lines=25),
+    "stale-reads": Check("make stale-reads", quoted_lines=50),
     "soak": Check("make chaos", quoted_lines=50),
     "kubernetes": Check("make k8s"),
     "cost": Check("make cost", quoted_lines=18),

@@ -229,15 +229,15 @@ class Cluster:
 
     # --- splits and pauses ---
 
-    def pause(self, service: str) -> None:
-        """Freeze the processes of a container. Its connections stay open.
+    def pause(self, *services: str) -> None:
+        """Freeze the processes of containers. Their connections stay open.
 
         This is tried again, because the kernel can't freeze a process while it waits for a disk.
         """
         deadline_s = time.monotonic() + COMMAND_S_MAX
         while True:
             try:
-                self._docker("pause", self._name(service))
+                self._docker("pause", *map(self._name, services))
             except AssertionError as rejection:
                 if "unable to freeze" not in str(rejection) or time.monotonic() > deadline_s:
                     raise
@@ -245,9 +245,9 @@ class Cluster:
             else:
                 return
 
-    def unpause(self, service: str) -> None:
-        """Let a paused container continue."""
-        self._docker("unpause", self._name(service))
+    def unpause(self, *services: str) -> None:
+        """Let paused containers continue."""
+        self._docker("unpause", *map(self._name, services))
 
     def disconnect(self, service: str) -> None:
         """Cut a running container off from all others."""

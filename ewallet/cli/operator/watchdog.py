@@ -4,15 +4,12 @@ import logging
 import socket
 import sys
 from pathlib import Path
-from typing import Final
 
 import click
 
-from ewallet.nats.configuration import HOST, MONITOR_PORT
+from ewallet.nats.configuration import HOST, MONITOR_PORT, WATCHDOG_PORT
 from ewallet.watchdog.guard import Guard
 from ewallet.watchdog.probes import Probes
-
-_PORT: Final = 6223
 
 
 @click.command()
@@ -37,19 +34,22 @@ def watchdog(name: str, servers: str, store: Path, command: tuple[str, ...]) -> 
     if name not in names:
         raise click.UsageError(f"--name must be one of --servers, and {name} is not")
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s watchdog %(message)s")
-    peers = {each: (each.strip("[]"), _PORT) for each in names - {name}}
+    peers = {each: (each.strip("[]"), WATCHDOG_PORT) for each in names - {name}}
     probes = Probes(name, peers, store, f"http://{HOST}:{MONITOR_PORT}")
     try:
         probes.start(_listen())
         sys.exit(Guard(command, probes).run())
     except OSError as error:
         raise click.ClickException(
-            f"The server can't be run: {error}. Check the command, and that port {_PORT} is free."
+            f"The server can't be run: {error}. Check the command, and that port"
+            f" {WATCHDOG_PORT} is free."
         ) from error
 
 
 def _listen() -> socket.socket:
     """Listen on all addresses, as the server does."""
     if socket.has_dualstack_ipv6():
-        return socket.create_server(("", _PORT), family=socket.AF_INET6, dualstack_ipv6=True)
-    return socket.create_server(("", _PORT))
+        return socket.create_server(
+            ("", WATCHDOG_PORT), family=socket.AF_INET6, dualstack_ipv6=True
+        )
+    return socket.create_server(("", WATCHDOG_PORT))

@@ -4,6 +4,8 @@ Each fault hits the host whose NATS server leads everything, and whose writer le
 A second is bad if a request that was due in it got no definite response within 1 s, retries
 included. The host's return counts too. The run fails if a balance was stale, if the books are
 not exact, or if a watchdog took out a server without cause.
+
+With --stale-reads it provokes stale reads instead, and counts them. That also needs strace.
 """
 
 import argparse
@@ -26,6 +28,7 @@ import aiohttp
 from tests.e2e.availability.host_faults import BATCH_ACCOUNTS, FAULTS, MAY_TAKE_OUT
 from tests.e2e.availability.hosts import HOSTS, Hosts, new_disk
 from tests.e2e.availability.schedule import ScheduledBank
+from tests.e2e.availability.stale_reads import CASES, count_stale_reads
 from tests.e2e.clients.audit import check_load, check_order
 from tests.e2e.clients.load import UNDONE, connected
 from tests.e2e.clients.watcher import watched
@@ -119,7 +122,8 @@ async def run_trial(
     trial.stale_reads = sum(read.sequence < (read.demanded or 0) for read in reads)
     trial.bad_seconds = len(books.bad_seconds)
     trial.longest_s = max(books.waits_s.values())
-    trial.taken_out = hosts.logs_since(books.began.unix_s).count("server is taken out")
+    logs = hosts.logs_since(books.began.unix_s)
+    trial.taken_out = logs.count("server is taken out")
     print(
         f"{time.strftime('%H:%M:%S')} {fault} on host {host}: {trial.bad_seconds} bad seconds"
         f" {books.bad_seconds}, longest wait {trial.longest_s:.1f} s, WebSockets silent for"
@@ -181,6 +185,9 @@ def main() -> None:
     parser.add_argument("--partitions", type=int, default=1)
     parser.add_argument("--seconds", type=float, default=30, help="how long a fault is held")
     parser.add_argument("--report", type=Path, default=Path("availability-report.md"))
+    parser.add_argument("--stale-reads", nargs="*", choices=CASES, help="by default, all cases")
+    parser.add_argument("--reads", type=int, default=20_000, help="how many, with the slow flush")
+    parser.add_argument("--no-build", action="store_true", help="use the images of EWALLET_TAG")
     arguments = parser.parse_args()
     if lack := missing_for_docker():
         sys.exit(f"This runs on docker compose, and {lack}.")
@@ -190,10 +197,15 @@ def main() -> None:
     with ExitStack() as undo:
         disks = {host: undo.enter_context(new_disk()) for host in HOSTS}
         hosts = Hosts(disks, arguments.partitions)
-        hosts.build()
+        if not arguments.no_build:
+            hosts.build()
         undo.callback(hosts.down, forget=True)
         hosts.up()
-        asyncio.run(measure(hosts, arguments))
+        if arguments.stale_reads is None:
+            asyncio.run(measure(hosts, arguments))
+        else:
+            cases = arguments.stale_reads or list(CASES)
+            asyncio.run(count_stale_reads(hosts, cases, arguments.trials, arguments.reads))
 
 
 if __name__ == "__main__":

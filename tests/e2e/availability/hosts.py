@@ -7,23 +7,29 @@ namespaces, and only file systems that this module has created are frozen.
 import asyncio
 import json
 import os
+import re
 import secrets
 import subprocess
-from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import AsyncIterator, Iterable, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, TemporaryFile
 from typing import Any, Final
 
 import nats
 import nats.errors
+from nats.aio.client import Client
 
+from contracts.subjects import JOURNAL_STREAM_PREFIX, journal_stream
+from ewallet.nats.configuration import MONITOR_PORT
 from infra.broker.nats.monitoring import fetch
-from tests.e2e.cluster import COMMAND_S_MAX, SERVICES, START_S_MAX, Cluster
+from tests.e2e.cluster import COMMAND_S_MAX, NATS, SERVICES, START_S_MAX, Cluster
 
 HOSTS: Final = (1, 2, 3)
 _USER: Final = 10001
+_BLOCKS_MAX: Final = 500
+"""strace needs the name of each block file, also of future ones. A block has up to 8 MB."""
 _FREEZE: Final = 'fsfreeze -f "$0" || exit; trap "" PIPE; echo; timeout "$1" cat; fsfreeze -u "$0"'
 """Thaws when its input ends, so also if the benchmark is killed, and after $1 seconds at most."""
 
@@ -108,11 +114,20 @@ class Hosts(Cluster):
         return f"http://{address}:8080"
 
     @contextmanager
-    def dropping(self, host: int, others: Iterable[int], share: float = 1) -> Iterator[None]:
-        """Drop a share of the packets between a host and others. Clients still reach them all."""
+    def dropping(
+        self, host: int, others: Iterable[int], share: float = 1, *, port: int | None = None
+    ) -> Iterator[None]:
+        """Drop a share of the packets between a host and others. Clients still reach them all.
+
+        With `port`, drop only those of the connections to that port of their NATS containers.
+        """
         near = services_on(host)
         far = [service for other in others for service in services_on(other)]
-        drop = ("-m", "statistic", "--mode", "random", "--probability", str(share), "-j", "DROP")
+        matches = [f"-m statistic --mode random --probability {share}"]
+        if port is not None:
+            near = [service for service in near if service in NATS]
+            far = [service for service in far if service in NATS]
+            matches = [f"-p tcp --{end} {port} {matches[0]}" for end in ("sport", "dport")]
         with ExitStack() as undo:
             # The receiver drops them, because a sender would be told.
             for receivers, senders in ((near, far), (far, near)):
@@ -120,36 +135,131 @@ class Hosts(Cluster):
                 for container in self._inspect(receivers):
                     namespace = container["NetworkSettings"]["SandboxKey"]
                     iptables = ("nsenter", f"--net={namespace}", "iptables")
-                    _run(*iptables, "-A", "INPUT", "-s", sources, *drop)
+                    for match in matches:
+                        _run(*iptables, "-A", "INPUT", "-s", sources, *match.split(), "-j", "DROP")
                     undo.callback(_run, *iptables, "-F", "INPUT")
             yield
+
+    @contextmanager
+    def slow_flushes(self, host: int, delay_s: float) -> Iterator[None]:
+        """Delay each fsync of the journals' block files on a host, but not of its Raft logs."""
+        processes = self._docker("top", self._name(f"nats-{host}"), "-o", "pid,comm")
+        (pid,) = re.findall(r"(\d+) +nats-server", processes)
+        blocks = [
+            f"--trace-path=/data/jetstream/WALLET/streams/{journal_stream(partition)}/msgs/{n}.blk"
+            for partition in range(self.partition_count)
+            for n in range(_BLOCKS_MAX)
+        ]
+        delay = f"--inject=fsync:delay_enter={delay_s}s"
+        command = ["strace", "-fqq", "--signal=none", "--trace=fsync", delay, *blocks, "-p", pid]
+        with TemporaryFile() as trace, subprocess.Popen(command, stderr=trace) as strace:
+            try:
+                yield
+            finally:
+                strace.terminate()
+            trace.seek(0)
+            output = trace.read().decode()
+        assert "DELAYED" in output, f"no flush was delayed: {output}"
+        print(f"{output.count('DELAYED')} flushes were delayed.", flush=True)
 
     def limit_cpu(self, service: str, cores: float) -> None:
         self._docker("update", f"--cpus={cores}", self._name(service))
 
-    async def move_leaders(self, host: int) -> None:
-        """Make a host's NATS server the leader of every stream, and of the cluster."""
-        server = f"nats-{host}"
-        (address,) = self._addresses([server])
-        body = json.dumps({"placement": {"preferred": server}}).encode()
+    @asynccontextmanager
+    async def _operator(self, user: str) -> AsyncIterator[Client]:
+        """Connect as one of the users of hosts.yml."""
+        (address,) = self._addresses(NATS[-1:])
         async with (
             asyncio.timeout(START_S_MAX),
-            await nats.connect(address, user="streams", password=self._password) as streams,
-            await nats.connect(address, user="system", password=self._password) as system,
+            await nats.connect(address, user=user, password=self._password) as client,
         ):
+            yield client
+
+    async def move_leaders(self, host: int, journals_host: int | None = None) -> None:
+        """Make a host's NATS server lead the cluster and every stream, or all but the journals."""
+        (address,) = self._addresses([f"nats-{host}"])
+        async with self._operator("streams") as streams, self._operator("system") as system:
             while True:
-                report = await asyncio.to_thread(fetch, f"http://{address}:8222/jsz?streams=1")
-                requests = [
-                    (streams, f"$JS.API.STREAM.LEADER.STEPDOWN.{stream['name']}")
-                    for account in report["account_details"]
-                    for stream in account.get("stream_detail", [])
-                    if stream["cluster"].get("leader") != server
-                ]
-                if report["meta_cluster"].get("leader") != server:
-                    requests.append((system, "$JS.API.META.LEADER.STEPDOWN"))
-                if not requests:
+                report = await _monitor(address, "jsz?streams=1")
+                moves = []
+                for stream in _streams(report):
+                    is_journal = stream["name"].startswith(JOURNAL_STREAM_PREFIX)
+                    target = journals_host if journals_host and is_journal else host
+                    if stream["cluster"].get("leader") != f"nats-{target}":
+                        moves.append((streams, f"STREAM.LEADER.STEPDOWN.{stream['name']}", target))
+                if report["meta_cluster"].get("leader") != f"nats-{host}":
+                    moves.append((system, "META.LEADER.STEPDOWN", host))
+                if not moves:
                     return
-                for client, subject in requests:
-                    with suppress(nats.errors.Error):
-                        await client.request(subject, body)
+                for client, verb, target in moves:
+                    body = {"placement": {"preferred": f"nats-{target}"}}
+                    await _try_request(client, f"$JS.API.{verb}", body)
                 await asyncio.sleep(0.5)
+
+    async def await_successor(self, host: int, streams: Iterable[str]) -> None:
+        """Wait until the last server follows other leaders of these streams than the host's."""
+        (address,) = await asyncio.to_thread(self._addresses, NATS[-1:])
+        waiting = set(streams)
+        while waiting:
+            await asyncio.sleep(0.1)
+            for stream in _streams(await _monitor(address, "jsz?streams=1")):
+                if stream["cluster"].get("leader") not in (None, f"nats-{host}"):
+                    waiting.discard(stream["name"])
+
+    async def move_connections(self, wanted: dict[str, str]) -> None:
+        """Disconnect each service until it has connected to the NATS server that it should use."""
+        servers = dict(zip(NATS, self._addresses(NATS), strict=True))
+        targets = dict(zip(self._addresses(wanted), wanted.values(), strict=True))
+        async with self._operator("system") as system:
+            while True:
+                placed = set()
+                for server, address in servers.items():
+                    report = await _monitor(address, "connz")
+                    kick = f"$SYS.REQ.SERVER.{report['server_id']}.KICK"
+                    for connection in report["connections"]:
+                        if targets.get(connection["ip"]) == server:
+                            placed.add(connection["ip"])
+                        elif connection["ip"] in targets:
+                            await _try_request(system, kick, {"cid": connection["cid"]})
+                if placed == targets.keys():
+                    return
+                await asyncio.sleep(0.5)
+
+    async def move_consumers(self, reader: str, servers: set[str]) -> None:
+        """Delete a reader's consumers until NATS has placed each on one of these servers."""
+        reader_address, *addresses = self._addresses([reader, *NATS])
+        async with self._operator("streams") as streams:
+            while True:
+                inboxes = set()
+                consumers = []
+                for address in addresses:
+                    for connection in (await _monitor(address, "connz?subs=1"))["connections"]:
+                        if connection["ip"] == reader_address:
+                            inboxes.update(connection.get("subscriptions_list", []))
+                    for stream in _streams(await _monitor(address, "jsz?consumers=1&config=1")):
+                        consumers += stream.get("consumer_detail", [])
+                placed = set()
+                for consumer in consumers:
+                    if consumer["config"]["deliver_subject"] not in inboxes:
+                        continue
+                    if consumer["cluster"].get("leader") in servers:
+                        placed.add(consumer["stream_name"])
+                    else:
+                        name = f"{consumer['stream_name']}.{consumer['name']}"
+                        await _try_request(streams, f"$JS.API.CONSUMER.DELETE.{name}", {})
+                if len(placed) == self.partition_count:
+                    return
+                await asyncio.sleep(0.3)
+
+
+async def _monitor(address: str, path: str) -> dict[str, Any]:
+    return await asyncio.to_thread(fetch, f"http://{address}:{MONITOR_PORT}/{path}")
+
+
+def _streams(jsz: dict[str, Any]) -> list[dict[str, Any]]:
+    return [each for account in jsz["account_details"] for each in account.get("stream_detail", [])]
+
+
+async def _try_request(client: Client, subject: str, body: dict[str, Any]) -> None:
+    with suppress(nats.errors.Error):
+        await client.request(subject, json.dumps(body).encode())
