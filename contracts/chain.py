@@ -10,7 +10,7 @@ from hashlib import blake2b
 
 from msgspec import Struct
 
-from contracts.messages.events import EpochOpened, PartitionSplit
+from contracts.messages.events import OLDEST_JOURNAL_FORMAT, EpochOpened, PartitionSplit
 from contracts.messages.frames import (
     HASH_BYTES,
     DecidedBatch,
@@ -84,7 +84,7 @@ def split_in(frame: JournalFrame) -> PartitionSplit | None:
 
 
 class UnsupportedFormatError(Exception):
-    """A frame extends the tip, but this version can't decode it.
+    """A frame extends the tip, but this version can't read it.
 
     Skipping it would lose transfers that were acknowledged to clients. The message says what to do.
     """
@@ -93,7 +93,8 @@ class UnsupportedFormatError(Exception):
 def verify_frame(tip: Tip, data: bytes) -> Chained | Unchained:
     """Verify a frame against the tip; return it with the new tip, or the reason to skip it.
 
-    Raise UnsupportedFormatError if the frame references the tip but can't be decoded.
+    Raise UnsupportedFormatError if the frame references the tip but can't be decoded, or if it
+    opens an epoch in a format that is no longer supported.
     """
     try:
         frame = decode_events(data)
@@ -108,6 +109,7 @@ def verify_frame(tip: Tip, data: bytes) -> Chained | Unchained:
     if reason is not None:
         is_orphan = frame.first_sequence > tip.sequence and frame.epoch >= tip.epoch
         return Unchained(reason, is_orphan)
+    _check_format(frame)
     return Chained(advance_tip(tip, frame, data), frame)
 
 
@@ -131,6 +133,16 @@ def tip_after(data: bytes) -> Tip:
 def tip_before(frame: JournalFrame) -> Tip:
     """Return the tip, without its time, before a frame that is known to be part of the chain."""
     return Tip(frame.first_sequence - 1, frame.prev_hash, frame.epoch - _opens_epoch(frame), 0)
+
+
+def _check_format(frame: JournalFrame) -> None:
+    first = frame.events[0] if isinstance(frame, EventFrame) else None
+    if isinstance(first, EpochOpened) and first.journal_format < OLDEST_JOURNAL_FORMAT:
+        raise UnsupportedFormatError(
+            f"From sequence {frame.first_sequence} on, the journal has a format from before release"
+            " 1.0, which this version does not read. Nothing was changed. Run release 1.2, the last"
+            " one that reads it."
+        )
 
 
 def _has_consistent_counts(frame: JournalFrame) -> bool:

@@ -68,7 +68,6 @@ code, or a custom asset's code with its decimals, such as `PTS/0`. Only these ch
 | `TransferSent`, and outcome code {SENT} in a `DecidedBatch` | - | |
 | `CreditApplied`, and outcome code {COMPLETED} in a `ReceivedRange` | | + |
 | `TransferReturned` | + | |
-| `TransferStarted` with `CHOREOGRAPHY` | - | |
 | `StepTaken` with `DEBIT` or `CONFIRM_DEBIT` | - | |
 | `StepTaken` with `CREDIT`, `CONFIRM_CREDIT` or `COMMIT_CREDIT` | | + |
 | `TransferFinished` with `COMMIT_DEBIT`, for the amount of its `TransferStarted` | - | |
@@ -82,8 +81,8 @@ The other outcome codes are {DEFERRED} (not decided), {DUPLICATE} (duplicate) an
 ## Structs
 
 A struct is an array of its fields in this order, preceded by its tag if it has one. Older journals
-may lack optional fields at the end, and have a batch's `account_ids` as an array. Columns in `bytes`
-are little-endian. Tags, numbers and the order of fields never change.
+may lack optional fields at the end. Columns in `bytes` are little-endian.
+Tags, numbers and the order of fields never change.
 """
 
 

@@ -80,9 +80,8 @@ def postings(event: list[Any], started: dict[tuple[str, str], int]) -> Iterator[
             yield payee, amount
         case [17, payer, _, amount, *_]:  # TransferReturned
             yield payer, amount
-        case [7, payer, _, amount, _, key, protocol, *_]:  # TransferStarted
+        case [7, payer, _, amount, _, key, *_]:  # TransferStarted
             started[payer, key] = amount
-            yield from [(payer, -amount)] if protocol == 1 else []
         case [9, payer, key, step, _]:  # TransferFinished
             amount = started.pop((payer, key))
             yield from {4: [(payer, amount)], 23: [(payer, -amount)]}.get(step, [])

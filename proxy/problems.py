@@ -9,7 +9,6 @@ from typing import Annotated, Final, NotRequired, TypedDict
 
 from msgspec import Meta, Struct
 
-from contracts.legacy_formats import RETIRED_REJECTIONS
 from contracts.limits import (
     ARROW_BYTES_MAX,
     ARROW_TRANSFERS_MAX,
@@ -503,10 +502,10 @@ ALL_KINDS: Final = tuple(kind for kind in globals().values() if isinstance(kind,
 
 _BY_CODE: Final = {kind.code: kind for kind in ALL_KINDS}
 
-BY_REJECTION: Final = {
+BY_REJECTION: Final[dict[Rejection, ProblemKind]] = {
     reason: _BY_CODE[reason.name.lower()]
     for reason in Rejection
-    if reason not in RETIRED_REJECTIONS
+    if reason is not Rejection.CROSS_PARTITION_NOT_SUPPORTED
 }
 
 TRANSACTION_DETAILS: Final = {

@@ -10,14 +10,13 @@ Those whose payee is elsewhere go into the outbox. The payee's partition records
 columns, in a `ReceivedRange`. Numeric columns are little-endian.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Annotated, Any, Final, NamedTuple
 
 import numpy as np
 from msgspec import Meta
 from numpy.typing import NDArray
 
-from contracts import legacy_formats
 from contracts.identifiers import has_id_characters
 from contracts.limits import BATCH_FRAME_TRANSFERS_MAX, ID_LENGTH_MAX
 from contracts.messages.commands import Caller, Currency, Id, Memo, Transfer
@@ -333,14 +332,11 @@ def memos_of(transfers: TransferBatch) -> tuple[Texts, Numbers]:
     return texts_in(data, lengths), lengths
 
 
-def numbers_of(transfers: TransferBatch, known: Mapping[str, int], outcomes: Outcomes) -> Numbers:
+def numbers_of(outcomes: Outcomes) -> Numbers:
     """Return the number of each account in a decided batch, or -1 if it was never opened.
 
-    A partition numbers its accounts from 0 in the order they were opened. `known` maps all account
-    ids to their numbers.
+    A partition numbers its accounts from 0 in the order they were opened.
     """
-    if not outcomes.accounts:
-        return legacy_formats.look_up_account_numbers(accounts_of(transfers), known)
     return np.frombuffer(outcomes.accounts, "<i4").astype(np.int64)
 
 

@@ -1,7 +1,7 @@
 """Events: recorded facts, named in the past tense. A journal is a sequence of events.
 
 Journals store tags and field order permanently: never reuse a tag, and only append fields.
-`tests/journals` replays recorded journals of every format.
+`tests/journals` replays recorded journals of every released format.
 
 Each command produces one event, whether it is accepted or rejected. A command that is dropped for
 lack of capacity, or by fencing, produces none, and the proxy resends it. Commands are decided in
@@ -47,6 +47,9 @@ from contracts.rejections import Rejection
 JOURNAL_FORMAT: Final = 10
 """The format that writers produce. Increase it with each new recording in `tests/journals`."""
 
+OLDEST_JOURNAL_FORMAT: Final = 8
+"""The format of release 1.0. Earlier ones were never released, and can't be read."""
+
 
 class _OfKey(StrictStruct, frozen=True):
     """The leading fields of events that carry only a transfer's idempotency key."""
@@ -74,7 +77,7 @@ class EpochOpened(StrictStruct, frozen=True, tag=0):
     and every later epoch carries it forward.
     """
     journal_format: int = 0
-    """The format of the epoch's frames. Formats 1 to 7 did not record it."""
+    """The format of the epoch's frames. It is 0 in formats 1 to 7, which are not supported."""
 
 
 class FormatRaised(StrictStruct, frozen=True, tag=71):
@@ -175,8 +178,7 @@ class TransferForbidden(StrictStruct, frozen=True, tag=15):
     """A caller tried to pay from an account it does not own, or to place or void a hold on it.
 
     The frame identifies the caller. The transfer's content is not stored, so that an unauthorised
-    caller can't fill the journal. Older journals have a `TransferRejected` with ACCOUNT_NOT_OWNED
-    instead.
+    caller can't fill the journal.
     """
 
 
@@ -291,10 +293,7 @@ class CreditRejected(_OfTransfer, frozen=True, tag=24):
 
 
 class TransferStarted(_OfTransfer, frozen=True, tag=7):
-    """A cross-partition transfer started and consumed its idempotency key.
-
-    With choreography the amount has left the payer. Otherwise nothing has moved yet.
-    """
+    """A coordinated transfer started and consumed its idempotency key. Nothing has moved yet."""
 
     coordination: Coordination
     memo: str = ""

@@ -5,7 +5,6 @@ MessagePack array. Only this module encodes and decodes frames.
 """
 
 from collections.abc import Iterator
-from contextlib import suppress
 from hashlib import blake2b
 from itertools import chain, repeat
 from typing import Annotated, Final, Generic, TypeVar
@@ -13,7 +12,6 @@ from typing import Annotated, Final, Generic, TypeVar
 import msgspec
 from msgspec import Meta, Raw, Struct
 
-from contracts import legacy_formats
 from contracts.limits import (
     CALLER_LENGTH_MAX,
     COMMAND_FRAME_COMMANDS_MAX,
@@ -282,22 +280,11 @@ class _Codec(Generic[_T]):
             raise FrameDecodeError(f"{self._kind.__name__}: {error}") from error
 
 
-class _DecidedBatchCodec(_Codec[DecidedBatch]):
-    def decode(self, data: bytes) -> DecidedBatch:
-        """Return the frame, which may be of a legacy format. Raise FrameDecodeError."""
-        try:
-            return super().decode(data)
-        except FrameDecodeError:
-            with suppress(*DECODE_ERRORS):
-                return super().decode(data[:1] + legacy_formats.join_account_ids(data[1:]))
-            raise
-
-
 COMMAND_FRAME: Final = _Codec(CommandFrame)
 TRANSFER_BATCH: Final = _Codec(TransferBatch, _COLUMNS)
 STEP_FRAME: Final = _Codec(StepFrame)
 EVENT_FRAME: Final = _Codec(EventFrame)
-DECIDED_BATCH: Final = _DecidedBatchCodec(DecidedBatch, _COLUMNS)
+DECIDED_BATCH: Final = _Codec(DecidedBatch, _COLUMNS)
 RECEIVED_BATCH: Final = _Codec(ReceivedBatch, _CREDITS)
 RESULT_FRAME: Final = _Codec(ResultFrame)
 CHANGE_FRAME: Final = _Codec(ChangeFrame)

@@ -2,8 +2,7 @@
 
 A cross-partition transfer has two branches, the payer's and the payee's, each owned by its own
 partition. A step takes one branch to its next state and changes the account as its `Move`
-specifies. The coordinator requests the steps (`stages`). The payer's partition does so (`requests`
-and `reactions`) only for a choreography that an earlier version left unfinished.
+specifies. The coordinator requests the steps (`stages`).
 """
 
 from collections.abc import Mapping
@@ -89,12 +88,8 @@ class Protocol(Struct, frozen=True):
     start: Move
     """The effect of starting the transfer on the payer's branch."""
     moves: Moves
-    requests: Mapping[BranchState, Step] = {}
-    """State of the payer's branch → the step that it requests from the payee's partition."""
-    reactions: Mapping[tuple[Step, bool], Step] = {}
-    """(requested step, whether it was taken) → the payer's own next step."""
     stages: Mapping[str, Stage] = {}
-    """The coordinator's stages. Empty if the payer's partition drives."""
+    """The coordinator's stages. Empty for choreography."""
     first: tuple[str, str] = ("", "")
     """The first stage: (if the payer's id sorts first, if the payee's does)."""
 

@@ -4,8 +4,7 @@ While the amount is in transit, the payer's account reserves headroom, so a retu
 Source: Garcia-Molina and Salem, "Sagas" (1987).
 
 With choreography, each partition reacts to the other's event. Whole ranges of transfers make these
-moves through an outbox (`writer.core.outbox.outbox`). CHOREOGRAPHY has them as steps of one
-transfer, for those that an earlier version left unfinished.
+moves through an outbox (`writer.core.outbox.outbox`).
 
 payer   start: debit ──▶ DEBITED ──┬─ credit taken ───▶ complete
                                    └─ credit rejected ─▶ refund
@@ -29,12 +28,7 @@ _MOVES: Final[Moves] = {
     ),
 }
 
-CHOREOGRAPHY: Final = Protocol(
-    start=_TAKE_FROM_PAYER,
-    moves=_MOVES,
-    requests={BranchState.DEBITED: Step.CREDIT},
-    reactions={(Step.CREDIT, True): Step.COMPLETE, (Step.CREDIT, False): Step.REFUND},
-)
+CHOREOGRAPHY: Final = Protocol(start=_TAKE_FROM_PAYER, moves=_MOVES)
 
 ORCHESTRATION: Final = Protocol(
     start=Move(BranchState.STARTED),

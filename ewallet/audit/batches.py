@@ -88,7 +88,7 @@ def read_batch(books: Books, part: Part) -> Batch:
         ids, payers, payees, amounts, _ = columns = columns_of(transfers)
         if not (_are_consistent(outcomes, codes) if is_decided else _IS_CREDIT_CODE[codes].all()):
             raise ViolationError("encoding", "a batch has invalid outcomes")
-        numbers = books.numbers_in(transfers, ids, outcomes)
+        numbers = books.numbers_in(ids, outcomes)
     except (InvalidBatchError, ValueError) as error:
         raise ViolationError("encoding", f"a batch is malformed: {error}") from error
     debits, credits_ = batch_postings(payers, payees, amounts)

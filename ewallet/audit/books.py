@@ -13,7 +13,7 @@ import numpy as np
 
 from contracts.identifiers import IdempotencyKey, is_identifier
 from contracts.limits import ID_LENGTH_MAX
-from contracts.messages.batches import Numbers, Outcomes, Texts, TransferBatch, numbers_of
+from contracts.messages.batches import Numbers, Outcomes, Texts, numbers_of
 from contracts.messages.commands import NO_LIMITS, AccountStatus, Caller, Limits
 from contracts.messages.events import (
     AccountChanged,
@@ -204,7 +204,7 @@ class Books:
         self.owners.append(opened.owner)
         currency_number = self.currencies.setdefault(opened.currency, len(self.currencies))
         self.currency_numbers.append(currency_number)
-        # Early journals have ids that no batch can name.
+        # Only proxies check the characters of an id. No batch can name an invalid one.
         name = account_id.encode() if is_identifier(account_id) else b""
         self._ids += name.ljust(_ID.itemsize, b"\0")
         self._journal_numbers.append(self._opened_count)
@@ -251,11 +251,11 @@ class Books:
 
     # --- batches ---
 
-    def numbers_in(self, transfers: TransferBatch, ids: Texts, outcomes: Outcomes) -> Numbers:
+    def numbers_in(self, ids: Texts, outcomes: Outcomes) -> Numbers:
         """Return the numbers of a batch's accounts, after checking those that it stores."""
-        numbers = numbers_of(transfers, self.numbers, outcomes)
+        numbers = numbers_of(outcomes)
         known = np.flatnonzero(numbers >= 0)
-        if outcomes.accounts and len(self.numbers) < self._opened_count:
+        if len(self.numbers) < self._opened_count:
             numbers[known] = self._renumbered(numbers[known])
         if len(numbers) == len(ids) and numbers.max() < len(self.numbers):
             found = np.frombuffer(self._ids, _ID).take(numbers[known]).view(np.uint32)

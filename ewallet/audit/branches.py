@@ -1,4 +1,4 @@
-"""Checks that the two branches of a transfer agree: orchestration, TCC, 2PC and early choreography.
+"""Checks that the two branches of a transfer agree: orchestration, TCC and 2PC.
 
 The coordinator moves no money, but a restored wallet acts on its journal. So each step must
 have been requested there, and each response recorded there must be what a branch did. Only this
@@ -33,7 +33,6 @@ _Steps = tuple[Step, ...]
 _StepEvent = StepTaken | StepRejected | TransferFinished
 
 _PAYER_PATHS: Final[dict[Coordination, set[_Steps]]] = {
-    Coordination.CHOREOGRAPHY: {(Step.COMPLETE,), (Step.REFUND,)},
     Coordination.ORCHESTRATION: {(Step.DEBIT, Step.COMPLETE), (Step.DEBIT, Step.REFUND)},
     Coordination.TCC: {
         (Step.TRY_DEBIT, Step.CONFIRM_DEBIT, Step.COMPLETE),
@@ -49,7 +48,6 @@ _PAYER_PATHS: Final[dict[Coordination, set[_Steps]]] = {
 }
 """Every whole series of steps that a branch can take. A branch may also reject its first step."""
 _PAYEE_PATHS: Final[dict[Coordination, set[_Steps]]] = {
-    Coordination.CHOREOGRAPHY: {(Step.CREDIT,)},
     Coordination.ORCHESTRATION: {(Step.CREDIT,)},
     Coordination.TCC: {
         (Step.TRY_CREDIT, Step.CONFIRM_CREDIT),
@@ -74,7 +72,6 @@ class Transfer(Struct):
     content: Content
     coordination: Coordination
     started_ms: int
-    """Like all times here, 0 in a journal that may predate the hybrid clock."""
     steps_ms: dict[Step, int] = field(default_factory=dict)
     payer_steps: _Steps = ()
     payee_steps: _Steps = ()
@@ -87,11 +84,6 @@ class Transfer(Struct):
     """When the coordinator first requested each step."""
 
     @property
-    def is_coordinated(self) -> bool:
-        """Whether the branches take their steps at the coordinator's request."""
-        return self.coordination is not Coordination.CHOREOGRAPHY
-
-    @property
     def is_in_flight(self) -> bool:
         """Whether anyone awaits a step. A payee that has never heard of the transfer doesn't."""
         is_payee_open = bool(self.payee_steps) and not self.is_payee_done
@@ -100,10 +92,8 @@ class Transfer(Struct):
     @property
     def is_debited(self) -> bool:
         """Whether the amount has left the payer, who has not learned the outcome."""
-        return not self.is_payer_done and (
-            self.coordination is Coordination.CHOREOGRAPHY
-            or self.payer_steps[-1:] in {(Step.DEBIT,), (Step.CONFIRM_DEBIT,)}
-        )
+        has_paid = self.payer_steps[-1:] in {(Step.DEBIT,), (Step.CONFIRM_DEBIT,)}
+        return has_paid and not self.is_payer_done
 
     @property
     def is_prepared(self) -> bool:
@@ -136,8 +126,8 @@ class Branches:
         if key in self._transfers:
             raise ViolationError("idempotency", f"{describe(content)} has already started")
         if event.coordination not in _PAYER_PATHS:
-            raise ViolationError("protocol", f"{describe(content)} has no commit protocol")
-        self._transfers[key] = Transfer(content, event.coordination, _cause_ms(at))
+            raise ViolationError("protocol", f"{describe(content)} has no coordinated protocol")
+        self._transfers[key] = Transfer(content, event.coordination, at.frame_ms)
 
     def step(self, at: Context, event: _StepEvent) -> Transfer:
         """Advance a partition's branch, and return its transfer."""
@@ -160,7 +150,7 @@ class Branches:
         steps = (*transfer.payer_steps, *transfer.payee_steps)
         if _is_early(transfer, event):
             raise MissingCauseError(other, rule, _impossible(event, transfer.content, steps))
-        is_requested = transfer.is_coordinated and event.step is not Step.EXPIRE_DEBIT
+        is_requested = event.step is not Step.EXPIRE_DEBIT
         if is_requested and event.step not in transfer.requested_ms:
             detail = f"the coordinator did not request {event.step.name} of {key[1]} from {key[0]}"
             raise MissingCauseError(COORDINATOR, rule, detail)
@@ -168,11 +158,7 @@ class Branches:
             raise ViolationError(rule, _impossible(event, transfer.content, steps))
         if is_requested:
             at.check_after(transfer.requested_ms[event.step], COORDINATOR)
-        elif event.step is Step.CREDIT:
-            at.check_after(transfer.started_ms, other)
-        elif not transfer.is_coordinated:
-            at.check_after(transfer.steps_ms[Step.CREDIT], other)
-        transfer.steps_ms[event.step] = _cause_ms(at)
+        transfer.steps_ms[event.step] = at.frame_ms
         self._forget_if_done(transfer)
         return transfer
 
@@ -191,7 +177,7 @@ class Branches:
         if transfer is None:
             raise MissingCauseError(partition, "protocol", detail)
         is_same = (content, event.coordination) == (transfer.content, transfer.coordination)
-        if not (is_same and transfer.is_coordinated and transfer.phase is None):
+        if not is_same or transfer.phase is not None:
             raise ViolationError("protocol", detail)
         at.check_after(transfer.started_ms, partition)
         self._enter(at, transfer, PROTOCOLS[event.coordination].first_phase(*content[:2]))
@@ -216,12 +202,8 @@ class Branches:
     def _enter(self, at: Context, transfer: Transfer, phase: Phase) -> None:
         transfer.phase = phase
         for step in phase.awaited:
-            transfer.requested_ms.setdefault(step, _cause_ms(at))
+            transfer.requested_ms.setdefault(step, at.frame_ms)
         self._forget_if_done(transfer)
-
-
-def _cause_ms(at: Context) -> int:
-    return at.frame_ms if at.has_hybrid_clock else 0
 
 
 def _phase_after(

@@ -19,17 +19,12 @@ class Context(Struct, gc=False):
     """Where the event counts: in the whole history, and perhaps in the part after a checkpoint."""
     sequence: int
     at_ms: int
-    """The earliest time in its frame. Only early writers put several times into one."""
+    """The earliest time in its frame. Only a forged frame has several."""
     frame_ms: int
     """The latest, which dates the frame in a cut, and so dates the event as a cause."""
     journal_format: int
     """The highest format that the journal has recorded so far; 0 for none."""
     caller: Caller | None = None
-
-    @property
-    def has_hybrid_clock(self) -> bool:
-        """Whether the journal has recorded its format, and so was written with the hybrid clock."""
-        return self.journal_format > 0
 
     @property
     def partition(self) -> int:

@@ -128,6 +128,6 @@ def _reuse(account_id: str, name: str, first: tuple[int, int], second: tuple[int
 
 
 def texts_of(ids: tuple[str, ...]) -> Texts:
-    """Return ids as a column. Early journals have ids with any characters, so they are escaped."""
+    """Return ids as a column. A journal may have ids with any characters, so they are escaped."""
     texts = np.array([each.encode("unicode_escape") for each in ids], np.bytes_)
     return texts.astype(f"S{-(-texts.itemsize // 4) * 4}")

@@ -12,7 +12,7 @@ from typing import Final
 import numpy as np
 from msgspec import Struct
 
-from contracts.coordination import CREDIT_STEPS, Coordination, Sides, Step
+from contracts.coordination import CREDIT_STEPS, Sides, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.messages import events
 from contracts.messages.batches import SentRange
@@ -104,7 +104,7 @@ class AccountLimits:
                 self._credit(at, event.to_account_id, event.amount_minor)
             case events.TransferSent() | events.TransferReturned() | events.OutboxSettled():
                 self._take_outbox(at, event)
-            case events.TransferStarted() | events.StepTaken() | events.TransferFinished():
+            case events.StepTaken() | events.TransferFinished():
                 self._step(at, event)
             case events.HoldPlaced():
                 self._place(at, event)
@@ -137,17 +137,10 @@ class AccountLimits:
         account.unsettled_minor += amount_minor
         self._sent[receiver][offset] = account, amount_minor
 
-    def _step(
-        self,
-        at: Context,
-        event: events.TransferStarted | events.StepTaken | events.TransferFinished,
-    ) -> None:
+    def _step(self, at: Context, event: events.StepTaken | events.TransferFinished) -> None:
         key = event.from_account_id, event.transaction_id
         if isinstance(event, events.TransferFinished):
             self._end(key, has_failed=event.reason is not None)
-        elif isinstance(event, events.TransferStarted):
-            if event.coordination is Coordination.CHOREOGRAPHY:
-                self._debit(at, event.from_account_id, event.amount_minor, key)
         elif event.step in FIRST_DEBITS:
             self._debit(at, event.from_account_id, event.amount_minor, key)
             if event.step is Step.DEBIT and (account := self._find(event.from_account_id)):

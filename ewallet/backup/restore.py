@@ -15,17 +15,6 @@ from hashlib import sha256
 from typing import Final, TypeVar
 
 from contracts.chain import Tip, split_in
-from contracts.messages.events import (
-    CoordinationBegun,
-    CoordinationTimedOut,
-    EpochOpened,
-    StepRejected,
-    StepResponseRecorded,
-    StepTaken,
-    TransferFinished,
-    TransferStarted,
-)
-from contracts.messages.frames import EventFrame, JournalFrame
 from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, SLOT_MAP_SUBJECT, journal_stream, journal_subject
@@ -48,18 +37,6 @@ _RETRY_S: Final = 0.5
 _STALL_S_MAX: Final = 30.0
 """How long appends may keep failing without any progress. It outlasts an election."""
 
-_STEP_EVENTS: Final = (
-    TransferStarted,
-    StepTaken,
-    StepRejected,
-    TransferFinished,
-    CoordinationBegun,
-    StepResponseRecorded,
-    CoordinationTimedOut,
-)
-"""The only events that had causes or effects in other partitions before journal format 7."""
-
-
 _T = TypeVar("_T")
 
 
@@ -73,48 +50,12 @@ class OccupiedError(FatalError):
         )
 
 
-class EarliestTime:
-    """Finds the earliest timestamp at which a history has a consistent state.
-
-    Early writers dated events by their own clocks alone, so a timestamp could separate a debit from
-    its credit. It can't if all their steps precede it. Format 7 is treated alike, because a journal
-    does not tell it from earlier ones.
-    """
-
-    def __init__(self, complete_ms: int) -> None:
-        self._first_ms = complete_ms
-        self._safe_ms = 0
-        self._is_early: dict[int, bool] = {}
-
-    def skip_to(self, partition: int, tip: Tip) -> None:
-        """Omit a journal's frames up to a tip that a continuous backup recorded before the time."""
-        self._first_ms = min(self._first_ms, tip.at_ms)
-        self._is_early[partition] = False
-
-    def add(self, partition: int, tip: Tip, frame: JournalFrame) -> None:
-        """Take a journal's next frame."""
-        self._first_ms = min(self._first_ms, tip.at_ms)
-        if not isinstance(frame, EventFrame):
-            return
-        if isinstance(opened := frame.events[0], EpochOpened):
-            self._is_early[partition] = not opened.journal_format
-        is_early = self._is_early.get(partition, True)
-        if is_early and any(type(each) in _STEP_EVENTS for each in frame.events):
-            self._safe_ms = max(self._safe_ms, tip.at_ms)
-
-    def check(self, until_ms: int) -> None:
-        """Raise FatalError if a timestamp is too early."""
-        if until_ms < self._first_ms:
-            raise FatalError(
-                f"The wallet's history begins at {format_timestamp(self._first_ms)}. Name a later"
-                " time."
-            )
-        if until_ms < self._safe_ms:
-            raise FatalError(
-                f"Until {format_timestamp(self._safe_ms)}, an early version of ewallet wrote this"
-                " history. It may have dated a credit before its debit, so restoring to an earlier"
-                " time could create money. Name a later time, or restore an older backup whole."
-            )
+def check_begun(until_ms: int, first_ms: int) -> None:
+    """Raise FatalError if a timestamp precedes the first one of a history. Both are Unix ms."""
+    if until_ms < first_ms:
+        raise FatalError(
+            f"The wallet's history begins at {format_timestamp(first_ms)}. Name a later time."
+        )
 
 
 async def mark_restoring(broker: Broker, identity: str, firsts: Mapping[int, int]) -> int:
@@ -177,10 +118,10 @@ async def check_restorable(
 ) -> None:
     """Raise FatalError unless the backup has a consistent state at a timestamp."""
     backup.check_covers(until_ms)
-    earliest = EarliestTime(backup.complete_ms)
-    async for partition, tip, frame, _ in backup.frames(progress=progress):
-        earliest.add(partition, tip, frame)
-    earliest.check(until_ms)
+    first_ms = backup.complete_ms
+    async for frame in backup.frames(progress=progress):
+        first_ms = min(first_ms, frame.tip.at_ms)
+    check_begun(until_ms, first_ms)
 
 
 async def restore_into(

@@ -18,7 +18,7 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
 from ewallet.backup.continuation import Origin, Tail, tail_at
 from ewallet.backup.history import IncompleteHistoryError
-from ewallet.backup.restore import EarliestTime
+from ewallet.backup.restore import check_begun
 from ewallet.backup.snapshots import links_between, roles_of, stored_messages
 from ewallet.backup.stored_cuts import Cut, JournalCut
 from infra.broker.archive import Archive, in_archive_thread
@@ -57,7 +57,7 @@ async def _ends_at(
     """Return each journal's last frame at or before a timestamp."""
     if until_ms > cut.complete_ms:
         raise IncompleteHistoryError(until_ms, cut.complete_ms)
-    earliest = EarliestTime(cut.complete_ms)
+    first_ms = cut.complete_ms
     ends = {}
     for partition, journal in cut.journals.items():
         manifests: Sequence[Manifest] = ()
@@ -67,14 +67,14 @@ async def _ends_at(
             )
         start, end = _around(until_ms, journal, manifests)
         if start:
-            earliest.skip_to(partition, start.tip)
+            first_ms = min(first_ms, start.tip.at_ms)
         ends[partition] = start or Cursor(genesis(cut.slots.ancestor_of(partition)), 0)
         messages = stored_messages(location, journal)
         async for link in links_between(partition, messages, ends[partition], end):
-            earliest.add(partition, link.tip, link.frame)
+            first_ms = min(first_ms, link.tip.at_ms)
             if link.tip.at_ms <= until_ms:
                 ends[partition] = Cursor(link.tip, link.message.sequence)
-    earliest.check(until_ms)
+    check_begun(until_ms, first_ms)
     return ends
 
 

@@ -22,7 +22,6 @@ from contracts.messages.batches import (
     SENT,
     Numbers,
     Outcomes,
-    TransferBatch,
     codes_of,
     numbers_of,
     sent_ranges,
@@ -125,7 +124,7 @@ def _add_decided(state: State, partition: int, frame: DecidedBatch) -> None:
     )
     sent_minor = postings.outbox_changes(events.TransferSent, amounts_minor * (codes == SENT))
     posted = np.column_stack((debits.posted_minor + sent_minor, credits_.posted_minor))
-    accounts = _accounts_of(state, partition, batch, frame.outcomes)
+    accounts = _accounts_of(state, partition, frame.outcomes)
     state.entries.add_batch(columns.entries(posted, accounts))
     in_transit_minor = postings.in_transit_change(sent_minor)
     state.post_clearing(in_transit_minor, batch.currency, frame.at_ms, partition)
@@ -140,18 +139,18 @@ def _add_received(state: State, partition: int, frame: ReceivedBatch) -> None:
         amounts_minor = columns.amounts_minor * (codes_of(batch, outcomes) == COMPLETED)
         credited = postings.outbox_changes(events.CreditApplied, amounts_minor)
         posted = np.column_stack((np.zeros_like(credited), credited))
-        accounts = _accounts_of(state, partition, batch, outcomes)
+        accounts = _accounts_of(state, partition, outcomes)
         state.entries.add_batch(columns.entries(posted, accounts))
         in_transit_minor = postings.in_transit_change(credited)
         state.post_clearing(in_transit_minor, batch.currency, frame.at_ms, partition)
         sequence += batch.count
 
 
-def _accounts_of(state: State, partition: int, batch: TransferBatch, outcomes: Outcomes) -> Numbers:
+def _accounts_of(state: State, partition: int, outcomes: Outcomes) -> Numbers:
     """Return the index of each account of a batch. It is arbitrary for those that aren't here."""
-    numbers = numbers_of(batch, state.indexes, outcomes)
+    numbers = numbers_of(outcomes)
     indexes = np.frombuffer(state.indexes_by_number[partition], np.int64)
-    return indexes[numbers] if outcomes.accounts and len(indexes) else numbers
+    return indexes[numbers] if len(indexes) else numbers
 
 
 # --- accounts and assets ---

@@ -27,7 +27,6 @@ import msgspec
 from msgspec import Struct
 
 from contracts.chain import genesis, tip_after
-from contracts.legacy_formats import name_archived_part
 from contracts.messages.frames import FrameDecodeError
 from contracts.partitions import parse_partition_name, partition_title
 from contracts.slot_map import NEVER_SPLIT, SlotMap
@@ -358,7 +357,7 @@ def _write(
 def _read(location: Location, journal: str, first: int) -> list[StoredMessage]:
     def decode(file: CheckedContent) -> list[StoredMessage]:
         size = int.from_bytes(file.read(0, _SIZE_BYTES))
-        part = _PART.decode(name_archived_part(file.read(_SIZE_BYTES, size), journal))
+        part = _PART.decode(file.read(_SIZE_BYTES, size))
         if part.journal != journal:
             raise CorruptFileError(f"{file.name} is a part of another journal")
         if part.messages[0].sequence != first:

@@ -180,7 +180,7 @@ class Projection:
 
     def _decided(self, decided: DecidedBatch) -> ColumnarRows:
         """Post a decided batch, and return its rows."""
-        numbers = numbers_of(decided.transfers, self.accounts.numbers, decided.outcomes)
+        numbers = numbers_of(decided.outcomes)
         before = balances_of(numbers, np.frombuffer(self.accounts.posted_minor, np.int64))
         rows = DecidedRows(decided, numbers, before, self.memtable.fingerprints)
         self.accounts.post_net(numbers, rows.local_changes())

@@ -10,7 +10,7 @@ from msgspec import structs
 
 from contracts.chain import Chained, Tip, Unchained, UnsupportedFormatError, genesis, verify_frame
 from contracts.messages.commands import Caller
-from contracts.messages.events import EpochOpened, Event, TransferDeduplicated
+from contracts.messages.events import JOURNAL_FORMAT, EpochOpened, Event, TransferDeduplicated
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source, frame_hash
 
 ANN, BEN = Caller("ann", may_debit_any=False), Caller("ben", may_debit_any=True)
@@ -59,7 +59,7 @@ def test_the_next_frame_moves_the_tip() -> None:
         ({"callers": (ANN, BEN), "caller_indexes": (1, 0)}, "callers"),
         ({"sources": [Source("proxy", 1, 999, 2)]}, "backwards"),
         ({"sources": [Source("p", 1, 2_000, 1), Source("p", 2, 1_500, 1)]}, "backwards"),
-        ({"events": [EpochOpened("w", b"k"), EVENTS[0]]}, "epoch"),
+        ({"events": [EpochOpened("w", b"k", JOURNAL_FORMAT), EVENTS[0]]}, "epoch"),
     ],
 )
 def test_a_frame_that_does_not_extend_the_tip_is_fenced(
@@ -71,7 +71,9 @@ def test_a_frame_that_does_not_extend_the_tip_is_fenced(
 
 
 def test_a_new_epoch_is_opened_by_its_own_event() -> None:
-    opened = structs.replace(FRAME, epoch=4, events=[EpochOpened("w", b"k"), EVENTS[0]])
+    opened = structs.replace(
+        FRAME, epoch=4, events=[EpochOpened("w", b"k", JOURNAL_FORMAT), EVENTS[0]]
+    )
     assert isinstance(verify_frame(TIP, EVENT_FRAME.encode(opened)), Chained)
 
 

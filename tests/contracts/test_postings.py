@@ -58,7 +58,6 @@ def finished(step: Step, reason: Rejection | None = None) -> TransferFinished:
     return TransferFinished("ann", "t", step, reason)
 
 
-CHOREOGRAPHY: Final = (TransferStarted(*CONTENT, Coordination.CHOREOGRAPHY), (-7, 0, 7))
 ORCHESTRATION: Final = (TransferStarted(*CONTENT, Coordination.ORCHESTRATION), NOTHING)
 TCC: Final = (TransferStarted(*CONTENT, Coordination.TCC), NOTHING)
 TWO_PHASES: Final = (TransferStarted(*CONTENT, Coordination.TWO_PHASE_COMMIT), NOTHING)
@@ -69,8 +68,6 @@ PAYER_VOTES: Final = (taken(Step.PREPARE_DEBIT), NOTHING)
 PAYEE_VOTES: Final = (taken(Step.PREPARE_CREDIT), NOTHING)
 
 PAYER_BRANCHES: Final[list[Steps]] = [
-    [CHOREOGRAPHY, (finished(Step.COMPLETE), (0, 0, -7))],
-    [CHOREOGRAPHY, (finished(Step.REFUND, WHY), (7, 0, -7))],
     [ORCHESTRATION, DEBIT, (finished(Step.COMPLETE), (0, 0, -7))],
     [ORCHESTRATION, DEBIT, (finished(Step.REFUND, WHY), (7, 0, -7))],
     [ORCHESTRATION, (finished(Step.DEBIT, WHY), NOTHING)],

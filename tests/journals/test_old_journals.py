@@ -1,23 +1,24 @@
-"""Journals of every format replay to the same events, balances and results.
+"""Journals of every released format replay to the same events, balances and results.
 
 A stored number keeps its meaning. A change that fails these tests needs an event, a field or a
 number of its own; then `tests/journals/record.py` adds a recording of the new format.
 """
 
+from base64 import b64decode
 from collections.abc import Iterator
 from enum import Enum
 from pathlib import Path
 from typing import Any, get_args
 
 import pytest
-from msgspec import Struct, msgpack
+from msgspec import Struct
 from msgspec.structs import replace
 
+from contracts.chain import UnsupportedFormatError, genesis, verify_frame
 from contracts.coordination import Coordination, Sides, Step
 from contracts.messages.commands import Terms, Transfer
 from contracts.messages.events import (
     Event,
-    TransferAwaited,
     TransferCompleted,
     TransferDeduplicated,
     TransferRejected,
@@ -25,14 +26,11 @@ from contracts.messages.events import (
     TransferStarted,
 )
 from contracts.messages.frames import (
-    DECIDED_BATCH,
-    FrameDecodeError,
     JournalFrame,
     decode_event_frame,
 )
-from contracts.partitions import COORDINATOR, all_partitions
+from contracts.partitions import all_partitions
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
-from tests.ewallet.backup.backup_world import restored
 from tests.journals.record import results_of
 from tests.journals.recorded import CODECS, FOLDER, Recording, describe, format_of, read
 from tests.reader.desk import Desk
@@ -98,41 +96,6 @@ def test_a_retry_of_a_recorded_transfer_gets_its_original_outcome(recording: Rec
             assert _retry(world, event) == sequence
 
 
-@pytest.mark.parametrize("transaction_id", ["paid-1", "refused-1"])
-def test_a_choreography_that_an_old_journal_left_unfinished_ends_exactly_once(
-    transaction_id: str,
-) -> None:
-    """The journals are cut after the debit, and again after the payee's step."""
-    recording = RECORDINGS["format-6"]
-    journals = {number: recording.journal(number) for number in all_partitions(2)}
-    expected = [_of_transfer(journals[number], transaction_id) for number in (0, 1)]
-    debit, step = (
-        next(at for at, data in enumerate(journals[number]) if _of_transfer([data], transaction_id))
-        for number in (0, 1)
-    )
-    for end in (step, step + 1):
-        lengths = {0: debit + 1, 1: end, COORDINATOR: 1}
-        world = restored({number: journals[number][:length] for number, length in lengths.items()})
-        assert not world.is_settled()
-        world.bag *= 2
-        world.settle()
-        world.check_settled()
-        assert [
-            _of_transfer(world.journals[number], transaction_id) for number in (0, 1)
-        ] == expected
-
-
-def _of_transfer(journal: list[bytes], transaction_id: str) -> list[Event]:
-    """Return a transfer's events, without those of its duplicates."""
-    return [
-        event
-        for data in journal
-        for event in decode_event_frame(data).events
-        if getattr(event, "transaction_id", None) == transaction_id
-        and not isinstance(event, TransferAwaited | TransferDeduplicated)
-    ]
-
-
 def test_the_newest_recordings_match_the_current_format() -> None:
     """If this fails, record the new format. Otherwise no test would notice a later change of it."""
     newest = {name.partition("-")[0]: recording for name, recording in RECORDINGS.items()}
@@ -149,14 +112,13 @@ def test_the_newest_recordings_match_the_current_format() -> None:
     assert wanted - set(_names_in(frames)) == {*map(repr, _NEVER_STORED)}
 
 
-@pytest.mark.parametrize(
-    "fields",
-    [None, [], [0] * 7, [[]] * 7, [[[1]] * 7] * 7, [[["ann"]] * 7] * 7],
-    ids=repr,
-)
-def test_a_malformed_batch_is_not_taken_for_a_legacy_one(fields: object) -> None:
-    with pytest.raises(FrameDecodeError):
-        DECIDED_BATCH.decode(b"\x02" + msgpack.encode(fields))
+def test_a_journal_from_before_the_first_release_is_rejected_with_advice() -> None:
+    first_frame_of_format_7 = b64decode(
+        "AZgBAcQgzIXpsOO8AczKK0BKl2IKvx0r6X2b8thRgosp7yzdP0AAkZSgAM0D6AGRkwCmd3JpdGVyxCBra2tr"
+        "a2tra2tra2tra2tra2tra2tra2tra2tra2tra5CQ"
+    )
+    with pytest.raises(UnsupportedFormatError, match=r"before release 1\.0.* Run release 1\.2"):
+        verify_frame(genesis(0), first_frame_of_format_7)
 
 
 def _replayed(recording: Recording) -> Cores:
@@ -186,8 +148,6 @@ def _without_new_fields(now: Any, then: Any) -> Any:
             name: _without_new_fields(now[name if name in now else _RENAMED[name]], value)
             for name, value in then.items()
         }
-    if isinstance(then, list) and isinstance(now, str):  # the account ids of a batch
-        return now.split()
     if isinstance(then, list):
         return [_without_new_fields(*each) for each in zip(now, then, strict=True)]
     return now

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from contracts.legacy_formats import RETIRED_REJECTIONS
 from contracts.messages.queries import Missing
 from contracts.money import AmountProblem
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
@@ -25,7 +24,8 @@ from proxy.requests.fields import FIELD_ERRORS
 
 def test_every_rejection_has_a_problem_of_its_own_name() -> None:
     assert {reason: kind.code for reason, kind in BY_REJECTION.items()} == {
-        reason: reason.name.lower() for reason in set(Rejection) - RETIRED_REJECTIONS
+        reason: reason.name.lower()
+        for reason in set(Rejection) - {Rejection.CROSS_PARTITION_NOT_SUPPORTED}
     }
 
 

@@ -278,11 +278,7 @@ class Books:
             case TransferCompleted():
                 yield event.from_account_id, -event.amount_minor, 0, event.to_account_id
                 yield event.to_account_id, event.amount_minor, 0, event.from_account_id
-            case (
-                TransferStarted(coordination=Coordination.CHOREOGRAPHY) | StepTaken(step=Step.DEBIT)
-            ):
-                yield event.from_account_id, -event.amount_minor, 0, event.to_account_id
-            case TransferSent():
+            case TransferSent() | StepTaken(step=Step.DEBIT):
                 yield event.from_account_id, -event.amount_minor, 0, event.to_account_id
             case TransferReturned():
                 yield event.from_account_id, event.amount_minor, 0, event.to_account_id

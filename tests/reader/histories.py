@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from hypothesis import strategies as st
 
-from contracts.coordination import Coordination
+from contracts.coordination import COORDINATED, Coordination
 from contracts.messages.commands import (
     AccountStatus,
     Caller,
@@ -37,7 +37,8 @@ ACCOUNT_IDS: Final = ("issuer", "anna", "bert", "carl")
 STRANGER_IDS: Final = ("nobody", "astray")
 TRANSACTION_IDS: Final = tuple(f"t{number}" for number in range(12))
 
-PROTOCOLS: Final = tuple(protocol for protocol in Coordination if protocol)
+PROTOCOLS: Final = tuple(sorted(COORDINATED))
+_CHOREOGRAPHY: Final = (Coordination.CHOREOGRAPHY,)
 OWNERS: Final = ("", "shop", "rival")
 REFERENCES: Final = ("", "", "Miete für März")
 openings: Final = combinations_of(
@@ -68,7 +69,7 @@ settlements: Final = combinations_of(Settle, (1, 2), (1, 2, 3, 9), (0, 0, 0, 1, 
 
 def _credits(payer_id: str, currency: str) -> st.SearchStrategy[Transfer]:
     payee_ids = (*ACCOUNT_IDS, *ACCOUNT_IDS, "nobody")
-    columns = (payee_ids, range(1, 61), (currency,), TRANSACTION_IDS, PROTOCOLS[:1], REFERENCES)
+    columns = (payee_ids, range(1, 61), (currency,), TRANSACTION_IDS, _CHOREOGRAPHY, REFERENCES)
     return combinations_of(Transfer, (payer_id,), *columns)
 
 
@@ -168,7 +169,7 @@ batched_transfers: Final = combinations_of(
     range(1, 61),
     ("USD",),
     TRANSACTION_IDS,
-    PROTOCOLS[:1],
+    _CHOREOGRAPHY,
     REFERENCES,
 )
 batches: Final = st.builds(

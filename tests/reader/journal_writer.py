@@ -22,6 +22,7 @@ from contracts.messages.commands import (
     Transfer,
 )
 from contracts.messages.events import (
+    JOURNAL_FORMAT,
     AccountChanged,
     AccountChangeRejected,
     AccountOpenDeduplicated,
@@ -130,10 +131,6 @@ _FULL: Final = Rejection.BALANCE_LIMIT_EXCEEDED
 _LATE: Final = Rejection.COORDINATION_TIMED_OUT
 
 DEBIT_TRANSITIONS: Final[Mapping[tuple[Coordination, Step | None], Sequence[Transition]]] = {
-    (Coordination.CHOREOGRAPHY, None): (
-        Transition(Step.COMPLETE, ends=True),
-        Transition(Step.REFUND, Rejection.TO_ACCOUNT_NOT_FOUND, ends=True),
-    ),
     (Coordination.ORCHESTRATION, None): (
         Transition(Step.DEBIT),
         Transition(Step.DEBIT, _SHORT, ends=True),
@@ -167,7 +164,6 @@ DEBIT_TRANSITIONS: Final[Mapping[tuple[Coordination, Step | None], Sequence[Tran
 """Last step of the payer's branch → possible next steps."""
 
 CREDIT_TRANSITIONS: Final[Mapping[tuple[Coordination, Step | None], Sequence[Transition]]] = {
-    (Coordination.CHOREOGRAPHY, None): (Transition(Step.CREDIT), Transition(Step.CREDIT, _FULL)),
     (Coordination.ORCHESTRATION, None): (Transition(Step.CREDIT), Transition(Step.CREDIT, _FULL)),
     (Coordination.TCC, None): (
         Transition(Step.TRY_CREDIT),
@@ -225,7 +221,9 @@ class Writer:
 
     def open_epoch(self) -> bytes:
         source = Source(sender_id="", first_number=0, at_ms=self.at_ms, count=1)
-        self.facts.append(Fact(self.tip.sequence + 1, self.at_ms, EpochOpened("w", b"k")))
+        self.facts.append(
+            Fact(self.tip.sequence + 1, self.at_ms, EpochOpened("w", b"k", JOURNAL_FORMAT))
+        )
         return self.frame([source], 1, self.tip.epoch + 1, {})
 
     def write(self, sources: Sequence[tuple[str, int, Sequence[Cause]]]) -> bytes:

@@ -7,7 +7,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from contracts.coordination import Coordination, Step
+from contracts.coordination import Step
 from contracts.messages.changes import Change, Direction
 from contracts.messages.events import (
     CreditApplied,
@@ -94,8 +94,6 @@ class Journaled:
                 self._settle(event, epoch)
             case TransferStarted():
                 self._started[event.from_account_id, event.transaction_id] = event, epoch
-                if event.coordination is Coordination.CHOREOGRAPHY:
-                    self._post(sequence, event, event.from_account_id, DEBIT, event.amount_minor)
             case StepTaken():
                 self._take_step(sequence, event)
             case TransferFinished():

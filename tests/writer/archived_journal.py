@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from msgspec import structs
 
 from contracts.chain import Chained, genesis, verify_frame
-from contracts.messages.events import AccountOpened, EpochOpened, Event
+from contracts.messages.events import JOURNAL_FORMAT, AccountOpened, EpochOpened, Event
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
 from contracts.subjects import journal_stream, journal_subject
 from infra.broker.archive import Archive
@@ -22,7 +22,7 @@ def journal_of(sizes: Sequence[int]) -> list[bytes]:
         names = [f"account-{tip.sequence + number}" for number in range(size)]
         events: list[Event] = [AccountOpened(name, "EUR", 0) for name in names]
         if not frames:
-            events[0] = EpochOpened("w", b"k")
+            events[0] = EpochOpened("w", b"k", JOURNAL_FORMAT)
         sources = [Source("p", tip.sequence, tip.at_ms + 1, size)]
         frame = EventFrame(1, tip.sequence + 1, tip.hash, tip.sequence, sources, events)
         frames.append(EVENT_FRAME.encode(frame))

@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator, Callable
 from itertools import count
 from pathlib import Path
 
-import msgspec
 import pytest
 from msgspec import structs
 
@@ -15,7 +14,6 @@ from infra.broker.archive import Archive
 from infra.broker.archive_locations import Folder
 from infra.broker.port import FatalBrokerError, JournalTruncatedError, StoredMessage
 from infra.broker.verifier import BrokenChainError
-from infra.storage.checked_file import write_file
 from tests.full_disk import full_disk
 from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect
 from tests.infra.broker.sample_journal import append, read, take
@@ -316,19 +314,6 @@ def test_a_part_of_another_journal_counts_as_damaged(archive: Archive, other: st
     second.unlink()
     with pytest.raises(FatalBrokerError, match=r"Partition 0: .* from stream sequence 1 on"):
         archive.messages("EVT_0-100", 1)
-
-
-def test_an_early_part_without_a_name_is_read_and_its_chain_shows_if_it_is_misplaced(
-    archive: Archive,
-) -> None:
-    content = msgspec.msgpack.encode(MESSAGES)
-    for journal in (JOURNAL, "EVT_1"):
-        (folders_of(archive)[0] / journal).mkdir()
-        write_file(folders_of(archive)[0] / journal / "1", [len(content).to_bytes(8), content])
-    assert archive.messages(JOURNAL, 1) == MESSAGES
-    archive.check(JOURNAL, 0)
-    with pytest.raises(BrokenChainError, match="Partition 1"):
-        archive.check("EVT_1", 0)
 
 
 def test_a_part_that_differs_from_nats_is_never_replaced(archive: Archive) -> None:

@@ -297,7 +297,7 @@ class _OneByOne:
 def replay(partition: Partition, decided: DecidedBatch) -> None:
     """Apply a decided batch, and assert that its caller was authorised to cause the events."""
     transfers, columns = decided.transfers, columns_of(decided.transfers)
-    numbers = numbers_of(transfers, partition.accounts.numbers, decided.outcomes)
+    numbers = numbers_of(decided.outcomes)
     _, records = partition.outcomes.records(transfers, columns)
     batch = Batch(
         transfers, columns, numbers, numbers[:0], records, decided.first_sequence, decided.at_ms
@@ -455,7 +455,7 @@ def replay_received(partition: Partition, frame: ReceivedBatch) -> None:
     """Apply ranges of credits that were decided."""
     for received in frame.ranges:
         transfers = received.transfers
-        numbers = numbers_of(transfers, partition.accounts.numbers, received.outcomes)
+        numbers = numbers_of(received.outcomes)
         codes = codes_of(transfers, received.outcomes)
         payees = np.frombuffer(transfers.payees, "<u4")[codes == COMPLETED]
         amounts = np.frombuffer(transfers.amounts_minor, "<i8")[codes == COMPLETED]

@@ -170,7 +170,6 @@ class Partition:
             Transfer: _Handler(transfers.decide, self._transfer_keys, self._after_transfer),
             Credit: _Handler(self.inboxes.decide, after=self._after_credit),
             TakeStep: _Handler(self.branches.decide, self._transfer_keys, self._after_step),
-            StepResponse: _Handler(self.branches.decide_response),
             Transaction: _Handler(
                 transactions.decide_command, transactions.command_keys, transactions.after_command
             ),
@@ -192,6 +191,7 @@ class Partition:
             Probe: _Handler(after=self._after_probe),
             Resend: _Handler(after=self._after_resend),
             Coordinate: _Handler(),
+            StepResponse: _Handler(),
             Ping: _Handler(),
             Pong: _Handler(),
             # These cause many events: see `Outboxes.decide_settlement` and `batches.receive`.

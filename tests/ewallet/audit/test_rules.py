@@ -153,8 +153,9 @@ FORGERIES: dict[str, tuple[str, list[Line]]] = {
     ),
     "a saga's larger credit": (
         "credit",
-        [started(Coordination.CHOREOGRAPHY), (1, StepTaken(Step.CREDIT, *pay(6, A, X)))],
+        [SAGA, step(0, Step.DEBIT), (1, StepTaken(Step.CREDIT, *pay(6, A, X)))],
     ),
+    "a choreography that takes steps": ("protocol", [started(Coordination.CHOREOGRAPHY)]),
     "a saga's refund of a paid transfer": (
         "protocol",
         [SAGA, step(0, Step.DEBIT), step(1, Step.CREDIT), finished(Step.REFUND, CLOSED)],
@@ -324,7 +325,6 @@ def test_an_event_that_only_waits_behind_a_forged_one_is_no_finding() -> None:
 
 # --- causes and effects ---
 
-STEP_BY_STEP = started(Coordination.CHOREOGRAPHY)
 CAUSAL_CHAINS: dict[str, list[Line]] = {
     # Each event that follows one of another partition is its effect.
     "an outbox": [SENT, CREDITED, (0, OutboxSettled(1, 1, 4))],
@@ -336,7 +336,6 @@ CAUSAL_CHAINS: dict[str, list[Line]] = {
         (1, ShareReleased("t", linked((A, B, 1), (X, B, 11)), FUNDS, 1, (X,), ())),
         (0, ShareReleased("t", linked((A, B, 1), (X, B, 11)), FUNDS, 1, (), ())),
     ],
-    "choreography": [STEP_BY_STEP, step(1, Step.CREDIT), finished(Step.COMPLETE)],
     "orchestration": [SAGA, step(0, Step.DEBIT), step(1, Step.CREDIT), finished(Step.COMPLETE)],
     "a two-phase commit": [
         *(TWO_PC, step(0, Step.PREPARE_DEBIT), step(1, Step.PREPARE_CREDIT)),
@@ -345,19 +344,18 @@ CAUSAL_CHAINS: dict[str, list[Line]] = {
 }
 
 
-def dated(contents: Contents, last_ms: int, formats: tuple[int, ...] = (8,)) -> Contents:
-    """Date frames at 2,000, 2,010 and so on, except the last. Each journal begins with epochs."""
+def dated(contents: Contents, last_ms: int) -> Contents:
+    """Date frames at 2,000, 2,010 and so on, except the last. Each journal begins an epoch."""
     found: Contents = [
-        (partition, replace(frame_of(EpochOpened("w", b"", each)), epoch=epoch))
+        (partition, replace(frame_of(EpochOpened("w", b"", 8)), epoch=1))
         for partition in (0, 1, COORDINATOR)
-        for epoch, each in enumerate(formats, 1)
     ]
     times = [*range(2_000, 2_000 + 10 * (len(contents) - 1), 10), last_ms]
     for (partition, frame), at_ms in zip(contents, times, strict=True):
         changes: dict[str, Any] = {"at_ms": at_ms}
         if isinstance(frame, EventFrame):
             changes = {"sources": [replace(frame.sources[0], at_ms=at_ms)]}
-        found.append((partition, replace(frame, epoch=len(formats), **changes)))
+        found.append((partition, replace(frame, epoch=1, **changes)))
     return found
 
 
@@ -377,18 +375,6 @@ def test_an_effect_that_is_dated_before_its_cause_is_located(lines: list[Line]) 
     for end in range(4, len(contents) + 1):
         if contents[end - 1][1] != frame_of(ABORTED[1]):  # the driver's own decision
             check_needs_its_cause(contents[:end])
-
-
-@pytest.mark.parametrize(
-    ("formats", "rules"),
-    [((0,), []), ((0, 8), ["clock"]), ((8, 0), ["clock"])],
-    ids=["an early version", "after an upgrade", "an epoch that feigns an early version"],
-)
-def test_only_an_early_version_may_date_a_step_before_its_cause(
-    formats: tuple[int, ...], rules: list[str]
-) -> None:
-    frames = rechained(dated(story([STEP_BY_STEP, step(1, Step.CREDIT)]), 2_019, formats))
-    assert [rule for _, _, rule in places(frames, 2)] == rules
 
 
 def test_a_later_time_in_its_frame_does_not_hide_a_backdated_credit() -> None:

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 import pytest
 from msgspec.structs import replace
 
-from contracts.coordination import Coordination, Sides, Step
+from contracts.coordination import Sides, Step
 from contracts.messages.commands import (
     AccountStatus,
     CountedRefund,
@@ -72,7 +72,6 @@ from tests.ewallet.audit.stories import (
     linked,
     pay,
     received,
-    started,
     step,
     story,
 )
@@ -289,10 +288,6 @@ FORGERIES: dict[str, tuple[str, list[Line]]] = {
     # spending limits
     "overspending": ("limit", [SPENDS_5, paid(5), ONE_MORE]),
     "overspending through an outbox": ("limit", [SPENDS_4, SENT]),
-    "overspending by an early choreography": (
-        "limit",
-        [SPENDS_4, started(Coordination.CHOREOGRAPHY)],
-    ),
     "overspending by a saga": ("limit", [SPENDS_4, *SAGA_PAID[:2]]),
     "overspending by TCC": ("limit", [SPENDS_4, *TRIED[:2]]),
     "overspending by 2PC": ("limit", [SPENDS_4, *PREPARED[:2]]),

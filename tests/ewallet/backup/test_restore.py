@@ -16,7 +16,7 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream, journal_subject
 from ewallet.backup.backup import take_backup
 from ewallet.backup.cut import WalletHistory
-from ewallet.backup.file import Backup, BackupWriter, Header
+from ewallet.backup.file import Backup, BackupWriter
 from ewallet.backup.restore import check_restorable, restore_into
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.nats.broker import NatsBroker
@@ -44,7 +44,6 @@ from tests.ewallet.backup.backup_world import (
     until,
 )
 from tests.infra.broker.implementations import Connect, in_memory, over_nats
-from tests.journals.recorded import FOLDER, read
 from tests.strategies import seeds
 
 SLOTS = SlotMap(PARTITIONS)
@@ -288,16 +287,3 @@ async def test_an_interrupted_restore_resumes_only_with_the_same_time(
     with pytest.raises(FatalError, match="another backup or point in time"):
         await restore_into(broker, backup)
     await restore_into(broker, backup, 1_000)
-
-
-@pytest.mark.parametrize("name", ["format-2", "format-6"])
-async def test_a_time_among_the_steps_of_an_early_version_is_rejected(
-    name: str, tmp_path: Path
-) -> None:
-    frames = [(each.partition, each.data) for each in read(FOLDER / f"{name}.jsonl").stored]
-    path = tmp_path / "a.backup"
-    path.write_bytes(sealed(frames, header=Header(HEADER.begun_at, 2)))
-    backup = Backup(path)
-    with pytest.raises(FatalError, match="an early version of ewallet wrote this history"):
-        await check_restorable(backup, tip_after(frames[0][1]).at_ms)
-    await check_restorable(backup, backup.complete_ms)

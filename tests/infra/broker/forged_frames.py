@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from contracts.chain import Tip, tip_after
-from contracts.messages.events import AccountOpened, EpochOpened
+from contracts.messages.events import JOURNAL_FORMAT, AccountOpened, EpochOpened
 from tests.chained_frames import next_frame
 
 
@@ -11,7 +11,11 @@ def frames_after(tip: Tip, *names: str) -> list[bytes]:
     """Return a frame for each name. A capitalised one opens an epoch, others open an account."""
     frames = []
     for name in names:
-        event = EpochOpened(name, b"key") if name.istitle() else AccountOpened(name, "USD", 0)
+        event = (
+            EpochOpened(name, b"key", JOURNAL_FORMAT)
+            if name.istitle()
+            else AccountOpened(name, "USD", 0)
+        )
         tip, data = next_frame(tip, event)
         frames.append(data)
     return frames

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from contracts.coordination import Coordination, Step
+from contracts.coordination import COORDINATED, Coordination, Step
 from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.events import StepRejected, StepTaken, TransferFinished
 from contracts.messages.frames import Source
@@ -26,10 +26,9 @@ from tests.reader.journal_writer import (
     Writer,
 )
 
-CHOREOGRAPHY, ORCHESTRATION, TCC, TWO_PHASE = [protocol for protocol in Coordination if protocol]
+ORCHESTRATION, TCC, TWO_PHASE = sorted(COORDINATED)
 EXPIRED, SHORT = Rejection.HOLD_EXPIRED, Rejection.INSUFFICIENT_FUNDS
 FULL, LATE = Rejection.BALANCE_LIMIT_EXCEEDED, Rejection.COORDINATION_TIMED_OUT
-UNKNOWN = Rejection.TO_ACCOUNT_NOT_FOUND
 
 
 def out(coordination: Coordination) -> Transfer:
@@ -43,8 +42,6 @@ def on(choice: int) -> Advance:
 @pytest.mark.parametrize(
     ("coordination", "rows"),
     [
-        (CHOREOGRAPHY, [(None, 70, 0), (0, 70, 0, None)]),
-        (CHOREOGRAPHY, [(None, 70, 0), (1, 100, 0, UNKNOWN)]),
         (ORCHESTRATION, [(None, 100, 0), (0, 70, 0), (0, 70, 0, None)]),
         (ORCHESTRATION, [(None, 100, 0), (0, 70, 0), (1, 100, 0, FULL)]),
         (ORCHESTRATION, [(None, 100, 0), (1, 100, 0, SHORT)]),
@@ -81,8 +78,7 @@ def test_a_payer_has_what_the_step_leaves_it(
 @pytest.mark.parametrize(
     ("coordination", "rows"),
     [
-        (CHOREOGRAPHY, [(0, 30)]),
-        (CHOREOGRAPHY, [(1, 0)]),
+        (ORCHESTRATION, [(1, 0)]),
         (ORCHESTRATION, [(0, 30)]),
         (TCC, [(0, 0), (0, 30)]),
         (TCC, [(0, 0), (1, 0)]),
@@ -108,13 +104,13 @@ def test_a_payee_has_what_the_step_gives_it(
 def test_a_credit_to_an_account_that_was_never_opened_is_rejected_there(tmp_path: Path) -> None:
     writer, desk = opened_writer(), Desk(tmp_path)
     causes = [
-        incoming("nobody", 5, f"t{protocol}", protocol, 2) for protocol in (CHOREOGRAPHY, TCC)
+        incoming("nobody", 5, f"t{protocol}", protocol, 2) for protocol in (ORCHESTRATION, TCC)
     ]
     writer.write([("w", 1, causes)])
     desk.take_all(writer.frames)
     kinds = [type(fact.event) for fact in writer.facts[-2:]]
     assert kinds == [StepRejected, StepTaken], "rejected, and cancelled before it was tried"
-    for name in (("far-1", "t1"), ("far-1", "t3")):
+    for name in (("far-1", "t2"), ("far-1", "t3")):
         (row,) = desk.history.credit_steps(name)
         assert row.unopened_id == "nobody"
 
@@ -146,9 +142,9 @@ def test_another_transfer_with_the_same_key_is_a_conflict_at_once(tmp_path: Path
     writer, desk = opened_writer(), Desk(tmp_path)
     desk.take_all(writer.frames)
     other = transfer("anna", "far-1", 31, "t")
-    results = desk.take(writer.write([("p", 1, [out(CHOREOGRAPHY), other])]))
+    results = desk.take(writer.write([("p", 1, [out(ORCHESTRATION), other])]))
     (result,) = results["p"]
-    assert (result.rejection, result.balance_minor) == (Rejection.IDEMPOTENCY_CONFLICT, -30)
+    assert (result.rejection, result.balance_minor) == (Rejection.IDEMPOTENCY_CONFLICT, 0)
     assert result.coordination is Coordination.NONE
 
 
@@ -157,11 +153,11 @@ def test_a_duplicate_after_the_end_gets_the_sequence_of_the_outcome(
     tmp_path: Path, choice: int
 ) -> None:
     writer, desk = opened_writer(), Desk(tmp_path)
-    writer.write([("p", 1, [out(CHOREOGRAPHY)])])
+    writer.write([("p", 1, [out(ORCHESTRATION)]), ("w", 0, [on(0)])])
     desk.take_all(writer.frames)
     (first,) = desk.take(writer.write([("w", 5, [on(choice)])]))["p"]
-    (again,) = desk.take(writer.write([("p", 5, [out(CHOREOGRAPHY)])]))["p"]
-    assert (first.duplicate, first.rejection) == (False, [None, UNKNOWN][choice])
+    (again,) = desk.take(writer.write([("p", 5, [out(ORCHESTRATION)])]))["p"]
+    assert (first.duplicate, first.rejection) == (False, [None, FULL][choice])
     assert again == duplicate_transfer(again.request_number, first.sequence)
 
 
@@ -223,8 +219,8 @@ def test_steps_keys_and_reservations_are_found_anywhere(tmp_path: Path, where: s
 def test_the_first_request_and_the_newest_ones_are_remembered(tmp_path: Path) -> None:
     writer, desk = opened_writer(), Desk(tmp_path)
     desk.take_all(writer.frames)
-    desk.take(writer.write([("p", 1, [out(CHOREOGRAPHY)] * (2 * WAITING_REQUESTS_MAX))]))
-    results = desk.take(writer.write([("w", 1, [on(0)])]))
+    desk.take(writer.write([("p", 1, [out(ORCHESTRATION)] * (2 * WAITING_REQUESTS_MAX))]))
+    results = desk.take(writer.write([("w", 1, [on(0), on(0)])]))
     first, *others = writer.expected[-1]["p"]
     assert results == {"p": [first, *others[1 - WAITING_REQUESTS_MAX :]]}
 
@@ -257,7 +253,7 @@ def test_amounts_between_partitions_reach_the_limits_of_64_bits(tmp_path: Path) 
     writer, desk = Writer(), Desk(tmp_path)
     ids = ["mint-1", "mint-2", "mint-3"]
     writer.write([("p", 1, [OpenAccount(each, "USD", most) for each in ids])])
-    for number, protocol in ((1, CHOREOGRAPHY), (2, TCC), (3, TWO_PHASE)):
+    for number, protocol in ((1, ORCHESTRATION), (2, TCC), (3, TWO_PHASE)):
         writer.write([("p", 1, [Transfer(f"mint-{number}", "far-1", most, "USD", "t", protocol)])])
         while writer.books.unfinished():
             writer.write([("w", 1, [on(0)])])

@@ -64,7 +64,7 @@ async def test_a_transfer_that_is_not_finished_is_reported_as_unfinished(
 ) -> None:
     """With choreography, the amount has left the payer and is in transit."""
     journals, writer = Journals(), issuer_and_anna()
-    writer.write([("p1", 1, [transfer("issuer", "far-1", 7, "t1")])])
+    writer.write([("p1", 1, [transfer("issuer", "remote", 7, "t1")])])
     await journals.append(writer.frames)
     async with Running(journals, tmp_path) as reader:
         response = await reader.query(TransferQuery("issuer", "t1"))

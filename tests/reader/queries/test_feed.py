@@ -15,6 +15,7 @@ from contracts.cursors import EventCursor
 from contracts.limits import FRAME_BYTES_MAX
 from contracts.messages.commands import Caller, LinkedTransfer
 from contracts.messages.events import (
+    JOURNAL_FORMAT,
     AccountOpened,
     EpochOpened,
     Event,
@@ -114,7 +115,7 @@ def turbulent() -> tuple[list[bytes], list[Event]]:
             fork, first = next_frame(tip, AccountOpened("late", "USD", 0))
             late += [first, next_frame(fork, AccountOpened("late", "USD", 0))[1], b"garbage"]
             late += messages[-1:]
-            events = [EpochOpened("writer", KEY), *events, TimestampClosed()]
+            events = [EpochOpened("writer", KEY, JOURNAL_FORMAT), *events, TimestampClosed()]
         tip, data = next_frame(tip, *events)
         messages.append(data)
         if late and rng.random() < 0.4:

@@ -305,7 +305,7 @@ def test_a_batch_resolves_accounts_that_are_not_indexed_yet(
 
 
 def test_an_account_id_with_invalid_characters_does_not_break_batches() -> None:
-    """Older writers may have opened one, for an attacker with a proxy's password."""
+    """An attacker with a proxy's password can open one."""
     writer = Writer()
     writer.decide([OpenAccount(name, "USD", 10) for name in ("é", "a", "ö", "b")], 1)
     check_batch(writer, "t1 a b 8 accepted")

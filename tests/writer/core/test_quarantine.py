@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from contracts.chain import genesis
-from contracts.messages.events import EpochOpened, Event, TransferCompleted
+from contracts.messages.events import JOURNAL_FORMAT, EpochOpened, Event, TransferCompleted
 from contracts.messages.frames import EVENT_FRAME, HASH_BYTES, EventFrame, Source
 from contracts.partitions import COORDINATOR
 from contracts.subjects import journal_stream, journal_subject
@@ -55,7 +55,7 @@ async def test_a_journal_that_triggers_a_bug_quarantines_only_its_own_partition(
     wallet: WriterCluster,
 ) -> None:
     events: list[Event] = [
-        EpochOpened("writer", bytes(FINGERPRINT_KEY_BYTES)),
+        EpochOpened("writer", bytes(FINGERPRINT_KEY_BYTES), JOURNAL_FORMAT),
         TransferCompleted("nobody", "never-opened", 100, "USD", "t1"),
     ]
     frame = EventFrame(1, 1, genesis(2).hash, 0, [Source("", 0, 1, len(events))], events)

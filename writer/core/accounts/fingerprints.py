@@ -19,7 +19,6 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.cmac import CMAC
 from numpy.typing import NDArray
 
-from contracts import legacy_formats
 from contracts.limits import ID_LENGTH_MAX
 from contracts.messages.batches import Columns, Numbers, Texts, TransferBatch, memos_of
 
@@ -136,8 +135,12 @@ class TransferFingerprints:
         return self._keys.of(b"".join(pairs))
 
     def accounts(self, ids: list[str]) -> Words:
-        """Return fingerprints of account ids."""
-        valid_ids = legacy_formats.blank_unchecked_ids(ids)
+        r"""Return fingerprints of account ids, whose characters only a proxy has checked.
+
+        In a NumPy byte string, "a\0" equals "a", so one account could receive the other's money.
+        Ids that it can't represent therefore count as "", which no batch can name.
+        """
+        valid_ids = [each if each.isascii() and "\0" not in each else "" for each in ids]
         return self.of_accounts(np.array(valid_ids, np.bytes_))
 
     def of_accounts(self, ids: Texts) -> Words:

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from contracts.coordination import COORDINATED, CREDIT_STEPS, Coordination, Step
+from contracts.coordination import CREDIT_STEPS, Coordination, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import DESTINATION_TRANSFERS_MAX, DUE_EVENTS_MAX, RESERVATION_MS
 from contracts.messages.commands import Transfer
@@ -26,7 +26,7 @@ from contracts.messages.events import (
 from contracts.messages.steps import Coordinate, StepResponse, TakeStep
 from contracts.partitions import COORDINATOR
 from contracts.postings import BranchEvent, branch_postings, move_of
-from contracts.protocols import ABORTING_STEPS, ALREADY_TAKEN, MOVES, PROTOCOLS
+from contracts.protocols import ABORTING_STEPS, ALREADY_TAKEN, MOVES
 from contracts.protocols.lifecycle import FINAL, BranchState, Move
 from contracts.rejections import Rejection
 from writer.core.accounts.checks import Verdict
@@ -106,8 +106,7 @@ class Branches:
         return self.payers.get(key) or self.payees.get(key)
 
     def _destination(self, transfer: Transfer | PayerBranch) -> Destination:
-        payee = self._slots.partition_of(transfer.to_account_id)
-        return payee, transfer.coordination in COORDINATED
+        return self._slots.partition_of(transfer.to_account_id), True
 
     # --- decide ---
 
@@ -161,20 +160,6 @@ class Branches:
             return blocked  # an account has one vote at a time
         return checks.credit(payee_id, request.currency, request.amount_minor, reserves)
 
-    def decide_response(self, response: StepResponse) -> Event | None:
-        """Return the payer's own next step after a response, or None if the response is stale.
-
-        Only a choreography that an earlier version left unfinished gets responses here.
-        """
-        branch = self.payers.get(key_of(response))
-        if (
-            branch is None
-            or PROTOCOLS[branch.coordination].requests.get(branch.state) is not response.step
-        ):
-            return None
-        step = PROTOCOLS[branch.coordination].reactions[response.step, response.reason is None]
-        return TransferFinished(*key_of(response), step, response.reason)
-
     def respond(self, request: TakeStep, event: Event | None) -> StepResponse | None:
         """Return the response to a step request, or None if the step arrived out of order.
 
@@ -204,18 +189,12 @@ class Branches:
         return BranchState.ABSENT if branch is None else branch.state
 
     def requests_of(self, branches: Iterable[PayerBranch]) -> list[Outgoing]:
-        """Return the requests that these branches send in their current states."""
-        requests = []
-        for branch in branches:
-            step = PROTOCOLS[branch.coordination].requests.get(branch.state)
-            if step is not None:
-                reply_to = self._layer.owners.partition
-                request = TakeStep(step, *content_of(branch), reply_to, memo=branch.memo)
-                requests.append(Outgoing(self._slots.partition_of(branch.to_account_id), request))
-            elif branch.state is BranchState.STARTED:
-                message = Coordinate(*content_of(branch), branch.coordination, branch.memo)
-                requests.append(Outgoing(COORDINATOR, message))
-        return requests
+        """Return a request to the coordinator for each branch that has taken no step yet."""
+        return [
+            Outgoing(COORDINATOR, Coordinate(*content_of(each), each.coordination, each.memo))
+            for each in branches
+            if each.state is BranchState.STARTED
+        ]
 
     # --- evolve ---
 
