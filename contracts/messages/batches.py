@@ -232,8 +232,7 @@ class Outcomes(StrictStruct, frozen=True):
     def final_codes(self) -> bytes:
         """`codes`, with each DUPLICATE replaced by the code of the original outcome.
 
-        Empty only if the whole batch completed, without a deferred transfer. A proxy of release 1.0
-        ignores `stored`, and would report the deferred transfers as completed too.
+        Empty only if the whole batch completed, without a deferred transfer.
         """
         if not self.first_codes:
             return self.codes or bytes([COMPLETED]) * int.from_bytes(self.stored).bit_count()

@@ -5,7 +5,7 @@ that detects a gap fills it with a `ChangesQuery`.
 """
 
 from enum import IntEnum
-from typing import Annotated, Final
+from typing import Annotated
 
 from msgspec import Meta, Struct
 
@@ -51,10 +51,6 @@ class EntryTerms(Struct, frozen=True, array_like=True, gc=False):
     """The first payer of a refund's original, which not every client may see."""
     original_id: str = ""
     """The transaction id of a refund's original."""
-
-
-UNKNOWN_TERMS: Final = EntryTerms()
-"""Stands for terms that a reader of 1.1 didn't store. The payment's record has them."""
 
 
 def entry_terms(terms: Terms | None) -> EntryTerms | None:

@@ -37,7 +37,6 @@ from contracts.messages.queries import (
     Consistency,
     CreditStepsQuery,
     EntriesQuery,
-    EntriesResponse,
     HoldQuery,
     HoldsQuery,
     Missing,
@@ -74,7 +73,6 @@ from proxy.gateway.batch_sender import BatchSender
 from proxy.gateway.closed_timestamps import ClosedTimestamps, Cut
 from proxy.gateway.commands import Commands
 from proxy.gateway.feed import EventFeed
-from proxy.gateway.legacy_terms import with_legacy_terms
 from proxy.gateway.openings import OpeningSender
 from proxy.gateway.outages import Roster, enrol, observe
 from proxy.gateway.readers import QUORUM_PROBE, Readers
@@ -298,14 +296,7 @@ class Gateway:
                 query, min_sequence=max(sequence, query.min_sequence), consistency="stale"
             )
             response = await self.query_partition(partition, query)
-        if isinstance(response, EntriesResponse):
-            return await with_legacy_terms(query.account_id, response, self.slots, self._outcomes)
         return response
-
-    async def _outcomes(self, partition: int, query: OutcomesQuery) -> TransfersResponse:
-        """Return records that a page needs. They count against the caller's window as a listing."""
-        async with self._readers.merging(TransfersQuery(len(query.keys))):
-            return await self._query_for(partition, query, TransfersResponse)
 
     async def accounts(self, query: AccountsQuery) -> dict[str, AccountResponse]:
         """Return a page of accounts from all partitions, keyed and sorted by id.

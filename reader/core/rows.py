@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from contracts.assets import Asset
 from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
-from contracts.messages.changes import UNKNOWN_TERMS, Direction, EntryTerms, Kind, entry_terms
+from contracts.messages.changes import Direction, EntryTerms, Kind, entry_terms
 from contracts.messages.commands import NO_LIMITS, Limits, LinkedTransfer, Terms
 from contracts.messages.queries import HoldStatus, Pair
 from contracts.postings import OpenBranch
@@ -187,6 +187,9 @@ class StepRow(Row, frozen=True, tag=5):
         return self.balance_minor
 
 
+_NOT_STORED: Final = EntryTerms()
+
+
 class Line(Struct, frozen=True, array_like=True, gc=False):
     """One change of one account, and its balances afterwards."""
 
@@ -198,7 +201,7 @@ class Line(Struct, frozen=True, array_like=True, gc=False):
     held_minor: int
     counterparty_id: str = ""
     memo: str = ""
-    terms: EntryTerms | None = UNKNOWN_TERMS
+    terms: EntryTerms | None = _NOT_STORED
     """The same in all lines of a row. Only the rows that 1.1 stored have the default."""
 
 
@@ -297,22 +300,11 @@ def entry_row_of(stored: StoredRow) -> EntryRow:
     if isinstance(stored, list):
         return TransferRow(*stored)
     row = _ENTRY_ROWS.decode(stored)
-    if type(row) is LinesRow and row.lines[0].terms is UNKNOWN_TERMS:
-        terms = _inferred_terms(_POSTINGS_ROWS.decode(stored))
+    if type(row) is LinesRow and row.lines[0].terms is _NOT_STORED:
+        outcome = _POSTINGS_ROWS.decode(stored).outcome  # a cross-partition share may lack it
+        terms = None if outcome is None else entry_terms(outcome.terms)
         return replace(row, lines=[replace(line, terms=terms) for line in row.lines])
     return row
-
-
-def _inferred_terms(row: PostingsRow) -> EntryTerms | None:
-    """Return the terms of a row that 1.1 stored, as far as the rest of the row tells them."""
-    if row.outcome is not None:
-        return entry_terms(row.outcome.terms)
-    last = row.lines[-1]  # a debit, if the row has any
-    if row.hold is not None or last.direction in {Direction.HOLD, Direction.RELEASE}:
-        return None
-    if last.kind is Kind.TRANSACTION and last.direction is Direction.DEBIT and not row.refunded:
-        return None  # only a single transfer can be forced
-    return UNKNOWN_TERMS
 
 
 def size_in_rows(row: EntryRow) -> int:

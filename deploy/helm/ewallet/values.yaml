@@ -48,7 +48,7 @@ passwords:
 
 proxy:
   replicas: 3
-  listenAddress: "::" # IPv6 and IPv4; an image before 1.2 needs 0.0.0.0 for IPv4
+  listenAddress: "::" # IPv6 and IPv4
   # How long a stopping proxy keeps serving while clients move to the others. It must exceed the
   # time that your load balancer takes to stop sending new connections to a terminating pod.
   drainSeconds: 10

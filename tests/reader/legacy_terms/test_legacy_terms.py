@@ -1,4 +1,4 @@
-"""The entries that a reader of 1.1 stored show their terms without a rebuild."""
+"""The entries that a reader of 1.1 stored lack their terms only across partitions."""
 
 import asyncio
 import lzma
@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from msgspec import msgpack
 
-from contracts.messages.changes import UNKNOWN_TERMS, EntryTerms
+from contracts.messages.changes import EntryTerms
 from contracts.messages.queries import EntriesQuery, EntriesResponse
 from contracts.slot_map import SlotMap
 from proxy.gateway.gateway import Gateway
@@ -20,12 +20,12 @@ FORCED = EntryTerms(is_forced=True)
 
 
 @pytest.mark.parametrize(
-    ("partitions", "has_files", "of_second_payer"),
-    [(1, True, REFUND), (4, True, UNKNOWN_TERMS), (4, False, REFUND)],
+    ("partitions", "has_files", "has_terms"),
+    [(1, True, True), (4, True, False), (4, False, True)],
     ids=["one partition", "four partitions", "rebuilt"],
 )
 async def test_payments_of_1_1_show_what_they_were(
-    tmp_path: Path, partitions: int, of_second_payer: EntryTerms, *, has_files: bool
+    tmp_path: Path, partitions: int, *, has_files: bool, has_terms: bool
 ) -> None:
     data = lzma.decompress(RECORDINGS.read_bytes())
     recording = msgpack.decode(data, type=dict[int, Recording])[partitions]
@@ -43,8 +43,10 @@ async def test_payments_of_1_1_show_what_they_were(
                 page = await gateway.query(EntriesQuery(account_id, 50, order="asc"))
                 assert isinstance(page, EntriesResponse)
                 found[account_id] = [entry.terms for entry in page.entries]
+    refund = REFUND if has_terms else None
+    forced = FORCED if has_terms else None
     assert found == {
-        ANN: [None, None, None, REFUND, REFUND, REFUND, FORCED],
-        SHOP: [None, None, REFUND, REFUND, FORCED],
-        FEES: [None, of_second_payer],
+        ANN: [None, None, None, refund, refund, refund, forced],
+        SHOP: [None, None, refund, refund, forced],
+        FEES: [None, refund],
     }
