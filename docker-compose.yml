@@ -186,7 +186,7 @@ services:
   follower:
     <<: *service
     profiles: [backup] # deploy/backup.yml configures it and turns it on
-    command: [backup, --follow, --metrics-port=9465, --metrics-host=0.0.0.0]
+    command: [backup, run, --metrics-port=9465, --metrics-host=0.0.0.0]
     mem_limit: 1536m
     healthcheck: *ready
     environment:

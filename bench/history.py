@@ -31,7 +31,7 @@ from contracts.memos import memo_of
 from contracts.messages.queries import TransfersQuery, TransfersResponse
 from ewallet.backup.snapshots import advance_reader, advance_writer, stored_messages
 from ewallet.backup.stored_cuts import Cut, choose_timeline, read_cut
-from infra.broker.archive_locations import Folder
+from infra.backup.locations import Folder
 from infra.storage.partition_store import PartitionStore, history_folder, snapshot_files
 from reader.core.memtable import Memtable
 from reader.core.projection import Projection

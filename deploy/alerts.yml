@@ -276,7 +276,7 @@ groups:
       # --- jobs beside the wallet, which the proxies know nothing about ---
 
       - alert: EwalletBackupLagging
-        # The best of a wallet's followers is behind or absent over half of the time, because one that
+        # The best of a wallet's backup services is behind or absent over half of the time, because one that
         # keeps crashing begins each life without a lag. `service` tells the chart's releases apart.
         expr: |
           avg_over_time((
@@ -286,7 +286,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: The continuous backup is more than 10 s behind, or its follower is down.
+          summary: The continuous backup is more than 10 s behind, or its backup service is down.
           runbook_url: docs/operate/runbook.md#ewalletbackuplagging
 
       - alert: EwalletBackupSnapshotsFailing
@@ -295,7 +295,7 @@ groups:
           and min by (job, namespace, service) (ewallet_backup_lag_seconds) <= 10
         labels: {severity: warning}
         annotations:
-          summary: The follower keeps failing to store snapshots, so a restore takes ever longer.
+          summary: The backup service keeps failing to store snapshots, so a restore takes ever longer.
           runbook_url: docs/operate/runbook.md#ewalletbackupsnapshotsfailing
 
       - alert: EwalletBackupOverdue

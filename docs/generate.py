@@ -11,10 +11,10 @@ import click
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from docs.journal_format import journal_format_page
-from ewallet.backup import metrics as backup_metrics
+from ewallet.backup.service import metrics as backup_metrics
+from ewallet.backup.service.bootstrap import BackupSettings
 from ewallet.cli.events.lag import LAG_METRIC, LAG_SUMMARY
 from ewallet.cli.main import COMMANDS, main
-from ewallet.cli.operator.follower import FollowerSettings
 from infra.runtime.settings import JournalSettings, settings_of
 from proxy.config import ProxySettings, TokenSettings, TraceSettings
 from proxy.metrics.families import FAULTS, SECTIONS
@@ -34,7 +34,7 @@ SERVICES: Final = {
     "proxy": (ProxySettings, TokenSettings, TraceSettings),
     "writer": (WriterSettings,),
     "reader": (JournalSettings,),
-    "follower": (FollowerSettings,),
+    "backup": (BackupSettings,),
 }
 SETTINGS: Final = """\
 # Settings
@@ -78,7 +78,7 @@ METRICS_NOTES: Final = f"""\
 
 ## Continuous backup
 
-`ewallet backup --follow --metrics-port PORT` serves these.
+`ewallet backup run --metrics-port PORT` serves these.
 
 | metric | description |
 | --- | --- |

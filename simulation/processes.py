@@ -16,7 +16,7 @@ from random import Random
 from typing import Any, Final, TypeVar
 
 from contracts.slot_map import SlotMap
-from infra.broker.archive import Archive
+from infra.backup.archive import Archive
 from infra.broker.slot_map import ensure_slot_map, read_slot_map
 from infra.runtime.process import retry_until_success, run_until, until_closed
 from infra.runtime.quarantine import Quarantine

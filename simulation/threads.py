@@ -12,7 +12,7 @@ from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar
 
-from infra.broker.archive import Archive
+from infra.backup.archive import Archive
 from infra.storage.partition_store import PartitionStore
 from simulation.cases import ARCHIVED, COMPACTED, FLUSHED, killed
 from simulation.loop import Killed

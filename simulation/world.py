@@ -22,8 +22,8 @@ from contracts.subjects import (
     queue_stream,
     step_subject,
 )
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Folder
+from infra.backup.archive import Archive
+from infra.backup.locations import Folder
 from infra.broker.port import BrokerError, StoredMessage
 from infra.runtime.process import FatalError, TransientError, causes
 from simulation.audit.books import InvariantError

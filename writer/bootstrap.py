@@ -24,7 +24,7 @@ from contracts.messages.status import (
 from contracts.partitions import COORDINATOR, partition_name, with_coordinator
 from contracts.slot_map import SlotMap
 from contracts.subjects import status_subject
-from infra.broker.archive import Archive
+from infra.backup.archive import Archive
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.monitoring import check_sync_always, watch_health

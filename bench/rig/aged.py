@@ -1,7 +1,7 @@
 """A wallet that has aged on single requests, in the form of its continuous backup.
 
 The writer's state machine decides one request per frame, as in a lightly loaded wallet, but without
-NATS or an fsync for each. The follower's own code builds the readers' files from those journals.
+NATS or an fsync for each. The service's own code builds the readers' files from those journals.
 """
 
 import asyncio
@@ -24,10 +24,10 @@ from contracts.subjects import journal_stream, journal_subject
 from contracts.versions import RELEASE
 from ewallet.backup.snapshots import SnapshotPublisher
 from ewallet.backup.stored_cuts import Cut, JournalCut, store_cut
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Folder
+from infra.backup.archive import Archive
+from infra.backup.locations import Folder
+from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.port import StoredMessage
-from infra.broker.snapshot_store import SnapshotStore
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT
 from infra.storage.partition_store import PartitionStore, history_folder
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
@@ -66,7 +66,7 @@ class AgedWallet:
 
     @property
     def stored_payments(self) -> int:
-        """The payments in the snapshots, which are about as old as a follower lets them get."""
+        """The payments in the snapshots, which are about as old as a backup lets them get."""
         return max(self.payments - SNAPSHOT_PAYMENTS, self.payments // 2)
 
 

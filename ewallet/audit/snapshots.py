@@ -28,8 +28,8 @@ from contracts.slot_map import SlotMap
 from ewallet.audit.findings import Finding
 from ewallet.backup.history import Frame
 from ewallet.backup.snapshots import roles_of
-from infra.broker.archive_locations import Location
-from infra.broker.snapshot_store import Role, SnapshotStore
+from infra.backup.locations import Location
+from infra.backup.snapshot_store import Role, SnapshotStore
 from infra.storage import sorted_runs
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import read_chunks, read_snapshot

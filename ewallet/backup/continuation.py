@@ -25,8 +25,8 @@ from contracts.subjects import journal_stream, journal_subject
 from contracts.versions import RELEASE
 from ewallet.backup.restore import mark_restoring, open_wallet, with_resumed_appends
 from ewallet.backup.stored_cuts import JournalCut
-from infra.broker.archive import Archive, copy_past, in_archive_thread
-from infra.broker.lineage import Parent
+from infra.backup.archive import Archive, copy_past, in_archive_thread
+from infra.backup.lineage import Parent
 from infra.broker.port import Broker, StoredMessage
 from infra.runtime.process import FatalError
 from reader.core.lineage import Cursor

@@ -21,10 +21,10 @@ from ewallet.backup.history import IncompleteHistoryError
 from ewallet.backup.restore import check_begun
 from ewallet.backup.snapshots import links_between, roles_of, stored_messages
 from ewallet.backup.stored_cuts import Cut, JournalCut
-from infra.broker.archive import Archive, in_archive_thread
-from infra.broker.archive_locations import Location
+from infra.backup.archive import Archive, in_archive_thread
+from infra.backup.locations import Location
+from infra.backup.snapshot_store import Manifest, Role, SnapshotStore, in_snapshot_thread
 from infra.broker.port import Broker
-from infra.broker.snapshot_store import Manifest, Role, SnapshotStore, in_snapshot_thread
 from infra.storage.partition_store import history_folder
 from reader.core.lineage import Cursor
 

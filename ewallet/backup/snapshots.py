@@ -22,9 +22,9 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
 from ewallet.backup import stored_cuts
 from ewallet.backup.stored_cuts import Cut, JournalCut
-from infra.broker.archive_locations import Location
+from infra.backup.locations import Location
+from infra.backup.snapshot_store import Role, SnapshotStore, in_snapshot_thread
 from infra.broker.port import Broker, StoredMessage
-from infra.broker.snapshot_store import Role, SnapshotStore, in_snapshot_thread
 from infra.broker.verifier import BrokenChainError, ChainVerifier, Link
 from infra.runtime.process import collect_garbage
 from infra.storage.checked_file import CorruptFileError

@@ -23,19 +23,19 @@ from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
 from contracts.partitions import COORDINATOR, partition_name, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, journal_stream
-from ewallet.backup.backup import take_backup
 from ewallet.backup.continuation import Origin, tail_at
-from ewallet.backup.copier import journal_copier
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import BackupWriter, Header
+from ewallet.backup.file_export import take_backup
 from ewallet.backup.history import Frame, History, Progress
+from ewallet.backup.service.copier import journal_copier
 from ewallet.backup.snapshots import advance_writer, journal_messages
 from ewallet.backup.stored_cuts import JournalCut
 from ewallet.host.split_draft import link_files
-from infra.broker.archive import Archive, in_archive_thread
+from infra.backup.archive import Archive, in_archive_thread
+from infra.backup.snapshot_store import SnapshotStore, in_snapshot_thread
 from infra.broker.port import Broker
 from infra.broker.slot_map import read_cluster_version
-from infra.broker.snapshot_store import SnapshotStore, in_snapshot_thread
 from infra.broker.verifier import foreign_journal_error
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from contracts.partitions import COORDINATOR
-from infra.broker.archive import PART_BYTES
+from infra.backup.archive import PART_BYTES
 from infra.broker.port import Extent
 
 FIXED_S: Final = 5.0

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from ewallet.backup.continuation import Origin
-from infra.broker.timeline import BrokenSealError, seal, unseal
+from infra.backup.timeline import BrokenSealError, seal, unseal
 from infra.runtime.process import FatalError
 from infra.storage.s3 import S3Path
 

@@ -19,11 +19,11 @@ from contracts.slot_map import SlotMap
 from contracts.timestamps import format_timestamp
 from contracts.versions import RELEASE, Version
 from ewallet.backup.history import DamagedHistoryError
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Location
+from infra.backup.archive import Archive
+from infra.backup.locations import Location
+from infra.backup.timeline import BrokenSealError, recent, seal, timeline_of, timelines, unseal
 from infra.broker.port import StoredMessage
 from infra.broker.slot_map import ObsoleteReleaseError
-from infra.broker.timeline import BrokenSealError, recent, seal, timeline_of, timelines, unseal
 from infra.runtime.process import FatalError
 
 _DIGITS: Final = 12
@@ -56,7 +56,7 @@ class Cut(Struct, frozen=True):
     slots: SlotMap
     cluster_version: Version
     taken_ms: int
-    """Unix ms by the follower's clock. The cut has everything that was acknowledged until then."""
+    """Unix ms by the service's clock. The cut has everything that was acknowledged until then."""
     complete_ms: int
     """See `History.complete_ms`."""
     journals: dict[int, JournalCut]
@@ -141,7 +141,7 @@ def read_cut(location: Location, timeline: str, secret: str | None) -> Cut:
                 cut = cut.followed_by(load_cut(location, timeline, number, secret))
         except FileNotFoundError:
             numbers = cut_numbers(location, timeline, after=numbers[-1])
-            if not numbers:  # otherwise a follower has superseded it meanwhile
+            if not numbers:  # otherwise a backup service has superseded it meanwhile
                 raise _unusable_error(
                     location, f"{cut_name(timeline, number)} is missing"
                 ) from None
@@ -209,8 +209,8 @@ def _describe(location: Location, timeline: str, newest: int) -> str:
 
 def _no_cut_error(location: Location) -> FatalError:
     return FatalError(
-        f"{location} has no continuous backup. Name a backup file, or a location in which `ewallet"
-        " backup --follow` has stored its first cut."
+        f"{location} has no continuous backup. Name a backup file, or a location in which the"
+        " backup service has stored its first cut."
     )
 
 

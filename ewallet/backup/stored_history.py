@@ -14,8 +14,8 @@ from ewallet.backup.history import (
     no_progress,
 )
 from ewallet.backup.stored_cuts import Cut, journal_messages
-from infra.broker.archive import in_archive_thread
-from infra.broker.archive_locations import Location
+from infra.backup.archive import in_archive_thread
+from infra.backup.locations import Location
 from infra.broker.port import FatalBrokerError, StoredMessage
 from infra.runtime.process import FatalError
 

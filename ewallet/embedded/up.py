@@ -30,7 +30,7 @@ from ewallet.nats.binary import find_nats_server, version_of
 from ewallet.nats.configuration import NatsSettings
 from ewallet.nats.permissions import Role
 from ewallet.nats.server import nats_program
-from infra.broker.archive import Archive, in_archive_thread
+from infra.backup.archive import Archive, in_archive_thread
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import BrokerError, FatalBrokerError
 from infra.broker.slot_map import raise_cluster_version
@@ -202,11 +202,11 @@ def _children(plan: Plan) -> Children:
         Child(_service(plan, Role.PROXY, f"proxy-{number}"))
         for number in range(1, settings.proxies + 1)
     ]
-    followers = [Child(_follower(plan))] if plan.proxy.backup else []
+    backups = [Child(_backup_service(plan))] if plan.proxy.backup else []
     return Children(
-        start_order=[[server], [*writers, *readers, *proxies, *followers]],
+        start_order=[[server], [*writers, *readers, *proxies, *backups]],
         # Senders stop before receivers, so that in-flight requests drain.
-        stop_order=[proxies, writers, [*readers, *followers], [server]],
+        stop_order=[proxies, writers, [*readers, *backups], [server]],
     )
 
 
@@ -262,11 +262,11 @@ def _service(plan: Plan, role: Role, name: str, serves: str = "") -> Program:
     )
 
 
-def _follower(plan: Plan) -> Program:
-    arguments = [sys.executable, "-P", "-m", "ewallet", "backup", "--follow"]
+def _backup_service(plan: Plan) -> Program:
+    arguments = [sys.executable, "-P", "-m", "ewallet", "backup", "run"]
     if port := plan.settings.backup_metrics_port:
         arguments.append(f"--metrics-port={port}")
-    return replace(_service(plan, Role.WRITER, "follower"), arguments=arguments, optional=True)
+    return replace(_service(plan, Role.WRITER, "backup"), arguments=arguments, optional=True)
 
 
 async def await_ready_line(process: asyncio.subprocess.Process) -> bool:
@@ -294,7 +294,7 @@ def _announce(plan: Plan, children: Children) -> None:
         *((child.program.name, _process_and_log(child)) for child in children.tasks),
     ]
     if plan.proxy.backup:
-        rows.append(("backup", f"{plan.proxy.backup}, secret in {plan.backup_secret_file}"))
+        rows.append(("location", f"{plan.proxy.backup}, secret in {plan.backup_secret_file}"))
     with suppress(OSError):
         for title, text in rows:
             click.echo(f"{title:<12} {text}")

@@ -7,7 +7,7 @@
 - journal-parts/: the archive of a wallet that was split or restored without EWALLET_ARCHIVE
 - backup-secret: authenticates the continuous backup, unless another file is named
 - history/: files of the writers and readers, by partition; rebuilt from the journals if missing
-- follower/: the files that a continuous backup publishes; fetched or rebuilt if missing
+- backup-service/: the files that the backup service publishes; fetched or rebuilt if missing
 - high-water-marks/: each journal's high-water mark (its newest durable frame), to detect data loss
 - sql.duckdb, sql.duckdb.parquet/: the tables that `ewallet sql` queries; rebuilt if missing
 - logs/: one file for each child process

@@ -9,7 +9,4 @@ Invariants:
   duplicates. It stops if the chain is broken or misses the high-water mark.
 - No program skips a gap in a journal. It reads the archive or another server's copy, or stops with
   a message that says what to do.
-- A bucket that can't be used is never taken for a missing or corrupt part.
-- Archived parts are never deleted, because the journals of a later split or restore may inherit
-  them.
 """

@@ -11,9 +11,8 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
-from infra.broker.archive import Archive, in_archive_thread
 from infra.broker.port import (
     ArchiveUnavailableError,
     Consumer,
@@ -34,10 +33,20 @@ _PIPELINED_MESSAGES: Final = 8
 _SMALL_BYTES: Final = 64 * 1_024
 
 
+class JournalArchive(Protocol):
+    """Where the messages are that NATS has truncated."""
+
+    async def read(self, journal: str, first: int) -> Sequence[StoredMessage]:
+        """Return some messages from stream sequence `first` on, or none if it ends before.
+
+        `journal` is an `Extent.archived_as`. Raise ArchiveUnavailableError or FatalBrokerError.
+        """
+
+
 class ArchivedJournals(ABC):
     """The journal-reading half of a broker, which falls back to the archive."""
 
-    archive: Archive | None = None
+    archive: JournalArchive | None = None
     waits_for_archive = False
     """Whether reads retry instead of raising ArchiveUnavailableError. Services wait, so that their
     other partitions go on; commands fail. The same goes for a consumer at the archive's end.
@@ -110,7 +119,7 @@ class ArchivedJournals(ABC):
             return ()
         while True:
             try:
-                return await in_archive_thread(self.archive.messages, extent.archived_as, first)
+                return await self.archive.read(extent.archived_as, first)
             except ArchiveUnavailableError:  # the location has logged it
                 if not self.waits_for_archive:
                     raise

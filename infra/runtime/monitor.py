@@ -14,7 +14,7 @@ from typing import Final
 from contracts.histogram import Histogram
 from contracts.messages.status import Disk, ProcessMetrics
 from contracts.subjects import EXIT_SUBJECT
-from infra.broker.archive_locations import Folder
+from infra.backup.locations import Folder
 from infra.broker.port import Broker, BrokerError, JournalLostError
 from infra.runtime.process import causes
 from infra.runtime.settings import JournalSettings

@@ -15,8 +15,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from contracts.limits import PARTITION_COUNT_MAX
 from contracts.partitions import format_ranges, parse_ranges
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Bucket, Folder, Location
+from infra.backup.archive import Archive
+from infra.backup.locations import Bucket, Folder, Location
 from infra.runtime.logs import LOG_FORMATS
 from infra.runtime.process import FatalError
 from infra.storage.s3 import S3Path

@@ -8,8 +8,8 @@ from typing import Final
 from contracts.messages.frames import frame_hash
 from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
+from infra.backup.snapshot_store import Role, SnapshotStore, in_snapshot_thread, log_rejection
 from infra.broker.port import Broker, Extent
-from infra.broker.snapshot_store import Role, SnapshotStore, in_snapshot_thread, log_rejection
 from infra.runtime.settings import JournalSettings
 
 _log = logging.getLogger(__name__)

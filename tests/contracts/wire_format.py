@@ -31,8 +31,8 @@ from contracts.totals import encode_totals
 from contracts.versions import RELEASE, Version
 from ewallet.backup import file as backup
 from ewallet.nats.permissions import permissions_of_roles
+from infra.backup.archive import _Part
 from infra.broker import slot_map
-from infra.broker.archive import _Part
 from infra.broker.nats import appends, streams
 from infra.broker.nats.reader_consumers import _Request
 from proxy.access.keys import ApiKey

@@ -404,7 +404,7 @@ class Cluster:
 
     def backup(self, file: Path) -> None:
         """Take a backup while it runs."""
-        self._compose_into(file, "exec", "-T", "writer-1", "ewallet", "backup", "-")
+        self._compose_into(file, "exec", "-T", "writer-1", "ewallet", "backup", "export", "-")
 
     def split(self, partition_count: int, file: Path) -> None:
         """Continue as a new project with more partitions, as docs/operate/split.md describes."""

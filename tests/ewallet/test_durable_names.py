@@ -14,8 +14,8 @@ from ewallet.cli.events.cursor import StoredCursor
 from ewallet.cli.operator.backup import new_backup
 from ewallet.cli.operator.cluster_config import write_files
 from ewallet.host.data_folder import open_data_folder
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Folder
+from infra.backup.archive import Archive
+from infra.backup.locations import Folder
 from tests.writer.archived_journal import JOURNAL, MESSAGES
 
 

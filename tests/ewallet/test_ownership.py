@@ -53,7 +53,7 @@ def test_root_may_read_a_running_wallet_but_never_writes_to_its_folder(tmp_path:
     try:
         stack.start()
         give_away(stack.data)
-        ewallet("backup", backup, "--data-dir", stack.data)
+        ewallet("backup", "export", backup, "--data-dir", stack.data)
         stack.stop()
     finally:
         stack.end()

@@ -134,14 +134,14 @@ FOLLOWER_LAG: Final = 'ewallet_backup_lag_seconds{job="wallet-backup",instance="
 SNAPSHOT_FAILURES: Final = 'ewallet_backup_failures_total{job="wallet-backup",operation="snapshot"}'
 BACKUP_LAGGING: Final = Alert(
     "EwalletBackupLagging",
-    "The continuous backup is more than 10 s behind, or its follower is down.",
+    "The continuous backup is more than 10 s behind, or its backup service is down.",
     {"job": "wallet-backup"},
 )
 
 QUIET: Final = [
     Case("one snapshot fails", {}, others={FOLLOWER_LAG: "1x24", SNAPSHOT_FAILURES: "0x9 1x14"}),
     Case(
-        "the follower restarts and catches up",
+        "the backup service restarts and catches up",
         {},
         others={FOLLOWER_UP: "1x17 0 0 1x4", FOLLOWER_LAG: "1x17 stale _ 20 1x3"},
     ),
@@ -192,18 +192,21 @@ QUIET: Final = [
 
 FIRING: Final = [
     Case(
-        "the follower's disk is full",
+        "the backup service's disk is full",
         {},
         Alert(
             "EwalletBackupSnapshotsFailing",
-            "The follower keeps failing to store snapshots, so a restore takes ever longer.",
+            "The backup service keeps failing to store snapshots, so a restore takes ever longer.",
             BACKUP_LAGGING.labels,
         ),
         others={FOLLOWER_LAG: "1x24", SNAPSHOT_FAILURES: "0+0.5x24"},
     ),
     *(
         Case(
-            f"the follower {what}", {}, BACKUP_LAGGING, others={FOLLOWER_UP: up, FOLLOWER_LAG: lag}
+            f"the service {what}",
+            {},
+            BACKUP_LAGGING,
+            others={FOLLOWER_UP: up, FOLLOWER_LAG: lag},
         )
         for what, up, lag in [
             ("can't reach its bucket", "1x24", "1x9 30+30x14"),

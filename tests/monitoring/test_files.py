@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from ewallet.backup import metrics as follower
+from ewallet.backup.service import metrics as backup_metrics
 from ewallet.cli.events.lag import LAG_METRIC
 from infra.storage.integrity import Fault
 from proxy.metrics.families import FAMILIES
@@ -42,8 +42,8 @@ def test_alerts_and_panels_use_only_metrics_that_exist() -> None:
     assert used
     assert used - exported == {
         LAG_METRIC,
-        follower.LAG_METRIC,
-        follower.FAILURES_METRIC,
+        backup_metrics.LAG_METRIC,
+        backup_metrics.FAILURES_METRIC,
         BACKUP_METRIC,
     }
     assert BACKUP_METRIC in (ROOT / "docs/operate/monitoring.md").read_text()

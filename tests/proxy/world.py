@@ -16,7 +16,7 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import (
     queue_stream,
 )
-from infra.broker.archive import Archive
+from infra.backup.archive import Archive
 from infra.runtime.settings import JournalSettings
 from proxy.gateway.gateway import Gateway
 from reader.bootstrap import serve_on

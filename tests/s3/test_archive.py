@@ -10,8 +10,8 @@ from typing import Final
 
 import pytest
 
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Bucket, Folder, Location
+from infra.backup.archive import Archive
+from infra.backup.locations import Bucket, Folder, Location
 from infra.broker.port import ArchiveUnavailableError, FatalBrokerError
 from infra.storage.s3 import S3Path
 from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect
@@ -303,7 +303,7 @@ def test_a_listing_from_just_before_the_end_of_an_outage_is_not_believed(
 def test_a_process_exits_while_its_bucket_hangs(s3: Seaweed, set_aws: SetAws) -> None:
     program = """
 import asyncio
-from infra.broker.archive import in_archive_thread
+from infra.backup.archive import in_archive_thread
 from infra.storage.s3 import S3Path
 
 async def main():

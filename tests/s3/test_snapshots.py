@@ -1,4 +1,4 @@
-"""A real wallet that has lost its files starts from those that its follower put in a bucket."""
+"""A real wallet that has lost its files starts from those that its service put in a bucket."""
 
 import filecmp
 import json
@@ -13,8 +13,8 @@ import pytest
 
 from contracts.chain import genesis
 from ewallet_client import WalletClient
-from infra.broker.archive_locations import Bucket
-from infra.broker.snapshot_store import SnapshotStore
+from infra.backup.locations import Bucket
+from infra.backup.snapshot_store import SnapshotStore
 from infra.storage.partition_store import SNAPSHOT, PartitionStore
 from reader.core.fingerprints import NO_RECORDS
 from tests.ewallet.backup.snapshot_world import SECRET
@@ -63,8 +63,8 @@ def test_services_start_from_the_bucket_unless_its_files_were_changed(
     stack.configure(**secret, EWALLET_BACKUP=str(prefix), EWALLET_SNAPSHOT_EVENTS="60")
     pay(stack.start())
     published = re.compile(r"0-reader: snapshot at sequence (9\d|1\d\d) published")
-    wait_until(lambda: published.search(log(stack, "follower")), lambda: log(stack, "follower"))
-    wait_until(lambda: "c0-writer: snapshot" in log(stack, "follower"), lambda: log(stack, ""))
+    wait_until(lambda: published.search(log(stack, "service")), lambda: log(stack, "service"))
+    wait_until(lambda: "c0-writer: snapshot" in log(stack, "service"), lambda: log(stack, ""))
     stack.kill_everything()
 
     shutil.rmtree(stack.data / "history")

@@ -64,10 +64,10 @@ async def test_a_wallet_survives_outages_of_its_bucket_and_is_restored_from_it(
     assert feed.count('"transfer_completed"') == TRANSFERS
     count = "select count(*) from transfers"
     assert str(TRANSFERS) in ewallet("sql", count, *source, **settings).replace(",", "")
-    ewallet("backup", f"{backups}/", *source, **settings)
+    ewallet("backup", "export", f"{backups}/", *source, **settings)
     (name,) = backups.names()
     assert re.fullmatch(r"ewallet-\d{8}T\d{6}Z\.backup", name)
-    assert "exists already" in run("backup", backups / name, *source, **settings).stderr
+    assert "exists already" in run("backup", "export", backups / name, *source, **settings).stderr
     stack.stop()
 
     read_only = {"AWS_ACCESS_KEY_ID": "reader"}

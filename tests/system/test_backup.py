@@ -87,7 +87,7 @@ async def test_a_restore_to_a_time_under_load_has_the_state_of_that_time(
         at = totals["at"]
         listed = await _get(session, f"{stack.url}/wallet/accounts?at={at}")
     idle_ms = unix_ms()
-    await asyncio.to_thread(ewallet, "backup", file, "--data-dir", stack.data)
+    await asyncio.to_thread(ewallet, "backup", "export", file, "--data-dir", stack.data)
     assert Backup(file).complete_ms >= idle_ms, "an idle wallet's backup reaches the present"
     stack.stop()
     new = Stack(tmp_path / "restored")
@@ -115,7 +115,7 @@ def _backup_under_load(stack: Stack, folder: Path) -> Path:
     """Return a backup with transfers in progress. Nearly every backup has some."""
     for number in range(10):
         file = folder / f"{number}.backup"
-        ewallet("backup", file, "--data-dir", stack.data)
+        ewallet("backup", "export", file, "--data-dir", stack.data)
         frames = asyncio.run(frames_of(Backup(file)))
         if any(
             each.unfinished_count

@@ -74,7 +74,7 @@ def restored(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Restored]:
             ewallet("sql", "from accounts", "--data-dir", old.data)
         old.stop()
         stopped_ms = unix_ms()
-        ewallet("backup", folder / "backup", "--data-dir", old.data)
+        ewallet("backup", "export", folder / "backup", "--data-dir", old.data)
         assert Backup(folder / "backup").complete_ms >= stopped_ms
         ended = run("restore", folder / "backup", "--until", kept_at, "--data-dir", new.data)
         assert (ended.returncode, "forgets their idempotency keys" in ended.stderr) == (0, True)

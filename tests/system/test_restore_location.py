@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.server, pytest.mark.slow]
 @contextmanager
 def follower(stack: Stack, location: Path, secret: dict[str, str]) -> Iterator[None]:
     """Publish snapshots before the block, and store a last cut after it."""
-    command = [sys.executable, "-m", "ewallet", "backup", "--follow", str(location)]
+    command = [sys.executable, "-m", "ewallet", "backup", "run", str(location)]
     settings = environment(EWALLET_DATA_DIR=str(stack.data), **secret)
     with subprocess.Popen(command, env=settings) as process:
         try:

@@ -103,7 +103,7 @@ def check_wallet(stack: Stack, release: Path, partitions: int, ignored: Collecti
 
 
 def backed_up(stack: Stack, file: Path) -> Backup:
-    ewallet("backup", file, "--data-dir", stack.data)
+    ewallet("backup", "export", file, "--data-dir", stack.data)
     return Backup(file)
 
 

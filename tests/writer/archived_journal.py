@@ -8,7 +8,7 @@ from contracts.chain import Chained, genesis, verify_frame
 from contracts.messages.events import JOURNAL_FORMAT, AccountOpened, EpochOpened, Event
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
 from contracts.subjects import journal_stream, journal_subject
-from infra.broker.archive import Archive
+from infra.backup.archive import Archive
 from infra.broker.archived import ArchivedJournals
 from infra.broker.port import Broker, StoredMessage
 from tests.infra.broker.implementations import Connect

@@ -6,8 +6,8 @@ from pathlib import Path
 from contracts.messages.commands import OpenAccount
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Folder
+from infra.backup.archive import Archive
+from infra.backup.locations import Folder
 from tests.ewallet.backup.split_world import IDS, feed_after, split, started, stopped, trade
 from tests.proxy.world import Services, submit
 from writer.service.archiver import Archiver

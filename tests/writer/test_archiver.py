@@ -10,8 +10,8 @@ import pytest
 from msgspec import structs
 
 from contracts.chain import tip_after
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Folder
+from infra.backup.archive import Archive
+from infra.backup.locations import Folder
 from infra.broker.port import FatalBrokerError, JournalTruncatedError, StoredMessage
 from infra.broker.verifier import BrokenChainError
 from tests.full_disk import full_disk

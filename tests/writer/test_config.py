@@ -2,7 +2,7 @@
 
 import pytest
 
-from infra.broker.archive import PART_BYTES
+from infra.backup.archive import PART_BYTES
 from infra.runtime.process import FatalError
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT
 from writer.config import read_writer_settings

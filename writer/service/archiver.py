@@ -16,7 +16,7 @@ from contracts.chain import UnsupportedFormatError, genesis, tip_after
 from contracts.partitions import partition_title
 from contracts.slot_map import NEVER_SPLIT, SlotMap
 from contracts.subjects import journal_stream
-from infra.broker.archive import PART_BYTES, Archive, in_archive_thread
+from infra.backup.archive import PART_BYTES, Archive, in_archive_thread
 from infra.broker.port import Broker, BrokerError, Extent, FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier
 from infra.storage.checked_file import CorruptFileError

@@ -45,8 +45,8 @@ from ewallet.cli.operator.history import (
 from ewallet.cli.operator.report import TOTAL_FIELDS, report_of, report_text, total_rows
 from ewallet.cli.tables import render_documents
 from ewallet.host.data_folder import DataFolder
-from infra.broker.archive_locations import location_at
-from infra.broker.snapshot_store import in_snapshot_thread
+from infra.backup.locations import location_at
+from infra.backup.snapshot_store import in_snapshot_thread
 from infra.runtime.process import FatalError, raise_open_file_limit
 from infra.runtime.settings import ServerSettings, read_settings
 from infra.runtime.wall_clock import unix_ms

@@ -1,5 +1,7 @@
 """`ewallet backup`."""
 
+import asyncio
+import os
 import secrets
 import sys
 import time
@@ -12,9 +14,9 @@ from typing import Any, BinaryIO, Final
 import click
 
 from contracts.timestamps import format_timestamp
-from ewallet.backup.backup import take_backup
 from ewallet.backup.file import BackupWriter, End, Header
-from ewallet.cli.operator.connection import nats_options, run_command
+from ewallet.backup.file_export import take_backup
+from ewallet.cli.operator.connection import environment_of, marks_folder, nats_options, run_command
 from ewallet.cli.operator.history import (
     PathOrS3,
     opened_wallet,
@@ -22,51 +24,93 @@ from ewallet.cli.operator.history import (
 )
 from ewallet.cli.tables import counted
 from ewallet.host.data_folder import new_private_file
-from infra.runtime.process import FatalError
+from ewallet.nats.permissions import Role
+from infra.runtime.process import FatalError, TransientError, run_service, run_until
+from infra.runtime.settings import read_settings
 from infra.storage.checked_file import sync_folder, sync_output
 from infra.storage.s3 import S3Path
 
 _MIB: Final = 1_024 * 1_024
+_WATCH_S: Final = 3.0
+_NICENESS: Final = 5
+"""Leaves three quarters of a busy core to the wallet, should it run on the same machine."""
 
 
-@click.command()
-@click.argument("target", type=PathOrS3(path_type=Path, allow_dash=True), required=False)
-@click.option("--follow", is_flag=True, help="Keep a continuous backup in TARGET, until stopped.")
+class _BackupGroup(click.Group):
+    """Tells a script of 1.x, which has no subcommand, what to run instead."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if args and args[0] not in {*self.commands, *ctx.help_option_names}:
+            ctx.fail(
+                "Name a command first: `ewallet backup export FILE` writes a backup file, and"
+                " `ewallet backup run` replaces --follow."
+            )
+        return super().parse_args(ctx, args)
+
+
+@click.group(cls=_BackupGroup)
+def backup() -> None:
+    """Run the backup service, or export a backup file."""
+
+
+@backup.command()
+@click.argument("location", type=PathOrS3(path_type=Path), required=False)
 @click.option(
-    "--metrics-port",
-    type=click.IntRange(1, 65_535),
-    help="With --follow, serve /metrics and /health on this port.",
+    "--metrics-port", type=click.IntRange(1, 65_535), help="Port for /metrics and /health."
 )
 @click.option(
     "--metrics-host", default="127.0.0.1", show_default=True, help="Address for --metrics-port."
 )
 @nats_options
-def backup(
-    target: Path | S3Path | None,
-    *,
-    follow: bool,
-    metrics_port: int | None,
-    metrics_host: str,
-    **servers: Any,
+def run(
+    location: Path | S3Path | None, metrics_port: int | None, metrics_host: str, **servers: Any
 ) -> None:
-    """Back up a wallet to TARGET, while it runs or while it is stopped.
+    """Run the backup service, which keeps LOCATION complete to within seconds.
+
+    LOCATION is a folder or s3://bucket/prefix, by default EWALLET_BACKUP. This needs the secret in
+    EWALLET_BACKUP_SECRET_FILE.
+    """
+    from ewallet.backup.service.bootstrap import BackupSettings, serve  # noqa: PLC0415  # slow
+
+    environment = environment_of(Role.WRITER, servers | {"backup": location})
+
+    async def serve_until(stop: asyncio.Event) -> None:
+        serving = serve(
+            read_settings(BackupSettings, environment),
+            stop,
+            marks_dir=marks_folder(servers),
+            metrics_host=metrics_host,
+            metrics_port=metrics_port,
+        )
+        watching = _watch_address(environment["EWALLET_NATS_URL"], servers)
+        await run_until(asyncio.Event(), serving, watching)
+
+    os.nice(_NICENESS)
+    run_service("backup", serve_until)
+
+
+async def _watch_address(nats_url: str, servers: Mapping[str, Any]) -> None:
+    """Raise TransientError once an embedded wallet has restarted, which changes its address."""
+    while True:
+        await asyncio.sleep(_WATCH_S)
+        try:
+            present_url = environment_of(Role.WRITER, servers)["EWALLET_NATS_URL"]
+        except click.UsageError as error:
+            raise TransientError(error.message) from error
+        if present_url != nats_url:
+            raise TransientError("NATS has another address now. Start the command again.")
+
+
+@backup.command()
+@click.argument("target", type=PathOrS3(path_type=Path, allow_dash=True))
+@nats_options
+def export(target: Path | S3Path, **servers: Any) -> None:
+    """Write a wallet's whole history to one file, while it runs or while it is stopped.
 
     TARGET is a new file, s3://bucket/key, or - for stdout. In a folder, or below
-    s3://bucket/prefix/ with its final slash, the backup is named after the time.
-
-    With --follow, TARGET is a folder or s3://bucket/prefix, by default EWALLET_BACKUP. It stays
-    complete to within seconds. This needs the secret in EWALLET_BACKUP_SECRET_FILE.
+    s3://bucket/prefix/ with its final slash, the file is named after the time.
     """
-    if follow:
-        from ewallet.cli.operator.follower import run_follower  # noqa: PLC0415  # loads aiohttp
-
-        run_follower(servers | {"backup": target}, metrics_host, metrics_port)
-    elif target is None:
-        raise click.UsageError("Missing argument 'TARGET'.")
-    elif metrics_port:
-        raise click.UsageError("--metrics-port needs --follow.")
-    else:
-        run_command(_back_up(target, servers))
+    run_command(_back_up(target, servers))
 
 
 async def _back_up(target: Path | S3Path, servers: Mapping[str, Any]) -> None:

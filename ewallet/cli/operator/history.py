@@ -21,7 +21,7 @@ from ewallet.backup.stored_history import StoredHistory
 from ewallet.cli.operator.connection import connected, marks_folder, nats_options
 from ewallet.cli.options import Function
 from ewallet.host.data_folder import DataFolder, is_locked
-from infra.broker.archive_locations import Location, location_at
+from infra.backup.locations import Location, location_at
 from infra.broker.slot_map import read_slot_map
 from infra.runtime.settings import ServerSettings, read_settings
 from infra.storage.s3 import S3Path
@@ -170,7 +170,7 @@ def warn_if_unproven(history: History, until_ms: int | None) -> None:
 
 def show_copying() -> None:
     """Let a command log the parts and snapshots that it copies, and the frames that it replays."""
-    for name in ("ewallet.backup", "infra.broker.snapshot_store"):
+    for name in ("ewallet.backup", "infra.backup.snapshot_store"):
         logging.getLogger(name).setLevel(logging.INFO)
 
 

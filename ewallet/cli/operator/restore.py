@@ -37,10 +37,10 @@ from ewallet.cli.operator.history import (
 from ewallet.cli.options import setting
 from ewallet.cli.tables import counted
 from ewallet.host.data_folder import open_data_folder
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Location, location_at
+from infra.backup.archive import Archive
+from infra.backup.locations import Location, location_at
+from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.nats.broker import NatsBroker
-from infra.broker.snapshot_store import SnapshotStore
 from infra.runtime.process import FatalError
 from infra.runtime.settings import ServerSettings, read_settings
 from infra.storage.checked_file import make_folder
@@ -103,8 +103,8 @@ def restore(
     """Restore a wallet from SOURCE, whole or up to a point in time.
 
     SOURCE is the folder or s3://bucket/prefix of a continuous backup, or the file or
-    s3://bucket/key that `ewallet backup` or `ewallet split` wrote. It needs a new data folder
-    (--data-dir) or empty servers (--nats-url), and the new wallet's settings.
+    s3://bucket/key that `ewallet backup export` or `ewallet split` wrote. It needs a new data
+    folder (--data-dir) or empty servers (--nats-url), and the new wallet's settings.
     """
 
     async def run() -> None:
@@ -235,7 +235,7 @@ async def _continue(
             make_folder(folder.archive)
     lacking = origin.partitions
     async with _empty_broker(origin.slots.partition_count, request) as broker:
-        if broker.archive is None:
+        if not isinstance(broker.archive, Archive):
             raise OccupiedError
         async with continuing(broker, origin, source, broker.archive):
             if snapshots and target:

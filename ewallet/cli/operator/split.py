@@ -44,12 +44,12 @@ from ewallet.host.data_folder import (
 )
 from ewallet.host.split_draft import link_files, new_draft, share_history
 from ewallet.nats.binary import find_nats_server
-from infra.broker.archive import Archive, in_archive_thread
-from infra.broker.archive_locations import Folder
+from infra.backup.archive import Archive, in_archive_thread
+from infra.backup.locations import Folder
+from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import Broker, BrokerError, Extent, FatalBrokerError, JournalLostError
 from infra.broker.slot_map import read_slot_map
-from infra.broker.snapshot_store import SnapshotStore
 from infra.runtime.ownership import check_owner
 from infra.runtime.process import FatalError
 from infra.runtime.settings import ServerSettings, read_settings
@@ -327,7 +327,7 @@ async def _plan(
     extents = await _extents(broker, old.partition_count)
     if extents[0].may_truncate and broker.archive is None:
         raise FatalError("This wallet has an archive. Set EWALLET_ARCHIVE as for its writers.")
-    archive = broker.archive
+    archive = broker.archive if isinstance(broker.archive, Archive) else None
     snapshots = None
     if folder:
         archive = archive or Archive((Folder(folder.split_parts),))

@@ -72,7 +72,7 @@ WRITERS_MAX = 16
 @setting(
     "--backup-metrics-port",
     type=click.IntRange(1, 65_535),
-    help="Loopback port for the follower's /metrics and /health.",
+    help="Loopback port for the backup service's /metrics and /health.",
 )
 @setting("--nats-server", help="The nats-server to run, instead of one on the PATH.")
 def up(**options: Any) -> None:

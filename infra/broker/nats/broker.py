@@ -22,8 +22,7 @@ from contracts.subjects import (
     inbox_prefix,
     journal_subject_of,
 )
-from infra.broker.archive import Archive
-from infra.broker.archived import ArchivedJournals
+from infra.broker.archived import ArchivedJournals, JournalArchive
 from infra.broker.nats.appends import Appends
 from infra.broker.nats.buffer import OverflowBudget
 from infra.broker.nats.leader_lease import holds_lease, leader_since
@@ -101,7 +100,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         append_timeout_s: float = APPEND_S_MAX,
         reconnect_timeout_s: float = 0,
         ca_file: str | None = None,
-        archive: Archive | None = None,
+        archive: JournalArchive | None = None,
         inbox: str | None = None,
     ) -> Self:
         """Connect as a role, which has its own inbox. Raise BrokerError after 10 s without success.
@@ -196,7 +195,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             partition_count,
             self._replicas,
             is_new=is_new,
-            archive=self.archive,
+            has_archive=self.has_archive,
             firsts=firsts,
         )
 

@@ -19,7 +19,6 @@ from contracts.subjects import (
     queue_stream,
     queue_subjects,
 )
-from infra.broker.archive import Archive
 from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
 
 API_TIMEOUT_S: Final = 5.0
@@ -112,7 +111,7 @@ async def ensure_streams(
     replicas: int = 1,
     *,
     is_new: bool = True,
-    archive: Archive | None = None,
+    has_archive: bool = False,
     firsts: Mapping[int, int] | None = None,
 ) -> dict[str, dict[str, Any]]:
     """Create the missing streams, and return the configurations of those in memory.
@@ -125,10 +124,10 @@ async def ensure_streams(
     configs = {LEASES_STREAM: leases}
     for partition in all_partitions(partition_count):
         if is_new or not is_missing(await api(f"STREAM.INFO.{journal_stream(partition)}")):
-            config = journal_config(partition, replicas, may_truncate=bool(archive))
+            config = journal_config(partition, replicas, may_truncate=has_archive)
             if firsts and firsts[partition] > 1:
                 config["first_seq"] = firsts[partition]
-            _check_journal(await ensure_stream(api, config), archive)
+            _check_journal(await ensure_stream(api, config), has_archive=has_archive)
         queue = queue_config(partition, replicas)
         await ensure_stream(api, queue)
         configs[queue["name"]] = queue
@@ -163,9 +162,9 @@ async def ensure_stream(api: JetStreamApi, config: dict[str, Any]) -> dict[str, 
     return found
 
 
-def _check_journal(config: dict[str, Any], archive: Archive | None) -> None:
+def _check_journal(config: dict[str, Any], *, has_archive: bool) -> None:
     kept = config["storage"] == "file" and config["discard"] == "new" and not config.get("max_age")
-    if not (kept and config.get("deny_delete") and (config.get("deny_purge") or archive)):
+    if not (kept and config.get("deny_delete") and (config.get("deny_purge") or has_archive)):
         raise FatalBrokerError(
             f"Stream {config['name']} is not configured as a journal (file storage, discard new, "
             "no max_age, deny_delete, deny_purge). If this wallet was created with "

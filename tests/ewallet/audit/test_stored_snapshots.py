@@ -88,7 +88,7 @@ async def test_an_unspent_overdraft_in_a_writers_snapshot_is_found(world: Backed
 
 
 async def test_so_is_one_that_was_published_with_the_stolen_secret(world: BackedUpWorld) -> None:
-    grant_overdraft(history_folder(world.folder / "follower", 0, "writer"))
+    grant_overdraft(history_folder(world.folder / "service", 0, "writer"))
     await world.publish(3)
     newest, *_ = await world.manifests()
     assert f"{newest.name} has another state" in await only_finding(world)

@@ -16,8 +16,8 @@ from contracts.subjects import journal_stream
 from contracts.versions import RELEASE
 from ewallet.backup.snapshots import SnapshotPublisher
 from ewallet.backup.stored_cuts import Cut, JournalCut
-from infra.broker.archive_locations import Folder
-from infra.broker.snapshot_store import Manifest, Role, SnapshotStore
+from infra.backup.locations import Folder
+from infra.backup.snapshot_store import Manifest, Role, SnapshotStore
 from infra.storage.partition_store import PartitionStore
 from tests.ewallet.backup.split_world import started
 from tests.proxy.world import Services, submit
@@ -43,7 +43,7 @@ class BackedUpWorld(Services):
             backup_secret=SECRET,
             snapshot_events=DUE_EVENTS,
         )
-        self.publisher = self.new_publisher("follower")
+        self.publisher = self.new_publisher("service")
         self.paid: list[Transfer] = []
 
     def new_publisher(self, name: str) -> SnapshotPublisher:

@@ -16,15 +16,15 @@ from contracts.messages.queries import (
     AccountsQuery,
 )
 from contracts.slot_map import SlotMap
-from ewallet.backup.backup import take_backup
 from ewallet.backup.continuation import Origin, continuing
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup, BackupWriter, Header
+from ewallet.backup.file_export import take_backup
 from ewallet.backup.history import History
 from ewallet.backup.restore import restore_into
 from ewallet.backup.split import Split
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Folder
+from infra.backup.archive import Archive
+from infra.backup.locations import Folder
 from infra.broker.slot_map import read_slot_map
 from proxy.gateway.gateway import Gateway
 from proxy.requests.feed_cursor import FeedCursor

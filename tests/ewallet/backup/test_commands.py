@@ -57,7 +57,9 @@ def test_a_file_with_a_valid_checksum_and_a_broken_chain_is_rejected(
 
 def test_a_backup_replaces_no_file(file: Path, unused_tcp_port: int) -> None:
     whole = file.read_bytes()
-    code, output = run("backup", file, "--nats-url", f"nats://writer:x@127.0.0.1:{unused_tcp_port}")
+    code, output = run(
+        "backup", "export", file, "--nats-url", f"nats://writer:x@127.0.0.1:{unused_tcp_port}"
+    )
     assert (code, "exists already" in output) == (os.EX_CONFIG, True), output
     assert file.read_bytes() == whole
 

@@ -18,21 +18,21 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, journal_stream
 from contracts.versions import RELEASE
 from ewallet.backup.continuation import Origin, continuing
-from ewallet.backup.follower import Follower, Limits
 from ewallet.backup.restore import OccupiedError, check_restorable, restore_into
 from ewallet.backup.restore_point import hand_over_snapshots, origin_at
+from ewallet.backup.service.cut_writer import CutWriter, Limits
 from ewallet.backup.snapshots import SnapshotPublisher
 from ewallet.backup.split import Split
 from ewallet.backup.split_file import encode_split_file, read_split_file
 from ewallet.backup.stored_cuts import Cut, read_cut
 from ewallet.backup.stored_history import StoredHistory
 from ewallet.cli.main import main
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Folder
-from infra.broker.lineage import Parent, store_lineage
+from infra.backup.archive import Archive
+from infra.backup.lineage import Parent, store_lineage
+from infra.backup.locations import Folder
+from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.port import FatalBrokerError
 from infra.broker.slot_map import ensure_slot_map, read_cluster_version, read_slot_map
-from infra.broker.snapshot_store import SnapshotStore
 from infra.broker.verifier import BrokenChainError
 from infra.runtime.process import FatalError
 from tests.ewallet.backup import backup_world
@@ -88,11 +88,11 @@ class ArchivedWallet:
 
     async def back_up(self, *, with_snapshots: bool = False) -> Cut:
         limits = Limits(part_bytes=self.archive.part_bytes)
-        async with Follower(self.world.connect(), self.location, SECRET, limits=limits) as follower:
-            await follower.advance()
+        async with CutWriter(self.world.connect(), self.location, SECRET, limits=limits) as service:
+            await service.advance()
         cut = read_cut(self.location, str(self.world.server.generation), SECRET)
         if with_snapshots:
-            await SnapshotPublisher(self.snapshots, self.root / "follower", 1).publish(cut)
+            await SnapshotPublisher(self.snapshots, self.root / "service", 1).publish(cut)
         return cut
 
     async def continued(self, origin: Origin, archive: Archive | None = None) -> Services:

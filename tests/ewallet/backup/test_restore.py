@@ -14,9 +14,9 @@ from contracts.chain import tip_after
 from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream, journal_subject
-from ewallet.backup.backup import take_backup
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup, BackupWriter
+from ewallet.backup.file_export import take_backup
 from ewallet.backup.restore import check_restorable, restore_into
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.nats.broker import NatsBroker

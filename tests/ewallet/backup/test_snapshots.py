@@ -16,10 +16,10 @@ from contracts.messages.frames import CommandFrame
 from contracts.subjects import journal_stream
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.history import DamagedHistoryError
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Folder
-from infra.broker.lineage import Parent, store_lineage
-from infra.broker.snapshot_store import SnapshotStore
+from infra.backup.archive import Archive
+from infra.backup.lineage import Parent, store_lineage
+from infra.backup.locations import Folder
+from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.verifier import BrokenChainError
 from infra.runtime.process import causes, collect_garbage
 from infra.storage.checked_file import CorruptFileError
@@ -50,7 +50,7 @@ def length(world: BackedUpWorld) -> int:
 
 
 def built(world: BackedUpWorld) -> Path:
-    return history_folder(world.folder / "follower", 0, "writer")
+    return history_folder(world.folder / "service", 0, "writer")
 
 
 @pytest.mark.parametrize("loss", ["disk", "snapshot"])
@@ -70,7 +70,7 @@ async def test_services_without_usable_files_replay_only_what_follows_the_stored
 
 
 @pytest.mark.usefixtures("service_gc")
-async def test_the_follower_keeps_no_state_between_snapshots(world: BackedUpWorld) -> None:
+async def test_the_service_keeps_no_state_between_snapshots(world: BackedUpWorld) -> None:
     def cores() -> int:
         gc.unfreeze()  # or `get_objects` would omit some
         return sum(type(each) in {Partition, Projection} for each in gc.get_objects())
@@ -190,9 +190,9 @@ async def test_a_forged_archive_cannot_make_a_replay_skip_the_frames_in_nats(
     decisions.append(forger.decide([QueuedFrame(1, opening)], 1, {}))
     part = [structs.replace(m, data=d.data) for m, d in zip(real, decisions, strict=False)]
     broker = world.server.connect()
-    broker.archive = Archive((Folder(tmp_path),))
+    archive = broker.archive = Archive((Folder(tmp_path),))
     name = (await broker.extent(JOURNAL)).archived_as
-    broker.archive.store(Folder(tmp_path), name, [*part, *real[len(part) : 5]])
+    archive.store(Folder(tmp_path), name, [*part, *real[len(part) : 5]])
     await broker.truncate(JOURNAL, 5)
 
     async with world.writer("new", broker) as writer:
@@ -237,7 +237,7 @@ async def test_a_damaged_local_file_is_rebuilt_instead_of_published(world: Backe
     assert (await world.manifests())[0].files[0] == real.files[0]
 
 
-async def test_a_follower_on_a_new_disk_continues_from_the_stored_files(
+async def test_a_service_on_a_new_disk_continues_from_the_stored_files(
     world: BackedUpWorld, caplog: Log
 ) -> None:
     await world.publish(9)
@@ -256,11 +256,11 @@ async def test_an_idle_wallet_gets_snapshots_under_a_new_secret(world: BackedUpW
     await world.publish(5)
     (real,) = await world.manifests()
     world.store = SnapshotStore(world.store.location, "n" * 32)
-    await world.new_publisher("follower").publish(await world.cut())
+    await world.new_publisher("service").publish(await world.cut())
     assert await world.manifests() == [real]
 
 
-async def test_a_follower_replaces_a_stored_file_that_it_has_rejected(
+async def test_a_service_replaces_a_stored_file_that_it_has_rejected(
     world: BackedUpWorld, caplog: Log
 ) -> None:
     await world.publish(5)
@@ -282,7 +282,7 @@ async def test_an_unfinished_upload_is_neither_used_nor_pruned_and_is_resumed(
     uploaded = {*world.backup.rglob("*")}
     world.store.prune(new.journal, "writer")
     assert {*world.backup.rglob("*")} == uploaded
-    await world.new_publisher("follower").publish(await world.cut())
+    await world.new_publisher("service").publish(await world.cut())
     assert await world.manifests() == [new, old]
 
 

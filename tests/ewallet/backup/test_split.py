@@ -30,9 +30,9 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, journal_stream
 from ewallet.audit.readers import compare_totals, compare_with_readers
 from ewallet.audit.verifier import verify
-from ewallet.backup.backup import take_backup
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup, BackupWriter, Header
+from ewallet.backup.file_export import take_backup
 from ewallet.backup.history import DamagedHistoryError, no_progress
 from ewallet.backup.split import PaymentsInFlightError, Split, SplitHistory
 from ewallet.cli.main import main

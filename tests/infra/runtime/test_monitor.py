@@ -4,8 +4,8 @@ import asyncio
 import shutil
 from pathlib import Path
 
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Folder
+from infra.backup.archive import Archive
+from infra.backup.locations import Folder
 from infra.runtime.monitor import Monitor
 from infra.runtime.settings import JournalSettings
 from tests.connections import DEADLINE_S

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Bucket, Folder
+from infra.backup.archive import Archive
+from infra.backup.locations import Bucket, Folder
 from infra.runtime.process import FatalError
 from infra.runtime.settings import JournalSettings, ServerSettings, read_settings
 from infra.storage.s3 import S3Path

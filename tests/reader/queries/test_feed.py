@@ -27,8 +27,8 @@ from contracts.messages.feed import CallerResponse, FeedQuery, FeedRecord, FeedR
 from contracts.messages.frames import EVENT_FRAME, response_frames
 from contracts.messages.queries import Missing, encode_response
 from contracts.subjects import journal_stream, journal_subject
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Folder
+from infra.backup.archive import Archive
+from infra.backup.locations import Folder
 from reader.core.feed import Publisher
 from reader.core.lineage import Cursor
 from reader.queries.feed import SLICES_MAX, FeedQueryHandler

@@ -15,8 +15,8 @@ from msgspec import structs
 from contracts.messages.frames import EVENT_FRAME, decode_event_frame
 from contracts.slot_map import SlotMap
 from ewallet_client import AsyncWalletClient, UnavailableError
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Folder
+from infra.backup.archive import Archive
+from infra.backup.locations import Folder
 from tests.system.bank import PATIENT, STALL_S_MAX
 from tests.system.commands import run
 from tests.system.embedded_stack import Stack
@@ -48,7 +48,7 @@ async def test_no_program_reads_past_a_changed_or_misplaced_part(
     sequence = change_an_amount(Archive(tuple(map(Folder, disks))), copies)
     broken = f"Partition 0: the hash chain of the journal EVT_0 is broken at sequence {sequence}:"
     commands = [
-        ("backup", tmp_path / "wallet.backup"),
+        ("backup", "export", tmp_path / "wallet.backup"),
         ("sql", "from accounts"),
     ]
     for command in commands:

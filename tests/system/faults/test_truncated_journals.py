@@ -50,7 +50,7 @@ async def test_a_wallet_works_with_a_truncated_journal_and_an_archive(
     away = first.rename(first.with_name("away"))
     await _check(stack.start())
     file = tmp_path / "wallet.backup"
-    ewallet("backup", file, "--data-dir", stack.data, **archive)
+    ewallet("backup", "export", file, "--data-dir", stack.data, **archive)
     stack.stop()
     away.rename(first)
     output = stack.configure(EWALLET_ARCHIVE="").refuses_to_start()

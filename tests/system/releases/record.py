@@ -150,7 +150,7 @@ def record(program: Path, folder: Path) -> None:
         key = run("keys", "create", "shop", *scopes, data).strip()
         (folder / "responses.json").write_text(json.dumps(_responses(running.base_url, key)))
         (folder / "checkpoint").write_text(run("checkpoint", data))
-        run("backup", folder / "backup", data)
+        run("backup", "export", folder / "backup", data)
     with tarfile.open(FOLDER / f"{run('--version').split()[-1]}.tar.xz", "x:xz") as archive:
         for name in _KEPT:
             archive.add(folder / name, name, filter=_anonymous)

@@ -1,5 +1,5 @@
 {{- with .Values.backup.url }}
-{{- $part := dict "root" $ "component" "backup" "args" (list "backup" (printf "%s/" (trimSuffix "/" .))) }}
+{{- $part := dict "root" $ "component" "backup" "args" (list "backup" "export" (printf "%s/" (trimSuffix "/" .))) }}
 ---
 apiVersion: batch/v1
 kind: CronJob

@@ -21,7 +21,7 @@ spec:
       containers:
         - name: follower
           {{- include "ewallet.image" . | nindent 10 }}
-          args: [backup, --follow, --metrics-port=9465, --metrics-host=] # all addresses of both families
+          args: [backup, run, --metrics-port=9465, --metrics-host=] # all addresses of both families
           {{- include "ewallet.env" $part | trim | nindent 10 }}
           {{- include "ewallet.containerSecurity" . | nindent 10 }}
           resources: {{ toJson .Values.follower.resources }}

@@ -19,8 +19,8 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
 from ewallet.backup.cut import JournalReader, consistent_cut
 from ewallet.backup.stored_cuts import JournalCut
-from infra.broker.archive import Archive, copy_past, in_archive_thread
-from infra.broker.archive_locations import Location
+from infra.backup.archive import Archive, copy_past, in_archive_thread
+from infra.backup.locations import Location
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import (
     Broker,

@@ -1,4 +1,4 @@
-"""A continuous backup in a folder loses and corrupts nothing, whatever happens to its follower."""
+"""A continuous backup in a folder loses and corrupts nothing, whatever happens to its service."""
 
 import asyncio
 import os
@@ -15,12 +15,12 @@ from contracts.chain import genesis
 from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
-from ewallet.backup.follower import Follower
 from ewallet.backup.history import DamagedHistoryError
+from ewallet.backup.service.cut_writer import CutWriter
 from ewallet.backup.stored_cuts import choose_timeline, store_cut
 from ewallet.backup.stored_history import StoredHistory
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Folder
+from infra.backup.archive import Archive
+from infra.backup.locations import Folder
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import FatalBrokerError
 from infra.broker.slot_map import ensure_slot_map
@@ -34,7 +34,7 @@ from tests.ewallet.backup.backup_world import (
     restored,
     store,
 )
-from tests.ewallet.backup.followed_wallet import SECRET, SMALL, FollowedWallet, backed_up, stored
+from tests.ewallet.backup.growing_wallet import SECRET, SMALL, GrowingWallet, backed_up, stored
 from tests.ewallet.backup.split_world import twice_split
 from tests.full_disk import full_disk
 from tests.infra.broker.forged_frames import frames_after
@@ -53,8 +53,8 @@ async def broker(tmp_path: Path) -> AsyncIterator[NatsBroker]:
 
 
 @pytest.fixture
-async def wallet(broker: NatsBroker) -> FollowedWallet:
-    return await FollowedWallet.on(broker)
+async def wallet(broker: NatsBroker) -> GrowingWallet:
+    return await GrowingWallet.on(broker)
 
 
 @pytest.fixture
@@ -75,21 +75,21 @@ def parts(folder: Folder) -> dict[Path, bytes]:
     return {each.relative_to(folder.path): each.read_bytes() for each in folder.path.glob("EVT*/*")}
 
 
-async def follow(wallet: FollowedWallet, folder: Folder, steps: int, frames: int = 10) -> None:
-    async with wallet.follower(folder) as follower:
+async def follow(wallet: GrowingWallet, folder: Folder, steps: int, frames: int = 10) -> None:
+    async with wallet.cut_writer(folder) as service:
         for _ in range(steps):
             await wallet.grow(frames)
-            assert await follower.advance()
+            assert await service.advance()
 
 
 async def test_each_cut_is_complete_and_only_superseded_ones_are_deleted(
-    wallet: FollowedWallet, folder: Folder
+    wallet: GrowingWallet, folder: Folder
 ) -> None:
-    async with wallet.follower(folder) as follower:
+    async with wallet.cut_writer(folder) as service:
         for _ in range(11):
-            assert await follower.advance()
+            assert await service.advance()
             kept = parts(folder)
-            await follower.prune()
+            await service.prune()
             assert parts(folder) == kept
             assert await backed_up(folder) == wallet.count
             await wallet.grow()
@@ -99,7 +99,7 @@ async def test_each_cut_is_complete_and_only_superseded_ones_are_deleted(
 
 
 async def test_the_first_cut_of_an_old_wallet_holds_at_most_a_part_of_each_journal(
-    wallet: FollowedWallet, folder: Folder
+    wallet: GrowingWallet, folder: Folder
 ) -> None:
     await follow(wallet, folder, 1, frames=120)
     assert await backed_up(folder) == 120
@@ -108,14 +108,14 @@ async def test_the_first_cut_of_an_old_wallet_holds_at_most_a_part_of_each_journ
 
 
 async def test_an_idle_wallet_gets_no_cuts_but_heartbeats(
-    wallet: FollowedWallet, folder: Folder
+    wallet: GrowingWallet, folder: Folder
 ) -> None:
     await wallet.grow()
     for idle_ms, expected in ((SMALL.idle_ms, 1), (0, 4)):
         limits = SMALL._replace(idle_ms=idle_ms)
-        async with Follower(wallet.broker, folder, SECRET, limits=limits) as follower:
+        async with CutWriter(wallet.broker, folder, SECRET, limits=limits) as service:
             for _ in range(3):
-                assert await follower.advance()
+                assert await service.advance()
         assert len(cuts(folder)) == expected
     cut = stored(folder).cut
     assert cut.complete_ms == cut.taken_ms - 2_500
@@ -123,7 +123,7 @@ async def test_an_idle_wallet_gets_no_cuts_but_heartbeats(
 
 @pytest.mark.slow
 async def test_a_wallet_recovers_from_each_cut_that_was_taken_while_it_wrote(
-    broker: NatsBroker, wallet: FollowedWallet, folder: Folder, monkeypatch: pytest.MonkeyPatch
+    broker: NatsBroker, wallet: GrowingWallet, folder: Folder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = history(1, transfers=80)
     rng = Random(1)
@@ -139,15 +139,15 @@ async def test_a_wallet_recovers_from_each_cut_that_was_taken_while_it_wrote(
         return await extent(stream)
 
     monkeypatch.setattr(broker, "extent", racing_extent)
-    async with wallet.follower(folder) as follower:
+    async with wallet.cut_writer(folder) as service:
         while wallet.count < 120:
-            await follower.advance()
+            await service.advance()
             journals = by_partition(await frames_of(stored(folder)))
             check_recovers(restored(journals), world.transfers)
 
 
 @pytest.mark.slow
-async def test_a_follower_may_die_at_any_write(wallet: FollowedWallet, folder: Folder) -> None:
+async def test_a_service_may_die_at_any_write(wallet: GrowingWallet, folder: Folder) -> None:
     """A copy of the folder at each system call is what `kill -9` would leave there."""
     await follow(wallet, folder, 4, frames=5)
     await wallet.grow(20)
@@ -165,37 +165,37 @@ async def test_a_follower_may_die_at_any_write(wallet: FollowedWallet, folder: F
     with pytest.MonkeyPatch.context() as patch:
         for name in ("fsync", "unlink"):
             patch.setattr(os, name, copying(getattr(os, name)))
-        async with wallet.follower(folder) as follower:
-            await follower.advance()
-            await follower.prune()
+        async with wallet.cut_writer(folder) as service:
+            await service.advance()
+            await service.prune()
     assert {await backed_up(each) for each in remains} == {20, 40}
     for each in remains:
-        async with wallet.follower(each) as successor:
+        async with wallet.cut_writer(each) as successor:
             assert await successor.advance()
         assert await backed_up(each) == 40
 
 
 @pytest.mark.parametrize("frames", [1, 50], ids=["at a cut", "at a part"])
 async def test_a_full_disk_only_delays_the_backup(
-    wallet: FollowedWallet, folder: Folder, frames: int
+    wallet: GrowingWallet, folder: Folder, frames: int
 ) -> None:
-    async with wallet.follower(folder) as follower:
+    async with wallet.cut_writer(folder) as service:
         await wallet.grow()
-        await follower.advance()
-        covered_ms = follower.covered_ms
+        await service.advance()
+        covered_ms = service.covered_ms
         await wallet.grow(frames)
         with pytest.raises(OSError, match="File too large"), full_disk():
-            await follower.advance()
-        assert follower.covered_ms == covered_ms
+            await service.advance()
+        assert service.covered_ms == covered_ms
         assert await backed_up(folder) == 10
         assert not list(folder.path.rglob("*.new"))
-        assert await follower.advance()
+        assert await service.advance()
     assert await backed_up(folder) == wallet.count
 
 
 @pytest.mark.slow
-async def test_two_followers_build_on_each_other(wallet: FollowedWallet, folder: Folder) -> None:
-    async with wallet.follower(folder) as one, wallet.follower(folder) as other:
+async def test_two_services_build_on_each_other(wallet: GrowingWallet, folder: Folder) -> None:
+    async with wallet.cut_writer(folder) as one, wallet.cut_writer(folder) as other:
         # In between, one of them sleeps until the cuts that it knows have been deleted.
         for active in [(one, other)] * 4 + [(one,)] * 8 + [(other,), (one,)] * 3:
             await wallet.grow(6)
@@ -204,23 +204,23 @@ async def test_two_followers_build_on_each_other(wallet: FollowedWallet, folder:
             assert await backed_up(folder) == wallet.count
 
 
-async def test_a_cut_is_never_replaced(wallet: FollowedWallet, folder: Folder) -> None:
+async def test_a_cut_is_never_replaced(wallet: GrowingWallet, folder: Folder) -> None:
     await follow(wallet, folder, 1)
     with pytest.raises(FileExistsError):
         store_cut(folder, stored(folder).cut, SECRET)
 
 
 @pytest.mark.parametrize("lost", ["recent/*/cuts/*1", "recent/*/cuts/*2", "**/*"])
-async def test_a_follower_replaces_cuts_that_vanish(
-    wallet: FollowedWallet, folder: Folder, lost: str
+async def test_a_service_replaces_cuts_that_vanish(
+    wallet: GrowingWallet, folder: Folder, lost: str
 ) -> None:
-    async with wallet.follower(folder) as follower:
+    async with wallet.cut_writer(folder) as service:
         for _ in range(2):
             await wallet.grow(30)
-            await follower.advance()
+            await service.advance()
         for each in filter(Path.is_file, list(folder.path.glob(lost))):
             each.unlink()
-        await follower.advance()
+        await service.advance()
     assert await backed_up(folder) == 60
 
 
@@ -229,19 +229,19 @@ async def test_an_older_copy_of_nats_never_supersedes_the_backup(
     tmp_path: Path, folder: Folder, *, has_cuts: bool
 ) -> None:
     async with over_nats(tmp_path / "nats") as connect:
-        wallet = await FollowedWallet.on(await connect())
+        wallet = await GrowingWallet.on(await connect())
         shutil.copytree(tmp_path / "nats", tmp_path / "older")
         await follow(wallet, folder, 1, frames=60)
     for each in folder.path.glob("EVT*" if has_cuts else "recent"):  # either evidence suffices
         shutil.rmtree(each)
     before = cuts(folder), parts(folder)
     async with over_nats(tmp_path / "older") as connect:
-        older = FollowedWallet(await connect())
+        older = GrowingWallet(await connect())
         await store(older.broker, history(2, transfers=80).written)  # it is longer by now
-        async with older.follower(folder) as follower:
+        async with older.cut_writer(folder) as service:
             for _ in range(2):
                 with pytest.raises((FatalError, FatalBrokerError), match="restore this backup"):
-                    await follower.advance()
+                    await service.advance()
     assert (cuts(folder), parts(folder)) == before
 
 
@@ -252,17 +252,17 @@ async def test_an_archived_wallet_is_adopted_and_its_leaders_agree_on_the_parts(
     first = folder if is_shared else new_folder(tmp_path / "a")
     second = new_folder(tmp_path / "b")
     broker.archive = Archive((first, second), keep_bytes=2_000, part_bytes=SMALL.part_bytes)
-    wallet = await FollowedWallet.on(broker)
+    wallet = await GrowingWallet.on(broker)
     faults = dict[str, str]()
     archiver = Archiver(broker, broker.archive, faults)
-    async with wallet.follower(folder, archive=broker.archive) as follower:
+    async with wallet.cut_writer(folder, archive=broker.archive) as service:
         for _ in range(2):
             await wallet.grow(70)
             for partition in all_partitions(PARTITIONS):
                 while await archiver.truncate_if_due(partition):
                     pass
             assert (await broker.extent(journal_stream(0))).first > 1
-            await follower.advance()
+            await service.advance()
             assert await backed_up(folder) == wallet.count
     assert not faults
     assert parts(first) == parts(second), "the scrub would report a lost copy"
@@ -277,8 +277,8 @@ async def test_a_split_wallet_reads_like_its_backup_file(
     await ensure_slot_map(broker, SlotMap(8, (2, 4)))
     await store(broker, [(n, data) for n, frames in world.journals.items() for data in frames])
     for _ in range(2):
-        async with FollowedWallet(broker).follower(folder) as follower:
-            await follower.advance()
+        async with GrowingWallet(broker).cut_writer(folder) as service:
+            await service.advance()
     found = stored(folder)
     assert await frames_of(found) == await frames_of(file)
     assert await found.first_slots() == found.slots_at(0) == SlotMap(2)
@@ -296,8 +296,8 @@ async def test_a_split_wallet_reads_like_its_backup_file(
         (lambda _, other: other.unlink(), "is missing"),
     ],
 )
-async def test_a_bad_cut_is_rejected_and_the_next_follower_supersedes_it(
-    wallet: FollowedWallet, folder: Folder, attack: Callable[[Path, Path], object], message: str
+async def test_a_bad_cut_is_rejected_and_the_next_service_supersedes_it(
+    wallet: GrowingWallet, folder: Folder, attack: Callable[[Path, Path], object], message: str
 ) -> None:
     await follow(wallet, folder, 2)
     attack(*reversed(cuts(folder)))
@@ -308,19 +308,19 @@ async def test_a_bad_cut_is_rejected_and_the_next_follower_supersedes_it(
 
 
 async def test_a_lost_secret_can_be_replaced(
-    wallet: FollowedWallet, folder: Folder, caplog: pytest.LogCaptureFixture
+    wallet: GrowingWallet, folder: Folder, caplog: pytest.LogCaptureFixture
 ) -> None:
     await follow(wallet, folder, 2)
     assert await backed_up(folder, None) == 20
-    async with wallet.follower(folder, "new") as follower:
-        await follower.advance()
+    async with wallet.cut_writer(folder, "new") as service:
+        await service.advance()
     assert "another secret" in caplog.text
     assert await backed_up(folder, "new") == 20
 
 
 @pytest.mark.parametrize("attack", ["delete", "change", "end early"])
 async def test_parts_that_do_not_lead_to_the_cut_are_rejected(
-    wallet: FollowedWallet, folder: Folder, attack: str
+    wallet: GrowingWallet, folder: Folder, attack: str
 ) -> None:
     await follow(wallet, folder, 1, frames=100)
     cut = stored(folder).cut
@@ -340,8 +340,8 @@ async def test_a_forged_archive_that_fences_all_of_nats_is_never_sealed(
     broker: NatsBroker, folder: Folder
 ) -> None:
     archive = broker.archive = Archive((folder,), keep_bytes=1_000, part_bytes=SMALL.part_bytes)
-    wallet = await FollowedWallet.on(broker)
-    async with wallet.follower(folder, archive=archive) as follower:
+    wallet = await GrowingWallet.on(broker)
+    async with wallet.cut_writer(folder, archive=archive) as service:
         await wallet.grow(100)
         assert await Archiver(broker, archive, {}).truncate_if_due(0)
         name = (await broker.extent(journal_stream(0))).archived_as
@@ -351,19 +351,19 @@ async def test_a_forged_archive_that_fences_all_of_nats_is_never_sealed(
         archive.store(folder, name, [forged, *rest])
         archive.store(folder, name, [replace(first, sequence=999), forged])  # where it resumes
         with pytest.raises(FatalBrokerError, match="do not continue the archive"):
-            await follower.advance()
+            await service.advance()
     assert not cuts(folder)
 
 
 async def test_one_of_several_timelines_must_be_named(
-    wallet: FollowedWallet, folder: Folder, tmp_path: Path
+    wallet: GrowingWallet, folder: Folder, tmp_path: Path
 ) -> None:
     with pytest.raises(FatalError, match="has no continuous backup"):
         choose_timeline(folder, None)
     await follow(wallet, folder, 1)
     timeline = choose_timeline(folder, None)
     async with over_nats(tmp_path / "rehearsal") as connect:
-        await follow(await FollowedWallet.on(await connect()), folder, 1)
+        await follow(await GrowingWallet.on(await connect()), folder, 1)
     with pytest.raises(FatalError, match=f"--timeline:\n  {timeline}  began .*\n  "):
         choose_timeline(folder, None)
     assert choose_timeline(folder, timeline) == timeline

@@ -1,9 +1,9 @@
-"""The follower, which keeps a continuous backup complete to within seconds.
+"""Stores a wallet's cuts, and the parts that they need.
 
     find the newest stored cut ─▶ read on in NATS ─▶ store full parts ─▶ create the next cut
 
 Every step only adds objects, each atomically, and a cut comes after the parts that it needs. So a
-follower may die at any point, and keeps no state of its own. Of several followers only one creates
+service may die at any point, and keeps no state of its own. Of several services only one creates
 each number, and the others build on its cut.
 """
 
@@ -17,13 +17,13 @@ from msgspec.structs import replace
 from contracts.messages.frames import frame_hash
 from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
-from ewallet.backup.copier import JournalCopier, journal_copier
+from ewallet.backup.service.copier import JournalCopier, journal_copier
 from ewallet.backup.stored_cuts import Cut, cut_name, cut_numbers, load_cut, store_cut
-from infra.broker.archive import PART_BYTES, Archive, in_archive_thread
-from infra.broker.archive_locations import Location
+from infra.backup.archive import PART_BYTES, Archive, in_archive_thread
+from infra.backup.locations import Location
+from infra.backup.timeline import BrokenSealError, timeline_of
 from infra.broker.port import APPEND_S_MAX, Broker
 from infra.broker.slot_map import read_cluster_version, read_slot_map
-from infra.broker.timeline import BrokenSealError, timeline_of
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
 
@@ -34,7 +34,7 @@ _IN_FLIGHT_MS: Final = int(1_000 * APPEND_S_MAX)
 
 
 class Limits(NamedTuple):
-    """When a follower stores what."""
+    """When a service stores what."""
 
     part_bytes: int = PART_BYTES
     increments: int = 300
@@ -48,7 +48,7 @@ class Limits(NamedTuple):
 _LIMITS: Final = Limits()
 
 
-class Follower:
+class CutWriter:
     """Stores the cuts of one wallet in one location. Use it as an async context manager."""
 
     def __init__(
@@ -76,7 +76,7 @@ class Follower:
         self._copier: JournalCopier | None = None
         self._timeline = ""
         self._needs_full_cut = True
-        """Whether the stored cuts may be damaged. A new follower has not read them."""
+        """Whether the stored cuts may be damaged. A new service has not read them."""
         self._increment_bytes = 0
         self._oldest_kept = 0
         """The number of the cut before which `prune` may delete, or 0 if it has nothing to do."""
@@ -88,7 +88,7 @@ class Follower:
         await self._close_copier()
 
     async def advance(self) -> bool:
-        """Bring the location up to the present. Return False if another follower was faster.
+        """Bring the location up to the present. Return False if another service was faster.
 
         Raise the errors of `JournalCopier.advance`. It may be called again after any of them.
         """
@@ -156,7 +156,7 @@ class Follower:
             self.cut = None
 
     async def _find_newest_cut(self) -> int:
-        """Adopt what other followers have stored, and return the highest number in use, or 0."""
+        """Adopt what other services have stored, and return the highest number in use, or 0."""
         known = self.cut
         after = known.base - 1 if known else 0
         numbers = await in_archive_thread(cut_numbers, self._location, self._timeline, after)
@@ -164,7 +164,7 @@ class Follower:
         if known is None or newest != known.number:
             await self._adopt(numbers)
         if known and self.cut and self.cut.base > known.number:
-            self._needs_full_cut = False  # another follower has just stored one
+            self._needs_full_cut = False  # another service has just stored one
         is_lost = known is not None and newest < known.number
         has_gap = self.cut and not set(numbers).issuperset(range(self.cut.base, self.cut.number))
         if is_lost or has_gap:
@@ -190,7 +190,7 @@ class Follower:
             return load_cut(self._location, self._timeline, numbers[-1], self._secret), True
         except BrokenSealError as error:
             _log.error(
-                "%s/%s. A full cut will supersede it. Make sure that this follower has the secret"
+                "%s/%s. A full cut will supersede it. Make sure that this service has the secret"
                 " that you keep for a restore.",
                 self._location,
                 error,

@@ -4,9 +4,9 @@
     <location>/EVT_0-1766520000123456789/48214    its messages from stream sequence 48,214 on
 
 The long number is the journal's creation time, so wallets that share a location never collide. A
-journal that a restore or split has created inherits its older parts (`infra.broker.lineage`).
+journal that a restore or split has created inherits its older parts (`infra.backup.lineage`).
 
-Each part is in a bucket, or mirrored in two locations (`infra.broker.archive_locations`). Its
+Each part is in a bucket, or mirrored in two locations (`infra.backup.locations`). Its
 content depends only on the journal, so every writer would store the same bytes. It names its
 journal, so a misplaced file counts as corrupt. Minor corruption is repaired on read
 (`infra.storage.checked_file`); beyond that, the part is read from the other location and rewritten.
@@ -31,8 +31,8 @@ from contracts.messages.frames import FrameDecodeError
 from contracts.partitions import parse_partition_name, partition_title
 from contracts.slot_map import NEVER_SPLIT, SlotMap
 from contracts.subjects import JOURNAL_STREAM_PREFIX
-from infra.broker.archive_locations import Bucket, Location
-from infra.broker.lineage import Parent, lineage, store_lineage
+from infra.backup.lineage import Parent, lineage, store_lineage
+from infra.backup.locations import Bucket, Location
 from infra.broker.port import ArchiveUnavailableError, BrokerError, FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier
 from infra.storage.checked_file import CheckedContent, CorruptFileError, MissingFileError
@@ -108,6 +108,10 @@ class Archive(Struct, frozen=True):
         if reason := outage or failure:
             raise reason
         return ()
+
+    async def read(self, journal: str, first: int) -> Sequence[StoredMessage]:
+        """Like `messages`, without blocking the event loop."""
+        return await in_archive_thread(self.messages, journal, first)
 
     def is_full(self, message_count: int, byte_count: int) -> bool:
         """Return whether a part ends with the chained frame that brings it to this size."""

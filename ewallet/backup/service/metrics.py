@@ -1,4 +1,4 @@
-"""A follower's /metrics and /health."""
+"""A backup service's /metrics and /health."""
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -19,19 +19,19 @@ from infra.runtime.wall_clock import unix_ms
 
 LAG_METRIC: Final = "ewallet_backup_lag_seconds"
 LAG_SUMMARY: Final = (
-    "Time since the backup was last complete, or since the follower started if it knows no cut."
+    "Time since the backup was last complete, or since the service started if it knows no cut."
 )
 FAILURES_METRIC: Final = "ewallet_backup_failures_total"
-FAILURES_SUMMARY: Final = "Failed attempts, by `operation`. The follower's log has the reason."
+FAILURES_SUMMARY: Final = "Failed attempts, by `operation`. The service's log has the reason."
 
 _HEALTHY_LAG_S_MAX: Final = 60
 
 
-class FollowerMetrics:
-    """What a follower measures."""
+class BackupMetrics:
+    """What a backup service measures."""
 
     def __init__(self, covered_ms: Callable[[], int]) -> None:
-        """`covered_ms` returns `Follower.covered_ms`."""
+        """`covered_ms` returns `CutWriter.covered_ms`."""
         self._covered_ms = covered_ms
         self._started_ms = unix_ms()
         self._registry = CollectorRegistry()

@@ -12,14 +12,14 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from ewallet.backup.metrics import FAILURES_METRIC, LAG_METRIC
+from ewallet.backup.service.metrics import FAILURES_METRIC, LAG_METRIC
 from ewallet.backup.stored_cuts import choose_timeline, cut_numbers
 from ewallet.host.ports import free_loopback_ports
-from infra.broker.archive_locations import Bucket, Folder
+from infra.backup.locations import Bucket, Folder
 from infra.broker.port import ArchiveUnavailableError
 from infra.runtime.wall_clock import unix_ms
 from infra.storage.s3 import S3Error
-from tests.ewallet.backup.followed_wallet import SECRET, FollowedWallet, backed_up, stored
+from tests.ewallet.backup.growing_wallet import SECRET, GrowingWallet, backed_up, stored
 from tests.infra.broker.implementations import over_nats
 from tests.s3.relay import error, relay
 from tests.s3.seaweed import WAIT_S_MAX, Seaweed, new_prefix, wait_until
@@ -31,9 +31,9 @@ pytestmark = pytest.mark.external
 
 
 @pytest.fixture
-async def wallet(tmp_path: Path) -> AsyncIterator[FollowedWallet]:
+async def wallet(tmp_path: Path) -> AsyncIterator[GrowingWallet]:
     async with over_nats(tmp_path / "nats") as connect:
-        yield await FollowedWallet.on(await connect())
+        yield await GrowingWallet.on(await connect())
 
 
 @pytest.fixture
@@ -70,8 +70,8 @@ def test_a_folder_and_a_bucket_treat_objects_alike(bucket: Bucket, tmp_path: Pat
             location.get("recent/a/1")
 
 
-async def test_two_followers_share_a_bucket(wallet: FollowedWallet, bucket: Bucket) -> None:
-    async with wallet.follower(bucket) as one, wallet.follower(Bucket(bucket.prefix)) as other:
+async def test_two_services_share_a_bucket(wallet: GrowingWallet, bucket: Bucket) -> None:
+    async with wallet.cut_writer(bucket) as one, wallet.cut_writer(Bucket(bucket.prefix)) as other:
         for _ in range(10):
             await wallet.grow()
             assert any(await asyncio.gather(one.advance(), other.advance()))
@@ -82,24 +82,24 @@ async def test_two_followers_share_a_bucket(wallet: FollowedWallet, bucket: Buck
 
 @pytest.mark.parametrize("denied", ["list", "get", "put"])
 async def test_rejected_requests_only_delay_the_backup(
-    s3: Seaweed, set_aws: Callable[..., None], wallet: FollowedWallet, bucket: Bucket, denied: str
+    s3: Seaweed, set_aws: Callable[..., None], wallet: GrowingWallet, bucket: Bucket, denied: str
 ) -> None:
-    async with wallet.follower(bucket) as follower:
+    async with wallet.cut_writer(bucket) as service:
         await wallet.grow()
-        await follower.advance()
+        await service.advance()
         await wallet.grow(50)
         with relay(s3, {denied: error(403, "AccessDenied")}.get) as endpoint:
             set_aws(AWS_ENDPOINT_URL=endpoint)
             with pytest.raises((S3Error, ArchiveUnavailableError), match="AccessDenied"):
-                await follower.advance()
+                await service.advance()
         set_aws()
         assert await backed_up(bucket) == 10
-        await follower.advance()
+        await service.advance()
     assert await backed_up(bucket) == 60
 
 
 class Process:
-    """`ewallet backup --follow` for an embedded wallet."""
+    """`ewallet backup run` for an embedded wallet."""
 
     def __init__(self, stack: Stack, bucket: Bucket, folder: Path) -> None:
         (folder / "secret").write_text(SECRET)
@@ -108,7 +108,7 @@ class Process:
         self.url = f"http://127.0.0.1:{port}"
         self.words = [
             "backup",
-            "--follow",
+            "run",
             bucket,
             "--data-dir",
             stack.data,
@@ -169,41 +169,41 @@ async def bank(stack: Stack) -> AsyncIterator[Bank]:
 async def test_a_busy_wallet_is_backed_up_through_crashes_and_outages(
     s3: Seaweed, stack: Stack, bank: Bank, bucket: Bucket, tmp_path: Path
 ) -> None:
-    follower = Process(stack, bucket, tmp_path)
-    assert "EWALLET_BACKUP_SECRET_FILE must" in run(*follower.words).stderr
+    service = Process(stack, bucket, tmp_path)
+    assert "EWALLET_BACKUP_SECRET_FILE must" in run(*service.words).stderr
     faults = {"delete": error(403, "AccessDenied"), "put": error(403, "AccessDenied")}
     with relay(s3, faults.get) as endpoint:
-        with follower.running(AWS_ENDPOINT_URL=endpoint):
-            await follower.logged("is falling behind")
-            assert await follower.health() == 503
+        with service.running(AWS_ENDPOINT_URL=endpoint):
+            await service.logged("is falling behind")
+            assert await service.health() == 503
             del faults["put"]
-            await follower.caught_up()
-        with follower.running():
-            await follower.caught_up()
-        with follower.running(AWS_ENDPOINT_URL=endpoint):
-            await follower.logged("cuts can't be deleted")
-            assert await follower.metric(FAILURES_METRIC + '{operation="delete"}') >= 1
-            await follower.caught_up()
+            await service.caught_up()
+        with service.running():
+            await service.caught_up()
+        with service.running(AWS_ENDPOINT_URL=endpoint):
+            await service.logged("cuts can't be deleted")
+            assert await service.metric(FAILURES_METRIC + '{operation="delete"}') >= 1
+            await service.caught_up()
 
     checkpoint = tmp_path / "checkpoint"
-    with follower.running() as process:
-        await follower.until(lambda: 1 not in cut_numbers(bucket, choose_timeline(bucket, None)))
+    with service.running() as process:
+        await service.until(lambda: 1 not in cut_numbers(bucket, choose_timeline(bucket, None)))
         with s3.paused():
             await bank.reach(len(bank.reported) + 10)  # no payment waits for the bucket
             paused_ms = unix_ms()
             await bank.reach(len(bank.reported) + 50)
             outage_s = (unix_ms() - paused_ms) / 1_000
-            assert await follower.metric(LAG_METRIC) >= outage_s
+            assert await service.metric(LAG_METRIC) >= outage_s
         stack.kill("nats-server")
         await bank.reach(len(bank.reported) + 10)
-        await follower.caught_up()
-        assert await follower.health() == 200
+        await service.caught_up()
+        assert await service.health() == 200
         checkpoint.write_text(ewallet("checkpoint", "--data-dir", stack.data))
         process.terminate()
         assert process.wait(WAIT_S_MAX) == 0
     stack.kill_everything()
 
-    read_only = follower.secret | {"AWS_ACCESS_KEY_ID": "reader"}
+    read_only = service.secret | {"AWS_ACCESS_KEY_ID": "reader"}
     ewallet("verify", "--backup", bucket, "--checkpoint", checkpoint, **read_only)
     ewallet("export", tmp_path / "export", "--backup", f"{bucket}/", **read_only)
     assert "is not authenticated" in run("replay", "--backup", bucket).stderr

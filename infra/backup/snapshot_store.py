@@ -7,7 +7,7 @@ A snapshot holds balances and overdrafts that nothing checks again, so the locat
 a file is used only if a manifest with a valid MAC has its hash.
 
 A manifest is stored before its files, and counts once they are all there. That keeps a second
-follower from pruning the files of an upload in progress. All calls block.
+service from pruning the files of an upload in progress. All calls block.
 """
 
 import asyncio
@@ -28,11 +28,11 @@ from msgspec import Struct
 
 from contracts.chain import Tip
 from contracts.versions import RELEASE, Version
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import RECENT, Location
-from infra.broker.lineage import Parent, lineage
+from infra.backup.archive import Archive
+from infra.backup.lineage import Parent, lineage
+from infra.backup.locations import RECENT, Location
+from infra.backup.timeline import BrokenSealError, seal, unseal
 from infra.broker.port import ArchiveUnavailableError
-from infra.broker.timeline import BrokenSealError, seal, unseal
 from infra.storage.checked_file import (
     CheckedFile,
     CorruptFileError,
@@ -54,7 +54,7 @@ _NEWEST_KEPT: Final = 2
 _PERIODS_KEPT: Final = {_HOUR_MS: 24, _DAY_MS: 7}
 """Length of a period → how many of the latest periods keep their first snapshot."""
 _CANDIDATES_MAX: Final = 40
-"""Manifests that are read per journal. There are more only if the follower may not delete."""
+"""Manifests that are read per journal. There are more only if the backup service may not delete."""
 
 _NAME: Final = re.compile("files/[0-9a-f]{64}|manifests/[0-9]{16}-[0-9a-f]{16}")
 _MANIFEST_BYTES_MAX: Final = 1_024 * 1_024
@@ -91,7 +91,7 @@ class Manifest(Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """The name of its object. Two followers may have different files at the same frame."""
+        """The name of its object. Two services may have different files at the same frame."""
         unique = sha256("".join(each.sha256 for each in self.files).encode()).hexdigest()[:16]
         return f"{_prefix(self.journal, self.role)}/manifests/{self.stream_sequence:016}-{unique}"
 

@@ -1,4 +1,4 @@
-"""`ewallet up` runs the follower with one setting."""
+"""`ewallet up` runs the backup service with one setting."""
 
 import shutil
 import stat
@@ -37,7 +37,7 @@ def test_a_wallet_serves_without_its_backup_folder_and_a_clean_stop_loses_nothin
 
     location.mkdir()
     stack.start()
-    until(folder.log("follower").read_text, lambda log: "published" in log)
+    until(folder.log("backup").read_text, lambda log: "published" in log)
     assert "ewallet_backup_lag_seconds" in get(f"http://127.0.0.1:{port}/metrics")
     verified = stack.verify()
     assert (verified.returncode, "are not checked" in verified.stderr) == (0, False)

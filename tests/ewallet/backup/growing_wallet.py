@@ -5,11 +5,11 @@ from functools import cache
 from typing import Final
 
 from contracts.slot_map import SlotMap
-from ewallet.backup.follower import Follower, Limits
+from ewallet.backup.service.cut_writer import CutWriter, Limits
 from ewallet.backup.stored_cuts import choose_timeline, read_cut
 from ewallet.backup.stored_history import StoredHistory
-from infra.broker.archive import Archive
-from infra.broker.archive_locations import Location
+from infra.backup.archive import Archive
+from infra.backup.locations import Location
 from infra.broker.port import Broker
 from infra.broker.slot_map import ensure_slot_map
 from tests.ewallet.backup.backup_world import (
@@ -31,13 +31,13 @@ def all_frames() -> Frames:
 
 
 @dataclass
-class FollowedWallet:
+class GrowingWallet:
     broker: Broker
     count: int = 0
     """The number of `all_frames` that the journals have."""
 
     @classmethod
-    async def on(cls, broker: Broker) -> "FollowedWallet":
+    async def on(cls, broker: Broker) -> "GrowingWallet":
         await broker.ensure_streams(PARTITIONS)
         await ensure_slot_map(broker, SlotMap(PARTITIONS))
         return cls(broker)
@@ -49,10 +49,10 @@ class FollowedWallet:
         await store(self.broker, [*frames, frames[-1]])
         self.count += count
 
-    def follower(
+    def cut_writer(
         self, location: Location, secret: str = SECRET, archive: Archive | None = None
-    ) -> Follower:
-        return Follower(self.broker, location, secret, archive=archive, limits=SMALL)
+    ) -> CutWriter:
+        return CutWriter(self.broker, location, secret, archive=archive, limits=SMALL)
 
 
 def stored(location: Location, secret: str | None = SECRET) -> StoredHistory:

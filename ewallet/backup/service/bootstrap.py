@@ -1,41 +1,34 @@
-"""`ewallet backup --follow`: runs the follower as a service."""
+"""The backup service's composition root: wires it up and runs it until shutdown."""
 
 import asyncio
 import logging
-import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-import click
-
-from ewallet.backup.copier import STORAGE_ERRORS
-from ewallet.backup.follower import Follower
-from ewallet.backup.metrics import FollowerMetrics
+from ewallet.backup.service.copier import STORAGE_ERRORS
+from ewallet.backup.service.cut_writer import CutWriter
+from ewallet.backup.service.metrics import BackupMetrics
 from ewallet.backup.snapshots import SnapshotPublisher
 from ewallet.backup.stored_cuts import read_cut
-from ewallet.cli.operator.connection import environment_of, marks_folder
 from ewallet.host.data_folder import PRIVATE_FOLDER, try_lock
 from ewallet.nats.permissions import Role
-from infra.broker.archive_locations import Folder, Location
+from infra.backup.locations import Folder, Location
+from infra.backup.snapshot_store import SnapshotStore, in_snapshot_thread
 from infra.broker.slot_map import ObsoleteReleaseError
-from infra.broker.snapshot_store import SnapshotStore, in_snapshot_thread
 from infra.runtime.connection import connect
 from infra.runtime.ownership import SERVICE_FOLDERS, check_owner
 from infra.runtime.process import (
     FatalError,
-    TransientError,
     raise_open_file_limit,
-    run_service,
     run_until,
     signal_ready,
     unless_stopped,
     until_closed,
 )
-from infra.runtime.settings import FileSettings, ServerSettings, read_settings, setting, switch
+from infra.runtime.settings import FileSettings, ServerSettings, setting, switch
 from infra.runtime.waits import first_of
 from infra.storage.checked_file import make_folder
 from infra.storage.partition_store import FILES_MAX
@@ -47,59 +40,48 @@ _RETRY_S: Final = 3.0
 """Each attempt after a failure reads up to a part of every journal again."""
 _LAST_CUT_S_MAX: Final = 5.0
 _SNAPSHOT_RETRY_S: Final = 30.0
-_NICENESS: Final = 5
-"""Leaves three quarters of a busy core to the wallet, should it run on the same machine."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class FollowerSettings(FileSettings, ServerSettings):
-    """The settings of `ewallet backup --follow`."""
+class BackupSettings(FileSettings, ServerSettings):
+    """The settings of `ewallet backup run`."""
 
     publishes_snapshots: bool = setting(
         "EWALLET_BACKUP_SNAPSHOTS",
-        "0: store no snapshots in the continuous backup. That saves the follower's disk and most of"
+        "0: store no snapshots in the continuous backup. That saves the service's disk and most of"
         " its CPU time, but a restore or a lost disk then takes a full replay.",
         switch,
         default=True,
     )
 
 
-def run_follower(options: Mapping[str, Any], metrics_host: str, metrics_port: int | None) -> None:
-    """Follow the wallet that `nats_options` locate, until a signal. Raise click.UsageError."""
-    environment = environment_of(Role.WRITER, options)
-    os.nice(_NICENESS)
-    run_service("backup", partial(_serve, environment, options, metrics_host, metrics_port))
-
-
-async def _serve(
-    environment: Mapping[str, str],
-    options: Mapping[str, Any],
+async def serve(
+    settings: BackupSettings,
+    stop: asyncio.Event,
+    *,
+    marks_dir: Path | None,
     metrics_host: str,
     metrics_port: int | None,
-    stop: asyncio.Event,
 ) -> None:
-    settings = read_settings(FollowerSettings, environment)
+    """Back a wallet up until `stop` is set. Its journals must reach the marks in `marks_dir`."""
     location, secret = _checked_target(settings)
     async with AsyncExitStack() as stack:
         broker = await unless_stopped(
             stop, connect(settings, name="backup", role=Role.WRITER.value)
         )
         stack.push_async_callback(broker.close)
-        follower = Follower(
-            broker, location, secret, archive=settings.archive, data_dir=marks_folder(options)
-        )
-        await stack.enter_async_context(follower)
-        metrics = FollowerMetrics(lambda: follower.covered_ms)
+        cuts = CutWriter(broker, location, secret, archive=settings.archive, data_dir=marks_dir)
+        await stack.enter_async_context(cuts)
+        metrics = BackupMetrics(lambda: cuts.covered_ms)
         if metrics_port:
             await stack.enter_async_context(metrics.served(metrics_host, metrics_port))
         signal_ready()
         await run_until(
             asyncio.Event(),
-            _store_cuts(follower, metrics, stop),
-            _prune(follower, metrics),
-            _publish_snapshots(follower, metrics, settings),
+            _store_cuts(cuts, metrics, stop),
+            _prune(cuts, metrics),
+            _publish_snapshots(cuts, metrics, settings),
             _limit_last_cut(stop),
-            _watch_address(environment, options),
             until_closed(broker),
         )
 
@@ -121,7 +103,7 @@ def _checked_target(settings: ServerSettings) -> tuple[Location, str]:
     return location, settings.backup_secret
 
 
-async def _store_cuts(follower: Follower, metrics: FollowerMetrics, stop: asyncio.Event) -> None:
+async def _store_cuts(cuts: CutWriter, metrics: BackupMetrics, stop: asyncio.Event) -> None:
     """Store a cut every second, through any outage, and a last one after `stop`."""
     failures = metrics.failures.labels("cut")
     clock = asyncio.get_running_loop().time
@@ -130,7 +112,7 @@ async def _store_cuts(follower: Follower, metrics: FollowerMetrics, stop: asynci
         is_last = stop.is_set()
         due_s = clock() + _INTERVAL_S
         try:
-            is_complete = await follower.advance()
+            is_complete = await cuts.advance()
         except ObsoleteReleaseError:
             raise
         except (FatalError, *STORAGE_ERRORS) as error:  # a stale server can look like damage
@@ -150,12 +132,12 @@ async def _store_cuts(follower: Follower, metrics: FollowerMetrics, stop: asynci
         await first_of(stop.wait(), timeout_s=max(due_s - clock(), 0))
 
 
-async def _prune(follower: Follower, metrics: FollowerMetrics) -> None:
+async def _prune(cuts: CutWriter, metrics: BackupMetrics) -> None:
     failures = metrics.failures.labels("delete")
     while True:
         await asyncio.sleep(_INTERVAL_S)
         try:
-            await follower.prune()
+            await cuts.prune()
         except OSError as error:
             failures.inc()
             _log.warning(
@@ -166,21 +148,21 @@ async def _prune(follower: Follower, metrics: FollowerMetrics) -> None:
 
 
 async def _publish_snapshots(
-    follower: Follower, metrics: FollowerMetrics, settings: FollowerSettings
+    cuts: CutWriter, metrics: BackupMetrics, settings: BackupSettings
 ) -> None:
     """Publish snapshots behind the cuts. No failure here may stop those."""
     failures = metrics.failures.labels("snapshot")
     location, secret = _checked_target(settings)
-    folder = settings.data_dir.expanduser() / "follower"
+    folder = settings.data_dir.expanduser() / "backup-service"
     publisher = SnapshotPublisher(SnapshotStore(location, secret), folder, settings.snapshot_events)
     raise_open_file_limit(FILES_MAX)
     while True:
         await asyncio.sleep(_INTERVAL_S)
-        if not (settings.publishes_snapshots and follower.cut and publisher.is_due(follower.cut)):
+        if not (settings.publishes_snapshots and cuts.cut and publisher.is_due(cuts.cut)):
             continue
         try:
             with _locked(folder):
-                cut = await in_snapshot_thread(read_cut, location, follower.cut.timeline, secret)
+                cut = await in_snapshot_thread(read_cut, location, cuts.cut.timeline, secret)
                 await publisher.publish(cut)
         except Exception as error:  # noqa: BLE001  # even a bug in a core
             failures.inc()
@@ -191,12 +173,12 @@ async def _publish_snapshots(
 
 @contextmanager
 def _locked(folder: Path) -> Iterator[None]:
-    """Create the follower's part of a data folder, and keep other followers out of it."""
+    """Create this service's part of a data folder, and keep other backup services out of it."""
     check_owner(folder.parent, (*SERVICE_FOLDERS, folder.name))
     make_folder(folder, PRIVATE_FOLDER)
     with (folder / "lock").open("a") as file:
         if not try_lock(file.fileno()):
-            raise FatalError(f"another follower uses {folder}. Give each its own --data-dir.")
+            raise FatalError(f"another backup service uses {folder}. Give each its own --data-dir.")
         yield
 
 
@@ -212,16 +194,4 @@ def _reason(error: Exception) -> str:
 async def _limit_last_cut(stop: asyncio.Event) -> None:
     await stop.wait()
     await asyncio.sleep(_LAST_CUT_S_MAX)
-    _log.warning("Stopping without a last cut. The next follower will catch up.")
-
-
-async def _watch_address(environment: Mapping[str, str], options: Mapping[str, Any]) -> None:
-    """Raise TransientError once an embedded wallet has restarted, which changes its address."""
-    while True:
-        await asyncio.sleep(_RETRY_S)
-        try:
-            url = environment_of(Role.WRITER, options)["EWALLET_NATS_URL"]
-        except click.UsageError as error:
-            raise TransientError(error.message) from error
-        if url != environment["EWALLET_NATS_URL"]:
-            raise TransientError("NATS has another address now. Start the command again.")
+    _log.warning("Stopping without a last cut. The next backup service will catch up.")

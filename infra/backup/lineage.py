@@ -15,7 +15,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta, Struct
 
-from infra.broker.archive_locations import Location
+from infra.backup.locations import Location
 from infra.storage.checked_file import CheckedContent, CorruptFileError, MissingFileError
 
 _NAME: Final = "parent"

@@ -2,17 +2,17 @@
 
     <location>/EVT_0-1766520000123456789/1          journal parts, as in the archive; kept for ever
     <location>/recent/1766520000123456789/cuts/…    the journals' ends
-    <location>/recent/snapshots/…                   see `infra.broker.snapshot_store`
+    <location>/recent/snapshots/…                   see `infra.backup.snapshot_store`
 
 A timeline is one generation of a wallet's journals, as in PostgreSQL. Each restore or split begins
-a new one. Only objects below `recent/` are ever deleted, and only by their timeline's follower.
+a new one. Only objects below `recent/` are ever deleted, and only by their timeline's service.
 """
 
 import hmac
 from hashlib import sha256
 from typing import Final
 
-from infra.broker.archive_locations import RECENT, Location
+from infra.backup.locations import RECENT, Location
 
 _DIGEST_BYTES: Final = 32
 

@@ -1,7 +1,7 @@
 """Where the archive keeps its parts: in a folder, or under a prefix of an S3 bucket.
 
 Both hold the same bytes under the same names, so any tool can copy an archive from one to the
-other. A continuous backup adds named objects (`infra.broker.timeline`). All calls block.
+other. A continuous backup adds named objects (`infra.backup.timeline`). All calls block.
 """
 
 import logging
@@ -323,7 +323,7 @@ def _deletable(name: str) -> str:
 def _draft(path: Path, chunks: Iterable[bytes | memoryview]) -> Iterator[Path]:
     """Yield a durable temporary file, which the caller links or renames to `path`.
 
-    Its name is unique, because writers and followers may store the same file at the same time.
+    Its name is unique, because several processes may store the same file at the same time.
     """
     for other in path.parent.glob(f"*{_DRAFT}"):
         with suppress(OSError):

@@ -1,0 +1,11 @@
+"""What a backup's location holds, and how any process reads it.
+
+`locations` has the folder and the bucket. In one of them, `archive` keeps the journals' parts,
+`lineage` their ancestors, `snapshot_store` the snapshots, and `timeline` the layout of the rest.
+The service that fills it is `ewallet.backup.service`.
+
+Invariants:
+
+- A bucket that can't be used is never taken for a missing or corrupt part.
+- Parts are never deleted, because the journals of a later split or restore may inherit them.
+"""
