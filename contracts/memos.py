@@ -12,7 +12,7 @@ A transaction's metadata is in the memo of its first transfer. An account's memo
 from collections.abc import Mapping
 from typing import Final
 
-from contracts.identifiers import is_identifier
+from contracts.identifiers import ID_SYNTAX, is_identifier
 from contracts.limits import (
     ID_LENGTH_MAX,
     METADATA_BYTES_MAX,
@@ -65,10 +65,7 @@ def metadata_problem(metadata: Metadata) -> str | None:
     size = 0
     for key, value in metadata.items():
         if not is_identifier(key):
-            return (
-                f"must have keys of 1 to {ID_LENGTH_MAX} of A-Z, a-z, 0-9, _ and -, but has"
-                f" {key[: ID_LENGTH_MAX + 1]!a}"
-            )
+            return f"must have keys of {ID_SYNTAX}, but has {key[: ID_LENGTH_MAX + 1]!a}"
         if not value:
             return f"must not have empty values; leave out the key {key}"
         if problem := character_problem(value):

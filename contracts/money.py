@@ -63,6 +63,10 @@ _UNSUPPORTED_ISO_CODES: Final = (
 )
 _ISO_CODES: Final = frozenset({*ISO_DECIMALS, *_UNSUPPORTED_ISO_CODES.split()})
 
+UNKNOWN_CURRENCY: Final = (
+    "must be an ISO 4217 currency code such as USD, or that of a defined asset"
+)
+
 CurrencyLookup = Callable[[str], str | None]
 """Returns the currency for a user's code, such as "PTS/0" for "PTS"; None if there is none."""
 
@@ -79,6 +83,19 @@ def is_code(text: str) -> bool:
 def is_asset_code(text: str) -> bool:
     """Return whether a custom asset may have this code, which ISO 4217 must never have used."""
     return is_code(text) and text not in _ISO_CODES
+
+
+def unsupported_iso_problem(code: str) -> str | None:
+    """Return what to do about an ISO 4217 code that is neither supported nor free for an asset.
+
+    The result is the predicate of a sentence, or None for any other text.
+    """
+    if code not in _ISO_CODES or code in ISO_DECIMALS:
+        return None
+    return (
+        "is a withdrawn or special ISO 4217 code, which is reserved but not supported. Define a"
+        f" custom asset with another code, such as {code}1, and use that"
+    )
 
 
 def asset_currency(code: str, decimals: int) -> str:

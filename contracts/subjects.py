@@ -139,9 +139,15 @@ def response_subject(sender_id: str, inbox: str = inbox_prefix("proxy")) -> str:
     return f"{inbox}.responses.{sender_id}"
 
 
+_SENDER_ID: Final = re.compile("[A-Za-z0-9_-]{1,64}")
 _RESPONSE_SUBJECT: Final = re.compile(
-    rf"({inbox_prefix('proxy')}|{re.escape(AUDIT_INBOX)})\.responses\.[A-Za-z0-9_-]{{1,64}}"
+    rf"({inbox_prefix('proxy')}|{re.escape(AUDIT_INBOX)})\.responses\.{_SENDER_ID.pattern}"
 )
+
+
+def is_sender_id(text: str) -> bool:
+    """Return whether a text can name a process in subjects, where it must be exactly one token."""
+    return _SENDER_ID.fullmatch(text) is not None
 
 
 def is_response_subject(subject: str) -> bool:

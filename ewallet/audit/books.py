@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from contracts.identifiers import IdempotencyKey, is_identifier
+from contracts.identifiers import IdempotencyKey, has_id_characters
 from contracts.limits import ID_LENGTH_MAX
 from contracts.messages.batches import Numbers, Outcomes, Texts, numbers_of
 from contracts.messages.commands import NO_LIMITS, AccountStatus, Caller, Limits
@@ -205,7 +205,7 @@ class Books:
         currency_number = self.currencies.setdefault(opened.currency, len(self.currencies))
         self.currency_numbers.append(currency_number)
         # Only proxies check the characters of an id. No batch can name an invalid one.
-        name = account_id.encode() if is_identifier(account_id) else b""
+        name = account_id.encode() if has_id_characters(account_id) else b""
         self._ids += name.ljust(_ID.itemsize, b"\0")
         self._journal_numbers.append(self._opened_count)
         self._opened_count += 1

@@ -6,8 +6,7 @@ from typing import Any, Final, get_args
 import click
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
-from contracts.identifiers import is_identifier
-from contracts.limits import ID_LENGTH_MAX
+from contracts.identifiers import ID_SYNTAX, is_identifier
 from contracts.messages.queries import Consistency
 
 Function = Callable[..., Any]
@@ -21,11 +20,7 @@ class IdentifierType(click.ParamType[str]):
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Return the id. An invalid one fails here, before it could change a URL's meaning."""
         if not is_identifier(value):
-            self.fail(
-                f"{value!r} is not an id: 1 to {ID_LENGTH_MAX} of A-Z, a-z, 0-9, _ and -",
-                param,
-                ctx,
-            )
+            self.fail(f"{value!r} is not an id: {ID_SYNTAX}", param, ctx)
         return value
 
 

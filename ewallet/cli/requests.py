@@ -71,6 +71,7 @@ class Wallet(Struct, frozen=True):
 
         The wallet bounds the work for each page, so a page before the last may be empty.
         """
+        query = {name: value for name, value in query.items() if value is not None}
 
         async def first_page(client: AsyncWalletClient) -> Any:
             page = await page_of(client, **query)

@@ -203,7 +203,8 @@ def _decoded(texts: pa.Array, keep_valid: Callable[[pa.Array], pa.Array]) -> pa.
 def _valid_ids(texts: pa.Array) -> pa.Array:
     if _are_certainly_ids(texts):
         return texts
-    return _null_unless(pc.match_substring_regex(texts, ID_PATTERN), texts)
+    is_short = pc.less_equal(pc.binary_length(texts), ID_LENGTH_MAX)
+    return _null_unless(pc.and_(is_short, pc.match_substring_regex(texts, ID_PATTERN)), texts)
 
 
 def _are_certainly_ids(texts: pa.Array) -> bool:
@@ -214,7 +215,10 @@ def _are_certainly_ids(texts: pa.Array) -> bool:
     if lengths["max"] > ID_LENGTH_MAX:
         return False
     _, _, data = texts.buffers()
-    return has_id_characters(str(data, "latin-1"))
+    joined = str(data, "latin-1")
+    if "." in joined and pc.any(pc.starts_with(texts, ".")).as_py():  # it may have only dots
+        return False
+    return has_id_characters(joined)
 
 
 def _valid_amounts(amounts_minor: pa.Array) -> pa.Array:

@@ -9,10 +9,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
-from contracts.identifiers import is_identifier
+from contracts.identifiers import ID_SYNTAX, is_identifier
 from contracts.limits import (
     ARROW_METADATA_COLUMNS_MAX,
-    ID_LENGTH_MAX,
     METADATA_BYTES_MAX,
     METADATA_PAIRS_MAX,
 )
@@ -33,10 +32,7 @@ def check_names(names: Sequence[str]) -> None:
         raise InvalidArrowError(f"it has more than {ARROW_METADATA_COLUMNS_MAX} metadata columns")
     for name in names:
         if not is_identifier(name.removeprefix(PREFIX)):
-            raise InvalidArrowError(
-                f"the key of the column {name[:80]} is not 1 to {ID_LENGTH_MAX} of A-Z, a-z, 0-9, _"
-                " and -"
-            )
+            raise InvalidArrowError(f"the key of the column {name[:80]} is not {ID_SYNTAX}")
 
 
 class MetadataColumns:

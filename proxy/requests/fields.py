@@ -10,7 +10,7 @@ from typing import Annotated, Final, Literal, get_args
 from msgspec import Meta, Struct
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
-from contracts.identifiers import ID_PATTERN, is_identifier
+from contracts.identifiers import ID_PATTERN, ID_SYNTAX, is_identifier
 from contracts.limits import (
     AMOUNT_MINOR_MAX,
     AMOUNT_TEXT_LENGTH_MAX,
@@ -28,12 +28,19 @@ from contracts.limits import (
 from contracts.memos import metadata_problem
 from contracts.messages.commands import AccountStatus, Period
 from contracts.messages.queries import Consistency, EntryDirection, Order, Rank
-from contracts.money import AMOUNT_PATTERN, CODE_PATTERN, is_asset_code, is_code
+from contracts.money import (
+    AMOUNT_PATTERN,
+    CODE_PATTERN,
+    UNKNOWN_CURRENCY,
+    is_asset_code,
+    is_code,
+    unsupported_iso_problem,
+)
 from contracts.references import REFERENCE_PATTERN, reference_problem
 from contracts.timestamps import TIMESTAMP_PATTERN, format_timestamp, parse_timestamp
 from proxy.problems import FieldProblem
 from proxy.requests.feed_cursor import NOW, parse_feed_cursor
-from proxy.requests.page_tokens import PageToken, parse_page_token
+from proxy.requests.page_tokens import PageToken, parse_page_token, unescaped_id
 
 SEQUENCE_MAX: Final = 2**63 - 1
 
@@ -51,8 +58,8 @@ _OWNER_PATTERN: Final = f"^[!-~]{{0,{CALLER_LENGTH_MAX}}}$"
 Identifier = Annotated[
     str,
     Meta(
-        description=f"1 to {ID_LENGTH_MAX} ASCII letters, digits, `_` and `-`.",
-        extra_json_schema={"pattern": ID_PATTERN},
+        description=f"{ID_SYNTAX}.",
+        extra_json_schema={"pattern": ID_PATTERN, "maxLength": ID_LENGTH_MAX},
     ),
 ]
 Currency = Annotated[
@@ -118,7 +125,7 @@ Metadata = Annotated[
         examples=[{"order": "4711"}],
         extra_json_schema={
             "maxProperties": METADATA_PAIRS_MAX,
-            "propertyNames": {"pattern": ID_PATTERN},
+            "propertyNames": {"pattern": ID_PATTERN, "maxLength": ID_LENGTH_MAX},
             "additionalProperties": {
                 "type": "string",
                 "minLength": 1,
@@ -198,8 +205,8 @@ FIELD_ERRORS: Final = {
     "unknown_field": "is not a recognised field",
     "duplicate_field": "is given more than once",
     "invalid_type": "must be a string",
-    "invalid_identifier": f"must be 1 to {ID_LENGTH_MAX} of A-Z, a-z, 0-9, _ and -",
-    "unknown_currency": "must be an ISO 4217 currency code such as USD, or that of a defined asset",
+    "invalid_identifier": f"must be {ID_SYNTAX}",
+    "unknown_currency": UNKNOWN_CURRENCY,
     "invalid_asset_code": (
         f"must be 3 to {ASSET_CODE_LENGTH_MAX} of A-Z and 0-9, and not a present or former ISO 4217"
         " code"
@@ -254,6 +261,17 @@ def conflict(field: str, other: str) -> FieldProblem:
 def _text(is_valid: Callable[[str], object], code: str) -> Callable[[str], str | InvalidValue]:
     """Return a rule that passes valid strings through unchanged."""
     return lambda text: text if is_valid(text) else invalid(code)
+
+
+def _code(is_valid: Callable[[str], object], code: str) -> Callable[[str], str | InvalidValue]:
+    """Like `_text`, for the code of a currency or an asset."""
+
+    def rule(text: str) -> str | InvalidValue:
+        if problem := unsupported_iso_problem(text):
+            return InvalidValue(code, problem)
+        return text if is_valid(text) else invalid(code)
+
+    return rule
 
 
 def _reference(text: str) -> str | InvalidValue:
@@ -357,7 +375,7 @@ def _page_token(text: str) -> PageToken | InvalidValue:
 
 def _hold_token(text: str) -> str | PageToken | InvalidValue:
     """Parse a hold listing's page token: the last id for open holds, an event for closed ones."""
-    return text if is_identifier(text) else _page_token(text)
+    return unescaped_id(text) or _page_token(text)
 
 
 _RANK: Final = re.compile(r"([0-9]{1,15})-([0-9]{1,4})-([0-9]{1,18})")
@@ -371,8 +389,9 @@ def _rank_token(text: str) -> Rank | InvalidValue:
 
 def _account_token(text: str) -> tuple[str, int | None] | InvalidValue:
     """Parse an account listing's page token: the last id, and the listing's timestamp if any."""
-    account_id, dot, at_ms = text.partition(".")
-    if not is_identifier(account_id) or (dot and not re.fullmatch("[0-9]{1,15}", at_ms)):
+    escaped, dot, at_ms = text.partition(".")
+    account_id = unescaped_id(escaped)
+    if account_id is None or (dot and not re.fullmatch("[0-9]{1,15}", at_ms)):
         return invalid("invalid_page_token")
     return account_id, int(at_ms) if dot else None
 
@@ -412,8 +431,8 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "hold_id": _IDENTIFIER,
     "counterparty_id": _IDENTIFIER,
     "replaces": _IDENTIFIER,
-    "currency": _text(is_code, "unknown_currency"),
-    "code": _text(is_asset_code, "invalid_asset_code"),
+    "currency": _code(is_code, "unknown_currency"),
+    "code": _code(is_asset_code, "invalid_asset_code"),
     "amount": _validated_later,
     "overdraft_limit": _validated_later,
     "reference": _reference,

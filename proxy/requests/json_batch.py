@@ -21,7 +21,7 @@ from contracts.money import CurrencyLookup, iso_currency, parse_amounts
 from contracts.references import is_reference
 from proxy.problems import BODY_TOO_LARGE, INVALID_JSON, Problem
 from proxy.requests.columns import Transfers, columns_of
-from proxy.requests.schemas import REQUIRED_MEMBERS, TransferRequest
+from proxy.requests.schemas import REQUIRED_MEMBERS, TransferRequest, may_have_duplicate_keys
 
 _ARRAYS: Final = msgspec.json.Decoder(list[msgspec.Raw])
 _REQUESTS: Final = msgspec.json.Decoder(list[TransferRequest])
@@ -63,8 +63,9 @@ def parse_transfers(
     if labelled:
         memos = [memo_of(each.reference, each.metadata or {}) for each in requests]
     keys = REQUIRED_MEMBERS * len(requests) + sum(map(bool, references))
+    keys += len(labelled) + sum(map(len, labelled))
     is_valid = (
-        not _may_have_duplicate_keys(body, keys + len(labelled) + sum(map(len, labelled)), memos)
+        not may_have_duplicate_keys(body, keys, requests, memos)
         and are_identifiers([request.transaction_id for request in requests])
         and all(map(is_reference, set(references)))
     )
@@ -89,16 +90,6 @@ def _decode_requests(body: bytes, *, is_lines: bool) -> list[TransferRequest] | 
     except DECODE_ERRORS:
         return None
     return requests if count in {None, len(requests)} else None
-
-
-def _may_have_duplicate_keys(body: bytes, keys: int, memos: Sequence[str]) -> bool:
-    """Return whether a transfer may contain a duplicate key, which msgspec would accept.
-
-    `keys` counts the distinct ones. Each is followed by a colon, and only memos can contain others.
-    An escaped colon could hide a key, so a body with colons in its memos must contain no escapes.
-    """
-    colons = "".join(memos).count(":")
-    return body.count(b":") != keys + colons or (colons > 0 and b"\\" in body)
 
 
 def split_items(body: bytes, *, is_lines: bool) -> list[bytes]:

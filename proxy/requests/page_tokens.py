@@ -1,12 +1,14 @@
-"""Page tokens of an account's entries and closed holds.
+"""Page tokens. Dots separate their parts, so the dots of an id in them are escaped.
 
-A token names its listing, because its cursor would skip or repeat items in another order or with
-other filters. It doesn't name the range of time, which leaves the meaning of a cursor unchanged.
+A token of entries or closed holds names its listing, because its cursor would skip or repeat items
+in another order or with other filters. It doesn't name the range of time, which leaves the meaning
+of a cursor unchanged.
 """
 
 from typing import Final, NamedTuple
 
 from contracts.cursors import EventCursor, parse_cursor
+from contracts.identifiers import is_identifier
 from contracts.messages.queries import EntriesQuery
 
 CLOSED_HOLDS: Final = "closed"
@@ -34,4 +36,16 @@ def entries_listing(query: EntriesQuery) -> str:
     """Return the name of a listing of entries. It is empty for the default order and no filter."""
     if query.order == "desc" and not query.is_filtered:
         return ""
-    return f"{query.order}.{query.direction or 'all'}.{query.counterparty_id or ''}".rstrip(".")
+    counterparty = escaped_id(query.counterparty_id or "")
+    return f"{query.order}.{query.direction or 'all'}.{counterparty}".rstrip(".")
+
+
+def escaped_id(identifier: str) -> str:
+    """Return an id as a part of a token."""
+    return identifier.replace(".", "~")
+
+
+def unescaped_id(part: str) -> str | None:
+    """Return the id in a part of a token, or None if `escaped_id` can't have returned it."""
+    identifier = part.replace("~", ".")
+    return identifier if "." not in part and is_identifier(identifier) else None

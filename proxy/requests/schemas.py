@@ -161,14 +161,14 @@ def parse_transfer_fast(
         request = _TRANSFERS.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
-    # msgspec accepts duplicate keys. A colon follows each key, so a body with exactly as many
-    # colons as distinct keys has no duplicates.
     memo, keys = request.reference, REQUIRED_MEMBERS + bool(request.reference)
     if request.metadata is not UNSET:
         if metadata_problem(request.metadata):
             return None
         memo, keys = memo_of(memo, request.metadata), keys + 1 + len(request.metadata)
-    if body.count(b":") != keys or (currency := lookup(request.currency)) is None:
+    if may_have_duplicate_keys(body, keys, (request,), (memo,)):
+        return None
+    if (currency := lookup(request.currency)) is None:
         return None
     amount_minor = parse_amount(request.amount, currency)
     if (
@@ -190,6 +190,22 @@ def parse_transfer_fast(
         memo,
         caller,
     )
+
+
+def may_have_duplicate_keys(
+    body: bytes, keys: int, requests: Iterable[TransferRequest], memos: Iterable[str]
+) -> bool:
+    """Return whether the JSON of some transfers may have a duplicate key, which msgspec accepts.
+
+    `keys` counts the distinct ones. A colon follows each key, and only ids and memos have others.
+    """
+    other_colons = body.count(b":") - keys
+    if other_colons == 0:
+        return False
+    if b"\\u003" in body:  # an escaped colon would count below, and so make up for a duplicate's
+        return True
+    ids = (each.from_account_id + each.to_account_id + each.transaction_id for each in requests)
+    return other_colons != "".join([*ids, *memos]).count(":")
 
 
 def parse_transfer_message(

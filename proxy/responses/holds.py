@@ -12,7 +12,7 @@ from contracts.money import currency_code, format_amount
 from contracts.timestamps import format_timestamp
 from proxy.problems import BY_REJECTION, RejectionCode
 from proxy.requests.fields import Metadata, Reference
-from proxy.requests.page_tokens import CLOSED_HOLDS, PageToken
+from proxy.requests.page_tokens import CLOSED_HOLDS, PageToken, escaped_id
 from proxy.responses.representations import (
     AccountId,
     Currency,
@@ -146,7 +146,7 @@ def hold_pending(command: PlaceHold | VoidHold, final_at: str) -> HoldPending:
 def hold_list(found: HoldsResponse) -> HoldPage:
     """Describe a page of holds."""
     holds = [hold_state(each) for each in found.holds]
-    token = found.next_after_hold_id
+    token = found.next_after_hold_id and escaped_id(found.next_after_hold_id)
     if found.next_before is not None:
         token = str(PageToken(found.next_before, CLOSED_HOLDS))
     return {"holds": holds, "next_page_token": token}

@@ -38,7 +38,7 @@ from contracts.money import currency_code, format_amount
 from contracts.timestamps import format_timestamp
 from contracts.totals import Totals
 from proxy.requests.fields import STATUSES, Metadata, Owner, Reference, Status
-from proxy.requests.page_tokens import PageToken, entries_listing
+from proxy.requests.page_tokens import PageToken, entries_listing, escaped_id
 from proxy.requests.schemas import MAX_BALANCE, SPENDING_LIMIT
 
 AccountId = Annotated[str, Meta(examples=["alice"])]
@@ -538,7 +538,7 @@ def account_list(
 ) -> AccountPage:
     """Describe a page of accounts. Its token keeps the listing's timestamp, if it has one."""
     accounts = [account_state(account_id, each, now_ms) for account_id, each in found.items()]
-    token = accounts[-1]["account_id"] if len(accounts) == limit else None
+    token = escaped_id(accounts[-1]["account_id"]) if len(accounts) == limit else None
     if token is not None and at_ms is not None:
         token += f".{at_ms}"
     return {"accounts": accounts, "next_page_token": token}

@@ -440,6 +440,25 @@ async def test_a_missing_or_malformed_id_never_becomes_part_of_a_path(
     assert wallet.requests == []
 
 
+async def test_a_filter_without_a_value_lists_nothing(wallet: ScriptedApi) -> None:
+    missing: Any = None
+    async with AsyncWalletClient(wallet.url) as client:
+        for call in (
+            lambda: client.transfers(reference=missing),
+            lambda: client.transfers(transaction_id=missing),
+            lambda: client.transfers(metadata=missing),
+            lambda: client.accounts(owner=missing),
+            lambda: client.accounts(prefix=missing),
+            lambda: client.entries("a", counterparty_id=missing),
+            lambda: anext(client.iter_transfers(reference=missing)),
+        ):
+            with pytest.raises(TypeError, match="not NoneType"):
+                await call()
+        with pytest.raises(RejectedError, match="no pairs"):
+            await client.transfers(metadata={})
+    assert wallet.requests == []
+
+
 class Accounts(str, Enum):  # noqa: UP042 - unlike with a StrEnum, `str` gives a member's name
     SHOP = "shop"
 

@@ -13,6 +13,7 @@ from typing import Any, Union, get_args, get_origin, get_type_hints, is_typeddic
 import pytest
 
 from contracts.identifiers import ID_PATTERN
+from contracts.limits import ID_LENGTH_MAX
 from ewallet_client import (
     AsyncSubscription,
     AsyncWalletClient,
@@ -89,6 +90,7 @@ def test_the_clients_types_describe_what_the_server_sends(declared: type, sent: 
 
 def test_client_and_server_accept_the_same_account_ids() -> None:
     assert _values.ID_PATTERN == ID_PATTERN
+    assert _values.ID_LENGTH_MAX == ID_LENGTH_MAX
 
 
 def test_the_servers_lock_file_pins_what_the_client_needs() -> None:

@@ -21,7 +21,7 @@ _SETTING: Final = re.compile(r"`(EWALLET_[A-Z_]+)`")
 @pytest.mark.parametrize(
     ("line", "sentence"),
     [
-        ("balance a.b", "is not an id"),
+        ("balance ..", "is not an id"),
         ("balance .. --json", "is not an id"),
         ("transfer a b", "Missing argument"),
         ("transfer a b 1.00 USD --transaction-id x*y", "is not an id"),
@@ -51,7 +51,7 @@ _SETTING: Final = re.compile(r"`(EWALLET_[A-Z_]+)`")
         ("accounts change a --status gone", "'gone' is not one of 'open', 'frozen', 'closed'"),
         ("accounts list --limit 0", "0 is not in the range"),
         ("accounts watch", "Missing argument"),
-        ("accounts watch a b.c", "is not an id"),
+        ("accounts watch a b/c", "is not an id"),
         ("balance a --at 2026-01-01T00:00:00Z --sequence 1", "not both"),
         ("up --partitions 0", "0 is not in the range"),
         ("up --proxies 0", "0 is not in the range"),

@@ -3,6 +3,7 @@
 import logging
 
 import pytest
+from msgspec import structs
 
 from contracts.messages.commands import (
     Caller,
@@ -102,6 +103,17 @@ def test_commands_with_ids_that_no_client_can_choose_are_dropped(strange: str) -
     frames.append(COMMAND_FRAME.encode(CommandFrame(strange, 1, [CloseTimestamp("a")])))
     for data in frames:
         assert not list(queued_frames(0, [StoredMessage(1, 1, command_subject(0), data)]))
+
+
+@pytest.mark.parametrize(("sender_id", "counts"), [("proxy-1", 1), ("proxy-1.x", 0), ("p.", 0)])
+def test_a_senders_id_is_one_token_of_a_subject(sender_id: str, counts: int) -> None:
+    """Readers publish their results to a subject that ends with it."""
+    transfer = Transfer("users:1", "bank.USD", 1, "USD", "t.1")
+    batch = structs.replace(batch_frame_of([transfer]), sender_id=sender_id)
+    frame = CommandFrame(sender_id, 1, [transfer])
+    for data in (COMMAND_FRAME.encode(frame), TRANSFER_BATCH.encode(batch)):
+        message = StoredMessage(1, 1, command_subject(0), data)
+        assert len(list(queued_frames(0, [message]))) == counts
 
 
 def test_accounts_in_currencies_that_no_client_can_choose_are_not_opened() -> None:

@@ -46,7 +46,7 @@ from contracts.messages.frames import (
 from contracts.messages.steps import Credit, CreditRange
 from contracts.money import is_asset_code, is_currency
 from contracts.partitions import partition_name
-from contracts.subjects import step_subject
+from contracts.subjects import is_sender_id, step_subject
 from infra.broker.port import StoredMessage
 from writer.core.machine import (
     CreditCommitGroup,
@@ -129,7 +129,7 @@ def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
         if isinstance(frame, TransferBatch):
             queued = QueuedBatch(message.sequence, frame, columns_of(frame), message.at_ns)
             is_valid = (
-                has_id_characters(frame.sender_id)
+                is_sender_id(frame.sender_id)
                 and len(message.data) <= BATCH_FRAME_BYTES_MAX
                 and _are_memos(frame.memos)
             )
@@ -139,7 +139,7 @@ def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
     # Other characters could give two transfers one fingerprint, and so create or destroy money.
     if not has_id_characters("".join(_ids_in(frame))):
         return None
-    if not all(map(_is_valid, frame.commands)):
+    if not is_sender_id(frame.sender_id) or not all(map(_is_valid, frame.commands)):
         return None
     commands = QueuedFrame(
         message.sequence, frame, queued_ns=message.at_ns, size_bytes=len(message.data)
@@ -207,7 +207,7 @@ def _has_valid_terms(transfers: tuple[LinkedTransfer, ...], terms: Terms) -> boo
 
 
 def _ids_in(frame: CommandFrame) -> list[str]:
-    ids = [frame.sender_id]
+    ids: list[str] = []
     for each in frame.commands:
         if isinstance(each, Transfer):
             ids += (each.from_account_id, each.to_account_id, each.transaction_id)

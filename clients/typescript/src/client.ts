@@ -1,8 +1,8 @@
 /** The client: one method per task. Requests and results are the API's JSON documents. */
 
 import { checkNoTerms, sendBatches } from "./batches.js";
-import { checkedId } from "./errors.js";
-import { checkedMetadata, withCheckedMetadata } from "./metadata.js";
+import { checkedId, invalidRequest } from "./errors.js";
+import { metadataFilters, withCheckedMetadata } from "./metadata.js";
 import { subscribe } from "./subscription.js";
 import { Transport, documentWith } from "./transport.js";
 import type { QueryValues, Write } from "./transport.js";
@@ -14,6 +14,14 @@ const PAGE_EVENTS = 500;
 /** Well below the idle timeouts of common load balancers. */
 const LONG_POLL_S = 20;
 
+const SELECTORS: T.Selector[] = [
+  "counterparty_id",
+  "owner",
+  "prefix",
+  "reference",
+  "transaction_id",
+];
+
 /** Ends a complete statement. */
 const LAST_LINE = /\n[^,\n]*,closing_balance,.*\r?\n$/;
 
@@ -23,6 +31,7 @@ const LAST_LINE = /\n[^,\n]*,closing_balance,.*\r?\n$/;
  * Requests are retried with backoff until their outcome is known. Every method may throw
  * RejectedError. When the deadline passes, a write throws UnknownOutcomeError and a query throws
  * UnavailableError. Listings fetch their pages as you iterate, and `limit` is the size of a page.
+ * They reject `undefined` or `null` for a filter that selects by an id, owner, reference or metadata.
  */
 export class WalletClient {
   readonly #transport: Transport;
@@ -145,11 +154,9 @@ export class WalletClient {
    * Yield the transfers of all accounts that match all filters exactly, newest first.
    * A past range may still gain payments that are pending now. To miss none, use the event feed.
    */
-  async *transfers({ metadata, ...options }: T.SearchOptions = {}) {
-    const values: QueryValues = options;
-    for (const [key, value] of Object.entries(checkedMetadata(metadata ?? {}))) {
-      values[`metadata.${key}`] = value;
-    }
+  async *transfers(options: T.SearchOptions = {}) {
+    const { metadata, ...others } = options;
+    const values = "metadata" in options ? { ...others, ...metadataFilters(metadata) } : others;
     yield* this.#items<T.TransferSummary>("/wallet/transfers", "transfers", values);
   }
 
@@ -263,11 +270,21 @@ export class WalletClient {
   async *#items<Item>(path: string, field: string, options: T.CallOptions) {
     type Page = Record<string, Item[]> & { next_page_token: string | null };
     const values: QueryValues = { ...options };
+    checkSelectors(values);
     do {
       const page = await this.#query<Page>(path, field, values);
       yield* page[field]!;
       values.page_token = page.next_page_token;
     } while (values.page_token !== null);
+  }
+}
+
+function checkSelectors(values: QueryValues): void {
+  for (const name of SELECTORS) {
+    const isMissing = values[name] === undefined || values[name] === null;
+    if (name in values && isMissing) {
+      throw invalidRequest(`${name} is ${values[name]}. To list without this filter, leave it out.`);
+    }
   }
 }
 

@@ -69,9 +69,9 @@ export function describeProblem({ code, detail, errors, leg }: Problem): string 
 
 /** Return an id. Throw RejectedError if it is malformed: in a URL, `..` would change the path. */
 export function checkedId(id: string): string {
-  if (typeof id === "string" && /^[\w-]{1,64}$/.test(id)) return id;
-  const detail = `${JSON.stringify(id)} is not an id. Use 1 to 64 of A-Z, a-z, 0-9, _ and -.`;
-  throw invalidRequest(detail);
+  if (typeof id === "string" && /^(?!\.+$)[\w:.-]{1,64}$/.test(id)) return id;
+  const syntax = "1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots)";
+  throw invalidRequest(`${JSON.stringify(id)} is not an id. Use ${syntax}.`);
 }
 
 /** Throw RejectedError for options that would be ignored, such as a misplaced `hold_id`. */

@@ -8,7 +8,7 @@ import type { Metadata } from "./types.js";
  *
  * `JSON.stringify` would drop an `undefined` and all of a Map, and turn a Date into a string.
  */
-export function checkedMetadata(metadata: unknown): Metadata {
+function checkedMetadata(metadata: unknown): Metadata {
   if (Object.prototype.toString.call(metadata) !== "[object Object]") {
     throw invalidRequest("metadata must be a plain object of strings.");
   }
@@ -17,6 +17,15 @@ export function checkedMetadata(metadata: unknown): Metadata {
     if (typeof value !== "string") throw invalidRequest(`metadata.${key} must be a string.`);
   }
   return Object.fromEntries(pairs);
+}
+
+/** Return the query parameters that select by metadata. Throw RejectedError if there are none. */
+export function metadataFilters(metadata: unknown): Record<string, string> {
+  const pairs = Object.entries(checkedMetadata(metadata));
+  if (pairs.length === 0) {
+    throw invalidRequest("metadata has no pairs. To list all transfers, leave it out.");
+  }
+  return Object.fromEntries(pairs.map(([key, value]) => [`metadata.${key}`, value]));
 }
 
 /** Return a copy of a request, with its metadata checked and copied too. */

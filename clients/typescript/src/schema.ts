@@ -752,7 +752,7 @@ export interface components {
                 [key: string]: string;
             };
             /**
-             * @description 1 to 64 ASCII letters, digits, `_` and `-`.
+             * @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots).
              * @example alice
              */
             account_id: string;
@@ -1174,7 +1174,7 @@ export interface components {
         OriginalRequest: {
             /** @description Its payer; for a transaction, its first payer. */
             from_account_id: string;
-            /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+            /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
             transaction_id: string;
         };
         /**
@@ -2883,7 +2883,7 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 account_id: string;
             };
             cookie?: never;
@@ -2948,7 +2948,7 @@ export interface operations {
                 Prefer?: string;
             };
             path: {
-                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 account_id: string;
             };
             cookie?: never;
@@ -3028,7 +3028,7 @@ export interface operations {
                 Prefer?: string;
             };
             path: {
-                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 account_id: string;
             };
             cookie?: never;
@@ -3229,7 +3229,7 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 account_id: string;
             };
             cookie?: never;
@@ -3293,7 +3293,7 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 account_id: string;
             };
             cookie?: never;
@@ -3769,9 +3769,9 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 account_id: string;
-                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 transaction_id: string;
             };
             cookie?: never;
@@ -3831,9 +3831,9 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 account_id: string;
-                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 transaction_id: string;
             };
             cookie?: never;
@@ -3894,9 +3894,9 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 account_id: string;
-                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 hold_id: string;
             };
             cookie?: never;
@@ -3958,9 +3958,9 @@ export interface operations {
                 Prefer?: string;
             };
             path: {
-                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 account_id: string;
-                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 hold_id: string;
             };
             cookie?: never;
@@ -4080,9 +4080,9 @@ export interface operations {
                 Prefer?: string;
             };
             path: {
-                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 account_id: string;
-                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 hold_id: string;
             };
             cookie?: never;
@@ -4181,7 +4181,7 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 account_id: string;
             };
             cookie?: never;

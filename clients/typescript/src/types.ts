@@ -75,12 +75,17 @@ export interface SubscribeOptions extends CallOptions {
 
 type Query<Id extends keyof operations> = NonNullable<operations[Id]["parameters"]["query"]>;
 
+/** The filters that must have a value if they are present: a missing one would select everything. */
+export type Selector = "counterparty_id" | "owner" | "prefix" | "reference" | "transaction_id";
+
 /** The query parameters of an operation, and a signal. */
 export type QueryOptions<Id extends keyof operations> = CallOptions & {
-  [Name in keyof Query<Id>]?: Query<Id>[Name] | undefined;
+  [Name in keyof Query<Id>]?: Name extends Selector
+    ? NonNullable<Query<Id>[Name]>
+    : Query<Id>[Name] | undefined;
 };
 
 /** The filters of a search. A payment must match all of them, including each pair of `metadata`. */
 export type SearchOptions = Omit<QueryOptions<"list_transfers">, `metadata${string}`> & {
-  metadata?: Readonly<Metadata> | undefined;
+  metadata?: Readonly<Metadata>;
 };

@@ -181,7 +181,7 @@ test("a platform that throws on the cache option, as older Workers do, works", a
 
 test("null is no parameter, and nothing else becomes text by accident", async () => {
   const { payee } = await twoAccounts();
-  const absent = { prefix: payee, owner: null, page_token: null } as never;
+  const absent = { prefix: payee, at: null, page_token: null } as never;
   assert.equal((await collect(wallet.accounts(absent))).length, 1);
   for (const prefix of [NaN, true, ["a"]] as never[]) {
     await assert.rejects(wallet.accounts({ prefix }).next(), { code: "invalid_request" });
@@ -256,6 +256,29 @@ test("a batch with a refund, a forced debit or up_to sends nothing", async () =>
     await assert.rejects(batch, { name: "RejectedError", message: new RegExp(`field ${name}`) });
   }
   assert.equal(await balanceOf(payee), "0.00");
+});
+
+test("a filter without a value lists nothing", async () => {
+  for (const missing of [undefined, null] as never[]) {
+    const listings: AsyncIterable<unknown>[] = [
+      wallet.transfers({ reference: missing }),
+      wallet.transfers({ transaction_id: missing }),
+      wallet.transfers({ metadata: missing }),
+      wallet.transfers({ metadata: {} }),
+      wallet.accounts({ owner: missing }),
+      wallet.accounts({ prefix: missing }),
+      wallet.entries("alice", { counterparty_id: missing }),
+    ];
+    for (const listing of listings) {
+      await assert.rejects(collect(listing), { code: "invalid_request", status: undefined });
+    }
+  }
+  await wallet.transfers({ from: undefined, limit: undefined, page_token: undefined }).next();
+});
+
+test("an id may have colons and dots", async () => {
+  await wallet.openAccount("users:1.main", { currency: "USD" });
+  assert.equal((await wallet.account("users:1.main")).account_id, "users:1.main");
 });
 
 test("metadata is sent as it is, or not at all, and finds its payment", async () => {

@@ -11,16 +11,18 @@ from typing import Final
 import numpy as np
 from msgspec import Struct
 
-from contracts.identifiers import are_identifiers, is_identifier
-from contracts.limits import AMOUNT_MINOR_MAX, ID_LENGTH_MAX
+from contracts.identifiers import ID_SYNTAX, are_identifiers, is_identifier
+from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.memos import metadata_problem
 from contracts.money import (
+    UNKNOWN_CURRENCY,
     AmountProblem,
     CurrencyLookup,
     currency_code,
     decimals_of,
     parse_amount,
     parse_amounts,
+    unsupported_iso_problem,
 )
 from contracts.references import is_reference, reference_problem
 from ewallet.cli.payment_file.columns import RawBatch, quoted
@@ -30,9 +32,6 @@ Problem = tuple[int, str]
 """A line or row number, and what is wrong there."""
 
 _IDS: Final = ("transaction_id", "from_account_id", "to_account_id")
-_UNKNOWN_CURRENCY: Final = (
-    "must be an ISO 4217 currency code such as USD, or that of a defined asset"
-)
 _SWAP_SEPARATORS: Final = str.maketrans(",.", ".,")
 _MINOR_UNITS: Final = re.compile(r"[0-9]{1,19}")
 _MAYBE_THOUSANDS: Final = re.compile(r"[1-9][0-9]{0,2}\.[0-9]{3}")
@@ -137,10 +136,8 @@ def _text_problem(field: str, text: str, lookup: CurrencyLookup) -> str | None:
     if field == "reference":
         return reference_problem(text)
     if field == "currency":
-        return None if lookup(text) else _UNKNOWN_CURRENCY
-    return (
-        None if is_identifier(text) else f"must be 1 to {ID_LENGTH_MAX} of A-Z, a-z, 0-9, _ and -"
-    )
+        return None if lookup(text) else unsupported_iso_problem(text) or UNKNOWN_CURRENCY
+    return None if is_identifier(text) else f"must be {ID_SYNTAX}"
 
 
 def _minor_units(text: str) -> int | str:

@@ -3,7 +3,7 @@
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 import { today } from "./format.js";
 
-const ID = "[A-Za-z0-9_\\-]{1,64}";
+const ID = "(?!\\.+$)[A-Za-z0-9_:.\\-]{1,64}";
 
 /** Return whether a text can be an id, or a key of metadata. */
 export const isId = (text) => new RegExp(`^${ID}$`).test(text);
@@ -12,7 +12,7 @@ export const isId = (text) => new RegExp(`^${ID}$`).test(text);
  * `about`. It is optional if `ifEmpty` says what no id means. */
 export function idField({ label, name, value = "", suggests = false, ifEmpty = "", about = nothing }) {
   return html`<label>${label} <input name=${name} .value=${value} ?required=${!ifEmpty} maxlength="64"
-    pattern=${ID} title="letters, digits, _ and -" placeholder=${ifEmpty || nothing}
+    pattern=${ID} title="letters, digits and _ - : ." placeholder=${ifEmpty || nothing}
     list=${suggests ? "known-accounts" : nothing} aria-describedby=${about}></label>`;
 }
 

@@ -48,6 +48,18 @@ async def test_an_invalid_definition_names_its_field_and_defines_nothing(
     assert (await wallet.get("/wallet/assets"))["body"] == {"assets": []}
 
 
+@pytest.mark.parametrize("code", ["BGN", "XAD"])
+async def test_an_unsupported_iso_code_gets_advice_that_works(
+    wallet: HttpWallet, code: str
+) -> None:
+    (as_currency,) = (await wallet.transfer("t1", "1", currency=code))["body"]["errors"]
+    (as_asset,) = (await define(wallet, code, 2))[1]["errors"]
+    assert (as_currency["code"], as_asset["code"]) == ("unknown_currency", "invalid_asset_code")
+    for error in (as_currency, as_asset):
+        assert f"Define a custom asset with another code, such as {code}1" in error["detail"]
+    assert (await define(wallet, f"{code}1", 2))[0] == 201
+
+
 async def test_a_wallet_has_a_limited_number_of_assets(wallet: HttpWallet) -> None:
     await submit(wallet.gateway, *(DefineAsset(f"A{n:03}", 0) for n in range(ASSETS_MAX)))
     status, problem, _ = await define(wallet, "PTS", 0)

@@ -23,8 +23,8 @@ PAYLOAD = {
     "currency": "USD",
 }
 values = {
-    "transaction_id": st.sampled_from(["t-2", "t\n", "", "a" * 65]),
-    "from_account_id": st.sampled_from(["ann", "a b", "é"]),
+    "transaction_id": st.sampled_from(["t-2", "t:2", "t.2", "..", "t\n", "", "a" * 65]),
+    "from_account_id": st.sampled_from(["ann", "a:b", ".", "a b", "é"]),
     "amount": st.sampled_from(["1", "1.5", "0.00", "007.00", "1.005", "1e3", 1]),
     "currency": st.sampled_from(["KRW", "BHD", "XXX"]),
     "reference": st.sampled_from(["Order: 9", "{a:b}", "\u00fc", "a\nb", '"', "}{", ""]),
@@ -62,8 +62,21 @@ def test_the_fast_path_agrees_with_the_slow_path(*, texts: list[str], is_lines: 
 
 def test_common_batches_take_the_fast_path() -> None:
     payloads = [PAYLOAD, PAYLOAD | {"reference": "Order: 9"}, PAYLOAD | {"amount": "7"}]
+    payloads.append(
+        PAYLOAD | {"to_account_id": "users:1", "transaction_id": "a:b", "reference": "é"}
+    )
     body = json.dumps(payloads).encode()
     assert parse_transfers(body, PROTOCOL, None, is_lines=False) is not None
+
+
+@pytest.mark.parametrize("colon", [":", r"\u003a", r"\u003A"])
+@pytest.mark.parametrize("field", ["transaction_id", "from_account_id", "to_account_id"])
+def test_a_colon_in_an_id_hides_no_duplicate_key(field: str, colon: str) -> None:
+    once = json.dumps(PAYLOAD | {field: "a|b"}).replace("|", colon).encode()
+    assert getattr(parse_transfer(once, PROTOCOL), field) == "a:b"
+    repeated = once[:-1] + b',"amount":"9.00"}'
+    assert parse_transfers(repeated, PROTOCOL, None, is_lines=True) is None
+    assert read_one_by_one(repeated, is_lines=True) is None
 
 
 def test_a_line_has_exactly_one_transfer() -> None:

@@ -50,7 +50,7 @@ def test_json_requests_and_batches_give_the_same_memo(metadata: dict[str, str]) 
 @pytest.mark.parametrize(
     "data",
     [
-        *map(body, [*INVALID, {"k": ""}, {"": "v"}, {"a.b": "v"}, {"k": 1}, None, [], "k"]),
+        *map(body, [*INVALID, {"k": ""}, {"": "v"}, {"a/b": "v"}, {"k": 1}, None, [], "k"]),
         body({"k": "1", "j": "2"}).replace(b'"j"', b'"k"'),
     ],
     ids=lambda data: data[-25:],

@@ -101,7 +101,7 @@ def test_a_query_cannot_replace_the_account_of_the_path() -> None:
     assert found == [("account_id", "duplicate_field")]
 
 
-@pytest.mark.parametrize("account_id", ["a.b", "a b", "*", "", "a" * 65, "ann\n", "a/b", "\ufffd"])
+@pytest.mark.parametrize("account_id", ["..", "a b", "*", "", "a" * 65, "ann\n", "a/b", "\ufffd"])
 def test_a_bad_identifier_in_the_path_is_named(account_id: str) -> None:
     path = [("account_id", account_id)]
     expected = [("account_id", "invalid_identifier")]

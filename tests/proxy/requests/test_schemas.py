@@ -86,7 +86,7 @@ def faults(problem: Problem) -> list[tuple[str, str]]:
         ("currency", "USD\n", "unknown_currency"),
         ("currency", "", "unknown_currency"),
         ("currency", 840, "invalid_type"),
-        ("from_account_id", "a.b", "invalid_identifier"),
+        ("from_account_id", "..", "invalid_identifier"),
         ("from_account_id", "a b", "invalid_identifier"),
         ("from_account_id", "a*", "invalid_identifier"),
         ("from_account_id", ">", "invalid_identifier"),
@@ -96,7 +96,7 @@ def faults(problem: Problem) -> list[tuple[str, str]]:
         ("from_account_id", "a" * 64 + "\n", "invalid_identifier"),
         ("from_account_id", "a\u0000", "invalid_identifier"),
         ("from_account_id", "\u00e4nn", "invalid_identifier"),
-        ("from_account_id", "a:b", "invalid_identifier"),
+        ("from_account_id", "a~b", "invalid_identifier"),
         ("from_account_id", 7, "invalid_type"),
         ("to_account_id", "../bob", "invalid_identifier"),
         ("to_account_id", "b" * 65, "invalid_identifier"),
@@ -151,7 +151,7 @@ def test_a_duplicate_key_cannot_hide_behind_a_missing_one() -> None:
 
 def test_all_bad_fields_are_named_at_once() -> None:
     data = json.dumps(
-        {"from_account_id": "a.b", "to_account_id": 1, "amount": "-1", "extra": 1, "currency": "?"}
+        {"from_account_id": "a/b", "to_account_id": 1, "amount": "-1", "extra": 1, "currency": "?"}
     ).encode()
     assert sorted(faults(rejected(data))) == [
         ("amount", "invalid_amount"),

@@ -21,18 +21,20 @@ from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._transport import Transport, Write, document_with
 from ewallet_client._values import (
     NO_LIMIT,
+    OMITTED,
     Amount,
     Metadata,
     NoLimit,
     amount_text,
     checked_id,
+    filters,
     flags,
     given,
     metadata_texts,
     object_of,
 )
 from ewallet_client._watched_accounts import WatchedAccounts
-from ewallet_client.errors import UnavailableError
+from ewallet_client.errors import UnavailableError, invalid_request
 from ewallet_client.types import (
     AccountOpened,
     AccountOutcome,
@@ -83,7 +85,8 @@ class AsyncWalletClient:
 
     `metadata` is a dict of up to 16 strings. It is stored for ever, like a `reference`, so put your
     own ids into both, and no personal data. Listings return one page, which may be short or empty
-    and still have a `next_page_token`; their `iter_` forms yield the items of all pages.
+    and still have a `next_page_token`; their `iter_` forms yield the items of all pages. A filter
+    that selects by an id, an owner, a reference or metadata raises TypeError if it is None.
 
     Every method may raise RejectedError. When the deadline passes, a write raises
     UnknownOutcomeError and a query raises UnavailableError.
@@ -370,9 +373,9 @@ class AsyncWalletClient:
     async def transfers(
         self,
         *,
-        transaction_id: str | None = None,
-        reference: str | None = None,
-        metadata: Metadata | None = None,
+        transaction_id: str = OMITTED,
+        reference: str = OMITTED,
+        metadata: Metadata = OMITTED,
         status: Literal["completed", "rejected"] | None = None,
         since: str | None = None,
         until: str | None = None,
@@ -386,15 +389,12 @@ class AsyncWalletClient:
         `metadata`. `since` and `until` are days in UTC or RFC 3339 timestamps, and are included.
         A past range may still gain payments that are pending now. To miss none, use the event feed.
         """
-        pairs = {} if metadata is None else metadata_texts(metadata)
-        filters = {METADATA_PREFIX + key: value for key, value in pairs.items()}
         span = {"from": since, "until": until}
         return await self._query(
             "/wallet/transfers",
             "transfers",
-            transaction_id=transaction_id,
-            reference=reference,
-            **filters,
+            **filters(transaction_id=transaction_id, reference=reference),
+            **_metadata_filters(metadata),
             status=status,
             **span,
             limit=limit,
@@ -430,8 +430,8 @@ class AsyncWalletClient:
     async def accounts(
         self,
         *,
-        owner: str | None = None,
-        prefix: str | None = None,
+        owner: str = OMITTED,
+        prefix: str = OMITTED,
         at: str | None = None,
         limit: int | None = None,
         page_token: str | None = None,
@@ -444,8 +444,7 @@ class AsyncWalletClient:
         return await self._query(
             "/wallet/accounts",
             "accounts",
-            owner=owner,
-            prefix=prefix,
+            **filters(owner=owner, prefix=prefix),
             at=at,
             limit=limit,
             page_token=page_token,
@@ -462,7 +461,7 @@ class AsyncWalletClient:
         *,
         since: str | None = None,
         until: str | None = None,
-        counterparty_id: str | None = None,
+        counterparty_id: str = OMITTED,
         direction: Literal["debit", "credit"] | None = None,
         order: Literal["asc", "desc"] | None = None,
         limit: int | None = None,
@@ -476,7 +475,7 @@ class AsyncWalletClient:
             path,
             "entries",
             **span,
-            counterparty_id=counterparty_id,
+            **filters(counterparty_id=counterparty_id),
             direction=direction,
             order=order,
             limit=limit,
@@ -579,6 +578,15 @@ def _refund(original: RefundOf | None) -> dict[str, Any]:
 
 def _metadata(metadata: Metadata | None) -> dict[str, Any]:
     return {} if metadata is None else {"metadata": metadata_texts(metadata)}
+
+
+def _metadata_filters(metadata: Metadata) -> dict[str, str]:
+    if metadata is OMITTED:
+        return {}
+    pairs = metadata_texts(metadata)
+    if not pairs:
+        raise invalid_request("metadata has no pairs. To list all transfers, leave it out.")
+    return {METADATA_PREFIX + key: value for key, value in pairs.items()}
 
 
 def _limits(

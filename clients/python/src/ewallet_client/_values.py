@@ -11,7 +11,8 @@ from uuid import UUID
 
 from ewallet_client.errors import invalid_request
 
-ID_PATTERN: Final = "^[A-Za-z0-9_-]{1,64}$"
+ID_PATTERN: Final = r"^\.*[A-Za-z0-9_:-][A-Za-z0-9_:.-]*$"
+ID_LENGTH_MAX: Final = 64
 
 Amount = str | Decimal
 """An amount in the currency's major unit, such as "10.50"."""
@@ -28,6 +29,14 @@ class NoLimit(Enum):
 
 NO_LIMIT: Final = NoLimit.NO_LIMIT
 """Removes a limit in `change_account`, where None leaves it unchanged."""
+
+
+class _Omitted(Enum):
+    OMITTED = "OMITTED"
+
+
+OMITTED: Final[Any] = _Omitted.OMITTED
+"""The default of a filter that must not be None."""
 
 
 def amount_text(amount: Amount) -> str:
@@ -73,6 +82,14 @@ def given(fields: Mapping[str, object]) -> dict[str, str]:
     return {name: text_of(name, value) for name, value in fields.items() if value is not None}
 
 
+def filters(**values: object) -> dict[str, str]:
+    """Return the filters that are not OMITTED, as text. Raise TypeError like `text_of`.
+
+    None is an error, because a value that the caller lacks would otherwise select everything.
+    """
+    return {name: text_of(name, value) for name, value in values.items() if value is not OMITTED}
+
+
 def object_of(name: str, fields: Mapping[str, Any]) -> dict[str, str]:
     """Return a nested object of a request as strings. The wallet reports missing or unknown fields.
 
@@ -113,6 +130,9 @@ def checked_id(name: str, value: object) -> str:
     An empty id or `..` would change a path, and one malformed id fails a whole subscribe message.
     """
     text = text_of(name, value)
-    if not re.fullmatch(ID_PATTERN, text):
-        raise invalid_request(f"{name} {text!r} is not an id. Use 1 to 64 of A-Z, a-z, 0-9, _, -.")
+    if len(text) > ID_LENGTH_MAX or not re.fullmatch(ID_PATTERN, text):
+        raise invalid_request(
+            f"{name} {text!r} is not an id. Use 1 to {ID_LENGTH_MAX} characters from"
+            " A-Z a-z 0-9 _ - : . (not only dots)."
+        )
     return text
