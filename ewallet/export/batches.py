@@ -38,7 +38,6 @@ class BatchColumns:
             from_account_id=self._account_ids.take(self.payers[rows]),
             to_account_id=self._account_ids.take(self.payees[rows]),
             amount=self.amounts_minor[rows],
-            force=False,
             **self._common(rows),
             **columns,
         )
@@ -68,6 +67,7 @@ class BatchColumns:
             "transaction_id": self._transaction_ids.take(rows),
             "memo": "" if self._memos is None else self._memos.take(rows),
             "sequence": self._first_sequence + rows,
+            "force": False,
             **self._shared,
         }
 

@@ -137,6 +137,9 @@ class EntryRow(Row):
     kind: Annotated[int, labels(KIND_NAMES)]
     transfer_index: OptionalNumber = None
     metadata: Metadata = None
+    refund_of_account_id: OptionalText = None
+    refund_of_transaction_id: OptionalText = None
+    force: Flag = False
 
 
 class ClearingRow(Row):

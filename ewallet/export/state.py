@@ -38,7 +38,7 @@ Key = tuple[int, str, str]
 """A partition, an account id and a transaction id."""
 
 
-class Snapshot(Struct, array_like=True, tag=6):
+class Snapshot(Struct, array_like=True, tag=7):
     """A `State` between two runs of `ewallet sql`. Increase the tag when it or a row changes."""
 
     currencies: list[str] = []

@@ -380,6 +380,7 @@ def _share_posted(
 ) -> None:
     _reserve_and_clear(state, event, at)
     is_single = len(event.transfers) == 1
+    refund = event.terms if isinstance(event.terms, Refund) else None
     for entry in postings.transaction_entries(event):
         row = EntryRow(
             entry.account_id,
@@ -394,6 +395,9 @@ def _share_posted(
             at.sequence,
             postings.entry_kind(event, entry),
             None if is_single else entry.transfer_index,
+            refund_of_account_id=refund.from_account_id if refund else None,
+            refund_of_transaction_id=refund.transaction_id if refund else None,
+            force=is_forced(event.terms),
         )
         state.entries.rows.append(row)
     if (capture := event.capture) is not None:

@@ -150,6 +150,16 @@ def test_journals_of_every_format_give_their_recorded_balances(path: Path) -> No
     }
 
 
+@pytest.mark.parametrize("path", sorted(FOLDER.glob("format-*.jsonl")), ids=lambda path: path.stem)
+def test_entries_have_the_terms_of_their_transfers_in_every_format(path: Path) -> None:
+    tables = tables_of([(each.partition, each.data) for each in read(path).stored])
+    terms = "transaction_id refund_of_account_id refund_of_transaction_id force"
+    completed = [row for row in tables["transfers"] if row["status"] == "completed"]
+    ids = {row["transaction_id"] for row in completed}
+    entries = [row for row in tables["entries"] if row["transaction_id"] in ids]
+    assert set(columns(entries, terms)) == set(columns(completed, terms))
+
+
 def test_a_returned_payment_is_no_income() -> None:
     world = History(2)
     ann, nobody = opened(world, ann=0)["ann"], world.account("nobody", 1)
@@ -245,6 +255,12 @@ def test_a_forced_refund_and_a_forced_capture_show_both_their_terms(partitions: 
         (None, "b", None, True),
         (None, None, "1", True),
     ]
+    entries = [row for row in tables["entries"] if row["transaction_id"] in {"1", "2"}]
+    names = "transaction_id refund_of_account_id refund_of_transaction_id force"
+    assert (
+        sorted(columns(entries, names))
+        == [("1", None, None, True)] * 2 + [("2", ann, "1", True)] * 2
+    )
     assert columns(tables["holds"], "hold_id status captured_amount replaces") == [
         ("a", "voided", None, None),
         ("b", "captured", Decimal("0.30"), "a"),

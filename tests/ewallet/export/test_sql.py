@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from contracts.chain import Tip, advance_tip, genesis
 from contracts.coordination import Coordination
 from contracts.memos import memo_of
+from contracts.messages.commands import Transaction
 from contracts.messages.events import (
     AccountOpened,
     Event,
@@ -101,21 +102,35 @@ async def test_a_copy_with_an_earlier_versions_columns_says_how_to_rebuild(tmp_p
         await catch_up(file, broker, 1)
 
 
-async def test_the_guides_monthly_report_groups_by_metadata(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize("partitions", [1, 4])
+async def test_the_guides_reports_tell_refunds_from_sales(
+    partitions: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    market, broker, file = Market(1), new_broker(), tmp_path / "copy"
-    for number, kind in enumerate(("sale", "tip", "sale"), 1):
-        paid = market.transfer(f"ann bob {number}", f"paid-{number}")
-        market.command(replace(paid, memo=memo_of("", {"type": kind})))
-    await store(broker, [(0, data) for data in market.journals[0]])
-    await catch_up(file, broker, 1)
-    (report,) = re.findall(r"```sql\n(select strftime.*?)```", GUIDE.read_text(), re.DOTALL)
-    _, sale, tip, unlabelled = run_query(file, report)
-    assert sale == ("1970-01", "sale", "USD", 2, Decimal("0.04"))
-    assert (tip[1], unlabelled[1]) == ("tip", None)
-    rows = run_query(file, "SELECT metadata FROM transfers WHERE amount = 0.02")
-    show(rows, sys.stdout, as_csv=False, as_json=True)
+    market, broker, file = Market(partitions), new_broker(partitions), tmp_path / "copy"
+
+    def labelled(legs: str, transaction_id: str, kind: str) -> Transaction:
+        payment = market.transaction(legs, transaction_id)
+        (leg,) = payment.transfers
+        return replace(payment, transfers=(replace(leg, memo=memo_of("", {"type": kind})),))
+
+    sale, back = labelled("ann bob 40", "sale", "sale"), labelled("bob ann 30", "back", "sale")
+    market.run(sale)
+    market.run(replace(back, terms=refund_of(sale, back.transfers)))
+    market.run(labelled("ann bob 2", "tip", "tip"))
+    market.command(replace(market.transfer("ann bob 9", "returned"), to_account_id="nobody"))
+    market.settle()
+    await store(broker, [(n, data) for n in range(partitions) for data in market.journals[n]])
+    await catch_up(file, broker, partitions)
+    monthly, payees, *_ = re.findall(r"```sql\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    _, sales, tips, unlabelled = run_query(file, monthly)
+    assert sales == ("1970-01", "sale", "USD", Decimal("0.40"), Decimal("0.30"))
+    assert (tips[1], unlabelled[1]) == ("tip", None)
+    _, *rows = run_query(file, payees.replace("now()", "date '1970-01-31'"))
+    received = {account_id: amount for account_id, _, amount in rows}
+    assert received[market.ids["ann"]] == Decimal("1.00"), "both started with 1.00"
+    assert received[market.ids["bob"]] == Decimal("1.12")
+    tip = run_query(file, "SELECT metadata FROM transfers WHERE amount = 0.02")
+    show(tip, sys.stdout, as_csv=False, as_json=True)
     assert json.loads(capsys.readouterr().out) == {"metadata": {"type": "tip"}}
 
 
