@@ -155,7 +155,8 @@ def collect_garbage() -> None:
     """Free discarded state machines, which are large and have reference cycles.
 
     A service would otherwise keep them for good: it hardly ever collects old objects, and never
-    those that `signal_ready` exempted. Outside a service, this is left to Python.
+    those that `signal_ready` exempted. Outside a service, this is left to Python. It pauses the
+    process for as long as it takes to traverse all objects, so a writer must not call it.
     """
     if gc.get_threshold()[0] == GC_THRESHOLDS[0]:
         gc.unfreeze()

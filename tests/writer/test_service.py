@@ -1,7 +1,9 @@
 """The writer's loop on an in-memory broker: it resumes after any fault with an intact journal."""
 
 import asyncio
+import sys
 import weakref
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -11,9 +13,11 @@ from contracts.messages.commands import Caller, OpenAccount
 from contracts.messages.events import (
     AccountOpened,
     EpochOpened,
+    HoldPlaced,
     TransferCompleted,
     TransferDeduplicated,
 )
+from contracts.slot_map import SlotMap
 from contracts.subjects import (
     command_subject,
     journal_stream,
@@ -24,8 +28,10 @@ from infra.broker.port import StoredMessage
 from infra.runtime.process import FatalError, signal_ready
 from simulation.broker.broker import MemoryBroker
 from tests.writer.one_partition import DEADLINE_S, OPENINGS, LoneLeadership, OnePartition, transfer
+from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.machine import Machine
 from writer.service import standby
+from writer.service.disposal import SLICE_OBJECTS, dispose
 
 pytestmark = pytest.mark.virtual_time
 
@@ -208,7 +214,7 @@ async def test_the_state_of_a_former_leader_is_freed_before_another_one_is_made(
     async with world.writer("w", DistantBroker(world.server), kind=LoneLeadership):
         await world.send(*OPENINGS)
         await world.until(AccountOpened, 2)
-        led.append(weakref.ref(world.leader.machine.partition))
+        led += map(weakref.ref, (world.leader, world.leader.machine.partition.accounts))
         are_alive.clear()
         signal_ready()
         if end == "failure":
@@ -219,6 +225,27 @@ async def test_the_state_of_a_former_leader_is_freed_before_another_one_is_made(
         await world.send(transfer("t1"))
         await world.until(EpochOpened, 2)
     assert set(are_alive) == {False}
+
+
+@pytest.mark.usefixtures("service_gc")
+async def test_other_partitions_keep_running_while_a_large_state_is_freed() -> None:
+    """A long pause would cost them their leases."""
+    machine = Machine(0, SlotMap(1))
+    signal_ready()
+    empty = sys.getallocatedblocks()
+    machine.open_epoch("w", bytes(FINGERPRINT_KEY_BYTES), 1)
+    for number in range(2 * SLICE_OBJECTS):
+        account_id = f"account-{number}"
+        machine.partition.evolve(AccountOpened(account_id, "USD", 1), 1, 1)
+        machine.partition.evolve(HoldPlaced(account_id, f"hold-{number}", 1, "USD", 2**42), 1, 1)
+    blocks = [sys.getallocatedblocks()]
+    disposing = asyncio.create_task(dispose(machine))
+    while not disposing.done():
+        await asyncio.sleep(0)
+        blocks.append(sys.getallocatedblocks())
+    state = blocks[0] - empty
+    assert blocks[-1] - empty < state / 20  # Python keeps a few for reuse
+    assert max(before - after for before, after in pairwise(blocks)) < state / 3
 
 
 async def test_a_writer_that_handed_over_can_lead_again(world: OnePartition) -> None:

@@ -5,6 +5,7 @@ Every return to standby rebuilds the state machine from durable data.
 
 import asyncio
 import logging
+import traceback
 from typing import Final
 
 from contracts.partitions import partition_title
@@ -67,8 +68,10 @@ class PartitionWriter:
         except FatalBrokerError:
             raise
         except (BrokerError, CorruptFileError) as error:
-            # Logged as text: a retained record would keep the error and the machine alive.
+            # Logged as text: a retained record would keep the error alive.
             _log.warning("%s: rebuilding after %s", partition_title(self.partition), repr(error))
+            # Its frames refer to it, and that cycle would keep the leader's buffers for good.
+            traceback.clear_frames(error.__traceback__)
             if isinstance(error, CorruptFileError):
                 count_fault(Fault.CORRUPT_STORE)
             self._leadership.resign()

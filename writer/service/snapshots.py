@@ -6,7 +6,6 @@ state is captured, so a snapshot is never ahead of its journal.
 
 import asyncio
 import logging
-import weakref
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -17,12 +16,12 @@ from contracts.partitions import COORDINATOR, partition_title
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import Broker, StoredMessage
 from infra.runtime.journal_check import check_journal
-from infra.runtime.process import collect_garbage
 from infra.storage.partition_store import PartitionStore
 from infra.storage.snapshotter import Snapshotter, restored
 from infra.storage.sorted_runs import FingerprintList
 from writer.core.machine import Machine
 from writer.core.snapshot import Head, dump_state, load_state
+from writer.service.disposal import dispose
 
 _log = logging.getLogger(__name__)
 
@@ -65,8 +64,8 @@ class Snapshots:
         self._snapshotter = Snapshotter(
             self._name, history, due_events=due_events, compaction=asyncio.Lock()
         )
-        self._restored: Callable[[], object | None] = lambda: None
-        """A weak reference to the state that was restored last."""
+        self._restored: Machine | None = None
+        """The machine that was restored last."""
         self._sequence = self._stream_sequence = 0
         """The journal's end when `_new_events` was last updated."""
         self._new_events = 0
@@ -86,16 +85,17 @@ class Snapshots:
 
         Also return the last journal message that the machine reflects; None for a fresh machine.
         Raise JournalMismatchError if the journal lacks the snapshot's frame, because clients have
-        seen its outcomes.
+        seen its outcomes. The machine of the previous call is freed first, and becomes unusable.
         """
         await self._snapshotter.interrupt()
-        if self._restored() is not None:  # unless another partition has collected it
-            collect_garbage()
+        previous, self._restored = self._restored, None
+        if previous is not None:
+            await dispose(previous)
         machine, head = await self._load(fresh)
         if head is None and self._fetch is not None:
             await self._fetch(self._history.folder)
             machine, head = await self._load(fresh)  # this also deletes an incomplete download
-        self._restored = weakref.ref(machine.rules)
+        self._restored = machine
         last = None
         if head is not None:
             stored = HighWaterMark(machine.tip.sequence, machine.tip.hash, head.stream_sequence)
@@ -112,7 +112,8 @@ class Snapshots:
             load = partial(_load_checked, machine)
             head = await asyncio.to_thread(restored, self._name, self._history, load)
         if head is None:
-            machine = fresh()  # the first one may be partially restored
+            await dispose(machine)  # it may be partially restored
+            machine = fresh()
         return machine, head
 
     # --- idempotency records ---
