@@ -11,6 +11,7 @@ from typing import Final
 from msgspec import Struct
 
 from contracts.messages.commands import (
+    CountedForce,
     CountedRefund,
     Force,
     ForcedRefund,
@@ -43,7 +44,7 @@ class Exemptions(Struct, frozen=True):
     spends: Spends
     needs_room: NeedsRoom
     funds: bool = False
-    """It may exceed its payer's available funds, or the hold that it captures."""
+    """It may exceed its payer's available funds and spending limit, or the hold it captures."""
     freeze: bool = False
 
 
@@ -51,9 +52,11 @@ _EXEMPTIONS: Final[dict[type, Exemptions]] = {
     NoneType: Exemptions(Spends.NET_DEBIT, NeedsRoom.NET_CREDIT),
     UpTo: Exemptions(Spends.NET_DEBIT, NeedsRoom.NET_CREDIT),
     CountedRefund: Exemptions(Spends.BEYOND_EXEMPT_PART, NeedsRoom.RECEIVED_PART),
-    Force: Exemptions(Spends.NOTHING, NeedsRoom.NET_CREDIT, funds=True, freeze=True),
+    CountedForce: Exemptions(Spends.NET_DEBIT, NeedsRoom.NET_CREDIT, funds=True, freeze=True),
     ForcedRefund: Exemptions(Spends.NOTHING, NeedsRoom.NOTHING, funds=True, freeze=True),
-    Refund: Exemptions(Spends.NOTHING, NeedsRoom.NOTHING),  # as 1.1 decided refunds
+    # As 1.1 decided refunds, and 1.2 forced debits:
+    Refund: Exemptions(Spends.NOTHING, NeedsRoom.NOTHING),
+    Force: Exemptions(Spends.NOTHING, NeedsRoom.NET_CREDIT, funds=True, freeze=True),
 }
 """Journals are replayed with this table, so a released row never changes."""
 

@@ -49,8 +49,8 @@ class Rejection(IntEnum):
     MAX_BALANCE_EXCEEDED = 96
     """The payee's balance and reserved credits would exceed its maximum balance."""
     BALANCE_LIMIT_EXCEEDED = 100
-    """The payee's posted balance, or the amount held or reserved on either account, would exceed
-    2^63 - 1 minor units.
+    """The payee's posted balance, or the amount held, reserved or spent on either account, would
+    exceed 2^63 - 1 minor units.
     """
     HOLD_EXPIRED = 110
     """A hold was not captured in time, or a TCC reservation not confirmed, so it was released."""
@@ -58,6 +58,8 @@ class Rejection(IntEnum):
     """A branch did not respond in time, so both were aborted."""
     CANCELLED = 130
     """The branch was aborted before its first step arrived. Only the coordinator sees this."""
+    HOLD_BINDING = 139
+    """The hold binds the account's owner, so only a caller who may debit any account can end it."""
     HOLD_NOT_FOUND = 140
     """The account has no hold with this id, or the request to place it was rejected."""
     HOLD_CAPTURED = 141
@@ -92,12 +94,13 @@ A transaction's events name the keys that they consume, whatever the rejection.
 
 HOLD_ID_NOT_CONSUMED: Final = KEY_NOT_CONSUMED | {
     Rejection.CURRENCY_MISMATCH,
+    Rejection.HOLD_BINDING,
     Rejection.HOLD_NOT_FOUND,
     Rejection.HOLD_CAPTURED,
     Rejection.HOLD_VOIDED,
     Rejection.HOLD_EXPIRED,
 }
-"""The same for holds. Their records have no currency but their account's, and the last four reasons
+"""The same for holds. Their records have no currency but their account's, and the last five reasons
 are about the hold that a new one was to replace.
 """
 

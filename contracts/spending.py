@@ -90,6 +90,11 @@ class Spending:
         window = self.windows.get(account_id)
         return None if window is None else window.limit.amount_minor - window.spent_at(at_ms)
 
+    def spent_minor(self, account_id: str, at_ms: int) -> int | None:
+        """Return what an account has spent in the window of a time; None without a limit."""
+        window = self.windows.get(account_id)
+        return None if window is None else window.spent_at(at_ms)
+
     def counted_minor(self, account_id: str, hold_id: str, at_ms: int) -> int:
         """Return the allowance that releasing a hold would return at this time."""
         window, hold = self.windows.get(account_id), self._holds.get((account_id, hold_id))
@@ -163,10 +168,11 @@ class Spending:
     def _complete(self, event: TransactionCompleted, sequence: int, at_ms: int) -> None:
         self._capture(event.from_account_id, event.capture)
         for payer_id in dict.fromkeys(each.from_account_id for each in event.transfers):
-            if event.capture is None or payer_id != event.from_account_id:
-                net_minor = net_debit_minor(event.transfers, payer_id)
-                spent_minor = spending_minor(event.terms, event.transfers, payer_id, net_minor)
-                self.count(payer_id, spent_minor, sequence, at_ms)
+            net_minor = net_debit_minor(event.transfers, payer_id)
+            if event.capture is not None and payer_id == event.from_account_id:
+                net_minor = max(net_minor - event.capture.held_minor, 0)
+            spent_minor = spending_minor(event.terms, event.transfers, payer_id, net_minor)
+            self.count(payer_id, spent_minor, sequence, at_ms)
 
     def _replace_hold(self, event: HoldReplaced, sequence: int, at_ms: int) -> None:
         assert event.replaced is not None, "a replacement names the old hold"

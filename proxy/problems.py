@@ -371,8 +371,8 @@ MAX_BALANCE_EXCEEDED: Final = ProblemKind(
 BALANCE_LIMIT_EXCEEDED: Final = ProblemKind(
     "balance_limit_exceeded",
     422,
-    "The payee's balance, or the holds on either account, would have exceeded the maximum amount"
-    " for an account." + _ID_IS_USED,
+    "The payee's balance, or the holds or the spending of either account, would have exceeded"
+    " the maximum amount for an account." + _ID_IS_USED,
 )
 HOLD_EXPIRED: Final = ProblemKind(
     "hold_expired",
@@ -390,6 +390,12 @@ CANCELLED: Final = ProblemKind(
     422,
     "The step arrived after its transfer had been aborted, so it was not applied. This code"
     " appears only on steps: see the transfer's own code for what to do.",
+)
+HOLD_BINDING: Final = ProblemKind(
+    "hold_binding",
+    403,
+    "Someone other than the account's owner placed the hold, so capturing it needs the scope"
+    " `every-account`. No money moved, and the hold stayed open." + _ID_IS_USED,
 )
 HOLD_NOT_FOUND: Final = ProblemKind(
     "hold_not_found",
@@ -527,7 +533,8 @@ _HOLD_ID_IS_USED: Final = " This hold id stays rejected: use a new one to try ag
 HOLD_DETAILS: Final = {
     IDEMPOTENCY_CONFLICT: (
         "The account has already used this hold id with another amount, expiry, reference, metadata"
-        " or `replaces`, so nothing was reserved. Use a new id for each hold."
+        " or `replaces`, or for its owner's own hold, so nothing was reserved. Use a new id for"
+        " each hold."
     ),
     FROM_ACCOUNT_NOT_OPEN: "The account was frozen or closed." + _HOLD_ID_IS_USED,
     CURRENCY_MISMATCH: (
@@ -542,6 +549,10 @@ HOLD_DETAILS: Final = {
     BALANCE_LIMIT_EXCEEDED: (
         "The account's holds would have exceeded the maximum amount." + _HOLD_ID_IS_USED
     ),
+    HOLD_BINDING: (
+        "Someone other than the account's owner placed the hold, so voiding it needs the scope"
+        " `every-account`. It stays open. Ask whoever placed it to void it."
+    ),
     HOLD_NOT_FOUND: "The account has no hold with this id. Check both ids.",
     HOLD_CAPTURED: "The hold has been captured, so it can't be voided. Refund the payment instead.",
     HOLD_EXPIRED: "The hold has expired, so its funds are already released. No action is needed.",
@@ -551,6 +562,7 @@ HOLD_DETAILS: Final = {
 PLACEMENT_DETAILS: Final = HOLD_DETAILS | {
     kind: f"The hold in `replaces` {state}, so nothing changed. The new hold id was not consumed."
     for kind, state in (
+        (HOLD_BINDING, "binds the account's owner, and you lack the scope `every-account`"),
         (HOLD_NOT_FOUND, "does not exist on this account"),
         (HOLD_CAPTURED, "has been captured"),
         (HOLD_VOIDED, "has been voided or replaced"),

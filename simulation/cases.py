@@ -56,6 +56,7 @@ RETURNED_TO_OLD_WINDOW: Final = "allowance returned to an earlier window"
 LIMITED_WHILE_IN_TRANSIT: Final = "payer limited while allowance could come back"
 LIMITS_CHANGED_IN_FLIGHT: Final = "limits changed with a debit in flight"
 FORCED_BELOW_LIMIT: Final = "debit forced below the overdraft limit"
+FORCED_PAST_SPENDING_LIMIT: Final = "debit forced past a spending limit, and counted"
 FORCED_WHILE_FROZEN: Final = "debit forced from a frozen account"
 UP_TO_FUNDS: Final = "up-to transfer reduced to the funds"
 UP_TO_LIMIT: Final = "up-to transfer reduced to the allowance"
@@ -170,6 +171,7 @@ REQUIRED: Final = (
     LIMITED_WHILE_IN_TRANSIT,
     LIMITS_CHANGED_IN_FLIGHT,
     FORCED_BELOW_LIMIT,
+    FORCED_PAST_SPENDING_LIMIT,
     FORCED_WHILE_FROZEN,
     UP_TO_FUNDS,
     UP_TO_LIMIT,
@@ -203,6 +205,7 @@ REQUIRED: Final = (
         for fault in ("lost", "duplicated", "late")
     ),
     *(rejected("capture", reason) for reason in HOLD_CLOSED),
+    *(rejected(each, Rejection.HOLD_BINDING) for each in ("capture", "replacement", "void")),
     rejected("void", Rejection.HOLD_CAPTURED),
     rejected("void", Rejection.HOLD_EXPIRED),
     *DEATHS,

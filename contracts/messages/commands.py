@@ -254,8 +254,13 @@ class ForcedRefund(Refund, frozen=True, tag=5):
 class Force(StrictStruct, frozen=True, tag=2):
     """The terms of a single transfer that passes its payer's funds check, freeze and limit.
 
-    Since format 10 it may capture a hold, and exceed it.
+    Since format 10 it may capture a hold, and exceed it. A debit with this tag spends nothing.
+    Since format 11, proxies send a `CountedForce`.
     """
+
+
+class CountedForce(Force, frozen=True, tag=6):
+    """The terms of a forced debit that counts against the spending limit which it passes."""
 
 
 class UpTo(StrictStruct, frozen=True, tag=3):
@@ -268,8 +273,8 @@ class UpTo(StrictStruct, frozen=True, tag=3):
     requested_minor: Amount
 
 
-Terms = Refund | CountedRefund | ForcedRefund | Force | UpTo
-"""What makes a transaction special: see `contracts.exemptions`. Only `Force` allows a hold."""
+Terms = Refund | CountedRefund | ForcedRefund | Force | CountedForce | UpTo
+"""What makes a transaction special: see `contracts.exemptions`. Only a `Force` allows a hold."""
 
 
 def is_forced(terms: Terms | None) -> bool:

@@ -29,6 +29,7 @@ the decision, and the others follow it. Only a partition that rejects its own sh
 before the decision, which is then an abort.
 """
 
+from enum import IntEnum
 from typing import Final
 
 from contracts.coordination import Coordination, Sides, Step
@@ -44,7 +45,7 @@ from contracts.messages.commands import (
 from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
 
-JOURNAL_FORMAT: Final = 10
+JOURNAL_FORMAT: Final = 11
 """The format that writers produce. Increase it with each new recording in `tests/journals`."""
 
 OLDEST_JOURNAL_FORMAT: Final = 8
@@ -495,6 +496,16 @@ class Replaced(StrictStruct, frozen=True):
     amount_minor: int
 
 
+class PlacedBy(IntEnum):
+    """Who placed a hold, relative to its account's owner at that time."""
+
+    UNKNOWN = 0
+    """The wallet ran without authentication, or the event is older than format 11."""
+    OWNER = 1
+    OTHER = 2
+    """The hold is binding: only its expiry, or a caller who may debit any account, ends it."""
+
+
 class HoldPlaced(_OfHold, frozen=True, tag=40):
     """Funds were reserved until the hold is captured, voided or replaced, or expires."""
 
@@ -504,6 +515,12 @@ class HoldPlaced(_OfHold, frozen=True, tag=40):
     """Unix ms; 0 if it never expires."""
     memo: str = ""
     replaced: Replaced | None = None
+    placed_by: PlacedBy = PlacedBy.UNKNOWN
+
+    @property
+    def is_binding(self) -> bool:
+        """Whether the hold binds the account's owner."""
+        return self.placed_by is PlacedBy.OTHER
 
 
 class HoldReplaced(HoldPlaced, frozen=True, tag=46):
@@ -544,7 +561,7 @@ class HoldVoided(_OfHold, frozen=True, tag=43):
 
 
 class HoldVoidRejected(_OfHold, frozen=True, tag=44):
-    """A hold was not voided: HOLD_NOT_FOUND, HOLD_CAPTURED, HOLD_EXPIRED or WRONG_PARTITION."""
+    """A hold was not voided: it is binding, unknown, captured, expired or in another partition."""
 
     reason: Rejection
 

@@ -653,6 +653,8 @@ class HoldResponse(Struct, frozen=True, array_like=True, tag=30):
     """Id of the hold that it replaced."""
     replaced_by: str = ""
     """Id of the hold that replaced it, and so voided it."""
+    is_binding: bool = False
+    """Whether it binds the account's owner: see `events.PlacedBy`."""
 
 
 class HoldsResponse(Struct, frozen=True, array_like=True, tag=31):

@@ -43,6 +43,8 @@ class Result(Struct, frozen=True, array_like=True, gc=False):
     """
     paid_minor: int = 0
     """For a completed `UpTo` transfer, the amount that it paid."""
+    is_binding: bool = False
+    """For a hold that was placed, whether it binds the account's owner."""
 
 
 class BatchResult(Struct, frozen=True, array_like=True, omit_defaults=True):

@@ -1,7 +1,8 @@
 """Checks that each hold is authorised, and ends once: captured, voided, replaced or expired."""
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
+from contracts.messages.commands import Caller
 from contracts.messages.events import (
     Capture,
     HoldExpired,
@@ -9,15 +10,20 @@ from contracts.messages.events import (
     HoldRejected,
     HoldReplaced,
     HoldVoided,
+    PlacedBy,
 )
 from contracts.rejections import HOLD_ID_NOT_CONSUMED, Rejection
 from ewallet.audit.context import Context, check_amount
 from ewallet.audit.findings import ViolationError
 
+_BINDING_FORMAT: Final = 11
+"""The journal format from which a hold records who placed it."""
+
 
 class _Hold(NamedTuple):
     amount_minor: int
     expires_at_ms: int
+    is_binding: bool
 
 
 class Holds:
@@ -33,16 +39,28 @@ class Holds:
             raise ViolationError("hold", f"{account_id} has no open hold {hold_id}")
         return hold.amount_minor
 
+    def check_release(self, account_id: str, hold_id: str, caller: Caller | None) -> None:
+        """Check that a caller who may debit an account may also end one of its holds."""
+        if caller is None or caller.may_debit_any:
+            return
+        hold = self._open.get((account_id, hold_id))
+        if hold is not None and hold.is_binding:
+            detail = f"{caller.name} ends the binding hold {hold_id} of {account_id}"
+            raise ViolationError("authorisation", detail)
+
     def place(self, at: Context, event: HoldPlaced) -> None:
         """Open a hold, and end the one that it replaces."""
         check_amount(event.amount_minor)
         at.check_payer(event.account_id, at.caller)
+        _check_placer(at, event)
         _consume(at, event)
         if event.replaced is not None:
+            self.check_release(event.account_id, event.replaced.hold_id, at.caller)
             self._end(event.account_id, event.replaced.hold_id, event.replaced.amount_minor)
         elif isinstance(event, HoldReplaced):
             raise ViolationError("hold", f"{event.hold_id} of {event.account_id} replaces no hold")
-        self._open[event.account_id, event.hold_id] = _Hold(event.amount_minor, event.expires_at_ms)
+        hold = _Hold(event.amount_minor, event.expires_at_ms, event.placed_by is PlacedBy.OTHER)
+        self._open[event.account_id, event.hold_id] = hold
 
     def reject(self, at: Context, event: HoldRejected) -> None:
         """Check a rejected hold."""
@@ -57,6 +75,7 @@ class Holds:
     def void(self, at: Context, event: HoldVoided) -> None:
         """End a hold at a caller's request."""
         at.check_owner(event.account_id, at.caller)
+        self.check_release(event.account_id, event.hold_id, at.caller)
         self._end(event.account_id, event.hold_id, event.amount_minor)
 
     def expire(self, at: Context, event: HoldExpired) -> None:
@@ -79,6 +98,19 @@ class Holds:
         if self.amount_minor(account_id, hold_id) != amount_minor:
             raise ViolationError("hold", f"{hold_id} of {account_id} ends with another amount")
         return self._open.pop((account_id, hold_id))
+
+
+def _check_placer(at: Context, event: HoldPlaced) -> None:
+    """Check that a hold says whether its caller owns the account."""
+    if at.caller is None or at.journal_format < _BINDING_FORMAT:
+        expected = PlacedBy.UNKNOWN
+    elif at.caller.name == at.books.owners[at.books.number_of(event.account_id)]:
+        expected = PlacedBy.OWNER
+    else:
+        expected = PlacedBy.OTHER
+    if event.placed_by is not expected:
+        detail = f"{event.hold_id} of {event.account_id} misstates who placed it"
+        raise ViolationError("hold", detail)
 
 
 def _consume(at: Context, event: HoldPlaced | HoldRejected) -> None:

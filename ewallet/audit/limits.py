@@ -16,7 +16,7 @@ from contracts.coordination import CREDIT_STEPS, Sides, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.messages import events
 from contracts.messages.batches import SentRange
-from contracts.messages.commands import NO_LIMITS, CountedRefund, Limits, Period, Refund
+from contracts.messages.commands import NO_LIMITS, CountedRefund, Limits, Period, Refund, is_forced
 from ewallet.audit.batches import Batch, Changes
 from ewallet.audit.books import Books
 from ewallet.audit.branches import FIRST_CREDITS, FIRST_DEBITS, PAYING
@@ -190,7 +190,10 @@ class AccountLimits:
                     self._reserve(account_id, change_minor, key)
             elif change_minor < 0 and sides & Sides.DEBITS and self._find(account_id):
                 exempted_minor = self._transactions.exempted_minor(transaction, account_id)
-                self._debit(at, account_id, max(-change_minor - exempted_minor, 0), key)
+                spent_minor = max(-change_minor - exempted_minor, 0)
+                self._debit(
+                    at, account_id, spent_minor, key, may_exceed=is_forced(transaction.terms)
+                )
 
     def _end(self, key: IdempotencyKey, *, has_failed: bool) -> None:
         if (pending := self._payments.pop(key, None)) is None:
@@ -239,13 +242,20 @@ class AccountLimits:
         return self._accounts.get(self._books.numbers.get(account_id, -1))
 
     def _debit(
-        self, at: Context, account_id: str, amount_minor: int, key: IdempotencyKey | None = None
+        self,
+        at: Context,
+        account_id: str,
+        amount_minor: int,
+        key: IdempotencyKey | None = None,
+        *,
+        may_exceed: bool = False,
     ) -> None:
         """Check and count a debit. With a `key`, it stops counting if that payment fails."""
         account = self._find(account_id)
         if account is None or (window := _window_at(account, at)) is None:
             return
-        if excess_minor := _overspent_minor(account, at, amount_minor):
+        excess_minor = _overspent_minor(account, at, amount_minor)
+        if excess_minor and not may_exceed:
             detail = f"{account_id} passes its spending limit by {excess_minor} minor units"
             raise ViolationError("limit", detail)
         window.spent_minor += amount_minor

@@ -15,6 +15,7 @@ from contracts.coordination import Sides
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.commands import (
     Caller,
+    CountedForce,
     CountedRefund,
     Force,
     OfTransaction,
@@ -110,11 +111,21 @@ class Transactions:
         """Return how much of a payer's debits, which were just checked, is no spending."""
         if isinstance(event.terms, CountedRefund):
             return self._refunds.exempted_minor(event, event.terms, payer)
+        if isinstance(event.terms, CountedForce):
+            return self._held_minor(event)
         if isinstance(event.terms, Refund | Force):
             return _net_debit_minor(event, payer)
         if hold_of(event) and payer == event.from_account_id:  # it counted when the hold was placed
             return _net_debit_minor(event, payer)
         return 0
+
+    def _held_minor(self, event: TransactionCompleted | TransactionBegun) -> int:
+        """Return the amount of the hold that a transaction captures; 0 for none."""
+        if isinstance(event, TransactionCompleted):
+            return event.capture.held_minor if event.capture else 0
+        if not event.hold_id:
+            return 0
+        return self._holds.amount_minor(event.from_account_id, event.hold_id)
 
     def complete(self, at: Context, event: TransactionCompleted) -> None:
         """Check a transaction within one partition."""
@@ -122,6 +133,7 @@ class Transactions:
         for payer in payers:
             at.check_payer(payer, at.caller, is_forced=is_forced(event.terms))
             at.consume(payer, event.transaction_id)
+        self._holds.check_release(event.from_account_id, hold_of(event), at.caller)
         self._capture(event)
         if event.terms is None:
             return
@@ -224,6 +236,7 @@ class Transactions:
             if payer != begun.from_account_id:  # `begin` consumed the first payer's key
                 at.consume(payer, begun.transaction_id)
             elif begun.hold_id:
+                self._holds.check_release(payer, begun.hold_id, begun.caller)
                 covered_minor += self._holds.amount_minor(payer, begun.hold_id)
             if covered_minor < _net_debit_minor(begun, payer):
                 raise ViolationError(_RULE, f"{_name(begun)} reserves less than {payer} pays")

@@ -11,7 +11,7 @@ from ewallet_client import AsyncWalletClient
 from ewallet_client.types import Hold
 
 HOLD_FIELDS: Final = (
-    *("hold_id", "status", "amount", "currency", "placed_at", "expires_at"),
+    *("hold_id", "status", "amount", "currency", "placed_at", "expires_at", "binding"),
     *("captured_amount", "transaction_id", "replaces", "replaced_by", "reference", "metadata"),
 )
 
@@ -49,7 +49,10 @@ def place_hold(wallet: Wallet, **hold: Any) -> None:
 @_HOLD
 @wallet_options
 def void_hold(wallet: Wallet, **hold: Any) -> None:
-    """Release the funds of a hold. The command is idempotent."""
+    """Release the funds of a hold. The command is idempotent.
+
+    A binding hold, which someone other than ACCOUNT's owner placed, needs the scope every-account.
+    """
     wallet.show(lambda client: client.void_hold(**hold), hold_text)
 
 

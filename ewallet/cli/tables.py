@@ -13,7 +13,7 @@ ACCOUNT_FIELDS: Final = (
 )
 
 _RARE_FIELDS: Final = frozenset(
-    {"max_balance", "spending_limit", "spent", "replaces", "replaced_by"}
+    {"max_balance", "spending_limit", "spent", "replaces", "replaced_by", "binding"}
     | {"refund_of", "force", "requested_amount", "metadata"}
 )
 """Fields that get a column only if some row has a value."""

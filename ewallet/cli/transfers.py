@@ -118,6 +118,7 @@ _REFUND_OF: Final = _single_option(
     is_flag=True,
     help=(
         "Debit FROM despite its funds, a freeze or its spending limit, as for a chargeback."
+        " It counts as spent unless it is a refund."
         " Combines with --refund-of, or with --hold-id to capture more than the hold."
     ),
 )

@@ -8,8 +8,8 @@ from contracts.coordination import Coordination
 from contracts.limits import TRANSACTION_TRANSFERS_MAX
 from contracts.messages.commands import (
     Caller,
+    CountedForce,
     CountedRefund,
-    Force,
     ForcedRefund,
     LinkedTransfer,
     PlaceHold,
@@ -71,8 +71,9 @@ class SingleTransferRequest(TransferRequest, frozen=True, forbid_unknown_fields=
             Meta(
                 description=(
                     "Debit the payer even if it lacks the funds, is frozen or has reached its"
-                    " spending limit. With `hold_id`, the amount may exceed the hold. With"
-                    " `refund_of`, it counts against that payment. Requires the `force` scope."
+                    " spending limit. With `hold_id`, the amount may exceed the hold. It counts"
+                    " against the spending limit or, with `refund_of`, against that payment"
+                    " instead. Requires the `force` scope."
                 )
             ),
         ]
@@ -191,7 +192,7 @@ def _pop_terms(values: dict[str, Any], problems: list[FieldProblem]) -> Terms | 
         kind = ForcedRefund if is_forced else CountedRefund
         return kind(**key, paid_minor=())
     if is_forced:
-        return Force()
+        return CountedForce()
     return UpTo(values["amount"]) if is_up_to else None
 
 

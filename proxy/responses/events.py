@@ -124,6 +124,9 @@ class HoldEvent(_Event):
     replaces: NotRequired[
         Annotated[str, Meta(description="The hold that it voids. No `hold_voided` reports that.")]
     ]
+    binding: NotRequired[
+        Annotated[bool, Meta(description="`true` in `hold_placed` if the hold binds the owner.")]
+    ]
 
 
 EVENT_TYPES: Final = (AccountEvent, AssetEvent, TransferEvent, TransactionEvent, HoldEvent)
@@ -263,11 +266,15 @@ def _content(transfer: _Transfer | LinkedTransfer) -> Fields:
 
 def _hold(event: events.HoldPlaced | events.HoldVoided | events.HoldExpired, memo: str) -> Fields:
     name = "hold_voided" if isinstance(event, events.HoldVoided) else "hold_expired"
-    expires_at, replaces = None, {}
+    expires_at = None
+    optional: dict[str, object] = {}
     if isinstance(event, events.HoldPlaced):
         name, memo = "hold_placed", event.memo
         expires_at = format_timestamp(event.expires_at_ms) if event.expires_at_ms else None
-        replaces = {"replaces": event.replaced.hold_id} if event.replaced else {}
+        if event.replaced:
+            optional["replaces"] = event.replaced.hold_id
+        if event.is_binding:
+            optional["binding"] = True
     return {
         "type": name,
         "account_id": event.account_id,
@@ -277,5 +284,5 @@ def _hold(event: events.HoldPlaced | events.HoldVoided | events.HoldExpired, mem
         "expires_at": expires_at,
         "reference": reference_of(memo),
         "metadata": metadata_of(memo),
-        **replaces,
+        **optional,
     }

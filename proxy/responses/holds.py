@@ -59,6 +59,15 @@ class Hold(TypedDict):
     replaced_by: NotRequired[
         Annotated[HoldId, Meta(description="The hold that replaced it, and so voided it.")]
     ]
+    binding: NotRequired[
+        Annotated[
+            bool,
+            Meta(
+                description="`true` if someone other than the account's owner placed it. Then only"
+                " its expiry, or a client with the scope `every-account`, can end it."
+            ),
+        ]
+    ]
     partition: PartitionNumber
     sequence: Annotated[int, Meta(description="Sequence of the event that gave it its status.")]
 
@@ -106,6 +115,8 @@ def hold_state(found: HoldResponse) -> Hold:
         hold["replaces"] = found.replaces
     if found.replaced_by:
         hold["replaced_by"] = found.replaced_by
+    if found.is_binding:
+        hold["binding"] = True
     return hold
 
 
@@ -125,6 +136,7 @@ def hold_placed(command: PlaceHold, result: Result, partition: int) -> Hold:
             memo=command.memo,
             status=HoldStatus.OPEN,
             replaces=command.replaces,
+            is_binding=result.is_binding,
         )
     )
 

@@ -2,7 +2,7 @@
 
 A partition may have a million, so each is packed into one `bytes` object:
 
-    account id, space, hold id, space, four numbers, replaced hold's id, space, memo in UTF-8
+    account id, space, hold id, space, four numbers, a flag, replaced hold's id, space, UTF-8 memo
 
 A space sorts before every character of an id, so packed holds sort by account id and hold id.
 """
@@ -16,7 +16,8 @@ from sortedcontainers import SortedList
 
 from reader.core.rows import Hold
 
-_NUMBERS: Final = struct.Struct("<4q")
+_NUMBERS: Final = struct.Struct("<4q?")
+"""Sequence, time, amount, expiry, and whether the hold is binding."""
 
 
 class OpenHolds:
@@ -37,7 +38,9 @@ class OpenHolds:
         """Add a hold that was placed."""
         assert self._find(hold.account_id, hold.hold_id) is None, "a hold id is used once"
         key = f"{hold.account_id} {hold.hold_id} ".encode()
-        numbers = _NUMBERS.pack(hold.sequence, hold.at_ms, hold.amount_minor, hold.expires_at_ms)
+        numbers = _NUMBERS.pack(
+            hold.sequence, hold.at_ms, hold.amount_minor, hold.expires_at_ms, hold.is_binding
+        )
         self._packed.add(key + numbers + f"{hold.replaces} {hold.memo}".encode())
 
     def pop(self, account_id: str, hold_id: str) -> Hold:
@@ -67,6 +70,13 @@ class OpenHolds:
         return next(self._packed.irange(key.encode(), _after(key)), None)
 
 
+def with_flag(packed: bytes) -> bytes:
+    """Convert a hold from a snapshot of 1.x, which has no flag and is not binding."""
+    account_id, hold_id, rest = packed.split(b" ", 2)
+    flag_at = _NUMBERS.size - 1
+    return b" ".join((account_id, hold_id, rest[:flag_at] + b"\0" + rest[flag_at:]))
+
+
 def _after(key: str) -> bytes:
     """Return what sorts after the holds with these leading ids, and before all later ones."""
     return f"{key}!".encode()
@@ -74,7 +84,16 @@ def _after(key: str) -> bytes:
 
 def _unpacked(packed: bytes) -> Hold:
     account_id, hold_id, rest = packed.split(b" ", 2)
-    sequence, at_ms, amount_minor, expires_at_ms = _NUMBERS.unpack_from(rest)
+    sequence, at_ms, amount_minor, expires_at_ms, is_binding = _NUMBERS.unpack_from(rest)
     replaces, _, memo = rest[_NUMBERS.size :].decode().partition(" ")
-    content = amount_minor, expires_at_ms, memo
-    return Hold(account_id.decode(), hold_id.decode(), sequence, at_ms, *content, replaces=replaces)
+    return Hold(
+        account_id.decode(),
+        hold_id.decode(),
+        sequence,
+        at_ms,
+        amount_minor,
+        expires_at_ms,
+        memo,
+        replaces=replaces,
+        is_binding=is_binding,
+    )

@@ -220,6 +220,7 @@ class Hold(Struct, frozen=True, array_like=True, gc=False):
     rejection: Rejection | None = None
     captured_minor: int = 0
     replaces: str = ""
+    is_binding: bool = False
 
 
 class TransactionState(Struct, frozen=True, array_like=True):
@@ -380,3 +381,5 @@ class State(Struct, frozen=True, array_like=True, tag=14):
     """See `Directory.memos`. They have chunks of their own too."""
     accounts: Sequence[bytes] = ()
     """The chunks of `Accounts.dump_state`. Empty before the first snapshot."""
+    holds_have_flags: bool = False
+    """False in the snapshots of 1.x: see `reader.core.holds.with_flag`."""

@@ -220,14 +220,15 @@ class Transactions:
     def _hold_placed(
         self, event: HoldPlaced, sequence: int, request_number: int, context: Context
     ) -> Result:
-        hold = _requested(event, sequence, context.at_ms)
+        hold = replace(_requested(event, sequence, context.at_ms), is_binding=event.is_binding)
         if event.replaced is None:
             self.holds.add(hold)
             lines = self._post_held(event, sequence, Kind.HOLD, hold.memo)
             self._add(PostingsRow(sequence, context.at_ms, "", lines, hold), context)
         else:
             self._replace(event, replace(hold, replaces=event.replaced.hold_id), context)
-        return self._hold_result(event, None, sequence, request_number, context)
+        result = self._hold_result(event, None, sequence, request_number, context)
+        return replace(result, is_binding=event.is_binding)
 
     def _replace(self, event: HoldPlaced, new: Hold, context: Context) -> None:
         """Void a hold and place another, with a line for each even if their amounts are equal."""

@@ -153,4 +153,5 @@ class HoldQueryHandler:
             rejection=hold.rejection,
             captured_minor=hold.captured_minor,
             replaces=hold.replaces,
+            is_binding=hold.is_binding,
         )

@@ -7,7 +7,7 @@ A partition may report any of them, and may accept its share only if there is no
 from collections.abc import Iterator
 
 from contracts.limits import AMOUNT_MINOR_MAX
-from contracts.messages.commands import AccountStatus, LinkedTransfer
+from contracts.messages.commands import AccountStatus, Caller, LinkedTransfer
 from contracts.rejections import Rejection
 from simulation.audit.books import Books
 from simulation.audit.records import Account, Transaction
@@ -55,7 +55,9 @@ def _of_payer(
     yield from refund_faults(books, transaction, index)
     debit_minor = 0 if transaction.is_forced else transaction.net_debit_minor(account_id)
     if is_first and command.hold_id:
-        yield from _of_hold(books, (account_id, command.hold_id), debit_minor, at_ms)
+        yield from _of_hold(
+            books, (account_id, command.hold_id), command.caller, debit_minor, at_ms
+        )
     if (account := books.accounts.get(account_id)) is None:
         yield Rejection.FROM_ACCOUNT_NOT_FOUND
     else:
@@ -80,12 +82,14 @@ def _of_account(
 
 
 def _of_hold(
-    books: Books, key: tuple[str, str], debit_minor: int, at_ms: int
+    books: Books, key: tuple[str, str], caller: Caller | None, debit_minor: int, at_ms: int
 ) -> Iterator[Rejection]:
     if reason := books.why_closed(key):
         yield reason
         return
     hold = books.holds[key]
+    if hold.binds(caller):
+        yield Rejection.HOLD_BINDING
     if hold.is_due(at_ms):
         yield Rejection.HOLD_EXPIRED
     if debit_minor > hold.command.amount_minor:

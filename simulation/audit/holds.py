@@ -13,6 +13,7 @@ from contracts.messages.events import (
     HoldReplaced,
     HoldVoided,
     HoldVoidRejected,
+    PlacedBy,
     Replaced,
     TransferForbidden,
 )
@@ -44,7 +45,7 @@ class Holds:
             compare(event, _rejected(command, Rejection.ACCOUNT_NOT_OWNED))
         elif command.currency not in {None, account.opened.currency}:
             compare(event, _rejected(command, Rejection.CURRENCY_MISMATCH))
-        elif known is not None and _content(command) != _content(known.command):
+        elif known is not None and not self._is_retry(command, known):
             compare(event, _rejected(command, Rejection.IDEMPOTENCY_CONFLICT))
         elif known is not None:
             compare(event, HoldDeduplicated(*key, known.sequence, known.reason))
@@ -63,9 +64,9 @@ class Holds:
             self._phantoms.lacked(command.account_id, name, need, position.at_ms)
         if reason in LIMITS:
             self._cases[rejected("hold", reason)] += 1
-        if reason in HOLD_CLOSED:
+        if reason in HOLD_CLOSED or reason is Rejection.HOLD_BINDING:
             self._cases[rejected("replacement", reason)] += 1
-        elif reason is not Rejection.HOLD_NOT_FOUND:  # these four reasons leave the id free
+        elif reason is not Rejection.HOLD_NOT_FOUND:  # these five reasons leave the id free
             hold = Hold(command, position.sequence, position.at_ms, HoldStatus.REJECTED, reason)
             self._books.holds[command.account_id, command.hold_id] = hold
         self._books.outcomes[f"hold: {reason.name.lower()}"] += 1
@@ -77,7 +78,7 @@ class Holds:
         check(not reasons, f"expected a rejection for {reasons}")
         self._books.check_no_debit_vote(account_id)
         account, replaced = self._books.accounts[account_id], None
-        hold = Hold(command, sequence, at_ms)
+        hold = Hold(command, sequence, at_ms, placed_by=self._placed_by(command))
         increase_minor = amount_minor
         if (old := self._replaced(command)) is not None:
             hold.parts, old.parts = old.parts, []
@@ -89,7 +90,7 @@ class Holds:
             self._books.close_hold(old, HoldStatus.VOIDED, sequence, at_ms)
         terms = amount_minor, account.opened.currency, command.expires_at_ms, command.memo
         kind = HoldReplaced if command.replaces else HoldPlaced
-        compare(event, kind(*key, *terms, replaced))
+        compare(event, kind(*key, *terms, replaced, hold.placed_by))
         self._books.holds[key] = hold
         if increase_minor > 0:
             hold.parts.append(Spending(sequence, at_ms, increase_minor))
@@ -97,6 +98,21 @@ class Holds:
         else:
             self._books.unspend(account, hold.parts, -increase_minor, sequence, at_ms)
         self._books.set_aside(account_id, sequence, held_minor=amount_minor)
+
+    def _placed_by(self, command: PlaceHold) -> PlacedBy:
+        if command.caller is None:
+            return PlacedBy.UNKNOWN
+        is_owner = self._books.accounts[command.account_id].settings.owner == command.caller.name
+        return PlacedBy.OWNER if is_owner else PlacedBy.OTHER
+
+    def _is_retry(self, command: PlaceHold, known: Hold) -> bool:
+        """Return whether a request repeats a known one. An owner's hold is no binding one."""
+        if _content(command) != _content(known.command):
+            return False
+        if known.placed_by is not PlacedBy.OWNER or self._placed_by(command) is not PlacedBy.OTHER:
+            return True
+        assert command.caller is not None
+        return self._books.owner_at(command.account_id, known.sequence) == command.caller.name
 
     def _is_forbidden(self, command: PlaceHold | VoidHold, retried: Hold | None) -> bool:
         """Return whether the caller neither owns the account, nor did when it placed this hold."""
@@ -114,6 +130,7 @@ class Holds:
             Rejection.FROM_ACCOUNT_NOT_OPEN: account.settings.status != AccountStatus.OPEN,
             Rejection.BALANCE_LIMIT_EXCEEDED: account.held_minor + need.funds_minor
             > AMOUNT_MINOR_MAX,
+            Rejection.HOLD_BINDING: old is not None and old.binds(command.caller),
             Rejection.HOLD_EXPIRED: old is not None and old.is_due(position.at_ms),
         }
         found = {reason for reason, applies in reasons.items() if applies}
@@ -143,6 +160,9 @@ class Holds:
         reason = self._books.why_closed(key)
         if self._is_forbidden(command, hold if reason is Rejection.HOLD_VOIDED else None):
             compare(event, TransferForbidden())
+        elif hold is not None and hold.binds(command.caller):
+            compare(event, HoldVoidRejected(*key, Rejection.HOLD_BINDING))
+            self._cases[rejected("void", Rejection.HOLD_BINDING)] += 1
         elif hold is not None and reason is None:
             self._release(hold, event, HoldStatus.VOIDED, position)
         elif hold is not None and reason is Rejection.HOLD_VOIDED:

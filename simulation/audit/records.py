@@ -11,7 +11,7 @@ from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages import commands
 from contracts.messages.changes import EntryTerms, Kind
 from contracts.messages.commands import NO_LIMITS, AccountStatus, Limits, Period, Refund
-from contracts.messages.events import AccountOpened
+from contracts.messages.events import AccountOpened, PlacedBy
 from contracts.messages.queries import HoldStatus
 from contracts.rejections import Rejection
 from simulation.audit.lifecycles import ENDED, MONEY_HAS_LEFT
@@ -395,6 +395,12 @@ class Transaction:
         debit_minor = 0 if self.is_forced else self.reserved_debit_minor(account_id)
         return Need(debit_minor, max(debit_minor - self.exempted_minor.get(account_id, 0), 0))
 
+    def spending_minor(self, account_id: str) -> int:
+        """Return what it spends of a payer's limit. A forced debit does without needing it."""
+        if isinstance(self.command.terms, commands.CountedForce):
+            return self.reserved_debit_minor(account_id)
+        return self.need(account_id).spending_minor
+
     def has_debited(self, partition: int) -> bool:
         """Return whether its debits in a partition are posted, or reserved and not released."""
         share = self.shares.get(partition)
@@ -447,8 +453,14 @@ class Hold:
     closed_at_ms: int | None = None
     captured_minor: int = 0
     replaced_by: str = ""
+    placed_by: PlacedBy = PlacedBy.UNKNOWN
     parts: list[Spending] = field(default_factory=list)
     """Its first amount and each increase, including those of the holds that it replaced."""
+
+    def binds(self, caller: commands.Caller | None) -> bool:
+        """Return whether it is open, and someone else's promise that a caller may not break."""
+        is_ordinary = caller is not None and not caller.may_debit_any
+        return is_ordinary and self.status is HoldStatus.OPEN and self.placed_by is PlacedBy.OTHER
 
     def is_due(self, at_ms: int) -> bool:
         """Return whether its expiry time has come."""

@@ -282,7 +282,7 @@ class Transactions:
             payer_id = command.transfers[index].from_account_id
             need = transaction.need(payer_id)
             self._phantoms.lacked(payer_id, command.transaction_id, need, position.at_ms)
-        elif reason in cases.HOLD_CLOSED:
+        elif reason in cases.HOLD_CLOSED or reason is Rejection.HOLD_BINDING:
             self._cases[cases.rejected("capture", reason)] += 1
 
     def _accept(self, transaction: Transaction, sides: int, position: Position) -> None:
@@ -304,7 +304,7 @@ class Transactions:
 
     def _accept_debit(self, transaction: Transaction, payer: Account, position: Position) -> None:
         self._books.check_no_debit_vote(payer.account_id)
-        if spending_minor := transaction.need(payer.account_id).spending_minor:
+        if spending_minor := transaction.spending_minor(payer.account_id):
             spending = Spending(position.sequence, position.at_ms, spending_minor)
             payer.spendings[transaction.command.transaction_id] = spending
         if isinstance(transaction.command.terms, CountedRefund) and payer.settings.limits.spending:
@@ -315,6 +315,8 @@ class Transactions:
             self._cases[cases.FORCED_BELOW_LIMIT] += is_short
             self._cases[cases.FORCED_REFUND] += is_short and bool(transaction.original)
             self._cases[cases.FORCED_CAPTURE] += bool(transaction.command.hold_id)
+            is_over = payer.allowance_minor(position.at_ms) < 0
+            self._cases[cases.FORCED_PAST_SPENDING_LIMIT] += is_over and spending_minor > 0
             self._cases[cases.FORCED_WHILE_FROZEN] += bool(payer.settings.status)
 
     def _consume(
@@ -507,4 +509,4 @@ def _shown(terms: Terms | None) -> EntryTerms | None:
     """Return what the entries of a payment must show of its terms."""
     if isinstance(terms, Refund):
         return EntryTerms(type(terms) is ForcedRefund, terms.from_account_id, terms.transaction_id)
-    return EntryTerms(is_forced=True) if type(terms) is Force else None
+    return EntryTerms(is_forced=True) if isinstance(terms, Force) else None

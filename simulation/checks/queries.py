@@ -17,6 +17,7 @@ from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.messages.commands import Period, Refund
+from contracts.messages.events import PlacedBy
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
@@ -395,6 +396,7 @@ class Queries:
             transaction_id="" if captor is None else captor.command.transaction_id,
             replaces="" if hold.reason else command.replaces,
             replaced_by=hold.replaced_by,
+            is_binding=hold.placed_by is PlacedBy.OTHER,
         )
 
     async def _credit_steps(self, gateway: Gateway, transfer: Transfer) -> None:

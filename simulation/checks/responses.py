@@ -119,7 +119,10 @@ class Responses:
                 yield Result(number, None, 0, opened_sequence, account.opened_at_ms, duplicate)
             case HoldDeduplicated():
                 yield Result(number, event.reason, 0, event.first_sequence, 0, duplicate=True)
-            case AccountChanged() | HoldPlaced() | HoldVoided():
+            case HoldPlaced():
+                result = self._at(number, None, event.account_id, position)
+                yield replace(result, is_binding=event.is_binding)
+            case AccountChanged() | HoldVoided():
                 yield self._at(number, None, event.account_id, position)
             case (
                 AccountOpenRejected()

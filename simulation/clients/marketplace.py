@@ -20,8 +20,8 @@ from contracts.messages.commands import (
     AccountStatus,
     ChangeAccount,
     ClientCommand,
+    CountedForce,
     CountedRefund,
-    Force,
     ForcedRefund,
     LinkedTransfer,
     PlaceHold,
@@ -180,7 +180,9 @@ class Marketplace:
         payee = self._account(partitions)
         if rng.random() < 0.25:
             overrun = self._transfer(hold.account_id, self._payee(), amount + rng.choice((0, 40)))
-            return self._labelled(f"x{next(self._numbers)}", [overrun], hold.hold_id, Force())
+            return self._labelled(
+                f"x{next(self._numbers)}", [overrun], hold.hold_id, CountedForce()
+            )
         transfers = [self._transfer(hold.account_id, payee, amount)]
         if rng.random() < 0.5:
             fee_payee = rng.choice((self._account(partitions), hold.account_id))
@@ -230,7 +232,7 @@ class Marketplace:
         kind = rng.choice(("a", "b", "c", "c", "full"))
         payer = payer or self._ids[rng.choice(self._partitions), kind]
         transfer = self._transfer(payer, self._payee(), rng.choice(_AMOUNTS))
-        return self._labelled(f"x{next(self._numbers)}", [transfer], terms=Force())
+        return self._labelled(f"x{next(self._numbers)}", [transfer], terms=CountedForce())
 
     def _up_to(self) -> Transaction:
         rng = self._rng

@@ -10,8 +10,8 @@ from random import Random
 from contracts.coordination import Coordination
 from contracts.messages.commands import (
     ClientCommand,
+    CountedForce,
     CountedRefund,
-    Force,
     ForcedRefund,
     Limits,
     LinkedTransfer,
@@ -70,7 +70,7 @@ def seller_rounds(rng: Random) -> Iterator[list[ClientCommand]]:
         payment((seller, buyer, 40), terms=ForcedRefund(*original)),
         transfer(buyer, missing),
         *(
-            payment((seller, payee, rng.choice((12, 50))), terms=Force(), hold_id="second")
+            payment((seller, payee, rng.choice((12, 50))), terms=CountedForce(), hold_id="second")
             for payee in (rng.choice((missing, buyer)), platform)
         ),
     ]

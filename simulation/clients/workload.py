@@ -47,8 +47,9 @@ _PROTOCOLS: Final = tuple(
 )
 _CREDITS_AND_LOCKS: Final = (Coordination.CHOREOGRAPHY, Coordination.TWO_PHASE_COMMIT)
 _OWNERS: Final = {"a": "ann", "b": "ben"}
+_BANK: Final = Caller("bank", may_debit_any=True)
 _CALLERS: Final = (
-    *[Caller("bank", may_debit_any=True)] * 6,
+    *[_BANK] * 6,
     *(Caller(name, may_debit_any=False) for name in _OWNERS.values()),
 )
 _DAY_MS: Final = 86_400_000
@@ -219,7 +220,17 @@ class Workload:
         probes = [probe for each in changes for probe in self._marketplace.probes(each)]
         self._spend(len(probes))
         thaws = [replace(each, status=_OPEN) for each in changes if each.status is _FROZEN]
-        return [*map(self._signed, sequels + probes), *thaws]
+        return [*map(self._signed, sequels + probes), *thaws, *self._owners_attempts(first)]
+
+    def _owners_attempts(self, command: ClientCommand) -> list[ClientCommand]:
+        """After the bank's hold on an owner's account, return the owner's attempts to end it."""
+        if not isinstance(command, PlaceHold) or command.caller != _BANK:
+            return []
+        owner = _OWNERS.get(command.account_id.rstrip(digits))
+        if owner is None:
+            return []
+        caller = Caller(owner, may_debit_any=False)
+        return [replace(each, caller=caller) for each in self._marketplace.closers(command)]
 
     def _spend(self, commands: int) -> None:
         """Take commands that accompany another out of the budget."""

@@ -6,7 +6,7 @@ from typing import Final
 import pytest
 
 from contracts.exemptions import NeedsRoom, Spends, exemptions_of
-from contracts.messages.commands import CountedRefund, Force, ForcedRefund, Terms, UpTo
+from contracts.messages.commands import CountedForce, CountedRefund, ForcedRefund, Terms, UpTo
 
 GUIDE: Final = Path(__file__).parents[2] / "docs/guide/accounts.md"
 SPENDS: Final = {
@@ -28,7 +28,7 @@ NEEDS_ROOM: Final = {
         ("plain", None),
         ("`up_to`", UpTo(1)),
         ("`refund_of`", CountedRefund("a", "t", ())),
-        ("`force`", Force()),
+        ("`force`", CountedForce()),
         ("`force` and `refund_of`", ForcedRefund("a", "t", ())),
     ],
 )

@@ -12,6 +12,7 @@ from contracts.messages.commands import (
     Caller,
     CloseTimestamp,
     Command,
+    CountedForce,
     CountedRefund,
     DefineAsset,
     Force,
@@ -29,9 +30,11 @@ from contracts.messages.commands import (
     VoidHold,
 )
 from contracts.messages.events import (
+    JOURNAL_FORMAT,
     AccountOpenRejected,
     AssetDefinitionRejected,
     Event,
+    FormatRaised,
     HoldRejected,
     TransferRejected,
 )
@@ -70,6 +73,7 @@ def play_scenario() -> Cores:
     _pay_with_terms(world, ids)
     _reach_limits(world, ids)
     _combine_rules(world, ids)
+    _bind_an_owner(world, ids)
     world.command(CloseTimestamp(ids["alice"]))
     _add_what_machines_do_not_decide(world, ids)
     for partition in (0, 1, COORDINATOR):
@@ -342,12 +346,32 @@ def _combine_rules(world: Cores, ids: dict[str, str]) -> None:
     _run(world, transfer(seller, ids["carol"], 1, "all-spent"))
 
 
+def _bind_an_owner(world: Cores, ids: dict[str, str]) -> None:
+    """Keep an owner from ending the bank's holds, whose overruns then use up her allowance."""
+    rider = world.account("rider", 0)
+    limits = Limits(None, SpendingLimit(16, Period.DAY))
+    own = PlaceHold(rider, "own", 1, caller=ANN)
+    _run(world, OpenAccount(rider, "USD", 50, "ann", limits=limits), own, replace(own, caller=BANK))
+    for name in ("carol", "bob"):
+        overrun = _transaction(f"ride-{name}", (rider, ids[name], 9), hold_id=name)
+        _run(
+            world,
+            PlaceHold(rider, name, 4, caller=BANK),
+            VoidHold(rider, name, ANN),
+            PlaceHold(rider, "less", 1, caller=ANN, replaces=name),
+            replace(_transaction(name, (rider, ids[name], 1), hold_id=name), caller=ANN),
+            replace(overrun, terms=CountedForce(), caller=BANK),
+        )
+    _run(world, PlaceHold(rider, "beyond", 1, caller=BANK), VoidHold(rider, "own", ANN))
+
+
 def _add_what_machines_do_not_decide(world: Cores, ids: dict[str, str]) -> None:
-    """Append rejections of a misrouted command, of versions without coordination, and at limits."""
+    """Append a finalization, and rejections: misrouted, without coordination, and at limits."""
     reasons = (Rejection.WRONG_PARTITION, Rejection.CROSS_PARTITION_NOT_SUPPORTED)
-    events: list[Event] = [
+    events: list[Event] = [FormatRaised(JOURNAL_FORMAT)]
+    events += (
         TransferRejected(ids["alice"], ids["bob"], 9, "USD", "early", reason) for reason in reasons
-    ]
+    )
     events += (
         HoldRejected(ids["alice"], "many", 1, 0, Rejection.TOO_MANY_HOLDS),
         HoldRejected(ids["alice"], "euros", 1, 0, Rejection.CURRENCY_MISMATCH),
@@ -357,7 +381,8 @@ def _add_what_machines_do_not_decide(world: Cores, ids: dict[str, str]) -> None:
     )
     tip, position = world.machines[0].tip, world.machines[0].position
     sources = [
-        Source("proxy", 9_000, tip.at_ms, len(events)),
+        Source("", 0, tip.at_ms, 1),
+        Source("proxy", 9_000, tip.at_ms, len(events) - 1),
         Source(position.sender_id, position.first_number, tip.at_ms, 0),
     ]
     frame = EventFrame(tip.epoch, tip.sequence + 1, tip.hash, position.sequence, sources, events)

@@ -45,6 +45,7 @@ def test_every_rejection_has_a_problem_of_its_own_name() -> None:
         (Rejection.HOLD_CAPTURED, 409),
         (Rejection.HOLD_VOIDED, 409),
         (Rejection.HOLD_EXPIRED, 409),
+        (Rejection.HOLD_BINDING, 403),
         (Rejection.HOLD_EXCEEDED, 422),
         (Rejection.COORDINATION_TIMED_OUT, 422),
         (Rejection.CANCELLED, 422),

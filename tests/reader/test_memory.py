@@ -1,11 +1,13 @@
 """What a reader keeps in memory is proportional to the size of the requests."""
 
 import asyncio
+import struct
 import tracemalloc
 from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
+from msgspec import msgpack
 
 from contracts.limits import TRANSACTION_TRANSFERS_MAX
 from contracts.messages.changes import Change
@@ -15,7 +17,7 @@ from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
 from reader.core.holds import OpenHolds
 from reader.core.rows import Hold
 from reader.core.search_terms import search_terms
-from reader.core.snapshot import dump_state
+from reader.core.snapshot import dump_state, state_in
 from reader.service.flusher import Flusher
 from tests.memos import LARGEST_MEMO
 from tests.reader.desk import Desk, stored_rows
@@ -67,6 +69,15 @@ def test_holds_whose_ids_begin_alike_are_told_apart() -> None:
         assert holds.after(account_id, "", 9) == [hold, *later]
         assert holds.pop(account_id, hold_id) == hold
         assert holds.get(account_id, hold_id) is None
+
+
+def test_holds_in_a_snapshot_of_1_x_are_restored_and_are_not_binding(tmp_path: Path) -> None:
+    head, _, *rest = dump_state(Desk(tmp_path).projection)
+    old_head = msgpack.encode(msgpack.decode(head)[:-1])
+    old_hold = b"ann h " + struct.pack("<4q", 32, 33, 5, 0) + b"earlier a memo"
+    state = state_in(iter([old_head, msgpack.encode([old_hold]), msgpack.encode([]), *rest]))
+    restored = OpenHolds(state.holds).get("ann", "h")
+    assert restored == Hold("ann", "h", 32, 33, 5, 0, "a memo", replaces="earlier")
 
 
 _LEGS = (LinkedTransfer("issuer", "anna", 1, "USD"),) * TRANSACTION_TRANSFERS_MAX

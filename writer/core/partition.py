@@ -96,7 +96,7 @@ from infra.storage.fingerprint_table import FingerprintTable
 from writer.core.account_lifecycle import AccountLifecycle
 from writer.core.accounts.keys import key_of
 from writer.core.accounts.layer import AccountLayer
-from writer.core.accounts.open_holds import OpenHolds
+from writer.core.accounts.open_holds import HoldKey, OpenHolds
 from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.core.assets import decide_definition
 from writer.core.coordination.branches import Branches, Destination
@@ -257,6 +257,8 @@ class Partition:
         """
         if isinstance(event, TransferCompleted | TransferSent | TransferStarted):
             return self.layer.owners.may_debit(caller, event.from_account_id)
+        if (hold := _claimed_hold(event)) and self.holds.binds(hold, caller):
+            return False
         if isinstance(event, AccountChanged | HoldPlaced | HoldVoided):
             return self.layer.owners.may_debit(caller, event.account_id)
         if isinstance(event, TransactionEvent):
@@ -470,3 +472,18 @@ class Partition:
         return chain(
             self.branches.payers, self.transactions.driven, self.outboxes.keys_of(account_id)
         )
+
+
+def _claimed_hold(event: Event) -> HoldKey | None:
+    """Return the hold that an event's request closes, or claims for a capture."""
+    match event:
+        case HoldVoided():
+            return event.account_id, event.hold_id
+        case HoldPlaced() if event.replaced is not None:
+            return event.account_id, event.replaced.hold_id
+        case TransactionCompleted() if event.capture is not None:
+            return event.from_account_id, event.capture.hold_id
+        case TransactionBegun() if event.sides and event.hold_id:
+            return event.from_account_id, event.hold_id
+        case _:
+            return None

@@ -203,7 +203,9 @@ def _has_valid_terms(transfers: tuple[LinkedTransfer, ...], terms: Terms) -> boo
         return False
     if isinstance(terms, Refund):
         return len(terms.paid_minor) == len(transfers) and not terms.refunded_minor
-    return len(transfers) == 1 and terms in {Force(), UpTo(transfers[0].amount_minor)}
+    if len(transfers) > 1:
+        return False
+    return isinstance(terms, Force) or terms == UpTo(transfers[0].amount_minor)
 
 
 def _ids_in(frame: CommandFrame) -> list[str]:

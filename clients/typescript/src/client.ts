@@ -104,8 +104,8 @@ export class WalletClient {
    *
    * - `hold_id` captures that hold of the payer.
    * - `refund_of` names a payment. All its refunds together return at most what it paid.
-   * - `force` debits the payer despite its funds, a freeze or its spending limit. A forced capture
-   *   may exceed its hold.
+   * - `force` debits the payer despite its funds, a freeze or its spending limit. It counts as
+   *   spent unless it is a refund. A forced capture may exceed its hold.
    * - `up_to` pays as much of the amount as the payer can. The result has the `amount` paid.
    */
   async transfer(body: T.SingleTransferRequest, options: T.TransferOptions = {}) {
@@ -182,7 +182,11 @@ export class WalletClient {
     return this.#write<T.Hold>(write, "hold_id");
   }
 
-  /** Release a hold's funds. Throw RejectedError if it has been captured or has expired. */
+  /**
+   * Release a hold's funds. Throw RejectedError if it has been captured or has expired.
+   *
+   * A `binding` hold, which someone other than the owner placed, needs `every-account`.
+   */
   async voidHold(accountId: string, holdId: string, options: T.CallOptions = {}) {
     const write: Write = { options, method: "DELETE", path: holdPath(accountId, holdId) };
     return this.#write<T.Hold>(write, "hold_id", "voided");

@@ -31,6 +31,7 @@ const DECISIONS: Record<RejectionCode, true> = {
   hold_expired: true,
   coordination_timed_out: true,
   cancelled: true,
+  hold_binding: true,
   hold_not_found: true,
   hold_captured: true,
   hold_voided: true,

@@ -296,11 +296,14 @@ export interface paths {
          * @description The amount shows in the account's `held` until the hold is captured, is voided or expires. Hold
          *     ids are permanent: a retry reserves nothing, and returns the hold in its present state with
          *     `Idempotent-Replayed: true`. A rejected hold consumes its id too, unless the account is not
-         *     found or is in another currency, or the hold that it `replaces` is missing or closed.
+         *     found or is in another currency, or the hold that it `replaces` is missing, closed or binding.
          *
          *     With `replaces`, the old hold is voided and the new one placed in one step, so only the
          *     difference has to be available, and only an increase counts as spent. If the new hold is
          *     rejected, the old one stays as it is.
+         *
+         *     A hold on another owner's account is `binding`: capturing, voiding or replacing it needs the
+         *     scope `every-account`.
          */
         put: operations["place_hold"];
         post?: never;
@@ -1162,7 +1165,7 @@ export interface components {
             /** @description The payer's hold to capture. */
             hold_id?: string;
             refund_of?: components["schemas"]["OriginalRequest"];
-            /** @description Debit the payer even if it lacks the funds, is frozen or has reached its spending limit. With `hold_id`, the amount may exceed the hold. With `refund_of`, it counts against that payment. Requires the `force` scope. */
+            /** @description Debit the payer even if it lacks the funds, is frozen or has reached its spending limit. With `hold_id`, the amount may exceed the hold. It counts against the spending limit or, with `refund_of`, against that payment instead. Requires the `force` scope. */
             force?: boolean;
             /** @description Pay the least of `amount`, the payer's `available` and what is left of its spending limit. The transfer is rejected if that is nothing. */
             up_to?: boolean;
@@ -1831,6 +1834,8 @@ export interface components {
              * @example 10.50
              */
             amount: string;
+            /** @description `true` if someone other than the account's owner placed it. Then only its expiry, or a client with the scope `every-account`, can end it. */
+            binding?: boolean;
             /** @description What its capture spent. The rest was released. */
             captured_amount: string | null;
             /** @description When it was captured, was voided or expired. */
@@ -2559,6 +2564,8 @@ export interface components {
              * @example 2031-02-03T04:05:06.789Z
              */
             at: string;
+            /** @description `true` in `hold_placed` if the hold binds the owner. */
+            binding?: boolean;
             /** @description The client that caused it directly, or empty. */
             caller: string;
             /** @example USD */
@@ -2849,12 +2856,12 @@ export interface components {
          * @description A stable [error code](/docs/errors). Later versions may add codes.
          * @enum {string}
          */
-        ErrorCode: "malformed_http" | "invalid_json" | "invalid_arrow" | "invalid_request" | "not_found" | "host_not_allowed" | "unauthenticated" | "insufficient_scope" | "origin_not_allowed" | "upgrade_required" | "too_many_accounts" | "too_many_subscriptions" | "method_not_allowed" | "body_timeout" | "body_too_large" | "unsupported_media_type" | "unsupported_content_encoding" | "headers_too_large" | "account_not_found" | "asset_not_found" | "transfer_not_found" | "transfer_not_executed" | "transfer_not_visible" | "account_not_yet_open" | "sequence_not_reached" | "history_replaced" | "timestamp_in_future" | "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_limit_reached" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "spending_limit_exceeded" | "max_balance_exceeded" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds" | "original_not_found" | "refund_exceeded" | "internal_error" | "overloaded" | "unavailable" | "query_timeout" | "journal_unreadable" | "too_many_requests" | "too_many_connections" | "not_ready" | "upgrade_not_finalized" | "bad_gateway" | "gateway_timeout";
+        ErrorCode: "malformed_http" | "invalid_json" | "invalid_arrow" | "invalid_request" | "not_found" | "host_not_allowed" | "unauthenticated" | "insufficient_scope" | "origin_not_allowed" | "upgrade_required" | "too_many_accounts" | "too_many_subscriptions" | "method_not_allowed" | "body_timeout" | "body_too_large" | "unsupported_media_type" | "unsupported_content_encoding" | "headers_too_large" | "account_not_found" | "asset_not_found" | "transfer_not_found" | "transfer_not_executed" | "transfer_not_visible" | "account_not_yet_open" | "sequence_not_reached" | "history_replaced" | "timestamp_in_future" | "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_limit_reached" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "spending_limit_exceeded" | "max_balance_exceeded" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_binding" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds" | "original_not_found" | "refund_exceeded" | "internal_error" | "overloaded" | "unavailable" | "query_timeout" | "journal_unreadable" | "too_many_requests" | "too_many_connections" | "not_ready" | "upgrade_not_finalized" | "bad_gateway" | "gateway_timeout";
         /**
          * @description The [error codes](/docs/errors) with which the ledger rejects a request.
          * @enum {string}
          */
-        RejectionCode: "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_limit_reached" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "spending_limit_exceeded" | "max_balance_exceeded" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds" | "original_not_found" | "refund_exceeded";
+        RejectionCode: "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_limit_reached" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "spending_limit_exceeded" | "max_balance_exceeded" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_binding" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds" | "original_not_found" | "refund_exceeded";
         /**
          * @description What is wrong with a field of a request, or with a component.
          * @enum {string}
@@ -3437,14 +3444,17 @@ export interface operations {
                     "application/json": components["schemas"]["TransferPending"];
                 };
             };
-            /** @description `account_not_owned`: The account to debit or update is not yours or does not exist. Nothing was done. Check its id and your API key. */
+            /** @description `account_not_owned`: The account to debit or update is not yours or does not exist. Nothing was done. Check its id and your API key. `hold_binding`: Someone other than the account's owner placed the hold, so capturing it needs the scope `every-account`. No money moved, and the hold stayed open. This transaction id stays rejected: use a new one to try again. */
             403: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
                     "application/problem+json": components["schemas"]["ProblemDocument"] & {
-                        /** @example account_not_owned */
+                        /**
+                         * @example account_not_owned
+                         * @example hold_binding
+                         */
                         code?: string;
                     };
                 };
@@ -3482,7 +3492,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `max_balance_exceeded`: The amount did not fit within the payee's maximum balance, so no money moved. The payee's unfinished payments, incoming and outgoing, count towards that maximum. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, so no money moved. This transaction id stays rejected: use a new one to try again. `coordination_timed_out`: A partition did not respond in time and the transfer was rolled back, so no money moved. This transaction id stays rejected: use a new one to try again. */
+            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `max_balance_exceeded`: The amount did not fit within the payee's maximum balance, so no money moved. The payee's unfinished payments, incoming and outgoing, count towards that maximum. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds or the spending of either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, so no money moved. This transaction id stays rejected: use a new one to try again. `coordination_timed_out`: A partition did not respond in time and the transfer was rolled back, so no money moved. This transaction id stays rejected: use a new one to try again. */
             422: {
                 headers: {
                     [name: string]: unknown;
@@ -3560,14 +3570,17 @@ export interface operations {
                     "application/json": components["schemas"]["TransactionPending"];
                 };
             };
-            /** @description `account_not_owned`: The account to debit or update is not yours or does not exist. Nothing was done. Check its id and your API key. */
+            /** @description `account_not_owned`: The account to debit or update is not yours or does not exist. Nothing was done. Check its id and your API key. `hold_binding`: Someone other than the account's owner placed the hold, so capturing it needs the scope `every-account`. No money moved, and the hold stayed open. This transaction id stays rejected: use a new one to try again. */
             403: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
                     "application/problem+json": components["schemas"]["ProblemDocument"] & {
-                        /** @example account_not_owned */
+                        /**
+                         * @example account_not_owned
+                         * @example hold_binding
+                         */
                         code?: string;
                     };
                 };
@@ -3605,7 +3618,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `max_balance_exceeded`: The amount did not fit within the payee's maximum balance, so no money moved. The payee's unfinished payments, incoming and outgoing, count towards that maximum. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, so no money moved. This transaction id stays rejected: use a new one to try again. */
+            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `max_balance_exceeded`: The amount did not fit within the payee's maximum balance, so no money moved. The payee's unfinished payments, incoming and outgoing, count towards that maximum. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds or the spending of either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, so no money moved. This transaction id stays rejected: use a new one to try again. */
             422: {
                 headers: {
                     [name: string]: unknown;
@@ -3997,14 +4010,17 @@ export interface operations {
                     "application/json": components["schemas"]["HoldPending"];
                 };
             };
-            /** @description `account_not_owned`: The account to debit or update is not yours or does not exist. Nothing was done. Check its id and your API key. */
+            /** @description `account_not_owned`: The account to debit or update is not yours or does not exist. Nothing was done. Check its id and your API key. `hold_binding`: Someone other than the account's owner placed the hold, so capturing it needs the scope `every-account`. No money moved, and the hold stayed open. This transaction id stays rejected: use a new one to try again. */
             403: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
                     "application/problem+json": components["schemas"]["ProblemDocument"] & {
-                        /** @example account_not_owned */
+                        /**
+                         * @example account_not_owned
+                         * @example hold_binding
+                         */
                         code?: string;
                     };
                 };
@@ -4040,7 +4056,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `expiry_in_past`: The hold's expiry time has already passed. Send a later one, with a new hold id. `too_many_holds`: The account, its owner or its partition has too many open holds. Capture or void some, and try again with a new hold id. */
+            /** @description `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds or the spending of either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `expiry_in_past`: The hold's expiry time has already passed. Send a later one, with a new hold id. `too_many_holds`: The account, its owner or its partition has too many open holds. Capture or void some, and try again with a new hold id. */
             422: {
                 headers: {
                     [name: string]: unknown;
@@ -4115,14 +4131,17 @@ export interface operations {
                     "application/json": components["schemas"]["HoldPending"];
                 };
             };
-            /** @description `account_not_owned`: The account to debit or update is not yours or does not exist. Nothing was done. Check its id and your API key. */
+            /** @description `account_not_owned`: The account to debit or update is not yours or does not exist. Nothing was done. Check its id and your API key. `hold_binding`: Someone other than the account's owner placed the hold, so capturing it needs the scope `every-account`. No money moved, and the hold stayed open. This transaction id stays rejected: use a new one to try again. */
             403: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
                     "application/problem+json": components["schemas"]["ProblemDocument"] & {
-                        /** @example account_not_owned */
+                        /**
+                         * @example account_not_owned
+                         * @example hold_binding
+                         */
                         code?: string;
                     };
                 };

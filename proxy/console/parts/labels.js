@@ -36,6 +36,7 @@ const REJECTIONS = {
   hold_expired: ["Hold expired", () => "The reserved funds had been released. Pay with a new transfer."],
   hold_voided: ["Hold voided", () => "The reserved funds had been released. Pay with a new transfer."],
   hold_captured: ["Already captured", () => "Another payment captured the hold. Check it before you pay again."],
+  hold_binding: ["Binding hold", () => "Someone else placed this hold. Only a key with the scope every-account can end it."],
   hold_exceeded: ["Exceeds the hold", () => "The hold stayed open. Capture at most its amount."],
   hold_not_found: ["Hold unknown", ({ from_account_id: payer }) => `${payer} has no such hold. Check its id.`],
   idempotency_conflict: ["Id already used", ({ from_account_id: payer }) =>

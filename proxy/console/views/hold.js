@@ -39,6 +39,7 @@ export class HoldView {
       <p class="who">on <a href="#/accounts/${accountId}">${accountId}</a></p>
       ${facts({
         Status: holdStatus(hold),
+        Binding: hold.binding ? "The account's owner can't end it" : null,
         Reference: hold.reference || null,
         Placed: exactTimestamp(hold.placed_at),
         Expires: status === "open" && hold.expires_at ? exactTimestamp(hold.expires_at) : null,

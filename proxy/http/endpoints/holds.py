@@ -46,11 +46,14 @@ async def place_hold(app: App, request: Request) -> WholeResponse:
     The amount shows in the account's `held` until the hold is captured, is voided or expires. Hold
     ids are permanent: a retry reserves nothing, and returns the hold in its present state with
     `Idempotent-Replayed: true`. A rejected hold consumes its id too, unless the account is not
-    found or is in another currency, or the hold that it `replaces` is missing or closed.
+    found or is in another currency, or the hold that it `replaces` is missing, closed or binding.
 
     With `replaces`, the old hold is voided and the new one placed in one step, so only the
     difference has to be available, and only an increase counts as spent. If the new hold is
     rejected, the old one stays as it is.
+
+    A hold on another owner's account is `binding`: capturing, voiding or replacing it needs the
+    scope `every-account`.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
     account_id = request.values["account_id"]
@@ -168,6 +171,7 @@ HOLDS: Final = EndpointSection(
                 problems.INSUFFICIENT_FUNDS,
                 problems.SPENDING_LIMIT_EXCEEDED,
                 problems.BALANCE_LIMIT_EXCEEDED,
+                problems.HOLD_BINDING,
                 problems.HOLD_NOT_FOUND,
                 problems.HOLD_CAPTURED,
                 problems.HOLD_VOIDED,
@@ -200,6 +204,7 @@ HOLDS: Final = EndpointSection(
             replies=(Reply(200, "The hold is voided.", (Hold,), SUCCESS_HEADERS), _PENDING),
             problems=(
                 problems.ACCOUNT_NOT_OWNED,
+                problems.HOLD_BINDING,
                 problems.HOLD_NOT_FOUND,
                 problems.HOLD_CAPTURED,
                 problems.HOLD_EXPIRED,

@@ -229,6 +229,7 @@ _REJECTED_TRANSFERS: Final = (
     problems.SPENDING_LIMIT_EXCEEDED,
     problems.MAX_BALANCE_EXCEEDED,
     problems.BALANCE_LIMIT_EXCEEDED,
+    problems.HOLD_BINDING,
     problems.HOLD_NOT_FOUND,
     problems.HOLD_CAPTURED,
     problems.HOLD_VOIDED,

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from contracts.messages.commands import (
     AccountStatus,
     Command,
-    Force,
+    CountedForce,
     Limits,
     LinkedTransfer,
     Period,
@@ -101,7 +101,7 @@ def _request(market: Market, rng: Random, key: str, payments: list[Transaction])
         return _refund(rng, rng.choice(completed[-4:]), key)
     hold = replace(market.hold(rng.choice([10, 30, 50]), key, name=name), replaces=hold_id)
     choices: list[Command] = [
-        replace(single, terms=Force(), hold_id=rng.choice(["", hold_id])),
+        replace(single, terms=CountedForce(), hold_id=rng.choice(["", hold_id])),
         replace(single, terms=UpTo(single.transfers[0].amount_minor)),
         hold,
         market.transaction(legs, key, hold_id),

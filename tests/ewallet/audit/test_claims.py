@@ -22,6 +22,7 @@ from contracts.messages.events import (
     AccountOpened,
     Event,
     HoldPlaced,
+    PlacedBy,
     TimestampClosed,
     TransactionBegun,
     TransferCompleted,
@@ -227,7 +228,8 @@ def test_an_invented_privileged_caller_is_listed_however_it_debits(wallet: Stopp
     world, ann = wallet.world, wallet.ann
     world.transfer_batch(*(replace(transfer(ann, wallet.bank, 1, k), caller=GHOST) for k in "ab"))
     wallet.append(0, frame_of(wallet.debit(), caller=GHOST, at_ms=BUSY_MS))
-    wallet.append(0, frame_of(HoldPlaced(ann, "h", 1, "USD", 0), caller=GHOST, at_ms=BUSY_MS))
+    held = HoldPlaced(ann, "h", 1, "USD", 0, placed_by=PlacedBy.OTHER)
+    wallet.append(0, frame_of(held, caller=GHOST, at_ms=BUSY_MS))
     transfers = (LinkedTransfer(ann, world.account("bob", 1), 1, "USD"),)
     begun = TransactionBegun("x", transfers, "", GHOST, Sides.NONE)
     wallet.append(0, frame_of(begun, at_ms=BUSY_MS))

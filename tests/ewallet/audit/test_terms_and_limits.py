@@ -8,6 +8,8 @@ from msgspec.structs import replace
 from contracts.coordination import Sides, Step
 from contracts.messages.commands import (
     AccountStatus,
+    Caller,
+    CountedForce,
     CountedRefund,
     Force,
     ForcedRefund,
@@ -28,6 +30,7 @@ from contracts.messages.events import (
     HoldRejected,
     HoldReplaced,
     OutboxSettled,
+    PlacedBy,
     Replaced,
     Reservation,
     SharePosted,
@@ -50,6 +53,7 @@ from tests.ewallet.audit.consumer_history import DAY_MS
 from tests.ewallet.audit.forgery import Contents, frame_of, places, rechained
 from tests.ewallet.audit.forgery import linked as chained
 from tests.ewallet.audit.stories import (
+    ANN,
     BOUNCED,
     CLOSED,
     CREDITED,
@@ -145,6 +149,11 @@ TRIED = [TCC, step(0, Step.TRY_DEBIT), step(1, Step.TRY_CREDIT)]
 PREPARED = [TWO_PC, step(0, Step.PREPARE_DEBIT), step(1, Step.PREPARE_CREDIT)]
 SAGA_PAID = [SAGA, step(0, Step.DEBIT), step(1, Step.CREDIT)]
 FINALIZED: Line = 0, FormatRaised(10)
+FORMAT_11: Line = 0, FormatRaised(11)
+PLATFORM = Caller("platform", may_debit_any=True)
+BINDING: Line = 0, HoldPlaced(A, "h", 6, "USD", 0, placed_by=PlacedBy.OTHER), PLATFORM
+OWN_REPLACEMENT = HoldReplaced(A, "new", 1, "USD", 0, "", Replaced("h", 6), PlacedBy.OWNER)
+OWN_CAPTURE = TransactionBegun("c", linked((A, X, 6)), "h", ANN, Sides.DEBITS, (A,))
 KEEPS_2 = made((A, B, 5), (B, A, 3), key="t")
 TOP_UP = paid(1, B, A, "top-up")
 
@@ -245,7 +254,26 @@ FORGERIES: dict[str, tuple[str, list[Line]]] = {
         "limit",
         [HELD, SPENDS_4, paid(4), changed_hold(1), ONE_MORE],
     ),
+    # binding holds
+    "the owner's void": ("authorisation", [FORMAT_11, BINDING, (0, VOIDED[1], ANN)]),
+    "the owner's replacement": ("authorisation", [FORMAT_11, BINDING, (0, OWN_REPLACEMENT, ANN)]),
+    "the owner's capture": ("authorisation", [FORMAT_11, BINDING, (0, captured(6, None)[1], ANN)]),
+    "the owner's distant capture": ("authorisation", [FORMAT_11, BINDING, (0, OWN_CAPTURE, ANN)]),
+    "the platform's hold that binds nobody": ("hold", [FORMAT_11, (0, HELD[1], PLATFORM)]),
+    "the owner's hold that binds her": ("hold", [FORMAT_11, (0, BINDING[1], ANN)]),
     # combined rules
+    "allowance that force spent": (
+        "limit",
+        [SPENDS_4, made((A, B, 5), terms=CountedForce()), ONE_MORE],
+    ),
+    "allowance that a forced share spent": (
+        "limit",
+        [SPENDS_4, begun((A, X, 4), CountedForce()), ONE_MORE],
+    ),
+    "allowance that a forced capture's excess spent": (
+        "limit",
+        [limited(A, spends=9), HELD, captured(8, CountedForce()), paid(1), ONE_MORE],
+    ),
     "a refund after a chargeback": (
         "refund",
         [paid(5), made((B, A, 5), terms=ForcedRefund(A, "t", (5,), (0,))), refunded(1, 5, 5, "s")],
@@ -334,6 +362,11 @@ def test_no_room_is_kept_before_format_10_or_after_a_settlement() -> None:
         [FINALIZED, *SAGA_PAID, finished(Step.COMPLETE)],
     ):
         assert places(rechained(story([limited(A, 0), *lines, TOP_UP])), 2) == []
+
+
+def test_the_owner_may_end_the_platforms_hold_from_before_format_11() -> None:
+    lines: list[Line] = [(0, HELD[1], PLATFORM), FORMAT_11, (0, VOIDED[1], ANN)]
+    assert places(rechained(story(lines)), 2) == []
 
 
 def test_a_refund_before_its_original_is_located() -> None:

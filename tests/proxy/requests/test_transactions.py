@@ -20,7 +20,7 @@ from contracts.limits import (
 )
 from contracts.messages.commands import (
     Command,
-    Force,
+    CountedForce,
     LinkedTransfer,
     PlaceHold,
     Transaction,
@@ -77,7 +77,7 @@ def test_a_transfer_becomes_a_transaction_only_with_a_hold_or_terms() -> None:
     )
     assert transfer(hold_id="h") == Transaction("t1", (LINKED,), "h")
     assert transfer(force=False, up_to=False) == transfer()
-    assert transfer(force=True, up_to=False) == Transaction("t1", (LINKED,), terms=Force())
+    assert transfer(force=True, up_to=False) == Transaction("t1", (LINKED,), terms=CountedForce())
     assert transfer(up_to=True) == Transaction("t1", (LINKED,), terms=UpTo(150))
     assert transfer(refund_of=ORIGINAL) == transaction(LEG, refund_of=ORIGINAL)
 

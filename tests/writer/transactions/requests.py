@@ -8,8 +8,8 @@ from msgspec.structs import astuple, replace
 from contracts.coordination import Coordination, Step
 from contracts.exemptions import exempt_part_minor, received_minor
 from contracts.messages.commands import (
+    CountedForce,
     CountedRefund,
-    Force,
     ForcedRefund,
     PlaceHold,
     Refund,
@@ -52,7 +52,7 @@ def chargeback(command: Transaction) -> Transaction:
 
 
 def forced(market: Market, text: str, transaction_id: str = "forced") -> Transaction:
-    return replace(market.transaction(text, transaction_id), terms=Force())
+    return replace(market.transaction(text, transaction_id), terms=CountedForce())
 
 
 def up_to(market: Market, text: str, transaction_id: str = "payout") -> Transaction:

@@ -10,16 +10,18 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Step
+from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import (
     AccountStatus,
     Command,
+    Force,
     Limits,
     OpenAccount,
     Period,
     PlaceHold,
     SpendingLimit,
 )
-from contracts.messages.events import HoldDeduplicated
+from contracts.messages.events import HoldDeduplicated, TransferDeduplicated
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection as R  # noqa: N817  # keeps the tables readable
 from contracts.spending import window_end_ms
@@ -293,14 +295,47 @@ def test_a_hold_counts_in_its_own_window_until_it_is_released(
     assert spent(market) == after
 
 
-def test_only_net_debits_count_and_neither_forced_ones_nor_refunds_of_1_1(market: Market) -> None:
+def test_only_net_debits_count_and_not_refunds_of_1_1(market: Market) -> None:
     limit(market, "bob", spending=10)
     limit(market, "ann", spending=10)
     assert market.run(market.transaction("dan bob 50, bob cat 60")) is None
     assert market.run(market.transfer("ann bob 10")) is None
     assert market.run(refund(market, "bob ann 25")) is None
-    assert market.run(forced(market, "bob cat 5")) is None
     assert (spent(market, "bob"), spent(market)) == (10, 10)
+
+
+def test_force_passes_a_spending_limit_and_counts_against_it_unless_it_fails(
+    market: Market,
+) -> None:
+    limit(market, "ann", spending=10)
+    assert reason(market.run(forced(market, "ann nobody 9", "failed"))) is R.TO_ACCOUNT_NOT_FOUND
+    assert market.run(forced(market, "ann bob 9", "within")) is None
+    assert market.run(market.hold(2)) is R.SPENDING_LIMIT_EXCEEDED
+    assert market.run(market.hold(1, "last")) is None
+    assert market.run(forced(market, "ann bob 5", "beyond")) is None
+    market.run(market.void("last"))
+    assert spent(market) == 14
+    assert market.run(market.transfer("ann bob 1")) is R.SPENDING_LIMIT_EXCEEDED
+    market.pass_time(DAY_MS)
+    assert market.run(market.transfer("ann bob 10", "next day")) is None
+
+
+def test_a_forced_debit_of_1_2_spends_nothing_and_its_retry_is_a_duplicate(market: Market) -> None:
+    limit(market, "ann", spending=10)
+    retry = forced(market, "ann bob 30")
+    assert market.run(replace(retry, terms=Force())) is None
+    assert isinstance(market.last_event(retry), TransferDeduplicated)
+    assert (market.posted("ann"), spent(market)) == ([70], 0)
+
+
+def test_what_force_spends_stays_within_64_bits(market: Market) -> None:
+    limit(market, "amy", spending=0)
+    half = AMOUNT_MINOR_MAX // 2 + 1
+    assert market.run(forced(market, f"amy bank {half}", "first")) is None
+    assert market.run(market.transfer(f"bank amy {half}")) is None
+    assert market.run(forced(market, f"amy bank {half}", "over")) == (R.BALANCE_LIMIT_EXCEEDED, 0)
+    assert market.run(forced(market, f"amy bank {half - 1}", "rest")) is None
+    assert spent(market, "amy") == AMOUNT_MINOR_MAX
 
 
 @pytest.mark.parametrize(("holder", "other"), [("ann", "dan"), ("dan", "ann")])
@@ -583,10 +618,8 @@ def test_a_forced_refund_passes_funds_a_freeze_and_both_limits(market: Market) -
     assert market.run(chargeback(refund(market, "bob ann 6", "more"))) == (R.REFUND_EXCEEDED, 0)
 
 
-@pytest.mark.parametrize(("amount", "count"), [(19, 19), (20, 20), (21, 20), (150, 20)])
-def test_a_forced_capture_pays_all_once_and_spends_at_most_its_hold(
-    market: Market, amount: int, count: int
-) -> None:
+@pytest.mark.parametrize("amount", [19, 20, 21, 150])
+def test_a_forced_capture_pays_and_spends_its_amount_once(market: Market, amount: int) -> None:
     def capture(payee: str, transaction_id: str) -> R | None:
         command = forced(market, f"ann {payee} {amount}", transaction_id)
         return reason(market.run(replace(command, hold_id="h")))
@@ -602,7 +635,7 @@ def test_a_forced_capture_pays_all_once_and_spends_at_most_its_hold(
     )
     assert [capture("bob", name) for name in "aab"] == [None, None, R.HOLD_CAPTURED]
     market.restart(market.slots.partition_of(market.ids["ann"]))
-    assert (market.posted("ann bob"), spent(market)) == ([100 - amount, 100 + amount], count)
+    assert (market.posted("ann bob"), spent(market)) == ([100 - amount, 100 + amount], amount)
     market.check_settled()
 
 

@@ -21,6 +21,7 @@ from contracts.messages import events
 from contracts.messages.commands import (
     AccountStatus,
     Command,
+    CountedForce,
     Limits,
     Period,
     PlaceHold,
@@ -42,11 +43,12 @@ START: Final = 100
 ALLOWANCE: Final = 30
 DAY_MS: Final = 86_400_000
 STRATEGIES: Final = (
-    (1, 1, 1, 1, 1, 1),
-    (1, 5, 0, 0, 0, 0),
-    (0, 1, 0, 0, 0, 0),
-    (0, 0, 1, 1, 0, 0),
-    (0, 1, 1, 0, 3, 2),
+    (1, 1, 1, 1, 1, 1, 0),
+    (1, 5, 0, 0, 0, 0, 0),
+    (0, 1, 0, 0, 0, 0, 0),
+    (0, 0, 1, 1, 0, 0, 0),
+    (0, 1, 1, 0, 3, 2, 0),
+    (0, 1, 1, 0, 3, 1, 2),
 )
 """The weights of the moves. Most omit some, because income hides a leak (swarm testing)."""
 
@@ -62,6 +64,8 @@ class Owner:
         self._originals: dict[str, Transaction] = {}
         self._completed: list[Transaction] = []
         self._holds: list[PlaceHold] = []
+        self._forced = Counter[str]()
+        """The requested sums by which accounts may pass their spending limits."""
         self._spent_before = Counter[str]()
         """In the days that have ended."""
         daily = SpendingLimit(ALLOWANCE, Period.DAY)
@@ -74,7 +78,8 @@ class Owner:
     def search(self) -> set[str]:
         """Return the limits that were beaten."""
         market, rng = self._market, self._rng
-        moves = self._chain, self._refund, self._doomed, self._top_up, self._hold, self._capture
+        payments = self._chain, self._refund, self._doomed, self._top_up
+        moves = *payments, self._hold, self._capture, self._force
         weights = rng.choice(STRATEGIES)
         deliveries = rng.choice(((0, 1, 2, 3), (0, 2, 30), (30,)))
         beaten: set[str] = set()
@@ -112,7 +117,8 @@ class Owner:
     def _overspent(self) -> Iterator[str]:
         for account_id, spent in self._spent().items():
             outflow = START - self._market.columns(account_id)[0]
-            if spent > ALLOWANCE or outflow > self._spent_before[account_id] + spent:
+            allowed = ALLOWANCE + self._forced[account_id]
+            if spent > allowed or outflow > self._spent_before[account_id] + spent:
                 yield "spending_limit"
 
     # --- moves: each takes a new id ---
@@ -189,6 +195,18 @@ class Owner:
         amount = rng.choice((1, hold.amount_minor, hold.amount_minor + 1))
         text = f"{holder} {payee} {amount + 100}, bank {holder} 100"
         self._originals[name] = market.transaction(text, name, hold.hold_id)
+        return self._originals[name]
+
+    def _force(self, name: str) -> Command:
+        """Force a debit, which may fail, or capture a recent hold and exceed it."""
+        rng, market = self._rng, self._market
+        payer_id = market.ids[self._target]
+        hold_ids = [each.hold_id for each in self._holds[-3:] if each.account_id == payer_id]
+        amount = rng.choice(AMOUNTS)
+        text = f"{self._target} {rng.choice(('bob', 'bank', 'nobody'))} {amount}"
+        command = market.transaction(text, name, rng.choice(["", *hold_ids]))
+        self._forced[payer_id] += amount
+        self._originals[name] = replace(command, terms=CountedForce())
         return self._originals[name]
 
 

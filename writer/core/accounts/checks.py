@@ -73,10 +73,16 @@ class Checks:
     def forced_debit(
         self, debit: Debit, *, waits_for: Collection[ReservationKind]
     ) -> Rejection | Blocked | None:
-        """Check a debit that needs neither funds nor allowance, after `payer`."""
+        """Check a debit that needs neither funds nor allowance, after `payer`.
+
+        Only the 64-bit range bounds the balance, and the sum of what is spent.
+        """
         if blocked := self._reservations.blocked(debit.account_id, waits_for):
             return blocked
         accounts, amount_minor = self._accounts, debit.amount_minor
+        spent_minor = accounts.spending.spent_minor(debit.account_id, self._holds.due_ms)
+        if spent_minor is not None and spent_minor + debit.spending_minor > AMOUNT_MINOR_MAX:
+            return Rejection.BALANCE_LIMIT_EXCEEDED
         number = accounts.numbers[debit.account_id]
         posted, held = accounts.posted_minor[number], accounts.held_minor[number]
         fits = _has_funds(posted, held, AMOUNT_MINOR_MAX, amount_minor)  # the widest overdraft

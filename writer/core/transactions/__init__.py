@@ -6,5 +6,6 @@ Invariants:
   reservation, unless the partition rejects its own share.
 - Debits are reserved in ascending partition order (`rounds`).
 - A hold is captured, voided, replaced or expires exactly once, and its id is never used again.
+- Only its expiry, or a caller who may debit any account, ends a binding hold (`holds`).
 - Between two accounts, all refunds of a payment return at most what it paid (`refunds`).
 """

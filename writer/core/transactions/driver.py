@@ -20,7 +20,7 @@ from contracts.coordination import Sides
 from contracts.exemptions import exemptions_of
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import DESTINATION_TRANSFERS_MAX, SHARE_RESEND_TICKS_MAX
-from contracts.messages.commands import OfTransaction, Refund, Transaction, UpTo
+from contracts.messages.commands import Force, OfTransaction, Refund, Transaction, UpTo
 from contracts.messages.events import (
     Event,
     SharePosted,
@@ -240,6 +240,8 @@ class Transactions:
         transfers, terms = transaction.transfers, transaction.terms
         if isinstance(terms, Refund):
             terms = terms.uncited()
+        elif isinstance(terms, Force):
+            terms = Force()  # a retry of a request from before format 11 must match its record
         elif type(terms) is UpTo:
             transfers = (replace(transfers[0], amount_minor=terms.requested_minor),)
         return self._outcomes.content_of(transfers, hold_id, *filter(None, [terms]))

@@ -7,11 +7,14 @@
 While a cross-partition capture is undecided, whatever else would close the hold waits. Only open
 holds are in memory. A closed or rejected one is a record in the idempotency store, whose reason is
 the rejection, or what a later capture is told.
+
+A hold that anyone but the account's owner placed is *binding*: the owner can't capture, void or
+replace it. Nor can the owner forestall it, by placing the same hold first.
 """
 
 from typing import Final
 
-from contracts.messages.commands import PlaceHold, VoidHold
+from contracts.messages.commands import Caller, PlaceHold, VoidHold
 from contracts.messages.events import (
     Event,
     HoldDeduplicated,
@@ -22,6 +25,7 @@ from contracts.messages.events import (
     HoldReplaced,
     HoldVoided,
     HoldVoidRejected,
+    PlacedBy,
     Replaced,
     TransferForbidden,
 )
@@ -75,7 +79,7 @@ class Holds:
             return _rejected(command, reason)
         if record is None:
             return self._decide_new(command)
-        if record.content != self._content(command):
+        if not self._is_retry(command, record):
             return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
         reason = None if record.reason in _CLOSED else record.reason
         return HoldDeduplicated(*key, record.first_sequence, reason)
@@ -95,21 +99,52 @@ class Holds:
             return HoldDeduplicated(*key, record.first_sequence, None)
         if not may_debit:
             return TransferForbidden()
-        found = self.find(key)
+        found = self.find(key, command.caller)
         if isinstance(found, HoldPlaced):
             return HoldVoided(*key, found.amount_minor, found.currency)
         return HoldVoidRejected(*key, found) if isinstance(found, Rejection) else found
 
-    def find(self, key: HoldKey) -> HoldPlaced | Rejection | AwaitsHold:
-        """Return the hold if it may be closed now. Otherwise return the rejection, or the wait."""
+    def find(self, key: HoldKey, caller: Caller | None) -> HoldPlaced | Rejection | AwaitsHold:
+        """Return a hold that a caller who may debit its account may close now.
+
+        Otherwise return the rejection, or the wait.
+        """
         hold = self._holds.open.get(key)
         if hold is None:
             record = self._record(key)
             reason = None if record is None else record.reason
             return reason if reason and reason in _CLOSED else Rejection.HOLD_NOT_FOUND
+        if self.binds(key, caller):
+            return Rejection.HOLD_BINDING
         if key in self._holds.capturing or 0 < hold.placed.expires_at_ms <= self._holds.due_ms:
             return AwaitsHold(*key)
         return hold.placed
+
+    def binds(self, key: HoldKey, caller: Caller | None) -> bool:
+        """Return whether a hold is open and binding, and the caller therefore may not close it."""
+        if caller is None or caller.may_debit_any:
+            return False
+        hold = self._holds.open.get(key)
+        return hold is not None and hold.placed.is_binding
+
+    def _placed_by(self, command: PlaceHold) -> PlacedBy:
+        if command.caller is None:
+            return PlacedBy.UNKNOWN
+        owner = self._accounts.current_owner(self._accounts.numbers[command.account_id])
+        return PlacedBy.OWNER if command.caller.name == owner else PlacedBy.OTHER
+
+    def _is_retry(self, command: PlaceHold, record: IdempotencyRecord) -> bool:
+        """Return whether a request repeats the one that used its id.
+
+        A request for a binding hold doesn't repeat an owner's, whose hold would bind nobody.
+        """
+        if record.content == self._content(command):
+            return True
+        if record.content != self._content(command, is_owners=True):
+            return False
+        if self._placed_by(command) is not PlacedBy.OTHER:
+            return True
+        return self._owners.owned_at(command.caller, command.account_id, record.first_sequence)
 
     def _check_account(self, command: PlaceHold) -> Rejection | None:
         """Check that the account exists in the hold's currency. A failure leaves the id free."""
@@ -124,7 +159,9 @@ class Holds:
         currency = self._accounts.currency(self._accounts.numbers[account_id])
         if reason := self._checks.payer(account_id, currency):
             return _rejected(command, reason)
-        old = self.find((account_id, command.replaces)) if command.replaces else None
+        old = None
+        if command.replaces:
+            old = self.find((account_id, command.replaces), command.caller)
         if isinstance(old, Rejection | AwaitsHold):
             return _rejected(command, old) if isinstance(old, Rejection) else old
         debit = self._debit(command, currency, old)
@@ -145,6 +182,7 @@ class Holds:
             command.expires_at_ms,
             command.memo,
             None if old is None else Replaced(old.hold_id, old.amount_minor),
+            self._placed_by(command),
         )
 
     def _debit(self, command: PlaceHold, currency: str, old: HoldPlaced | None) -> Debit:
@@ -167,15 +205,22 @@ class Holds:
         hold = self._holds.open.get(key)
         if hold is None:
             return self._outcomes.get(self._outcomes.hold_fingerprint(*key))
-        return IdempotencyRecord(hold.sequence, self._content(hold.placed), None)
+        return IdempotencyRecord(hold.sequence, self._placed_content(hold.placed), None)
 
-    def _content(self, hold: PlaceHold | HoldPlaced | HoldRejected) -> bytes:
+    def _placed_content(self, hold: HoldPlaced) -> bytes:
+        return self._content(hold, is_owners=hold.placed_by is PlacedBy.OWNER)
+
+    def _content(
+        self, hold: PlaceHold | HoldPlaced | HoldRejected, *, is_owners: bool = False
+    ) -> bytes:
+        """Return a content fingerprint. Stored ones stay valid, since it omits what is unset."""
         if isinstance(hold, HoldPlaced):
             replaces = hold.replaced.hold_id if hold.replaced else ""
         else:
             replaces = hold.replaces
+        optional = filter(None, [replaces, is_owners])
         return self._outcomes.content_of(
-            hold.amount_minor, hold.expires_at_ms, hold.memo, *filter(None, [replaces])
+            hold.amount_minor, hold.expires_at_ms, hold.memo, *optional
         )
 
     # --- evolve ---
@@ -203,7 +248,7 @@ class Holds:
         """End a hold whose event has been posted. `reason` is what later requests are told."""
         hold = self._holds.remove(key, is_captured=reason is Rejection.HOLD_CAPTURED)
         fingerprint = self._outcomes.hold_fingerprint(*key)
-        self._outcomes.put(fingerprint, hold.sequence, self._content(hold.placed), reason)
+        self._outcomes.put(fingerprint, hold.sequence, self._placed_content(hold.placed), reason)
 
 
 def _rejected(command: PlaceHold, reason: Rejection) -> HoldRejected:

@@ -150,7 +150,7 @@ class ShareChecks:
         self, transaction: Transaction | ReserveShare, hold_id: str
     ) -> Failure | Awaits | None:
         transfers, payer_id = transaction.transfers, transaction.from_account_id
-        hold = self._holds.find((payer_id, hold_id))
+        hold = self._holds.find((payer_id, hold_id), transaction.caller)
         if not isinstance(hold, HoldPlaced):
             return Failure(hold, 0) if isinstance(hold, Rejection) else hold
         if exemptions_of(transaction.terms).funds:

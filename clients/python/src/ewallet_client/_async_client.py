@@ -223,8 +223,8 @@ class AsyncWalletClient:
         - `hold_id` captures that hold of the payer.
         - `refund_of` names a payment by its `from_account_id` and `transaction_id`. All its refunds
           together return at most what it paid.
-        - `force` debits the payer despite its funds, a freeze or its spending limit. A forced
-          capture may exceed its hold.
+        - `force` debits the payer despite its funds, a freeze or its spending limit. It counts as
+          spent unless it is a refund. A forced capture may exceed its hold.
         - `up_to` pays as much of the amount as the payer can. The result has the `amount` paid.
         """
         body = _json(
@@ -299,7 +299,10 @@ class AsyncWalletClient:
         return await self._transport.write(request, document_with("hold_id"))
 
     async def void_hold(self, account_id: str, hold_id: str) -> Hold:
-        """Release a hold's funds. Raise RejectedError if it has been captured or has expired."""
+        """Release a hold's funds. Raise RejectedError if it has been captured or has expired.
+
+        A `binding` hold, which someone other than the owner placed, needs `every-account`.
+        """
         request = Write("DELETE", _hold_path(account_id, hold_id), b"")
         return await self._transport.write(request, document_with("hold_id", "voided"))
 

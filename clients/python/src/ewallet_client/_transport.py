@@ -61,6 +61,7 @@ DECISIONS: Final = (
     "hold_expired",
     "coordination_timed_out",
     "cancelled",
+    "hold_binding",
     "hold_not_found",
     "hold_captured",
     "hold_voided",

@@ -350,7 +350,11 @@ RecordedTransaction = TransactionCompleted | TransactionRejected | TransactionSt
 
 
 class Hold(TypedDict):
-    """Reserved funds. The status is `open`, `captured`, `voided`, `expired` or `rejected`."""
+    """Reserved funds. The status is `open`, `captured`, `voided`, `expired` or `rejected`.
+
+    It is `binding` if someone other than the account's owner placed it. Then only its expiry, or a
+    client with the scope `every-account`, can end it.
+    """
 
     account_id: str
     hold_id: str
@@ -367,6 +371,7 @@ class Hold(TypedDict):
     transaction_id: str | None
     replaces: NotRequired[str]
     replaced_by: NotRequired[str]
+    binding: NotRequired[bool]
     partition: int
     sequence: int
 
@@ -526,6 +531,7 @@ class HoldEvent(_Event):
     reference: str
     metadata: dict[str, str]
     replaces: NotRequired[str]
+    binding: NotRequired[bool]
 
 
 Event = AccountEvent | AssetEvent | TransferEvent | TransactionEvent | HoldEvent
