@@ -21,7 +21,7 @@ class Attempt(NamedTuple):
 
     id: str
     amount: str | None
-    """Its amount, if it is pending or completed."""
+    """Its amount, if it is a single transfer that is pending or completed."""
     rejections: list[str]
     """The error codes of the attempts before it."""
 
@@ -31,12 +31,19 @@ def current_attempt(wallet: WalletClient, payer: str, purpose: str, business_id:
     rejections: list[str] = []
     while True:
         attempt_id = derive_id(purpose, business_id, len(rejections) + 1)
-        try:
-            record: Any = wallet.recorded_transfer(payer, attempt_id)
-        except RejectedError as error:
-            if error.code != "transfer_not_found":
-                raise
+        record = find_record(wallet, payer, attempt_id)
+        if record is None:
             return Attempt(attempt_id, None, rejections)
         if record["status"] != "rejected":
-            return Attempt(attempt_id, record["amount"], rejections)
+            return Attempt(attempt_id, record.get("amount"), rejections)
         rejections.append(record["code"])
+
+
+def find_record(wallet: WalletClient, payer: str, transaction_id: str) -> Any:
+    """Return the record of a transfer or transaction, or None if there is none."""
+    try:
+        return wallet.recorded_transfer(payer, transaction_id)
+    except RejectedError as error:
+        if error.code != "transfer_not_found":
+            raise
+        return None

@@ -7,16 +7,19 @@ import os
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
+from attempts import current_attempt
+
 from ewallet_client import RejectedError, WalletClient
 
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, RIDER, DRIVER, FEES = (f"{name}-{RUN}" for name in ("bank", "rider", "driver", "fees"))
 
 
-def authorise(wallet: WalletClient, ride_id: str, estimate: str, booked_at: datetime) -> None:
-    """Reserve the estimate for a day. A retry must send the same expiry, so don't use the clock."""
-    expires_at = (booked_at + timedelta(days=1)).isoformat()
-    wallet.place_hold(RIDER, ride_id, estimate, expires_at=expires_at)
+def authorise(wallet: WalletClient, ride_id: str, estimate: str, booked_at: datetime) -> bool:
+    """Reserve the estimate for a day. Return False for a repeat whose hold has been released."""
+    expires_at = (booked_at + timedelta(days=1)).isoformat()  # the same in every retry
+    hold = wallet.place_hold(RIDER, ride_id, estimate, expires_at=expires_at)
+    return hold["status"] in {"open", "captured"}
 
 
 def capture(wallet: WalletClient, ride_id: str, fare: str, fee: str) -> None:
@@ -26,7 +29,7 @@ def capture(wallet: WalletClient, ride_id: str, fare: str, fee: str) -> None:
             {"from_account_id": RIDER, "to_account_id": DRIVER, "amount": fare, "currency": "USD"},
             {"from_account_id": RIDER, "to_account_id": FEES, "amount": fee, "currency": "USD"},
         ],
-        transaction_id=ride_id,
+        transaction_id=current_attempt(wallet, RIDER, "ride", ride_id).id,
         hold_id=ride_id,
     )
 

@@ -1,4 +1,4 @@
-"""Chargeback: take back a top-up that the card's issuer has reversed, even if it is spent.
+"""Chargeback: take back a disputed payment even if it is spent, and return it if the shop wins.
 
 Start a wallet (`make up`), then run this file. For another one, set EWALLET_URL and EWALLET_KEY.
 """
@@ -11,47 +11,63 @@ from uuid import uuid4
 
 from attempts import current_attempt
 
-from ewallet_client import RejectedError, UnavailableError, WalletClient
+from ewallet_client import UnavailableError, WalletClient
 from ewallet_client.types import RefundOf
 
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
-BANK, ANN, SHOP = (f"{name}-{RUN}" for name in ("bank", "ann", "shop"))
+CARDS, SHOP, SUPPLIER = (f"{name}-{RUN}" for name in ("cards", "shop", "supplier"))
 
 
-def charge_back(wallet: WalletClient, dispute_id: str, top_up_id: str, usd: Decimal) -> None:
-    """Debit Ann for a reversed top-up, whatever she has left and whatever was refunded."""
-    debit = partial(wallet.transfer, ANN, BANK, metadata={"dispute": dispute_id}, force=True)
+def charge_back(wallet: WalletClient, dispute_id: str, order_id: str, usd: Decimal) -> Decimal:
+    """Debit the shop, whatever it has left. Return the part that counts as a refund."""
+    debit = partial(wallet.transfer, SHOP, CARDS, metadata={"dispute": dispute_id}, force=True)
     # In this order: if `refunded` includes this chargeback, then its attempt is found too.
-    paid: Any = wallet.recorded_transfer(BANK, top_up_id)
-    attempt = current_attempt(wallet, ANN, "chargeback", dispute_id)
+    paid: Any = wallet.recorded_transfer(CARDS, order_id)
+    attempt = current_attempt(wallet, SHOP, "chargeback", dispute_id)
     if "refunded" not in paid:
-        raise UnavailableError(f"What is refunded of {top_up_id} is unknown. Try again.")
+        raise UnavailableError(f"What is refunded of {order_id} is unknown. Try again.")
     left = Decimal(paid["amount"]) - Decimal(paid["refunded"])
     linked = Decimal(attempt.amount or min(usd, left))
     if linked:
-        original = RefundOf(from_account_id=BANK, transaction_id=top_up_id)
+        original = RefundOf(from_account_id=CARDS, transaction_id=order_id)
         debit(linked, "USD", attempt.id, refund_of=original)
     if linked < usd:
-        debit(usd - linked, "USD", current_attempt(wallet, ANN, "chargeback-rest", dispute_id).id)
+        debit(usd - linked, "USD", current_attempt(wallet, SHOP, "chargeback-rest", dispute_id).id)
+    return linked
+
+
+def win_dispute(wallet: WalletClient, dispute_id: str, order_id: str, usd: Decimal) -> str | None:
+    """Return a chargeback to the shop. Return the id that later refunds name, if there is one."""
+    linked = charge_back(wallet, dispute_id, order_id, usd)  # in case the verdict arrives first
+    credit = partial(wallet.transfer, CARDS, SHOP, metadata={"dispute": dispute_id}, force=True)
+    if linked < usd:  # as a refund, so that it can't be refunded to the customer a second time
+        rest_id = current_attempt(wallet, SHOP, "chargeback-rest", dispute_id).id
+        rest = RefundOf(from_account_id=SHOP, transaction_id=rest_id)
+        attempt = current_attempt(wallet, CARDS, "won-rest", dispute_id)
+        credit(usd - linked, "USD", attempt.id, refund_of=rest)
+    if not linked:
+        return None
+    attempt = current_attempt(wallet, CARDS, "won", dispute_id)
+    return credit(linked, "USD", attempt.id)["transaction_id"]
 
 
 def main(wallet: WalletClient) -> None:
-    """Top up 50, spend 40, refund 5, charge back 50 twice, and try to spend more."""
-    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
-    for account_id in (ANN, SHOP):
+    """Sell for 40, spend 30, refund 5, and get a chargeback of 40. Then win, and refund 4 more."""
+    wallet.open_account(CARDS, "USD", overdraft_limit="1000.00")
+    for account_id in (SHOP, SUPPLIER):
         wallet.open_account(account_id, "USD")
-    wallet.transfer(BANK, ANN, "50.00", "USD", "top-up-1")
-    wallet.transfer(ANN, SHOP, "40.00", "USD", "order-1")
-    top_up = RefundOf(from_account_id=BANK, transaction_id="top-up-1")
-    wallet.transfer(ANN, BANK, "5.00", "USD", "refund-1", refund_of=top_up)
+    wallet.transfer(CARDS, SHOP, "40.00", "USD", "order-1")
+    wallet.transfer(SHOP, SUPPLIER, "30.00", "USD", "invoice-1")
+    order = RefundOf(from_account_id=CARDS, transaction_id="order-1")
+    wallet.transfer(SHOP, CARDS, "5.00", "USD", "refund-1", refund_of=order)
 
-    charge_back(wallet, "dispute-1", "top-up-1", Decimal("50.00"))
-    charge_back(wallet, "dispute-1", "top-up-1", Decimal("50.00"))  # a retry: nothing moves
-    try:
-        wallet.transfer(ANN, SHOP, "1.00", "USD", "order-2")
-    except RejectedError as error:
-        print(f"order-2: {error.code}")
-    print("available", wallet.account(ANN)["available"])
+    charge_back(wallet, "dispute-1", "order-1", Decimal("40.00"))
+    charge_back(wallet, "dispute-1", "order-1", Decimal("40.00"))  # a retry: nothing moves
+    print("charged back:", wallet.account(SHOP)["available"])
+    if payment_id := win_dispute(wallet, "dispute-1", "order-1", Decimal("40.00")):
+        payment = RefundOf(from_account_id=CARDS, transaction_id=payment_id)
+        wallet.transfer(SHOP, CARDS, "4.00", "USD", "refund-2", refund_of=payment)
+    print("won and refunded:", wallet.account(SHOP)["available"])
 
 
 if __name__ == "__main__":

@@ -7,6 +7,8 @@ import os
 from datetime import date
 from uuid import uuid4
 
+from attempts import derive_id
+
 from ewallet_client import RejectedError, WalletClient
 
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
@@ -15,8 +17,9 @@ BANK, SELLER = (f"{name}-{RUN}" for name in ("bank", "seller"))
 
 def pay_out(wallet: WalletClient, seller: str, day: date) -> str:
     """Move up to 10,000 to the bank's account, and return the amount to wire to the seller."""
+    payout_id = derive_id("payout", f"{seller} {day}")
     try:
-        paid = wallet.transfer(seller, BANK, "10000.00", "USD", f"payout-{day}", up_to=True)
+        paid = wallet.transfer(seller, BANK, "10000.00", "USD", payout_id, up_to=True)
     except RejectedError as error:
         if error.code not in {"insufficient_funds", "spending_limit_exceeded"}:
             raise

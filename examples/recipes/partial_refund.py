@@ -7,6 +7,8 @@ import os
 from decimal import ROUND_DOWN, Decimal
 from uuid import uuid4
 
+from attempts import current_attempt
+
 from ewallet_client import RejectedError, WalletClient
 from ewallet_client.types import LegRequest
 
@@ -20,8 +22,9 @@ def refund(wallet: WalletClient, order_id: str, claim_id: str, usd: Decimal) -> 
     # Rounded down, so that the parts never add up to more than the order's fee.
     if fee := (usd * Decimal("0.03")).quantize(Decimal("0.01"), ROUND_DOWN):
         legs.append(leg(FEES, SELLER, fee))
+    attempt = current_attempt(wallet, SELLER, "refund", claim_id)
     wallet.transaction(
-        legs, claim_id, refund_of={"from_account_id": BUYER, "transaction_id": order_id}
+        legs, attempt.id, refund_of={"from_account_id": BUYER, "transaction_id": order_id}
     )
 
 

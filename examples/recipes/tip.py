@@ -7,6 +7,8 @@ import os
 from decimal import Decimal
 from uuid import uuid4
 
+from attempts import current_attempt, derive_id
+
 from ewallet_client import RejectedError, WalletClient
 
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
@@ -15,14 +17,16 @@ BANK, DINER, COURIER = (f"{name}-{RUN}" for name in ("bank", "diner", "courier")
 
 def pay_with_tip(wallet: WalletClient, order_id: str, price: Decimal, tip: Decimal) -> str:
     """Capture the order's hold, with the tip if the diner can afford it. Return the amount paid."""
-    hold_id, total = f"{order_id}-tip", price + tip
+    expires_at = wallet.hold(DINER, order_id)["expires_at"]
+    hold_id = derive_id("tip", order_id)
+    total = price + tip
     try:
-        wallet.place_hold(DINER, hold_id, total, replaces=order_id)
-    except RejectedError as error:
-        if error.code not in {"insufficient_funds", "spending_limit_exceeded"}:
-            raise
-        hold_id, total = order_id, price  # the first hold is still open
-    return wallet.transfer(DINER, COURIER, total, "USD", order_id, hold_id=hold_id)["amount"]
+        wallet.place_hold(DINER, hold_id, total, expires_at=expires_at, replaces=order_id)
+    except RejectedError:  # the first hold is as it was
+        hold_id = order_id
+        total = price
+    attempt = current_attempt(wallet, DINER, "meal", order_id)
+    return wallet.transfer(DINER, COURIER, total, "USD", attempt.id, hold_id=hold_id)["amount"]
 
 
 def main(wallet: WalletClient) -> None:

@@ -1,133 +1,585 @@
-"""The recipes for payments that must happen move money once, despite repeats and rejections."""
+"""Every recipe moves its money once or not at all, despite repeats, rejections and the payer.
 
-import runpy
+The first test meets each recipe with each obstacle. The others cover what is special to one.
+"""
+
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from contextlib import AbstractContextManager, contextmanager, suppress
+from datetime import date, timedelta
 from decimal import Decimal
 from functools import partial
-from pathlib import Path
 from types import SimpleNamespace
-from typing import Final
+from typing import Final, NamedTuple
 
 import pytest
 
-from ewallet_client import NO_LIMIT, RejectedError, WalletClient
+from contracts.limits import AMOUNT_MINOR_MAX
+from ewallet_client import NO_LIMIT, RejectedError
 from ewallet_client.types import RefundOf
 from tests.polling import until
-from tests.system.embedded_stack import Stack
+from tests.system.recipe_wallet import RECIPES, RecipeWallet, at_once, load, serve
 
-pytestmark = [pytest.mark.server, pytest.mark.slow, pytest.mark.xdist_group("running wallet")]
+pytestmark = [pytest.mark.server, pytest.mark.slow, pytest.mark.xdist_group("recipes")]
 
-RECIPES: Final = Path(__file__).parents[2] / "examples" / "recipes"
-LATER: Final = datetime.now(UTC) + timedelta(days=1)
+TODAY: Final = date(2031, 2, 3)
+DAY: Final = timedelta(days=1)
+FORTY: Final = Decimal(40)
+
+
+@pytest.fixture(scope="module")
+def wallet() -> Iterator[RecipeWallet]:
+    with pytest.MonkeyPatch.context() as patch, serve() as served:
+        patch.syspath_prepend(RECIPES)
+        yield served
+
+
+# --- each recipe's step that pays 40, under the business id "x", after the steps before it ---
+
+Step = Callable[[], object]
+
+
+def top_up(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
+    def deliver() -> object:
+        if recipe.top_up(wallet.platform, "x", recipe.ANN, "40") == 200:
+            return None
+        return recipe.current_attempt(wallet.platform, recipe.CARDS, "top-up", "x").rejections[-1]
+
+    return deliver
+
+
+def checkout(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
+    wallet.fund(recipe.FEES, 0)
+    return partial(recipe.checkout, wallet.platform, "x", Decimal("41.24"))  # less a fee of 1.24
+
+
+def exchange(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
+    wallet.office.open_account(recipe.FX_KRW, "KRW", "1000000")
+    wallet.office.open_account(recipe.ANN_KRW, "KRW", owner="ann")
+    return partial(recipe.exchange, wallet.platform, "x", FORTY, Decimal(1400))
+
+
+def several_balances(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
+    wallet.office.open_account(recipe.BANK, "USD", "1000")
+    wallet.office.open_account(recipe.TILL, "USD")
+    recipe.give_grant(wallet.platform, "5", TODAY)
+    return partial(recipe.charge, wallet.platform, "x", FORTY, TODAY)
+
+
+def payout(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
+    with suppress(RejectedError):  # the seller may be missing
+        wallet.move(recipe.SELLER, wallet.new_bank(), 10)
+    return partial(recipe.pay_out, wallet.platform, recipe.SELLER, TODAY)
+
+
+def ride(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
+    wallet.fund(recipe.FEES, 0)
+    assert recipe.authorise(wallet.platform, "x", "45", wallet.now())
+    return partial(recipe.capture, wallet.platform, "x", "40", "2")
+
+
+def tip(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
+    wallet.platform.place_hold(recipe.DINER, "x", "40", expires_at=(wallet.now() + DAY).isoformat())
+    return partial(recipe.pay_with_tip, wallet.platform, "x", FORTY, Decimal(20))  # too much
+
+
+def parcel(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
+    recipe.reserve(wallet.platform, {"x": "40", "y": "5"}, wallet.now() + DAY)
+    return partial(recipe.ship, wallet.platform, "x", "40")
+
+
+def usage(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
+    assert recipe.reserve(wallet.platform, "x", "1", wallet.now() + DAY)
+    return partial(recipe.settle, wallet.platform, "x", "40")
+
+
+def refund(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
+    wallet.fund(recipe.FEES, 0)
+    wallet.move(wallet.new_bank(), recipe.BUYER, 40)
+    fee = recipe.leg(recipe.SELLER, recipe.FEES, Decimal("1.20"))
+    wallet.platform.transaction([recipe.leg(recipe.BUYER, recipe.SELLER, FORTY), fee], "order")
+    return partial(recipe.refund, wallet.platform, "order", "x", FORTY)
+
+
+def chargeback(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
+    wallet.move(wallet.new_bank(), recipe.CARDS, 40)
+    wallet.platform.transfer(recipe.CARDS, recipe.SHOP, "40", "USD", "order")
+    return partial(recipe.charge_back, wallet.platform, "x", "order", FORTY)
+
+
+def won_dispute(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
+    chargeback(wallet, recipe)()
+    return partial(recipe.win_dispute, wallet.platform, "x", "order", FORTY)
+
+
+# --- obstacles, which last for a `with` block ---
+
+Obstacle = Callable[[RecipeWallet, str, str], AbstractContextManager[None]]
+
+
+@contextmanager
+def nothing(_wallet: RecipeWallet, _payer: str, _payee: str) -> Iterator[None]:
+    yield
+
+
+@contextmanager
+def no_payer(wallet: RecipeWallet, payer: str, _payee: str) -> Iterator[None]:
+    yield
+    wallet.fund(payer)
+
+
+@contextmanager
+def no_payee(wallet: RecipeWallet, _payer: str, payee: str) -> Iterator[None]:
+    yield
+    wallet.fund(payee, 0)
+
+
+@contextmanager
+def frozen(wallet: RecipeWallet, payer: str, _payee: str) -> Iterator[None]:
+    wallet.office.change_account(payer, status="frozen")
+    yield
+    wallet.office.change_account(payer, status="open")
+
+
+@contextmanager
+def short(wallet: RecipeWallet, payer: str, _payee: str) -> Iterator[None]:
+    bank = wallet.new_bank()
+    available = Decimal(wallet.office.account(payer)["available"])
+    wallet.move(payer, bank, available)
+    yield
+    wallet.move(bank, payer, available)
+
+
+@contextmanager
+def closed_payer(wallet: RecipeWallet, payer: str, payee: str) -> Iterator[None]:
+    with short(wallet, payer, payee):
+        wallet.office.change_account(payer, status="closed")
+        yield
+        wallet.office.change_account(payer, status="open")
+
+
+def closed_payee(wallet: RecipeWallet, payer: str, payee: str) -> AbstractContextManager[None]:
+    return closed_payer(wallet, payee, payer)
+
+
+@contextmanager
+def limited(wallet: RecipeWallet, payer: str, _payee: str) -> Iterator[None]:
+    wallet.office.change_account(payer, spending_limit={"amount": "0", "per": "day"})
+    yield
+    wallet.office.change_account(payer, spending_limit=NO_LIMIT)
+
+
+@contextmanager
+def full(wallet: RecipeWallet, _payer: str, payee: str) -> Iterator[None]:
+    wallet.office.change_account(payee, max_balance="1")
+    yield
+    wallet.office.change_account(payee, max_balance=NO_LIMIT)
+
+
+@contextmanager
+def overflowing(wallet: RecipeWallet, _payer: str, payee: str) -> Iterator[None]:
+    most = Decimal(AMOUNT_MINOR_MAX).scaleb(-2)
+    bank = wallet.new_bank(limit=str(most))
+    room = most - wallet.balance(payee)
+    wallet.move(bank, payee, room)
+    yield
+    wallet.move(payee, bank, room)
+
+
+@contextmanager
+def own_key(wallet: RecipeWallet, payer: str, _payee: str) -> Iterator[None]:
+    """The payer's owner attacks every hold that she sees, and uses up every id that she knows."""
+    ann, second = wallet.ann, f"{payer}-2"
+    ann.open_account(second, "USD")
+    pay = partial(ann.transfer, payer, second, "0.01", "USD")
+    hold_ids = [each["hold_id"] for each in ann.iter_holds(payer)]
+    for hold_id in hold_ids:
+        assert (
+            at_once(
+                partial(ann.void_hold, payer, hold_id),
+                partial(ann.place_hold, payer, "lower", "0.01", replaces=hold_id),
+                partial(pay, f"take-{hold_id}", hold_id=hold_id),
+            )
+            == ["hold_binding"] * 3
+        )
+    for known_id in {"x", "x-tip", "x-undo", f"payout-{TODAY}", *hold_ids}:
+        at_once(partial(pay, known_id), partial(ann.place_hold, payer, known_id, "9999"))
+    wallet.move(second, payer, wallet.balance(second))
+    yield
+
+
+# --- the table ---
+
+
+class Case(NamedTuple):
+    """A recipe's step, and what stops it."""
+
+    recipe: str
+    payer: str
+    payee: str
+    rejections: dict[Obstacle, object]
+    """What the step returns or raises instead of paying. It passes any other obstacle."""
+    impossible: tuple[Obstacle, ...] = ()
+    """What the earlier steps rule out."""
+    is_final: bool = False
+    """Whether a rejection stands. Otherwise a call after the obstacle has gone pays."""
+
+
+ANY_PAYMENT: Final[dict[Obstacle, object]] = {
+    no_payer: "from_account_not_found",
+    no_payee: "to_account_not_found",
+    closed_payer: "from_account_not_open",
+    closed_payee: "to_account_closed",
+    overflowing: "balance_limit_exceeded",
+}
+FORCED: Final = ANY_PAYMENT | {full: "max_balance_exceeded"}
+CAPTURE: Final = FORCED | {frozen: "from_account_not_open"}
+PLAIN: Final = CAPTURE | {short: "insufficient_funds", limited: "spending_limit_exceeded"}
+READABLE_ID: Final = PLAIN | {own_key: "idempotency_conflict"}
+CHECKOUT: Final = READABLE_ID | {  # the seller is a payer too
+    no_payee: "from_account_not_found",
+    closed_payee: "from_account_not_open",
+}
+REFUND: Final = ANY_PAYMENT | {frozen: "from_account_not_open", short: "insufficient_funds"}
+PAYOUT: Final = PLAIN | {short: "0.00", limited: "0.00"}
+
+AFTER_HOLD: Final = (no_payer, closed_payer)
+AFTER_PAYMENT: Final = (no_payer, no_payee)
+
+CASES: Final[dict[Callable[[RecipeWallet, SimpleNamespace], Step], Case]] = {
+    checkout: Case("checkout", "BUYER", "SELLER", CHECKOUT, is_final=True),
+    exchange: Case("exchange", "ANN_USD", "FX_USD", READABLE_ID, is_final=True),
+    several_balances: Case("several_balances", "CASH", "SHOP", PLAIN, is_final=True),
+    payout: Case("nightly_payout", "SELLER", "BANK", PAYOUT, is_final=True),
+    top_up: Case("card_top_up", "CARDS", "ANN", PLAIN),
+    ride: Case("authorise_and_capture", "RIDER", "DRIVER", CAPTURE, AFTER_HOLD),
+    tip: Case("tip", "DINER", "COURIER", CAPTURE, AFTER_HOLD),
+    parcel: Case("parcels", "BUYER", "SHOP", CAPTURE, AFTER_HOLD),
+    usage: Case("metered_usage", "USER", "REVENUE", FORCED, AFTER_HOLD),
+    refund: Case("partial_refund", "SELLER", "BUYER", REFUND, AFTER_PAYMENT),
+    chargeback: Case("chargeback", "SHOP", "CARDS", ANY_PAYMENT, AFTER_PAYMENT),
+    won_dispute: Case("chargeback", "CARDS", "SHOP", FORCED, AFTER_PAYMENT),
+}
+
+
+@pytest.mark.parametrize(
+    ("prepare", "obstacle"),
+    [
+        (prepare, obstacle)
+        for prepare, case in CASES.items()
+        for obstacle in (nothing, *READABLE_ID)
+        if obstacle not in case.impossible
+    ],
+)
+def test_a_step_pays_once_or_moves_nothing(
+    wallet: RecipeWallet,
+    prepare: Callable[[RecipeWallet, SimpleNamespace], Step],
+    obstacle: Obstacle,
+) -> None:
+    case = CASES[prepare]
+    recipe = load(case.recipe)
+    payer = getattr(recipe, case.payer)
+    payee = getattr(recipe, case.payee)
+    if obstacle is not no_payer:
+        wallet.fund(payer)
+    if obstacle is not no_payee:
+        wallet.fund(payee, 0)
+    step = prepare(wallet, recipe)
+    before = wallet.balance(payee)
+    rejection = case.rejections.get(obstacle)
+
+    with obstacle(wallet, payer, payee):
+        funds = funds_of(wallet, recipe)
+        outcomes = at_once(step, step, step)
+        if rejection is not None:
+            assert outcomes == [rejection] * 3
+            assert funds_of(wallet, recipe) == funds
+        else:
+            assert wallet.balance(payee) == before + 40, outcomes
+    outcomes = [*at_once(step, step, step), *at_once(step)]
+
+    assert len(set(outcomes)) == 1
+    if rejection is not None and case.is_final:
+        assert (outcomes[0], wallet.balance(payee)) == (rejection, before)
+    else:
+        assert outcomes[0] not in READABLE_ID.values()
+        assert wallet.balance(payee) == before + 40
+
+
+def funds_of(wallet: RecipeWallet, recipe: SimpleNamespace) -> dict[str, tuple[str, str]]:
+    """Return the balance and the held amount of each of a recipe's accounts, grants included."""
+    prefixes = [each for each in vars(recipe).values() if str(each).endswith(f"-{recipe.RUN}")]
+    return {
+        each["account_id"]: (each["balance"], each["held"])
+        for prefix in prefixes
+        for each in wallet.office.iter_accounts(prefix=prefix)
+    }
+
+
+@pytest.mark.parametrize(
+    "prepare", [each for each in CASES if no_payee not in CASES[each].impossible]
+)
+def test_a_payee_in_another_currency_gets_nothing(
+    wallet: RecipeWallet, prepare: Callable[[RecipeWallet, SimpleNamespace], Step]
+) -> None:
+    case = CASES[prepare]
+    recipe = load(case.recipe)
+    wallet.fund(getattr(recipe, case.payer))
+    wallet.office.open_account(getattr(recipe, case.payee), "EUR")
+    step = prepare(wallet, recipe)
+    funds = funds_of(wallet, recipe)
+    assert at_once(step, step) + at_once(step) == ["currency_mismatch"] * 3
+    assert funds_of(wallet, recipe) == funds
+
+
+# --- holds ---
+
+
+@pytest.mark.parametrize(
+    ("obstacle", "code"),
+    [
+        (frozen, "from_account_not_open"),
+        (closed_payer, "from_account_not_open"),
+        (short, "insufficient_funds"),
+        (limited, "spending_limit_exceeded"),
+    ],
+)
+def test_a_rejected_reservation_holds_nothing_now_or_in_a_repeat(
+    wallet: RecipeWallet, obstacle: Obstacle, code: str
+) -> None:
+    rides, parcels, metered = map(load, ("authorise_and_capture", "parcels", "metered_usage"))
+    now = wallet.now()
+    for payer, reserve in (
+        (rides.RIDER, partial(rides.authorise, wallet.platform, "x", "9", now)),
+        (parcels.BUYER, partial(parcels.reserve, wallet.platform, {"x": "9"}, now + DAY)),
+        (metered.USER, partial(metered.reserve, wallet.platform, "x", "9", now + DAY)),
+    ):
+        wallet.fund(payer)
+        with obstacle(wallet, payer, ""):
+            assert at_once(reserve) == [code]
+        assert set(at_once(reserve, reserve)) <= {code, False}
+        assert wallet.office.account(payer)["held"] == "0.00"
+
+
+@pytest.mark.parametrize("ending", ["voided", "expired"])
+@pytest.mark.parametrize("prepare", [ride, tip, parcel, usage])
+def test_only_usage_is_billed_after_its_hold_has_ended(
+    wallet: RecipeWallet, prepare: Callable[[RecipeWallet, SimpleNamespace], Step], ending: str
+) -> None:
+    case = CASES[prepare]
+    recipe = load(case.recipe)
+    payer = getattr(recipe, case.payer)
+    payee = getattr(recipe, case.payee)
+    wallet.fund(payer)
+    wallet.fund(payee, 0)
+    step = prepare(wallet, recipe)
+    if ending == "expired":
+        wallet.pass_time(2 * DAY)
+    else:
+        for hold in wallet.office.holds(payer)["holds"]:
+            wallet.office.void_hold(payer, hold["hold_id"])
+    until(lambda: wallet.office.account(payer)["held"], lambda held: held == "0.00")
+    (outcome,) = {*at_once(step, step, step), *at_once(step)}
+    assert outcome == (None if prepare is usage else f"hold_{ending}")
+    assert wallet.balance(payee) == (40 if prepare is usage else 0)
+
+
+def test_a_ride_is_authorised_only_while_the_platforms_hold_stands(wallet: RecipeWallet) -> None:
+    recipe, now = load("authorise_and_capture"), wallet.now()
+    for account_id in (recipe.RIDER, recipe.DRIVER, recipe.FEES):
+        wallet.fund(account_id)
+    authorise = partial(recipe.authorise, wallet.platform, estimate="20", booked_at=now)
+    wallet.ann.place_hold(recipe.RIDER, "hers", "20", expires_at=(now + DAY).isoformat())
+    assert at_once(partial(authorise, "hers")) == ["idempotency_conflict"]
+    late = partial(authorise, "late", booked_at=now - 2 * DAY)
+    assert at_once(late, late) == ["expiry_in_past"] * 2
+    assert authorise("cancelled")
+    wallet.platform.void_hold(recipe.RIDER, "cancelled")
+    assert not authorise("cancelled")
+
+    assert authorise("long")
+    assert at_once(partial(recipe.capture, wallet.platform, "long", "19", "2")) == ["hold_exceeded"]
+    recipe.capture(wallet.platform, "long", "18", "2")
+    assert authorise("long")
+    assert wallet.balance(recipe.DRIVER) == 68
+
+
+@pytest.mark.parametrize(
+    ("obstacle", "paid"),
+    [(nothing, 45), (own_key, 45), (full, 45), (frozen, 40), (short, 40), (limited, 40)],
+)
+def test_the_courier_gets_the_price_whatever_becomes_of_the_tip(
+    wallet: RecipeWallet, obstacle: Obstacle, paid: int
+) -> None:
+    recipe = load("tip")
+    wallet.fund(recipe.DINER)
+    wallet.fund(recipe.COURIER, 0)
+    tip(wallet, recipe)
+    pay = partial(recipe.pay_with_tip, wallet.platform, "x", FORTY, Decimal(5))
+    with obstacle(wallet, recipe.DINER, recipe.COURIER):
+        at_once(pay, pay)
+        assert all(each["expires_at"] for each in wallet.office.iter_holds(recipe.DINER))
+    assert at_once(pay, pay) == [f"{paid}.00"] * 2
+    assert wallet.balance(recipe.COURIER) == paid
+
+
+def test_an_order_in_parcels_is_reserved_whole_or_not_at_all(wallet: RecipeWallet) -> None:
+    recipe = load("parcels")
+    wallet.fund(recipe.BUYER)
+    prices = {"a": "20", "b": "20", "c": "20"}
+    reserve = partial(recipe.reserve, wallet.platform, prices, wallet.now() + DAY)
+    for _ in range(2):
+        assert at_once(reserve, reserve, reserve) == ["insufficient_funds"] * 3
+        assert wallet.office.account(recipe.BUYER)["held"] == "0.00"
+
+
+def test_a_repeated_request_is_not_served_again(wallet: RecipeWallet) -> None:
+    recipe = load("metered_usage")
+    wallet.fund(recipe.USER)
+    reserve = partial(recipe.reserve, wallet.platform, "x", "1", wallet.now() + DAY)
+    assert at_once(reserve, reserve, reserve).count(True) == 1
+
+
+@pytest.mark.parametrize("expires", [False, True], ids=["low estimates", "expired holds"])
+def test_metered_usage_stops_at_the_spending_limit(wallet: RecipeWallet, *, expires: bool) -> None:
+    recipe = load("metered_usage")
+    wallet.fund(recipe.USER)
+    wallet.fund(recipe.REVENUE, 0)
+    wallet.office.change_account(recipe.USER, spending_limit={"amount": "1", "per": "month"})
+    second = timedelta(seconds=1)
+
+    def serve_request(request_id: str) -> None:
+        estimate = "0.50" if expires else "0.05"
+        recipe.reserve(wallet.platform, request_id, estimate, wallet.now() + second)
+        wallet.pass_time(2 * second * expires)
+        recipe.settle(wallet.platform, request_id, "0.50")
+
+    outcomes = [at_once(partial(serve_request, str(number)))[0] for number in range(4)]
+    assert outcomes == [None, None, "spending_limit_exceeded", "spending_limit_exceeded"]
+    assert wallet.balance(recipe.REVENUE) == 1
+
+
+# --- top-ups, refunds and disputes ---
+
+
+def test_a_top_up_with_another_amount_starts_no_new_attempt(wallet: RecipeWallet) -> None:
+    recipe = load("card_top_up")
+    wallet.fund(recipe.CARDS)
+    wallet.fund(recipe.ANN, 0)
+    statuses = [recipe.top_up(wallet.platform, "x", recipe.ANN, usd) for usd in ("5", "6", "6")]
+    assert statuses == [200, 503, 503]
+    assert wallet.balance(recipe.ANN) == 5
+
+
+def test_a_claim_needs_an_order_with_enough_left(wallet: RecipeWallet) -> None:
+    recipe = load("partial_refund")
+    wallet.fund(recipe.SELLER)
+    wallet.fund(recipe.BUYER, 0)
+    refund(wallet, recipe)
+    claim = partial(recipe.refund, wallet.platform)
+    assert at_once(partial(claim, "other", "a", FORTY)) == ["original_not_found"]
+    claims = [partial(claim, "order", claim_id, Decimal(30)) for claim_id in "aabb"]
+    for _ in range(2):
+        assert sorted(map(str, at_once(*claims))) == ["None"] * 2 + ["refund_exceeded"] * 2
+    assert wallet.balance(recipe.BUYER) == 30
+
+
+@pytest.mark.parametrize("is_booked", [True, False], ids=["in order", "the verdict first"])
+@pytest.mark.parametrize("refunded", [0, 25, 40])
+def test_a_chargeback_ends_refunds_and_a_won_dispute_allows_what_was_left(
+    wallet: RecipeWallet, refunded: int, *, is_booked: bool
+) -> None:
+    recipe = load("chargeback")
+    wallet.fund(recipe.SHOP, 0)
+    wallet.fund(recipe.CARDS, 0)
+    charge_back = chargeback(wallet, recipe)
+
+    def refund_of(payment_id: str, usd: Decimal | int) -> object:
+        original = RefundOf(from_account_id=recipe.CARDS, transaction_id=payment_id)
+        payment = (recipe.SHOP, recipe.CARDS, Decimal(usd), "USD", f"{payment_id}:{usd}")
+        return at_once(lambda: wallet.office.transfer(*payment, refund_of=original)["status"])[0]
+
+    if refunded:
+        assert refund_of("order", refunded) == "completed"
+    if is_booked:
+        assert at_once(charge_back, charge_back, charge_back) == [40 - refunded] * 3
+        assert wallet.balance(recipe.SHOP) == -refunded
+    win = partial(recipe.win_dispute, wallet.platform, "x", "order", FORTY)
+    (payment_id,) = {*at_once(win, win, win), win()}
+    charge_back()  # a late webhook
+    assert wallet.balance(recipe.SHOP) == 40 - refunded
+
+    assert refund_of("order", Decimal("0.01")) == "refund_exceeded"
+    if refunded:
+        rest = recipe.current_attempt(wallet.platform, recipe.CARDS, "won-rest", "x")
+        assert (rest.amount, refund_of(rest.id, 1)) == (f"{refunded}.00", "original_not_found")
+    if refunded == 40:
+        assert payment_id is None
+    else:
+        assert refund_of(payment_id, 10) == "completed"
+        assert refund_of(payment_id, 31 - refunded) == "refund_exceeded"
+        assert refund_of(payment_id, 30 - refunded) == "completed"
+
+
+# --- several balances ---
 
 
 @pytest.fixture
-def client(wallet: Stack, monkeypatch: pytest.MonkeyPatch) -> Iterator[WalletClient]:
-    monkeypatch.syspath_prepend(RECIPES)
-    with WalletClient(wallet.url) as connected:
-        yield connected
+def balances(wallet: RecipeWallet) -> SimpleNamespace:
+    """The recipe, with 50 in cash and no grants."""
+    recipe = load("several_balances")
+    wallet.office.open_account(recipe.BANK, "USD", "1000")
+    wallet.office.open_account(recipe.TILL, "USD")
+    wallet.fund(recipe.CASH)
+    wallet.fund(recipe.SHOP, 0)
+    return recipe
 
 
-def load(name: str) -> SimpleNamespace:
-    """Return a recipe, with new account ids."""
-    return SimpleNamespace(**runpy.run_path(str(RECIPES / f"{name}.py")))
-
-
-def at_once(*calls: Callable[[], object]) -> list[object]:
-    with ThreadPoolExecutor(len(calls)) as threads:
-        return [*threads.map(lambda call: call(), calls)]
-
-
-def fund(client: WalletClient, bank: str, customer: str) -> None:
-    client.open_account(bank, "USD", overdraft_limit="1000")
-    client.open_account(customer, "USD")
-    client.transfer(bank, customer, "50", "USD", "top-up")
-
-
-def test_a_top_up_outlasts_every_rejection_and_is_credited_once(client: WalletClient) -> None:
-    recipe = load("card_top_up")
-    deliveries = [partial(recipe.top_up, client, "charge", recipe.ANN, "50")] * 3
-    client.open_account(recipe.CARDS, "USD", overdraft_limit="50")
-    assert at_once(*deliveries) == [503] * 3
-    client.open_account(recipe.ANN, "USD", max_balance="49")
-    assert at_once(*deliveries) == [503] * 3
-    client.change_account(recipe.ANN, max_balance=NO_LIMIT)
-    client.change_account(recipe.CARDS, overdraft_limit="49")
-    assert at_once(*deliveries) == [503] * 3
-    client.change_account(recipe.CARDS, overdraft_limit="1000")
-    assert at_once(*deliveries) == at_once(*deliveries) == [200] * 3
-    for _ in range(2):  # a conflict starts no new attempt
-        assert recipe.top_up(client, "charge", recipe.ANN, "51") == 503
-    assert client.account(recipe.ANN)["balance"] == "50.00"
-    codes = recipe.current_attempt(client, recipe.CARDS, "top-up", "charge").rejections
-    assert set(codes) == {"to_account_not_found", "max_balance_exceeded", "insufficient_funds"}
-
-
-@pytest.mark.parametrize("mishap", ["none", "voided", "captured", "frozen", "no payee"])
-def test_an_overrun_is_billed_once_whatever_happens_meanwhile(
-    client: WalletClient, mishap: str
+def test_concurrent_orders_and_their_repeats_use_up_each_grant_before_the_cash(
+    wallet: RecipeWallet, balances: SimpleNamespace
 ) -> None:
-    recipe = load("metered_usage")
-    fund(client, recipe.BANK, recipe.USER)
-    reserve = partial(recipe.reserve, client, "request", "1", LATER)
-    settle = partial(recipe.settle, client, "request", "60")
-    assert at_once(reserve, reserve, reserve).count(True) == 1
-    (hold,) = client.holds(recipe.USER)["holds"]
-    if mishap == "voided":
-        client.void_hold(recipe.USER, hold["hold_id"])
-    elif mishap == "captured":  # and under the one id that the owner has seen
-        seen = hold["hold_id"]
-        client.transfer(recipe.USER, recipe.BANK, "0.01", "USD", seen, hold_id=seen)
-    elif mishap == "frozen":
-        client.change_account(recipe.USER, status="frozen")
-    elif mishap == "no payee":
-        with pytest.raises(RejectedError, match="to_account_not_found"):
-            settle()
-    client.open_account(recipe.REVENUE, "USD")
-    at_once(settle, settle, settle)
-    settle()
-    assert not reserve()
-    assert client.account(recipe.REVENUE)["balance"] == "60.00"
-    assert client.account(recipe.USER)["held"] == "0.00"
-
-
-def test_usage_is_billed_once_after_its_hold_has_expired(client: WalletClient) -> None:
-    recipe = load("metered_usage")
-    fund(client, recipe.BANK, recipe.USER)
-    client.open_account(recipe.REVENUE, "USD")
-    for seconds in (0.5, 5, 50):  # on a busy machine, the expiry may pass before the hold is placed
-        request_id = f"request-{seconds}"
-        with suppress(RejectedError):
-            recipe.reserve(client, request_id, "1", datetime.now(UTC) + timedelta(seconds=seconds))
-            break
-    until(lambda: client.account(recipe.USER)["held"], lambda held: held == "0.00")
+    grants = [balances.give_grant(wallet.platform, "4", TODAY + n * DAY) for n in range(-1, 9)]
+    charge = partial(balances.charge, wallet.platform, price=Decimal(3), today=TODAY)
+    orders = [partial(charge, f"order-{number // 2}") for number in range(2 * 16)]
     for _ in range(2):
-        recipe.settle(client, request_id, "0.70")
-    assert client.account(recipe.REVENUE)["balance"] == "0.70"
+        assert at_once(*orders) == [None] * len(orders)
+        assert [*map(wallet.balance, grants)] == [4] + [0] * 9, "the first has expired"
+        accounts = (balances.CASH, balances.TILL, balances.SHOP)
+        assert [*map(wallet.balance, accounts)] == [38, 0, 48]
 
 
-@pytest.mark.parametrize("refunded", [0, 20, 50])
-def test_a_chargeback_is_booked_in_full_and_ends_refunds(
-    client: WalletClient, refunded: int
+def test_a_repeat_reports_the_payment_although_nothing_is_left(
+    wallet: RecipeWallet, balances: SimpleNamespace
 ) -> None:
-    recipe = load("chargeback")
-    fund(client, recipe.BANK, recipe.ANN)
-    original = RefundOf(from_account_id=recipe.BANK, transaction_id="top-up")
-    refund = partial(client.transfer, recipe.ANN, recipe.BANK, refund_of=original)
-    if refunded:
-        refund(str(refunded), "USD", "dispute-1")  # which uses up the obvious id
-    charge_back = partial(recipe.charge_back, client, "dispute-1", "top-up", Decimal(50))
-    if refunded < 50:
-        client.transfer(recipe.ANN, recipe.BANK, str(50 - refunded), "USD", "withdrawal")
-    client.change_account(recipe.ANN, status="closed")
-    with pytest.raises(RejectedError, match="from_account_not_open"):
-        charge_back()
-    client.change_account(recipe.ANN, status="open")
-    at_once(charge_back, charge_back, charge_back)
-    charge_back()
-    with pytest.raises(RejectedError, match="refund_exceeded"):
-        refund("0.01", "USD", "late")
-    assert client.account(recipe.ANN)["balance"] == "-50.00"
+    balances.give_grant(wallet.platform, "5", TODAY)
+    charge = partial(balances.charge, wallet.platform, "x", today=TODAY)
+    for _ in range(2):
+        charge(Decimal(55))
+    assert at_once(partial(charge, Decimal(54))) == ["idempotency_conflict"]
+    assert wallet.balance(balances.SHOP) == 55
+
+
+def test_a_charge_skips_frozen_and_foreign_grants_and_those_that_exceed_a_transaction(
+    wallet: RecipeWallet, balances: SimpleNamespace
+) -> None:
+    grants = [balances.give_grant(wallet.platform, "1", TODAY + n * DAY) for n in range(16)]
+    wallet.office.change_account(grants[0], status="frozen")
+    wallet.ann.open_account(f"{grants[0]}-hers", "KRW")
+    wallet.move(wallet.new_bank("KRW"), f"{grants[0]}-hers", 1, "KRW")
+    balances.charge(wallet.platform, "x", Decimal(20), TODAY)
+    assert [*map(wallet.balance, grants)] == [1] + [0] * 14 + [1]
+    assert wallet.balance(balances.CASH) == 44
+
+
+def test_a_charge_is_refunded_through_the_till(
+    wallet: RecipeWallet, balances: SimpleNamespace
+) -> None:
+    grant = balances.give_grant(wallet.platform, "5", TODAY)
+    balances.charge(wallet.platform, "x", Decimal(8), TODAY)
+    paid_id = load("attempts").current_attempt(wallet.platform, balances.TILL, "charge", "x").id
+    legs = [
+        balances.leg(each["to_account_id"], each["from_account_id"], each["amount"])
+        for each in balances.find_record(wallet.platform, balances.TILL, paid_id)["transfers"]
+    ]
+    original = RefundOf(from_account_id=balances.TILL, transaction_id=paid_id)
+    wallet.platform.transaction(legs, "refund", refund_of=original)
+    assert [*map(wallet.balance, (grant, balances.CASH, balances.SHOP))] == [5, 50, 0]

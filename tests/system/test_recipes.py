@@ -26,7 +26,7 @@ OUTPUTS: Final = {
         "hold_voided: balance 26.50, available 26.50",
     ],
     "partial_refund": ["claim-2: refund_exceeded", "buyer 70.00", "seller 29.10", "fees 0.90"],
-    "chargeback": ["order-2: insufficient_funds", "available -45.00"],
+    "chargeback": ["charged back: -35.00", "won and refunded: 1.00"],
     "card_top_up": [
         "charge-1 is not confirmed: to_account_not_found",
         "503",
@@ -36,10 +36,11 @@ OUTPUTS: Final = {
     ],
     "metered_usage": ["user -0.15", "revenue 2.15"],
     "tip": ["order-1 25.00", "order-1 25.00", "order-2 20.00", "available 2.00"],
-    "promotional_credit": [
-        *("order-1 declined", "order-2 paid", "order-2 paid", "order-3 paid"),
-        *("promo 0.00", "cash 10.00", "shop 15.00"),
+    "several_balances": [
+        *("order-1: insufficient_funds", "grants 5.00 0.00 0.00", "cash 19.00", "shop 11.00"),
     ],
+    "parcels": ["order-2: insufficient_funds", "balance 25.00, held 5.00"],
+    "low_balance": ["low balance: 8.00", "low balance: 2.00"],
     "nightly_payout": [
         *("3 February: 70.00", "3 February: 70.00", "4 February: 25.00", "5 February: 0.00"),
         "seller 0.00",
@@ -48,7 +49,13 @@ OUTPUTS: Final = {
     "reconciliation": ["discrepancies: []", "the shop closed with 30.00"],
 }
 
-SHOW_PASSING_STATES: Final = {"authorise_and_capture", "card_top_up", "reconciliation"}
+SHOW_PASSING_STATES: Final = {
+    "authorise_and_capture",
+    "card_top_up",
+    "chargeback",
+    "low_balance",
+    "reconciliation",
+}
 """These print states on the way, which a second run no longer sees."""
 
 
