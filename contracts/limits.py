@@ -117,8 +117,9 @@ OUTBOX_BYTES_MAX: Final = 8 * 1_024 * 1_024
 """Size at which an outbox accepts no more transfers. The last batch may exceed it."""
 
 DESTINATION_TRANSFERS_MAX: Final = 4_096
-"""Unfinished coordinated transfers, or transactions, that one partition may have per destination.
-It is a bulkhead, as OUTBOX_TRANSFERS_MAX is for choreography.
+"""Unfinished coordinated transfers, or transactions, that one caller may have from a partition to a
+destination. It is a bulkhead, as OUTBOX_TRANSFERS_MAX is for choreography. All callers together may
+have half as many more: see `writer.core.occupancy`.
 """
 
 ACKNOWLEDGEMENT_REJECTIONS_MAX: Final = 255
@@ -130,10 +131,13 @@ STEP_FRAME_STEPS_MAX: Final = 512
 COMMIT_GROUP_COMMANDS_MAX: Final = 512
 """Commands and steps that a writer decides in one commit group."""
 
-WAITING_COMMANDS_MAX: Final = 128
-"""Commands per partition that may wait for locked accounts. Any more are dropped, and the proxies
-resend them.
+CALLER_WAITING_COMMANDS_MAX: Final = 128
+"""Commands of one caller that may wait for a partition's locked accounts. Any more are dropped, and
+the proxies resend them.
 """
+
+WAITING_COMMANDS_MAX: Final = CALLER_WAITING_COMMANDS_MAX * 3 // 2
+"""The same for all callers together."""
 
 DUE_EVENTS_MAX: Final = 512
 """Time-triggered events, such as hold expiries, per commit group. The rest go into the next one."""
@@ -190,6 +194,8 @@ RESEND_TICKS_MAX: Final = 4
 """Ticks between all later resends. Queues retain steps, so few are lost."""
 SHARE_RESEND_TICKS_MAX: Final = 16
 """The same for a transaction's requests, which are large, and may wait for funds for long."""
+IDLE_TICKS_MAX: Final = SHARE_RESEND_TICKS_MAX + 2
+"""Ticks after which a waiting debit or refund that nobody resends loses its place."""
 
 STEP_RESPONSE_TICKS_MAX: Final = 40
 """Ticks that the coordinator waits for a try or a vote before it aborts both branches. There are no
@@ -250,7 +256,7 @@ assert max(COMMAND_FRAME_COMMANDS_MAX, STEP_FRAME_STEPS_MAX) <= COMMIT_GROUP_COM
 assert STEP_FRAME_STEPS_MAX * COMMAND_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FRAME_BYTES_MAX
 assert _ENCODED_METADATA_BYTES_MAX < COMMAND_BYTES_MAX, "a long memo adds 1 to a weight"
 assert 2 * ACKNOWLEDGEMENT_REJECTIONS_MAX < STEP_FRAME_STEPS_MAX
-assert TRANSACTION_TRANSFERS_MAX < WAITING_COMMANDS_MAX
+assert TRANSACTION_TRANSFERS_MAX < CALLER_WAITING_COMMANDS_MAX
 assert RESEND_TICKS < RESEND_TICKS_MAX < STEP_RESPONSE_TICKS_MAX
 assert SHARE_RESEND_TICKS_MAX * TICK_MS < WAIT_MS_DEFAULT, "a waiting request is resent in time"
 assert min(WAIT_MS_DEFAULT, QUEUE_OUTAGE_MS_MAX, SEQUENCE_WAIT_MS) > ELECTION_MS_MAX

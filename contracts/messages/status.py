@@ -91,9 +91,9 @@ class WriterPartition(Struct, frozen=True):
     """Start of the oldest unfinished transfer, Unix ms; 0 if there is none."""
     tip_hash: str
     """Hash of the frame of `sequence`, hexadecimal."""
-    full: list[tuple[int, bool]] = []
+    full: list[tuple[int, bool, str | None]] = []
     """Destinations at capacity, to which no more transfers can start: (payee's partition, whether
-    the protocol needs the coordinator).
+    the protocol needs the coordinator, the caller that has used up its share or None for all).
     """
 
 

@@ -8,7 +8,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from contracts.coordination import Coordination, Sides, Step
-from contracts.limits import ACKNOWLEDGEMENT_REJECTIONS_MAX, PARTITION_COUNT_MAX
+from contracts.limits import ACKNOWLEDGEMENT_REJECTIONS_MAX, CALLER_LENGTH_MAX, PARTITION_COUNT_MAX
 from contracts.memos import is_long
 from contracts.messages.batches import TransferBatch
 from contracts.messages.commands import (
@@ -23,6 +23,9 @@ from contracts.messages.commands import (
 from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
 
+CallerName = Annotated[str, Meta(max_length=CALLER_LENGTH_MAX)]
+"""Whose share of the receiver's tables a step takes; "" if unknown. It authorises nothing."""
+
 
 class Coordinate(StrictStruct, frozen=True, tag=1):
     """A request from the payer's partition that the coordinator drive a transfer."""
@@ -34,6 +37,7 @@ class Coordinate(StrictStruct, frozen=True, tag=1):
     transaction_id: Id
     coordination: Coordination
     memo: Memo = ""
+    caller_name: CallerName = ""
 
 
 class TakeStep(StrictStruct, frozen=True, tag=2):
@@ -50,6 +54,7 @@ class TakeStep(StrictStruct, frozen=True, tag=2):
     reason: Rejection | None = None
     """Why the transfer is being aborted; set on steps that undo or prevent another."""
     memo: Memo = ""
+    caller_name: CallerName = ""
 
 
 class StepResponse(StrictStruct, frozen=True, tag=3):

@@ -5,7 +5,14 @@ Such a command is rejected before it is sent, so it does not consume its idempot
 
 from collections.abc import Iterable, Sequence
 
-from contracts.messages.commands import ChangeAccount, Command, OpenAccount, PlaceHold, Transaction
+from contracts.messages.commands import (
+    Caller,
+    ChangeAccount,
+    Command,
+    OpenAccount,
+    PlaceHold,
+    Transaction,
+)
 from contracts.messages.status import WriterStatus
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
@@ -33,10 +40,10 @@ class Admission:
             partition for writer in writers for partition in writer.quarantined
         } - available
         self._full = {
-            (led.partition, *route)
+            (led.partition, *destination)
             for writer in writers
             for led in writer.partitions
-            for route in led.full
+            for destination in led.full
         }
 
     def __bool__(self) -> bool:
@@ -52,10 +59,10 @@ class Admission:
                 "The wallet has no memory for more accounts or holds, or their metadata. Nothing"
                 " was sent. An operator must give its writers and readers more memory."
             )
-        return self.reason(route_of(command, slots))
+        return self.reason(route_of(command, slots), getattr(command, "caller", None))
 
-    def reason(self, route: Route) -> str | None:
-        """Return the error detail if a command on this route must be rejected, else None."""
+    def reason(self, route: Route, caller: Caller | None) -> str | None:
+        """Return the error detail if a caller may send no command on this route, else None."""
         payer, payee, is_coordinated = route
         if reason := self._quarantine_reason((payer, payee)):
             return reason
@@ -64,7 +71,8 @@ class Admission:
                 "The coordinator is out of service until an operator has repaired it. Nothing was"
                 " sent. Send the transfer with Wallet-Coordination: choreography."
             )
-        if route in self._full:
+        name = "" if caller is None else caller.name
+        if (*route, None) in self._full or (*route, name) in self._full:
             return (
                 f"Too many transfers from partition {payer} to partition {payee} are unfinished."
                 " Nothing was sent. Try again later."

@@ -137,7 +137,8 @@ class Lanes:
         rejected = []
         for route in np.flatnonzero(np.bincount(routes)).tolist():
             payer, payee = divmod(route, self._partition_count)
-            if admission.reason((payer, payee, is_coordinated and payer != payee)):
+            needs_coordinator = is_coordinated and payer != payee
+            if admission.reason((payer, payee, needs_coordinator), self._transfers.caller):
                 rejected.append(route)
         return np.isin(routes, rejected)
 

@@ -23,6 +23,9 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
         "_uncertain",
         "woken",
         "shortfalls",
+        "refund_queues",
+        "queues",
+        "_occupancy",  # only a leader knows the callers of coordinated transfers
         "outbox_debits",
         "_sequences",  # an index, which a snapshot restores without its sequences
         "_oldest",  # an index built on demand

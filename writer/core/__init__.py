@@ -6,4 +6,6 @@ Invariants:
   decoded size. Duplicates and deferred transfers store no memos, and a frame stores at most one
   deferred transfer.
 - The content of a forbidden transfer is not stored.
+- No caller can fill a table of unfinished work (`occupancy`), except an outbox, which drains in
+  order whatever its callers do.
 """

@@ -94,18 +94,18 @@ from contracts.rejections import KEY_NOT_CONSUMED
 from contracts.slot_map import SlotMap
 from infra.storage.fingerprint_table import FingerprintTable
 from writer.core.account_lifecycle import AccountLifecycle
-from writer.core.accounts.keys import key_of
 from writer.core.accounts.layer import AccountLayer
 from writer.core.accounts.open_holds import HoldKey, OpenHolds
 from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.core.assets import decide_definition
-from writer.core.coordination.branches import Branches, Destination
+from writer.core.coordination.branches import Branches
 from writer.core.outbox.inbox import Inboxes
 from writer.core.outbox.outbox import Outboxes
 from writer.core.resends import count_tick
 from writer.core.rules import (
     Awaits,
     Blocked,
+    FullDestination,
     Message,
     Outgoing,
 )
@@ -216,7 +216,10 @@ class Partition:
     def needs_ticks(self) -> bool:
         """Whether anything may have to be resent, forgotten or expired."""
         return bool(
-            self.unfinished_count or self._shortfalls.payers or self.layer.holds.expiring_count
+            self.unfinished_count
+            or self._shortfalls.payers
+            or self.transactions.refund_queues
+            or self.layer.holds.expiring_count
         )
 
     @property
@@ -227,9 +230,9 @@ class Partition:
         return min((*branches, *driven, *self.outboxes.started_at_ms), default=0)
 
     @property
-    def full_destinations(self) -> list[Destination]:
+    def full_destinations(self) -> list[FullDestination]:
         """Destinations at capacity, to which no more transfers can start."""
-        return self.branches.full + [(receiver, False) for receiver in self.outboxes.full]
+        return self.branches.full + [(receiver, False, None) for receiver in self.outboxes.stalled]
 
     def due(self, at_ms: int) -> list[Event]:
         """Return the time-triggered events (hold expiries), at most DUE_EVENTS_MAX.
@@ -380,6 +383,7 @@ class Partition:
     def tick(self) -> list[Outgoing]:
         """Count a tick, and return the requests whose responses have become overdue."""
         self._shortfalls.tick()
+        self.transactions.refund_queues.tick()
         branches = filter(count_tick, self.branches.payers.values())
         return self.branches.requests_of(branches) + self.transactions.pending_requests(
             is_tick=True
@@ -443,11 +447,11 @@ class Partition:
     def _decide_definition(self, command: DefineAsset) -> Event:
         return decide_definition(command, self.number, self.assets)
 
-    def _after_transfer(self, _: Transfer, event: Event | None) -> Iterable[Outgoing]:
+    def _after_transfer(self, command: Transfer, event: Event | None) -> Iterable[Outgoing]:
         if type(event) is TransferSent:
             return self.outboxes.credits(event)
         if type(event) is TransferStarted:
-            return self.branches.requests_of([self.branches.payers[key_of(event)]])
+            return self.branches.after_start(command)
         return ()
 
     def _after_credit(self, credit: Credit, _: Event | None) -> Iterable[Outgoing]:

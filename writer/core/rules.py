@@ -3,10 +3,24 @@
 from msgspec import Struct
 
 from contracts.messages import commands, steps
-from contracts.messages.commands import Command
-from contracts.messages.steps import StepMessage
+from contracts.messages.commands import Command, Transaction
+from contracts.messages.steps import Coordinate, ReserveShare, StepMessage, TakeStep
 
 Message = Command | StepMessage
+
+RefundRequest = Transaction | ReserveShare
+"""The messages that may ask for the debits of a refund."""
+
+FullDestination = tuple[int, bool, str | None]
+"""See `WriterPartition.full`."""
+
+
+def caller_name(message: Message) -> str:
+    """Return the name of the caller on whose behalf a message is sent; "" if there is none."""
+    if isinstance(message, Coordinate | TakeStep):
+        return message.caller_name
+    caller = getattr(message, "caller", None)
+    return "" if caller is None else caller.name
 
 
 def weight_of(message: Message) -> int:
@@ -61,10 +75,10 @@ class AwaitsHold(Wait, frozen=True):
 
 
 class AwaitsRefund(Wait, frozen=True):
-    """A refund can't be decided until another one of the same payment is."""
+    """A refund can't be decided until other ones of the same payment are."""
 
-    fingerprint: bytes
-    """Identifies the payment and the two accounts."""
+    request: RefundRequest
+    """The refund itself, so that it is woken alone when its turn comes."""
 
 
 class AwaitsExpiries(Wait, frozen=True):

@@ -16,16 +16,15 @@ from typing import Final
 
 from msgspec import Struct
 
-from contracts.limits import WAIT_MS_DEFAULT, WAITING_COMMANDS_MAX
+from contracts.limits import CALLER_WAITING_COMMANDS_MAX, WAIT_MS_DEFAULT
 from contracts.messages.commands import Command
-from writer.core.rules import Awaits, Message, weight_of
+from writer.core.occupancy import Occupancy
+from writer.core.rules import Awaits, Message, caller_name, weight_of
 
 _WAKE_COUNT: Final = 4
 """Messages that one settlement wakes."""
-_AWAITING_MAX: Final = 4_096
-"""Messages that may wait for the same settlement. Any more are dropped, and are resent."""
-_AWAITED_MAX: Final = 4_096
-"""Settlements that messages may wait for."""
+CALLER_AWAITING_MAX: Final = 32_768
+"""Weight of one caller's messages that may wait for settlements. More are dropped and resent."""
 
 
 class Envelope(Struct):
@@ -50,8 +49,14 @@ class Waits:
     def __init__(self) -> None:
         self._blocked: dict[int, _Queue] = {}
         """By the number of a locked account."""
-        self.blocked_weight = 0
+        self._blocked_occupancy = Occupancy(CALLER_WAITING_COMMANDS_MAX)
         self.awaiting: dict[Awaits, _Queue] = {}
+        self._awaiting_occupancy = Occupancy(CALLER_AWAITING_MAX)
+
+    @property
+    def blocked_weight(self) -> int:
+        """The weight of the messages that wait for locked accounts."""
+        return self._blocked_occupancy.weight
 
     @property
     def blocked_messages(self) -> Iterator[Message]:
@@ -59,20 +64,19 @@ class Waits:
         return (message for queue in self._blocked.values() for _, message in queue)
 
     def await_unlock(self, account: int, envelope: Envelope) -> None:
-        """Queue a message until an account is unlocked. Drop it if too many are waiting."""
-        queue, key = self._blocked.get(account, {}), (envelope.sender_id, envelope.message)
-        if key not in queue:
-            weight = weight_of(envelope.message)
-            if self.blocked_weight + weight > WAITING_COMMANDS_MAX:
-                return
-            self.blocked_weight += weight
-        queue[key] = envelope
-        self._blocked[account] = queue
+        """Queue a message until an account is unlocked. Drop it if its caller has no room."""
+        message = envelope.message
+        key = envelope.sender_id, message
+        if self._blocked_occupancy.try_add(
+            (account, key), caller_name(message), weight_of(message)
+        ):
+            self._blocked.setdefault(account, {})[key] = envelope
 
     def unlocked(self, account: int, now_ms: int) -> list[Envelope]:
         """Take the messages that waited for an account."""
         queue = self._blocked.pop(account, {})
-        self.blocked_weight -= sum(weight_of(message) for _, message in queue)
+        for key in queue:
+            self._blocked_occupancy.remove((account, key))
         return [
             envelope
             for envelope in queue.values()
@@ -80,12 +84,13 @@ class Waits:
         ]
 
     def await_settlement(self, awaited: Awaits, envelope: Envelope) -> None:
-        """Queue a message until a settlement. Drop it if too many are waiting."""
-        queue, key = self.awaiting.get(awaited, {}), (envelope.sender_id, envelope.message)
-        has_capacity = len(queue) < _AWAITING_MAX if queue else len(self.awaiting) < _AWAITED_MAX
-        if has_capacity or key in queue:
-            queue[key] = envelope
-            self.awaiting[awaited] = queue
+        """Queue a message until a settlement. Drop it if its caller has no room."""
+        message = envelope.message
+        key = envelope.sender_id, message
+        if self._awaiting_occupancy.try_add(
+            (awaited, key), caller_name(message), weight_of(message)
+        ):
+            self.awaiting.setdefault(awaited, {})[key] = envelope
 
     def wake(self, settlements: Iterable[Awaits], now_ms: int) -> Iterator[tuple[Awaits, Envelope]]:
         """Yield the messages that these settlements wake. Call `leave` if one stops waiting."""
@@ -101,7 +106,11 @@ class Waits:
     def leave(self, awaited: Awaits, envelope: Envelope) -> None:
         """Remove a message that no longer waits for a settlement."""
         queue = self.awaiting.get(awaited, {})
-        if queue.pop((envelope.sender_id, envelope.message), None) and not queue:
+        key = envelope.sender_id, envelope.message
+        if queue.pop(key, None) is None:
+            return
+        self._awaiting_occupancy.remove((awaited, key))
+        if not queue:
             del self.awaiting[awaited]
 
     def expire(self, now_ms: int) -> None:

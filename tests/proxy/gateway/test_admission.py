@@ -1,9 +1,11 @@
 """Admission control rejects only the commands that no writer can accept, before they are sent."""
 
 import pytest
+from msgspec.structs import replace
 
 from contracts.coordination import Coordination
 from contracts.messages.commands import (
+    Caller,
     ChangeAccount,
     Command,
     LinkedTransfer,
@@ -35,7 +37,7 @@ def split(payer: int, *payees: int) -> Transaction:
     )
 
 
-def led(partition: int, *full: tuple[int, bool]) -> WriterPartition:
+def led(partition: int, *full: tuple[int, bool, str | None]) -> WriterPartition:
     return WriterPartition(partition, 1, 1, 0, 0, 0, "", full=list(full))
 
 
@@ -85,10 +87,17 @@ def test_transactions_that_wait_for_a_partition_use_no_capacity_of_transfers() -
 
 
 def test_a_full_route_rejects_only_its_own_transfers() -> None:
-    admission = Admission([WriterStatus("w", [led(0, (1, False)), led(2)], [COORDINATED])])
+    admission = Admission([WriterStatus("w", [led(0, (1, False, None)), led(2)], [COORDINATED])])
     assert "from partition 0 to partition 1" in (reason(admission, pay(0, 1)) or "")
     for open_protocol in (pay(0, 1, TCC), pay(0, 2), pay(2, 1), pay(1, 0), pay(0, 0)):
         assert reason(admission, open_protocol) is None
+
+
+def test_a_caller_that_has_used_up_its_share_of_a_route_is_rejected_alone() -> None:
+    admission = Admission([WriterStatus("w", [led(0, (1, True, "ann"))], [COORDINATED])])
+    callers = Caller("ann", may_debit_any=False), Caller("bob", may_debit_any=False), None
+    reasons = [reason(admission, replace(pay(0, 1, TCC), caller=each)) for each in callers]
+    assert [each is not None for each in reasons] == [True, False, False]
 
 
 def test_without_memory_only_new_accounts_holds_and_metadata_are_rejected() -> None:

@@ -5,12 +5,12 @@ import pytest
 from contracts.coordination import Coordination, Step
 from contracts.limits import (
     AMOUNT_MINOR_MAX,
+    CALLER_WAITING_COMMANDS_MAX,
     DUE_EVENTS_MAX,
     RESEND_TICKS,
     RESERVATION_MS,
     STEP_RESPONSE_TICKS_MAX,
     WAIT_MS_DEFAULT,
-    WAITING_COMMANDS_MAX,
 )
 from contracts.messages.commands import OpenAccount
 from contracts.messages.events import (
@@ -209,9 +209,9 @@ def test_waiting_commands_are_bounded() -> None:
     world.command(transfer(ids["alice"], ids["bob"], 60, protocol=Coordination.TWO_PHASE_COMMIT))
     while not any(isinstance(event, StepTaken) for event in world.deliver()):
         pass
-    for number in range(WAITING_COMMANDS_MAX + 10):
+    for number in range(CALLER_WAITING_COMMANDS_MAX + 10):
         world.command(transfer(ids["alice"], ids["carol"], 1, f"w{number}"))
-    assert world.machines[0].waits.blocked_weight == WAITING_COMMANDS_MAX
+    assert world.machines[0].waits.blocked_weight == CALLER_WAITING_COMMANDS_MAX
     world.settle()
     assert world.columns(ids["carol"])[0] == 40
 

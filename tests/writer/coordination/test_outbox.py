@@ -13,6 +13,7 @@ from contracts.limits import (
     AMOUNT_MINOR_MAX,
     BATCH_FRAME_TRANSFERS_MAX,
     OUTBOX_TRANSFERS_MAX,
+    RESEND_TICKS,
     RESEND_TICKS_MAX,
     WAIT_MS_DEFAULT,
 )
@@ -173,7 +174,10 @@ def test_a_full_outbox_delays_only_the_transfers_to_its_partition() -> None:
         transfer(ids["alice"], ids["carol"], 1, "c"),
     ]
     assert send(world, transfers) == ["sent", "sent", "deferred", "sent"]
-    assert world.partitions()[0].full_destinations == [(1, False)]
+    assert world.partitions()[0].full_destinations == [], "it may be draining"
+    for _ in range(RESEND_TICKS):
+        world.tick(0)
+    assert world.partitions()[0].full_destinations == [(1, False, None)]
     assert world.partitions()[0].unfinished_count == 3
     assert world.command(transfers[2]) == []
     world.deliver_all()

@@ -7,12 +7,12 @@ from contracts.coordination import Coordination, Step
 from contracts.limits import (
     AMOUNT_MINOR_MAX,
     CALLER_LENGTH_MAX,
+    CALLER_WAITING_COMMANDS_MAX,
     COMMAND_BYTES_MAX,
     DESTINATION_TRANSFERS_MAX,
     EVENT_BYTES_MAX,
     ID_LENGTH_MAX,
     TRANSACTION_TRANSFERS_MAX,
-    WAITING_COMMANDS_MAX,
 )
 from contracts.messages.commands import (
     AccountStatus,
@@ -216,7 +216,7 @@ def test_transactions_that_wait_for_a_lock_count_by_their_size(market: Market) -
     lock(market, "ann bob 1", Step.PREPARE_DEBIT)
     transfers = ", ".join(["ann amy 1"] * 15)
     market.command(*(market.transaction(transfers, f"t{number}") for number in range(20)))
-    assert market.machines[1].waits.blocked_weight == WAITING_COMMANDS_MAX
+    assert market.machines[1].waits.blocked_weight == CALLER_WAITING_COMMANDS_MAX
 
 
 def test_a_partition_without_a_leader_takes_only_its_own_capacity(market: Market) -> None:

@@ -70,7 +70,7 @@ class Reservations:
         """The locked accounts, each with its vote."""
         self.unlocked: list[int] = []
         """The accounts that were unlocked. The machine removes them from the list."""
-        self.shortfalls = Shortfalls(self._has_debit, woken.append)
+        self.shortfalls = Shortfalls(self._has_debit, accounts.current_owner, woken.append)
 
     def blocked(
         self, account_id: str, votes: Collection[ReservationKind] = VOTES

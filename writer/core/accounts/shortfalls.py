@@ -21,14 +21,15 @@ from typing import Final
 
 from msgspec import Struct
 
-from contracts.limits import SHARE_RESEND_TICKS_MAX
+from contracts.limits import IDLE_TICKS_MAX
 from writer.core.accounts.idempotency import HasContent
+from writer.core.occupancy import Occupancy
 from writer.core.rules import AwaitsFunds
 
-_IDLE_TICKS_MAX: Final = SHARE_RESEND_TICKS_MAX + 2
-"""Ticks after which a debit that nobody resends is forgotten."""
-_DEBITS_MAX: Final = 65_536
-"""Debits that are remembered. Any more still wait, but count as new each time they arrive."""
+_OWNER_DEBITS_MAX: Final = 65_536
+"""Debits of one owner's accounts that are remembered. Any more still wait, but count as new each
+time they arrive.
+"""
 
 
 class Namespace(IntEnum):
@@ -98,14 +99,18 @@ class Shortfalls:
     """The waiting debits of one partition."""
 
     def __init__(
-        self, has_debit: Callable[[int, int], bool], wake: Callable[[AwaitsFunds], None]
+        self,
+        has_debit: Callable[[int, int], bool],
+        owner_of: Callable[[int], str],
+        wake: Callable[[AwaitsFunds], None],
     ) -> None:
         """`has_debit(account, sequence)` says if a debit up to that sequence is still unsettled."""
         self._has_debit = has_debit
+        self._owner_of = owner_of
         self._wake = wake
         self.payers: dict[int, _Payer] = {}
         """By account number, the payers that have waiting debits."""
-        self._count = 0
+        self._occupancy = Occupancy(_OWNER_DEBITS_MAX)
         self.sequence = 0
         """Sequence of the partition's latest event. The partition keeps it up to date."""
 
@@ -137,8 +142,7 @@ class Shortfalls:
             case _Outcome.QUEUES:
                 pass
             case _Outcome.BEGINS_TO_WAIT:
-                if self._count < _DEBITS_MAX:
-                    self._count += 1
+                if self._occupancy.try_add(debit, self._owner_of(account)):
                     self.payers[account] = payer
                     payer.waits[debit] = _Wait(self.sequence, needed_minor)
             case _Outcome.KEEPS_WAITING:
@@ -181,7 +185,7 @@ class Shortfalls:
         for account, payer in [*self.payers.items()]:
             for debit, wait in [*payer.waits.items()]:
                 wait.idle_ticks += 1
-                if wait.idle_ticks > _IDLE_TICKS_MAX:
+                if wait.idle_ticks > IDLE_TICKS_MAX:
                     self._forget(account, debit)
 
     def _forget(self, account: int, debit: Debit) -> None:
@@ -189,7 +193,7 @@ class Shortfalls:
         if payer is None or debit not in payer.waits:
             return
         del payer.waits[debit]
-        self._count -= 1
+        self._occupancy.remove(debit)
         if payer.overtaken == debit:
             payer.overtaken = None
             self._wake(AwaitsFunds(account))

@@ -4,7 +4,7 @@ This module owns the unfinished branches; the tables in `contracts.protocols` de
 to them. Ordering and time are left to the partition and the machine.
 """
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
@@ -34,7 +34,8 @@ from writer.core.accounts.keys import content_of, key_of
 from writer.core.accounts.layer import AccountLayer
 from writer.core.accounts.reservations import ReservationKind
 from writer.core.accounts.shortfalls import debit_of
-from writer.core.rules import Awaits, Blocked, Outgoing, Wait
+from writer.core.occupancy import Occupancy
+from writer.core.rules import Awaits, Blocked, FullDestination, Outgoing, Wait, caller_name
 
 _PAYER_RESERVES: Final = {
     BranchState.DEBITED: ReservationKind.POSTED_DEBIT,
@@ -46,9 +47,6 @@ _PAYEE_RESERVES: Final = {
     BranchState.LOCKED: ReservationKind.CREDIT_VOTE,
 }
 """What each branch sets aside on its account, by its state."""
-
-Destination = tuple[int, bool]
-"""The payee's partition, and whether the coordinator is needed."""
 
 
 class Branch(Struct, array_like=True):
@@ -92,21 +90,28 @@ class Branches:
         """Branches of transfers that started here, oldest first."""
         self.payees: dict[IdempotencyKey, Branch] = {}
         """Branches of transfers whose payee is here."""
-        self._counts = Counter[Destination]()
-        """The payers' branches, counted by destination."""
+        self._occupancy = defaultdict[int, Occupancy](lambda: Occupancy(DESTINATION_TRANSFERS_MAX))
+        """The payers' branches, by the payee's partition. Only the leader that started a transfer
+        knows its caller.
+        """
         self._reservation_ends_ms: dict[IdempotencyKey, int] = {}
         """When reservations expire, Unix ms. Sorted, because all have the same lifetime."""
 
     @property
-    def full(self) -> list[Destination]:
-        """The destinations to which no more transfers can start."""
-        return [to for to, count in self._counts.items() if count >= DESTINATION_TRANSFERS_MAX]
+    def full(self) -> list[FullDestination]:
+        """The destinations to which nobody, or not their heaviest caller, can start a transfer."""
+        full: list[FullDestination] = []
+        for receiver, occupancy in self._occupancy.items():
+            caller = occupancy.heaviest_caller
+            if not occupancy.has_room(caller):
+                full.append((receiver, True, None if occupancy.is_full else caller))
+        return full
 
     def _find(self, key: IdempotencyKey) -> Branch | None:
         return self.payers.get(key) or self.payees.get(key)
 
-    def _destination(self, transfer: Transfer | PayerBranch) -> Destination:
-        return self._slots.partition_of(transfer.to_account_id), True
+    def _occupancy_of(self, transfer: Transfer | PayerBranch) -> Occupancy:
+        return self._occupancy[self._slots.partition_of(transfer.to_account_id)]
 
     # --- decide ---
 
@@ -120,8 +125,8 @@ class Branches:
         return events
 
     def decide_start(self, command: Transfer) -> TransferStarted | Verdict:
-        """Decide a new coordinated transfer. Return None if its destination is at capacity."""
-        if self._counts[self._destination(command)] >= DESTINATION_TRANSFERS_MAX:
+        """Decide a new coordinated transfer. Return None if its caller has no room."""
+        if not self._occupancy_of(command).has_room(caller_name(command)):
             return None
         # The funds check runs although the start moves no money. Otherwise a client could probe
         # with amounts it does not have, and infer the payee's balance from the rejections.
@@ -188,13 +193,23 @@ class Branches:
         branch = self._find(key_of(request))
         return BranchState.ABSENT if branch is None else branch.state
 
+    def after_start(self, command: Transfer) -> list[Outgoing]:
+        """Charge a transfer that has started to its caller, and return its first request."""
+        key = key_of(command)
+        self._occupancy_of(command).add(key, caller_name(command))
+        return self.requests_of([self.payers[key]])
+
     def requests_of(self, branches: Iterable[PayerBranch]) -> list[Outgoing]:
         """Return a request to the coordinator for each branch that has taken no step yet."""
         return [
-            Outgoing(COORDINATOR, Coordinate(*content_of(each), each.coordination, each.memo))
+            Outgoing(COORDINATOR, self._request(each))
             for each in branches
             if each.state is BranchState.STARTED
         ]
+
+    def _request(self, branch: PayerBranch) -> Coordinate:
+        caller = self._occupancy_of(branch).caller_of(key_of(branch))
+        return Coordinate(*content_of(branch), branch.coordination, branch.memo, caller)
 
     # --- evolve ---
 
@@ -229,12 +244,12 @@ class Branches:
         branch = self.payers.pop(key)
         state = self._post(event, branch)
         assert state in FINAL, "a transfer ends with a last step"
-        self._counts[self._destination(branch)] -= 1
+        self._occupancy_of(branch).remove(key)
         self._layer.keys.finish(key, sequence, event.reason)
 
     def _add(self, branch: PayerBranch) -> None:
         self.payers[key_of(branch)] = branch
-        self._counts[self._destination(branch)] += 1
+        self._occupancy_of(branch).add(key_of(branch), "")
         self._layer.keys.claim(key_of(branch), self._outcomes.content(branch))
         self._reserve(branch, 0)
 

@@ -5,7 +5,7 @@ Every response that changes the phase is an event in its journal, so after a cra
 exactly the steps it was waiting for.
 """
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import assert_never
@@ -60,6 +60,7 @@ from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
 from writer.core.accounts.idempotency import HasContent, IdempotencyStore
 from writer.core.accounts.keys import content_of, key_of
+from writer.core.occupancy import Occupancy
 from writer.core.resends import count_tick
 from writer.core.rules import Message, Outgoing
 
@@ -90,8 +91,10 @@ class Coordinator:
         self.outcomes = IdempotencyStore()
         self.running: dict[IdempotencyKey, CoordinatedTransfer] = {}
         """Unfinished transfers, the oldest first."""
-        self._counts = Counter[int]()
-        """The same transfers, counted by the payee's partition."""
+        self._occupancy = defaultdict[int, Occupancy](lambda: Occupancy(DESTINATION_TRANSFERS_MAX))
+        """The same transfers, by the payee's partition. Only the leader that began a transfer knows
+        its caller.
+        """
         self.unlocked: list[int] = []
         self._overdue: dict[IdempotencyKey, None] = {}
         """Timed-out transfers, to abort once a commit group has room. Not derived from events."""
@@ -122,7 +125,7 @@ class Coordinator:
                 key = key_of(message)
                 if key in self.running or self.outcomes.find(*key) is not None:
                     return None
-                if self._counts[self._payee(message)] >= DESTINATION_TRANSFERS_MAX:
+                if not self._occupancy_of(message).has_room(message.caller_name):
                     return None  # the payer's partition will resend it
                 return CoordinationBegun(*content_of(message), message.coordination, message.memo)
             case StepResponse():
@@ -196,7 +199,7 @@ class Coordinator:
             *content_of(event), event.memo, event.coordination, at_ms, phase
         )
         self.running[key_of(event)] = running
-        self._counts[self._payee(event)] += 1
+        self._occupancy_of(event).add(key_of(event), "")
 
     def _enter(self, running: CoordinatedTransfer, phase: Phase | None, sequence: int) -> None:
         """Go to the next phase. The last one ends the transfer."""
@@ -207,11 +210,13 @@ class Coordinator:
         self._overdue.pop(key, None)
         if not phase.awaited:
             del self.running[key]
-            self._counts[self._payee(running)] -= 1
+            self._occupancy_of(running).remove(key)
             self.outcomes.insert(running, sequence, running.reason)
 
-    def after(self, _message: Message | None, event: Event | None) -> Iterable[Outgoing]:
+    def after(self, message: Message | None, event: Event | None) -> Iterable[Outgoing]:
         """See Partition."""
+        if isinstance(message, Coordinate) and isinstance(event, CoordinationBegun):
+            self._occupancy_of(message).add(key_of(message), message.caller_name)
         if isinstance(event, CoordinationBegun | StepResponseRecorded | CoordinationTimedOut):
             running = self.running.get(key_of(event))
             # After the first of two responses, there is nothing new to request.
@@ -239,10 +244,10 @@ class Coordinator:
         self.outcomes.load_state(next(chunks))
         for running in msgpack.decode(next(chunks), type=list[CoordinatedTransfer]):
             self.running[key_of(running)] = running
-            self._counts[self._payee(running)] += 1
+            self._occupancy_of(running).add(key_of(running), "")
 
-    def _payee(self, transfer: HasContent) -> int:
-        return self._slots.partition_of(transfer.to_account_id)
+    def _occupancy_of(self, transfer: HasContent) -> Occupancy:
+        return self._occupancy[self._slots.partition_of(transfer.to_account_id)]
 
     def tick(self) -> list[Outgoing]:
         """See Partition. Also mark the transfers that have timed out."""
@@ -260,7 +265,10 @@ class Coordinator:
         ]
 
     def _request(self, running: CoordinatedTransfer, step: Step) -> Outgoing:
-        request = TakeStep(step, *content_of(running), COORDINATOR, running.reason, running.memo)
+        caller = self._occupancy_of(running).caller_of(key_of(running))
+        request = TakeStep(
+            step, *content_of(running), COORDINATOR, running.reason, running.memo, caller
+        )
         return Outgoing(self._slots.partition_of(account_of(request)), request)
 
 

@@ -20,7 +20,7 @@ import numpy as np
 from msgspec import Struct, msgpack
 
 from contracts.identifiers import IdempotencyKey
-from contracts.limits import OUTBOX_BYTES_MAX, OUTBOX_TRANSFERS_MAX
+from contracts.limits import OUTBOX_BYTES_MAX, OUTBOX_TRANSFERS_MAX, RESEND_TICKS
 from contracts.messages.batches import Numbers, TransferBatch, columns_of, commands_of
 from contracts.messages.commands import Transfer
 from contracts.messages.events import Event, OutboxSettled, TransferReturned, TransferSent
@@ -195,9 +195,17 @@ class Outboxes:
         return [outbox.entries[0].at_ms for outbox in self._outboxes.values() if outbox.entries]
 
     @property
-    def full(self) -> list[int]:
-        """The receivers whose outboxes accept no more transfers."""
-        return [receiver for receiver in self._outboxes if self.capacity(receiver) <= 0]
+    def stalled(self) -> list[int]:
+        """The receivers whose outboxes are full, and don't drain.
+
+        One caller's batches can keep a draining outbox full. Nobody is turned away for that: the
+        transfers that wait for capacity get it before the next batch.
+        """
+        return [
+            receiver
+            for receiver, outbox in self._outboxes.items()
+            if self.capacity(receiver) <= 0 and outbox.ticks >= RESEND_TICKS
+        ]
 
     def capacity(self, receiver: int) -> int:
         """Return how many more transfers an outbox accepts."""

@@ -9,7 +9,7 @@ Only these states are journaled, not the responses that lead to them. Requests a
 new leader just asks again. `contracts.messages.events` lists the events.
 """
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -44,8 +44,17 @@ from contracts.postings import transaction_postings
 from contracts.rejections import Rejection
 from writer.core.accounts.keys import decide_duplicate, key_of
 from writer.core.accounts.layer import AccountLayer
+from writer.core.occupancy import Occupancy
 from writer.core.resends import count_tick
-from writer.core.rules import Awaits, Blocked, Outgoing
+from writer.core.rules import (
+    Awaits,
+    AwaitsOutcome,
+    Blocked,
+    Outgoing,
+    RefundRequest,
+    Wait,
+    caller_name,
+)
 from writer.core.transactions.holds import Holds
 from writer.core.transactions.refunds import Refunds
 from writer.core.transactions.rounds import Round, rounds_of
@@ -98,12 +107,13 @@ class Transactions:
         self._owners = layer.owners
         self._holds = holds
         self._refunds = Refunds(layer)
+        self.refund_queues = self._refunds.queues
         self._checks = ShareChecks(layer, holds, self._refunds)
         self.shares = Shares(layer, self._checks, self._refunds)
         self.driven: dict[IdempotencyKey, Driven] = {}
         """The unfinished transactions that began here, oldest first."""
-        self._counts = Counter[int]()
-        """The same transactions, counted for each other partition that has a share."""
+        self._occupancy = defaultdict[int, Occupancy](lambda: Occupancy(DESTINATION_TRANSFERS_MAX))
+        """The same transactions, for each other partition that has a share."""
 
     # --- keys: see `Partition.keys` ---
 
@@ -142,6 +152,28 @@ class Transactions:
 
     def decide_request(self, request: ShareRequest) -> Event | Blocked | Awaits | None:
         """Decide a driver's request for this partition's share."""
+        decided = self._decide_request(request)
+        if type(request) is ReserveShare:
+            self._queue_refund(request, decided)
+        return decided
+
+    def decide_command(self, command: Transaction) -> Event | Blocked | Awaits | None:
+        """Decide a client's transaction."""
+        decided = self._decide_command(command)
+        self._queue_refund(command, decided)
+        return decided
+
+    def _queue_refund(self, request: RefundRequest, decided: Event | Wait | None) -> None:
+        """Keep a refund in its payment's queue for as long as it waits."""
+        if not isinstance(request.terms, Refund):
+            return
+        # A duplicate has passed no check, so a stranger to the payment could have sent it.
+        if isinstance(decided, Wait) and not isinstance(decided, AwaitsOutcome):
+            self.refund_queues.join(request)
+        else:
+            self.refund_queues.leave(request)
+
+    def _decide_request(self, request: ShareRequest) -> Event | Blocked | Awaits | None:
         key = key_of(request)
         if not self._owners.is_here(key[0]):
             return self.shares.decide(request)
@@ -150,8 +182,7 @@ class Transactions:
             return None
         return self.shares.decide(request, driven.begun.hold_id)
 
-    def decide_command(self, command: Transaction) -> Event | Blocked | Awaits | None:
-        """Decide a client's transaction."""
+    def _decide_command(self, command: Transaction) -> Event | Blocked | Awaits | None:
         # The same order as for a transfer: partition, caller, duplicate, capacity, the rest.
         owners = self._owners
         if not owners.is_here(command.from_account_id):
@@ -170,11 +201,11 @@ class Transactions:
         return decided or _rejected(command, Failure(Rejection.IDEMPOTENCY_CONFLICT, 0))
 
     def _decide_new(self, command: Transaction) -> Event | Blocked | Awaits | None:
-        """Return None if a partition that has a share is at capacity (backpressure)."""
+        """Return None if the caller has no room at a partition that has a share (backpressure)."""
         rounds = rounds_of(command.transfers, self._owners.slots)
         others = self._others(rounds)
         for other in others:
-            if self._counts[other] >= DESTINATION_TRANSFERS_MAX:
+            if not self._occupancy[other].has_room(caller_name(command)):
                 return None
         sides = rounds[0].get(self._owners.partition)
         if sides is None:
@@ -351,15 +382,16 @@ class Transactions:
         rounds = rounds_of(begun.transfers, self._owners.slots)
         progress = _Progress(rounds[1:] if begun.sides else rounds)
         driven = self.driven[key_of(begun)] = Driven(begun, at_ms, self._others(rounds), progress)
+        caller = "" if begun.caller is None else begun.caller.name
         for other in driven.others:
-            self._counts[other] += 1
+            self._occupancy[other].add(key_of(begun), caller)
         self._layer.keys.claim(key_of(begun), self._content(begun, begun.hold_id))
         return driven
 
     def _finish(self, driven: Driven, sequence: int, reason: Rejection | None) -> None:
         assert driven.is_decided, "a transaction finishes after its decision"
         for other in driven.others:
-            self._counts[other] -= 1
+            self._occupancy[other].remove(key_of(driven.begun))
         self._layer.keys.finish(key_of(driven.begun), sequence, reason)
 
     def _reserve(

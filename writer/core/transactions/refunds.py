@@ -8,6 +8,7 @@ carry that total, because a replay looks nothing up.
 A refund in flight counts as used. One that needs its allowance waits until it has ended, as a debit
 waits for money that may come back. So does one that competes with it for an exempt part. What a
 refund spends thus follows from the completed refunds alone, and never depends on one that fails.
+`refund_queues` orders the refunds that wait.
 """
 
 from collections.abc import Iterator
@@ -18,7 +19,8 @@ from msgspec.structs import replace
 from contracts.messages.commands import CountedRefund, LinkedTransfer, Refund, net_debit_minor
 from contracts.rejections import Rejection
 from writer.core.accounts.layer import AccountLayer
-from writer.core.rules import AwaitsRefund
+from writer.core.rules import AwaitsRefund, RefundRequest
+from writer.core.transactions.refund_queues import RefundQueues
 
 Transfers = tuple[LinkedTransfer, ...]
 
@@ -38,17 +40,19 @@ class Refunds:
         self._outcomes = layer.outcomes
         self._in_flight: dict[bytes, _Pair] = {}
         """By fingerprint, the pairs that have a refund in flight."""
+        self.queues = RefundQueues(layer.woken.append)
 
     def keys(self, transfers: Transfers, refund: Refund) -> list[bytes]:
         """Return the keys that `check` and `with_totals` may look up."""
         return [key for _, key in self._keys(transfers, refund)]
 
     def check(
-        self, transfers: Transfers, refund: Refund
+        self, request: RefundRequest, refund: Refund
     ) -> tuple[Rejection, int] | AwaitsRefund | None:
         """Return a rejection with its transfer's index, a wait, or None if the refund may pass."""
+        transfers = request.transfers
         sums: dict[bytes, int] = {}
-        awaits = None
+        must_wait = not self.queues.is_turn_of(request)
         for index, key in self._keys(transfers, refund):
             # A stranger to the original must not learn whether it exists, so both get one reason.
             if not refund.paid_minor[index]:
@@ -59,12 +63,12 @@ class Refunds:
             if sum_minor > left_minor:
                 return Rejection.REFUND_EXCEEDED, index
             if sum_minor > left_minor - pair.in_flight_minor:
-                awaits = awaits or AwaitsRefund(key)
+                must_wait = True
             if pair.in_flight_minor and self._competes_for_exempt_part(
                 transfers, refund, index, pair
             ):
-                awaits = awaits or AwaitsRefund(key)
-        return awaits
+                must_wait = True
+        return AwaitsRefund(request) if must_wait else None
 
     def _competes_for_exempt_part(
         self, transfers: Transfers, refund: Refund, index: int, pair: _Pair
@@ -117,7 +121,7 @@ class Refunds:
                 self._outcomes.put_total(key, refunded_minor)
             if in_flight_minor := pair.in_flight_minor - amount_minor:
                 self._in_flight[key] = _Pair(refunded_minor, in_flight_minor)
-            self._layer.woken.append(AwaitsRefund(key))
+        self.queues.wake_first((refund.from_account_id, refund.transaction_id))
 
     # --- snapshots ---
 

@@ -134,7 +134,7 @@ class ShareChecks:
         if hold_id and (failure := self._check_hold(request, hold_id)):
             return failure
         if isinstance(terms, Refund):
-            if found := self._refunds.check(request.transfers, terms):
+            if found := self._refunds.check(request, terms):
                 return Failure(*found) if isinstance(found, tuple) else found
             terms = self._refunds.with_totals(request.transfers, terms)
         return self._check_funds(request, payers, terms, self.capture(request, hold_id))

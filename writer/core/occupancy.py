@@ -1,0 +1,67 @@
+"""Shares a bounded table among callers, so that none of them can fill it.
+
+A caller may hold at most twice what stays free. Alone, it gets two thirds of the table. Each of n
+busy callers settles at 2 / (2n + 1) of it, and half such a share stays free for everyone else.
+Source: Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches"
+(1998).
+"""
+
+from collections import Counter
+from collections.abc import Hashable
+
+
+class Occupancy:
+    """Which caller holds each entry of a table. Callers go by name, and "" is an unknown one."""
+
+    def __init__(self, caller_max: int) -> None:
+        """`caller_max` is the weight that a single caller gets: two thirds of the table."""
+        self._capacity = caller_max + caller_max // 2
+        self._entries: dict[Hashable, tuple[str, int]] = {}
+        """The caller and the weight of each entry."""
+        self._by_caller = Counter[str]()
+        self.weight = 0
+
+    def has_room(self, caller: str, weight: int = 1) -> bool:
+        """Return whether a caller may add an entry."""
+        free = self._capacity - self.weight - weight
+        return self._by_caller[caller] + weight <= 2 * free
+
+    @property
+    def is_full(self) -> bool:
+        """Whether even a caller without entries may add none."""
+        return self.weight + 1 >= self._capacity
+
+    @property
+    def heaviest_caller(self) -> str:
+        """The caller that holds most, and so is the first to run out of room."""
+        return max(self._by_caller, key=self._by_caller.__getitem__, default="")
+
+    def caller_of(self, key: Hashable) -> str:
+        """Return the caller that holds an entry."""
+        caller, _ = self._entries[key]
+        return caller
+
+    def add(self, key: Hashable, caller: str, weight: int = 1) -> None:
+        """Add an entry even if there is no room, or charge an existing one to another caller."""
+        if key in self._entries:
+            self.remove(key)
+        self._entries[key] = caller, weight
+        self._by_caller[caller] += weight
+        self.weight += weight
+
+    def try_add(self, key: Hashable, caller: str, weight: int = 1) -> bool:
+        """Add an entry if its caller has room. Return whether the table has it now."""
+        if key in self._entries:
+            return True
+        if not self.has_room(caller, weight):
+            return False
+        self.add(key, caller, weight)
+        return True
+
+    def remove(self, key: Hashable) -> None:
+        """Remove an entry."""
+        caller, weight = self._entries.pop(key)
+        self.weight -= weight
+        self._by_caller[caller] -= weight
+        if not self._by_caller[caller]:
+            del self._by_caller[caller]
