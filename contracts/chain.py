@@ -10,7 +10,12 @@ from hashlib import blake2b
 
 from msgspec import Struct
 
-from contracts.messages.events import OLDEST_JOURNAL_FORMAT, EpochOpened, PartitionSplit
+from contracts.messages.events import (
+    OLDEST_JOURNAL_FORMAT,
+    EpochOpened,
+    PartitionSplit,
+    TimestampClosed,
+)
 from contracts.messages.frames import (
     HASH_BYTES,
     DecidedBatch,
@@ -81,6 +86,13 @@ def split_in(frame: JournalFrame) -> PartitionSplit | None:
     if isinstance(frame, EventFrame) and type(first := frame.events[0]) is PartitionSplit:
         return first
     return None
+
+
+def only_closes(frame: JournalFrame) -> bool:
+    """Return whether a frame does nothing but advance the closed timestamp."""
+    return isinstance(frame, EventFrame) and all(
+        type(event) is TimestampClosed for event in frame.events
+    )
 
 
 class UnsupportedFormatError(Exception):

@@ -41,6 +41,11 @@ QUEUE_STREAM_PREFIX: Final = "CMD_"
 LEADER_ELECTED: Final = "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED"
 """Prefix of the subjects on which NATS announces a new stream leader; the stream's name follows."""
 
+_END_PREFIX: Final = "wallet.end."
+
+END_SUBJECTS: Final = f"{_END_PREFIX}*"
+"""The `end_subject` of every partition."""
+
 
 def inbox_prefix(role: str) -> str:
     """Return the first token of the subjects on which a role's processes receive responses."""
@@ -102,6 +107,21 @@ def journal_stream(partition: int) -> str:
     It is on disk, and is only ever truncated by archiving its oldest frames.
     """
     return f"{JOURNAL_STREAM_PREFIX}{partition_name(partition)}"
+
+
+def end_subject(partition: int) -> str:
+    """Return the subject on which a partition's leader reports where its journal ends."""
+    return f"{_END_PREFIX}{partition_name(partition)}"
+
+
+def reply_inboxes(subject: str) -> tuple[str, ...]:
+    """Return the prefixes of the reply subjects that the service on `subject` responds to.
+
+    Commands with the writers' password, such as a backup, ask for a journal's end too.
+    """
+    if subject.startswith(_END_PREFIX):
+        return READERS_INBOX, f"{inbox_prefix('writer')}."
+    return REQUESTERS_INBOXES
 
 
 def result_subject(proxy_id: str) -> str:

@@ -34,6 +34,8 @@ COMPACTED: Final = "sorted runs compacted"
 ARCHIVED: Final = "part of a journal archived"
 OLD_ID: Final = "transaction id found in a file"
 ARCHIVE_READ: Final = "journal read from the archive"
+SLOW_FLUSH: Final = "journal's leader has stored less than it committed"
+DEPOSED_SERVER: Final = "journal's deposed leader still responds"
 
 UNDECIDED_TAKEOVER: Final = "new driver of an undecided transaction"
 DECIDED_TAKEOVER: Final = "new driver of a decided transaction"
@@ -151,6 +153,8 @@ REQUIRED: Final = (
     TIMED_OUT,
     RECOVERED,
     WHOLE_JOURNAL,
+    SLOW_FLUSH,
+    DEPOSED_SERVER,
     UNDECIDED_TAKEOVER,
     DECIDED_TAKEOVER,
     SHARE_TAKEOVER,

@@ -23,6 +23,7 @@ from simulation.processes import Process, WriterProcess
 from simulation.world import Appended, World, deaths_of
 
 _OUTAGE_S: Final = (0.05, 0.5, 3.0, 9.0)
+_LAG_S: Final = (0.06, 0.5, 3.0)
 _BLIP_S: Final = 0.1
 _BEYOND_TIMEOUT_S: Final = 1.5 * STEP_RESPONSE_TICKS_MAX * TICK_MS / 1_000
 _PAUSE_S: Final = (0.3, 2.0, 6.0, 9.0)
@@ -41,6 +42,8 @@ class FaultSchedule:
         """Mean number of timed faults per second."""
         self._per_message = rng.choice((0.0, 0.005, 0.02, 0.05))
         """Probability of a fault after each stored message."""
+        self._lags = rng.choice((0.0, 0.01, 0.05, 0.1))
+        """Probability that a journal's server falls behind after each frame."""
         self._kinds: list[tuple[int, Callable[[], None]]] = [
             (6, self._crash_writer),
             (2, self._crash_reader),
@@ -113,7 +116,13 @@ class FaultSchedule:
         if not self._is_over and appended.stream == journal_stream(COORDINATOR):
             asyncio.get_running_loop().call_soon(self._crash_coordinator)
         is_timing_out = self._world.server.first_lost and not self._world.cases[TIMED_OUT]
-        if self._is_over or is_timing_out or self._rng.random() >= self._per_message:
+        if not (self._is_over or is_timing_out):
+            self._inject_fault_after(appended)
+
+    def _inject_fault_after(self, appended: Appended) -> None:
+        if appended.stream.startswith(JOURNAL_STREAM_PREFIX) and self._rng.random() < self._lags:
+            asyncio.get_running_loop().call_soon(self._lag, appended.stream)
+        if self._rng.random() >= self._per_message:
             return
         kind = self._rng.random()
         if kind < 0.1:
@@ -151,6 +160,10 @@ class FaultSchedule:
     def _lose_queue_leader(self) -> None:
         partition = self._rng.choice(all_partitions(self._world.slots.partition_count))
         self._world.lose_queue_leader(partition, self._length_s(_OUTAGE_S))
+
+    def _lag(self, stream: str) -> None:
+        is_deposed = self._rng.random() < 0.5
+        self._world.lag(stream, self._length_s(_LAG_S), self._rng, is_deposed=is_deposed)
 
     def _isolate(self) -> None:
         self._world.isolate(self._rng.choice(self._world.processes), self._length_s(_OUTAGE_S))

@@ -8,7 +8,7 @@ hash by creation number to make that order reproducible.
 import asyncio
 import concurrent.futures
 from collections.abc import Callable, Coroutine, Generator
-from contextvars import Context
+from contextvars import Context, ContextVar
 from typing import Any, Final, TypeVar, TypeVarTuple, Unpack
 
 _T = TypeVar("_T")
@@ -16,6 +16,9 @@ _Ts = TypeVarTuple("_Ts")
 
 _RESOLUTION_S: Final = 1e-6
 """Timers this close together fire in one iteration. Must exceed floating-point rounding error."""
+
+SCHEDULED_AS: Final = ContextVar[object]("scheduled as")
+"""Identifies the process of a task, for `VirtualLoop.pause`."""
 
 
 class DeadlockError(Exception):
@@ -98,10 +101,30 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self.do: Callable[..., Any] = _do
         """Runs an executor job, given its function and arguments."""
         self.set_task_factory(_make_task)
+        self._paused: dict[object, list[asyncio.Handle]] = {}
+        """Paused process → the callbacks that it runs when it resumes."""
 
     def time(self) -> float:
         """Return the virtual seconds since the start."""
         return self._selector.now_s
+
+    def pause(self, process: object) -> None:
+        """Stop running the tasks that are SCHEDULED_AS `process`, until `resume`."""
+        self._paused.setdefault(process, [])
+
+    def resume(self, process: object) -> None:
+        """Run a paused process again."""
+        self._ready.extend(self._paused.pop(process, ()))  # type: ignore[attr-defined]
+
+    def call_soon(
+        self, callback: Callable[[Unpack[_Ts]], object], *args: *_Ts, context: Context | None = None
+    ) -> asyncio.Handle:
+        """Schedule a callback. Tasks and futures name their context."""
+        if self._paused and context is not None and context.get(SCHEDULED_AS) in self._paused:
+            handle = asyncio.Handle(callback, args, self, context)
+            self._paused[context[SCHEDULED_AS]].append(handle)
+            return handle
+        return super().call_soon(callback, *args, context=context)
 
     def next_number(self) -> int:
         """Return a new number for a task or future."""

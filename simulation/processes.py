@@ -9,7 +9,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -26,6 +26,7 @@ from proxy.live.watches import Watches
 from reader.bootstrap import serve_on
 from simulation.audit.books import check
 from simulation.broker.broker import MemoryBroker, MemoryServer
+from simulation.loop import SCHEDULED_AS
 from writer.bootstrap import make_writers
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.service.clock import Clock
@@ -95,7 +96,8 @@ class Process(ABC):
         self.gone = asyncio.Event()
         self.connection = self._server.connect()
         self.connection.archive = self.settings.archive
-        self._life = asyncio.get_running_loop().create_task(self._live(self.connection))
+        # It must not inherit the identity of a process that happens to be running.
+        self._life = asyncio.create_task(self._live(self.connection), context=Context())
 
     def crash(self) -> None:
         """Kill the process. A random prefix of its in-flight messages is still delivered."""
@@ -123,6 +125,7 @@ class Process(ABC):
 
     async def _live(self, connection: MemoryBroker) -> None:
         CURRENT_PROCESS.set(self)
+        SCHEDULED_AS.set(connection)
         error: Exception | None = None
         try:
             await self.serve(connection)
@@ -157,6 +160,8 @@ class WriterProcess(Process):
     """Partitions that this process may lead."""
     wall_ns: Callable[[], int]
     """The machine's wall clock, which may jump."""
+    clock_rate: float
+    """Seconds of the machine's monotonic clock per true second."""
     outbox_capacity: int
     led: Sequence[PartitionWriter] = ()
     """The writers of the partitions; empty while the process starts."""
@@ -189,12 +194,15 @@ class WriterProcess(Process):
                 stack,
                 led=self.all_partitions,
                 fresh_key=self._fresh_key,
-                clock=Clock(_steady_ns, self.wall_ns),
+                clock=Clock(self._monotonic_ns, self.wall_ns),
                 outbox_capacity=self.outbox_capacity,
             )
             self.led = writers.all_partitions
             writers.quarantine.needed = frozenset()  # report any quarantine to the auditor
             await run_until(asyncio.Event(), until_closed(connection), *writers.works())
+
+    def _monotonic_ns(self) -> int:
+        return int(asyncio.get_running_loop().time() * self.clock_rate * 1e9)
 
     def _fresh_key(self) -> bytes:
         return self.rng.randbytes(FINGERPRINT_KEY_BYTES)
@@ -250,7 +258,3 @@ async def unless_gone(waiter: asyncio.Future[_T], proxy: ProxyProcess) -> _T | N
         waiter.cancel()
         return None
     return waiter.result()
-
-
-def _steady_ns() -> int:
-    return int(asyncio.get_running_loop().time() * 1e9)

@@ -252,6 +252,7 @@ class _Run:
         logging.getLogger().removeHandler(self._handler)
         for process in self._world.alive:
             process.crash()
+            self._loop.resume(process.connection)
         if self._violated.done():
             self._violated.exception()
         for task in asyncio.all_tasks(self._loop):

@@ -27,9 +27,18 @@ from infra.backup.locations import Folder
 from infra.broker.port import BrokerError, StoredMessage
 from infra.runtime.process import FatalError, TransientError, causes
 from simulation.audit.books import InvariantError
-from simulation.broker.broker import MemoryServer
 from simulation.broker.jetstream import Stream
-from simulation.cases import ARCHIVE_READ, OLD_ID, RECOVERED, REQUIRED_PER_RUN, WHOLE_JOURNAL, death
+from simulation.broker.watched import WatchedServer
+from simulation.cases import (
+    ARCHIVE_READ,
+    DEPOSED_SERVER,
+    OLD_ID,
+    RECOVERED,
+    REQUIRED_PER_RUN,
+    SLOW_FLUSH,
+    WHOLE_JOURNAL,
+    death,
+)
 from simulation.checks.history import damage
 from simulation.loop import VirtualLoop
 from simulation.network_model import SeededNetworkModel
@@ -57,7 +66,8 @@ _OUTBOX_CAPACITIES: Final = (2, 24, OUTBOX_TRANSFERS_MAX, OUTBOX_TRANSFERS_MAX)
 """Single transfers fill the smallest, and a batch fills the next one."""
 _WRITERS_EVENTS: Final = (10, 20)
 _READERS_EVENTS: Final = (20, 100)
-_LATE_MAX: Final = 3
+_CLOCK_RATES: Final = (0.98, 1.0, 1.0, 1.02)
+_REPLICATED_SHARE: Final = 0.8
 
 
 class _WatchedArchive(Archive, frozen=True, kw_only=True):
@@ -69,22 +79,6 @@ class _WatchedArchive(Archive, frozen=True, kw_only=True):
         """See Archive."""
         self.cases[ARCHIVE_READ] += 1
         return super().messages(journal, first)
-
-
-class _Server(MemoryServer):
-    """A server that keeps what its leaderless queues lose, so that it can arrive late instead."""
-
-    def __init__(self, now_ns: Callable[[], int]) -> None:
-        super().__init__(now_ns)
-        self.first_lost: dict[str, list[bytes]] = {}
-        """For the subjects that are watched, the first few messages that no stream accepted."""
-
-    def store(self, subject: str, data: bytes) -> None:
-        """See JetStream."""
-        lost = self.first_lost.get(subject)
-        if lost is not None and len(lost) < _LATE_MAX and self._accepting_stream(subject) is None:
-            lost.append(data)
-        super().store(subject, data)
 
 
 class Appended:
@@ -128,17 +122,19 @@ class World:
         self.on_violation: Callable[[InvariantError], None] = lambda _violation: None
         self.outbox_capacity = Random(f"{seed} outboxes").choice(_OUTBOX_CAPACITIES)
         self._skews = Random(f"{seed} skews")
+        self._is_replicated = Random(f"{seed} replicas").random() < _REPLICATED_SHARE
+        self._loop = loop
         self._seed = seed
         self.folder = folder
         self._stopped: Sequence[Process] = ()
         self.archive = self._make_archive(folder, Random(f"{seed} archive"))
         self.deploy(self.new_server(), slots)
 
-    def new_server(self) -> _Server:
+    def new_server(self) -> WatchedServer:
         """Return an empty server, which has no delays or faults until it is deployed."""
-        return _Server(self._now_ns)
+        return WatchedServer(self._now_ns, self._violate, is_replicated=self._is_replicated)
 
-    def deploy(self, server: _Server, slots: SlotMap) -> None:
+    def deploy(self, server: WatchedServer, slots: SlotMap) -> None:
         """Set up processes with empty folders around a server, in the place of any former ones."""
         self.server, self.slots = server, slots
         server.network_model, server.on_stored = self.network_model, self._note_stored
@@ -235,6 +231,7 @@ class World:
             if isinstance(process, WriterProcess):
                 _note_death(process, self.cases)
             process.crash()
+            self._loop.resume(process.connection)
             self._start_later(process)
 
     def crash_server(self, down_s: float) -> None:
@@ -280,11 +277,22 @@ class World:
             asyncio.get_running_loop().call_later(for_s, process.heal, connection)
 
     def pause(self, process: Process, for_s: float) -> None:
-        """Delay all messages of a process for `for_s`, without breaking its connection."""
+        """Stop a process for `for_s`, without breaking its connection. Its clocks keep running."""
         if process.is_alive and process.connection is not None:
             self.faults[f"{process.role} paused"] += 1
             self.trace.record(f"pause of {process.name}, for {for_s:.3f} s")
             process.connection.session.delay(self.now_s() + for_s)
+            if self._rng.random() < 0.5:  # otherwise only its messages stall
+                self._loop.pause(process.connection)
+                self._loop.call_later(for_s, self._loop.resume, process.connection)
+
+    def lag(self, stream: str, for_s: float, rng: Random, *, is_deposed: bool) -> None:
+        """Let the server that leads a replicated journal, or used to, fall behind for `for_s`."""
+        if self.server.begin_lag(stream, rng, is_deposed=is_deposed):
+            fault = DEPOSED_SERVER if is_deposed else SLOW_FLUSH
+            self.cases[fault] += 1
+            self.trace.record(f"{fault}: {stream}, for {for_s:.3f} s")
+            self._loop.call_later(for_s, self.server.end_lag, stream)
 
     def jump_clock(self, by_s: float) -> None:
         """Step the wall clock of all machines."""
@@ -326,6 +334,9 @@ class World:
             self.crash(process)
 
     # --- internals ---
+
+    def _violate(self, message: str) -> None:
+        self.on_violation(InvariantError(message))
 
     def _named(self, name: str) -> str:
         """Return a name that nothing had before the latest split."""
@@ -411,6 +422,7 @@ class World:
         )
         for process in (first, second):
             process.all_partitions = frozenset(group)
+            process.clock_rate = self._skews.choice(_CLOCK_RATES)
             process.outbox_capacity = self.outbox_capacity
             process.wall_ns = partial(self._skewed_ns, self._skews.choice(_SKEWS_MS))
         return first, second

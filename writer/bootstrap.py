@@ -259,6 +259,7 @@ def writer_status(writers: Writers) -> WriterStatus:
         nats_errors=sorted(writers.nats_errors.values()),
         clock_error=writers.election.clock_error or writers.shared.clock.error,
         memory_percent=memory_percent(),
+        has_quorum=writers.election.has_quorum,
     )
 
 

@@ -193,7 +193,7 @@ class TimestampClosed(StrictStruct, frozen=True, tag=12):
     """The closed timestamp advanced: no later event has an earlier time.
 
     A proxy requests this when a client queries a past balance and no event is later than that point
-    in time.
+    in time. A leader adds one without a sender to renew its read lease.
     """
 
 

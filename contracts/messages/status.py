@@ -126,6 +126,8 @@ class WriterStatus(Struct, frozen=True, tag="writer"):
     memory_percent: Count = 0
     """Memory in use, as a percentage of the process's limit."""
     metrics: WriterMetrics | None = None
+    has_quorum: bool = False
+    """Whether NATS has just stored the writer's lease, which takes a quorum of its servers."""
 
 
 class ReaderPartition(Struct, frozen=True):
@@ -145,6 +147,8 @@ class ReaderPartition(Struct, frozen=True):
     """Frames that this reader has skipped since startup because they don't extend the chain."""
     in_transit_minor: dict[str, int] | None = None
     """For a scrape: currency → what the partition has sent to others less what it has received."""
+    active_sequence: Count = 0
+    """See `Projection.active_sequence`."""
 
 
 class ReaderStatus(Struct, frozen=True, tag="reader"):

@@ -37,11 +37,10 @@ COORDINATOR_EVENTS: Final = frozenset(
         events.CoordinationTimedOut,
     }
 )
-_IN_EVERY_JOURNAL: Final = (events.EpochOpened, events.FormatRaised)
+_IN_EVERY_JOURNAL: Final = (events.EpochOpened, events.FormatRaised, events.TimestampClosed)
 WITHOUT_EFFECT: Final = frozenset(
     {
         *_IN_EVERY_JOURNAL,
-        events.TimestampClosed,
         events.AccountOpenDeduplicated,
         events.AccountOpenRejected,
         events.AccountChangeRejected,

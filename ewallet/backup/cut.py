@@ -26,7 +26,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from contracts.chain import Tip, genesis, genesis_before, split_in
+from contracts.chain import Tip, genesis, genesis_before, only_closes, split_in
 from contracts.messages.commands import CloseTimestamp
 from contracts.messages.frames import COMMAND_FRAME, CommandFrame
 from contracts.partitions import COORDINATOR, all_partitions, partition_title
@@ -34,11 +34,12 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, journal_stream
 from contracts.versions import Version
 from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, SplitChecker
+from infra.broker.committed_end import committed_ends
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import APPEND_S_MAX, Broker, StoredMessage
 from infra.broker.slot_map import read_cluster_version
 from infra.broker.verifier import BrokenChainError, ChainVerifier, Link, foreign_journal_error
-from infra.runtime.journal_check import JournalMismatchError, checked_mark, is_anchored, journal_end
+from infra.runtime.journal_check import JournalMismatchError, checked_mark, is_anchored
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
 
@@ -106,16 +107,17 @@ class WalletHistory(History):
         begun_ms, self.last = unix_ms(), dict(self._after)
         marks = {each: await self._checked_mark(each) for each in self._partitions}
         leaderless = await self._record_the_time()
-        ends = {each: await journal_end(self._broker, each, marks[each]) for each in marks}
+        ends = await committed_ends(self._broker, marks)
         async with AsyncExitStack() as stack:
             journals = []
-            for partition, end in ends.items():
+            for partition, mark in marks.items():
+                end = max(ends[partition], mark.stream_sequence if mark else 0)
                 last = self.last.get(partition)
                 consumer = await self._broker.consume(
                     journal_stream(partition), after=last.message if last else None
                 )
                 stack.push_async_callback(consumer.close)
-                journals.append(JournalReader(partition, consumer, last, end, marks[partition]))
+                journals.append(JournalReader(partition, consumer, last, end, mark))
                 journals[-1].extend(await self._end_of(partition))  # fails now if it shrank
             checker = SplitChecker(
                 self.partition_count, {n: at.tip for n, at in self._after.items()}
@@ -213,6 +215,10 @@ class JournalReader:
         head = self._verified[0]
         return head.tip.at_ms, -self.partition if split_in(head.frame) else 1, number
 
+    def only_closes(self) -> bool:
+        """Return whether the head does nothing but advance the closed timestamp."""
+        return only_closes(self._verified[0].frame)
+
     @property
     def unread(self) -> int:
         """The number of messages up to the end."""
@@ -291,19 +297,24 @@ async def consistent_cut(
 
     With `may_close`, a partition whose clock is behind is asked to move past the cut's timestamp.
     """
+    has_effects = False
     async for journal in by_time(journals):
+        has_effects = has_effects or not journal.only_closes()
         yield journal
+    if not has_effects:
+        return  # asking the leaders for their ends would keep an idle wallet's journals growing
     cut_ms = max(each.tip.at_ms for each in journals)
     loop = asyncio.get_running_loop()
     deadline = loop.time() + _SETTLE_S_MAX
     for rounds in count(1):
         grown = set()
-        for journal in journals:
-            if journal.head is None:
-                journal.extend(await broker.last_sequence(journal_stream(journal.partition)))
-                while 0 <= await journal.peek() <= cut_ms:
-                    grown.add(journal.partition)
-                    yield journal
+        at_end = {each.partition: each for each in journals if each.head is None}
+        for partition, end in (await committed_ends(broker, at_end)).items():
+            journal = at_end[partition]
+            journal.extend(end)
+            while 0 <= await journal.peek() <= cut_ms:
+                grown.add(partition)
+                yield journal
         if not grown:
             return
         if loop.time() > deadline:

@@ -24,6 +24,7 @@ from ewallet.backup.history import Progress, no_progress
 from ewallet.export.parquet import add_history, parquet_files
 from ewallet.export.rows import TABLES
 from ewallet.export.state import Snapshot, State
+from infra.broker.committed_end import committed_ends
 from infra.broker.port import Broker
 from infra.broker.verifier import Link
 from infra.runtime.process import FatalError
@@ -132,7 +133,7 @@ async def catch_up(  # the last three are options
 
 
 async def _is_current(broker: Broker, partition_count: int, after: Mapping[int, Link]) -> bool:
-    ends = {n: await broker.last_sequence(journal_stream(n)) for n in range(partition_count)}
+    ends = await committed_ends(broker, range(partition_count))
     return ends == {partition: link.message.sequence for partition, link in after.items()}
 
 

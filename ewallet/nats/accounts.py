@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from contracts.subjects import (
     AUDIT_INBOX,
+    END_SUBJECTS,
     EXIT_SUBJECT,
     LEADER_ELECTED,
     REQUESTERS_INBOXES,
@@ -33,6 +34,7 @@ _REQUESTS: Final = {
 _QUERIES: Final = "wallet.qry.*"
 _TO_WALLET: Final = (
     consumer_subject("*"),
+    END_SUBJECTS,
     "$JS.FC.>",
     status_subject(Role.WRITER.value),
     f"{AUDIT_INBOX}.>",

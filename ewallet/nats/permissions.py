@@ -101,12 +101,16 @@ def _writer(partitions: Sequence[int], *, may_truncate: bool) -> Permissions:
             subjects.LEASES_SUBJECTS,
             subjects.EXIT_SUBJECT,
             *_RESPONSES,
+            # Backups and audits ask the leaders where the journals end.
+            subjects.END_SUBJECTS,
+            _inbox(Role.WRITER),
         ),
         subscribe=(
             _inbox(Role.WRITER),
             _ELECTIONS,
             subjects.status_subject(Role.WRITER.value),
             subjects.consumer_subject("*"),
+            subjects.END_SUBJECTS,
         ),
     )
 
@@ -128,6 +132,7 @@ def _reader(partitions: Sequence[int]) -> Permissions:
             *(f"{API_PREFIX}CONSUMER.DELETE.{stream}.*" for stream in journals),
             *(subjects.consumer_subject(stream) for stream in journals),
             *(f"$JS.FC.{stream}.>" for stream in journals),
+            *(subjects.end_subject(partition) for partition in partitions),
             _inbox(Role.PROXY),
             f"{subjects.AUDIT_INBOX}.>",
             subjects.EXIT_SUBJECT,

@@ -117,6 +117,8 @@ class Extent(Struct, frozen=True):
     """Name of the stream's folders in the archive, unique across all streams ever created."""
     has_lost: bool = False
     """Whether messages are missing and no other server has a replica of the stream."""
+    is_replicated: bool = False
+    """Whether the stream has several replicas. Then messages after `last` may be committed."""
 
 
 class Consumer(Protocol):
@@ -227,10 +229,11 @@ class Broker(Protocol):
         ...
 
     async def last_sequence(self, stream: str) -> int:
-        """Return the sequence of a stream's last message, according to the stream's leader.
+        """Return the sequence of the last message that a stream's leader has stored, or 0.
 
-        Return 0 if the stream never had a message. Raise JournalLostError, or another BrokerError
-        while the stream has no leader that hears from a majority of its replicas.
+        For a replicated stream, that is only a lower bound of what is committed: see
+        `infra.broker.committed_end`. Raise JournalLostError, or another BrokerError while the
+        stream has no leader.
         """
         ...
 
@@ -273,7 +276,7 @@ class Broker(Protocol):
     async def serve(
         self, subject: str, handler: Callable[[bytes], Awaitable[bytes | None]], *, queue: str = ""
     ) -> SubjectSubscription:
-        """Serve proxies' requests concurrently until the subscription ends.
+        """Serve requests concurrently until the subscription ends.
 
         With a queue group, each request goes to one member. If the handler returns None, no
         response is sent.

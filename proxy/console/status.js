@@ -39,9 +39,9 @@ export class Status {
     return this.state === "up" && this.report !== null;
   }
 
-  /** A string that changes whenever an event is stored. */
+  /** A string that changes whenever the books do. It ignores the barriers that reads cause. */
   get tips() {
-    return this.report?.partitions.map((each) => each.writer?.sequence).join() ?? "";
+    return this.report?.partitions.flatMap((each) => each.readers.map((reader) => reader.active_sequence)).join() ?? "";
   }
 
   async #poll(signal) {

@@ -14,7 +14,7 @@ from typing import Final, TypeVar, TypeVarTuple
 
 from contracts.assets import ASSET_PARTITION
 from contracts.limits import SEQUENCE_WAIT_MS
-from contracts.messages.queries import AssetsQuery, AssetsResponse, Query, Response
+from contracts.messages.queries import AssetsQuery, AssetsResponse, Consistency, Query, Response
 from contracts.money import (
     ISO_CURRENCIES,
     CurrencyLookup,
@@ -34,7 +34,7 @@ _FALLBACK_AFTER_S: Final = 1.0
 """How long a miss waits for partition 0 alone, and the interval of queries to all partitions."""
 
 _REVALIDATE_S: Final = 2.0
-"""Interval at which cached assets are reloaded. Only a restore from a backup can change them."""
+"""Interval at which cached assets are checked. Only a restore from a backup can change them."""
 
 _NOT_LOADED: Final = (
     f"The custom assets could not be loaded from partition {ASSET_PARTITION}, so the currency could"
@@ -101,7 +101,10 @@ class AssetCache:
             tasks.create_task(self._in_use.run())
             while True:
                 await asyncio.sleep(_REVALIDATE_S)  # noqa: TID251  # poll: a restore is not announced
-                if self._currencies != ISO_CURRENCIES:
+                if self._currencies == ISO_CURRENCIES:
+                    continue
+                # A linearizable read every time would keep an idle cluster's journal growing.
+                if await self._read_definitions("stale") not in (None, self._currencies):
                     self._definitions.request()
 
     async def parse(
@@ -149,15 +152,20 @@ class AssetCache:
 
     async def _load_definitions(self) -> bool:
         """Replace the cache, which forgets what a restore has undone. Return whether it worked."""
+        currencies = await self._read_definitions("linearizable")
+        if currencies is not None:
+            self._currencies = currencies
+        return currencies is not None
+
+    async def _read_definitions(self, consistency: Consistency) -> _Currencies | None:
         with suppress(Problem):
-            response = await self._query(ASSET_PARTITION, AssetsQuery())
+            response = await self._query(ASSET_PARTITION, AssetsQuery(consistency))
             if isinstance(response, AssetsResponse):
                 currencies = _Currencies(ISO_CURRENCIES)
                 for code, asset in response.defined.items():
                     currencies[code] = asset_currency(code, asset.decimals)
-                self._currencies = currencies
-                return True
-        return False
+                return currencies
+        return None
 
     async def _load_in_use(self) -> bool:
         """Add the assets in which any partition that responds has an account."""

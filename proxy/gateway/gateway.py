@@ -75,7 +75,7 @@ from proxy.gateway.commands import Commands
 from proxy.gateway.feed import EventFeed
 from proxy.gateway.openings import OpeningSender
 from proxy.gateway.outages import Roster, enrol, observe
-from proxy.gateway.readers import QUORUM_PROBE, Readers
+from proxy.gateway.readers import Readers
 from proxy.gateway.refunds import Refunds
 from proxy.problems import BY_MISSING, UPGRADE_NOT_FINALIZED, Problem
 from proxy.requests.columns import Transfers
@@ -99,6 +99,7 @@ _STATUS_EVERY_S: Final = 2.0
 """Interval between the status requests that feed admission control and the log of outages."""
 _QUORUM_WAIT_S: Final = 4.0
 """Outlasts a reconnect to another NATS server, and the delays of an overloaded machine."""
+_QUORUM_RETRY_S: Final = 0.1
 
 PAYMENTS: Final = (Transfer, Transaction)
 """The commands that move money. Their outcomes are recorded under an idempotency key."""
@@ -152,7 +153,6 @@ class Gateway:
         )
         self._status_request: asyncio.Task[GatewayStatus] | None = None
         """The status request in progress."""
-        self._quorum_check: asyncio.Task[bool] | None = None
         self._roster: Roster = {}
 
     async def run(self) -> None:
@@ -396,22 +396,17 @@ class Gateway:
         return await self._readers.query(partition, query)
 
     async def reaches_quorum(self) -> bool:
-        """Return whether a linearizable query of partition 0 succeeds within 4 s.
+        """Return whether a writer reports within 4 s that NATS has just stored its lease.
 
-        Concurrent callers share one query.
+        Unlike a linearizable read, this appends nothing to a journal.
         """
-        if self._quorum_check is None or self._quorum_check.done():
-            self._quorum_check = asyncio.create_task(self._check_quorum())
-        return await asyncio.shield(self._quorum_check)
-
-    async def _check_quorum(self) -> bool:
-        try:
+        with suppress(TimeoutError):
             async with asyncio.timeout(_QUORUM_WAIT_S):
-                return isinstance(await self._readers.query(0, QUORUM_PROBE), ClockResponse)
-        except TimeoutError:
-            return False
-        except Problem:
-            return True  # it is stopping, and its connections must stay open to drain
+                while True:
+                    if any(each.has_quorum for each in (await self.status()).writers):
+                        return True
+                    await asyncio.sleep(_QUORUM_RETRY_S)  # noqa: TID251  # poll: it isn't announced
+        return False
 
     async def status(self) -> GatewayStatus:
         """Collect the status of every process, which takes about 300 ms.

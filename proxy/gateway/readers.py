@@ -31,7 +31,6 @@ from contracts.messages.frames import (
     query_frames,
 )
 from contracts.messages.queries import (
-    ClockQuery,
     Overloaded,
     Query,
     Response,
@@ -52,9 +51,6 @@ CALLER: Final = ContextVar[str | None]("caller", default=None)
 
 QUERIES_MAX: Final = 4_096
 """Held queries per proxy process. Beyond that, load is shed: queries fail immediately."""
-
-QUORUM_PROBE: Final = ClockQuery()
-"""Never shed, because the table fills just when a proxy is cut off. Send one at a time."""
 
 _HEDGING_QUERIES_MAX: Final = 256
 """With more held queries the readers may be overloaded, so resends go to only one of them."""
@@ -210,7 +206,7 @@ class Readers:
     def _enqueue(
         self, partition: int, query: Query, pause_s: float, deadline_s: float
     ) -> _HeldQuery:
-        if len(self._held) >= QUERIES_MAX and query is not QUORUM_PROBE:
+        if len(self._held) >= QUERIES_MAX:
             raise Problem(
                 QUERY_TIMEOUT, "Too many reads are waiting on this server. Retry in a few seconds."
             )

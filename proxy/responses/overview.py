@@ -43,6 +43,9 @@ class ReaderOverview(TypedDict):
 
     id: str
     sequence: Annotated[int, Meta(description="Sequence of the last event it has applied.")]
+    active_sequence: Annotated[
+        int, Meta(description="Later events have changed nothing: reads may cause such events.")
+    ]
     stored_sequence: Annotated[int, Meta(description="Sequence of the last event in its store.")]
     lag_frames: Annotated[int, Meta(description="Frames received but not yet applied.")]
     accounts: int
@@ -225,6 +228,7 @@ def partition_overviews(
                 {
                     "id": reader.id,
                     "sequence": consumed.sequence,
+                    "active_sequence": consumed.active_sequence,
                     "stored_sequence": consumed.stored_sequence,
                     "lag_frames": consumed.lag_frames,
                     "accounts": consumed.accounts,

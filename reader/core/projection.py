@@ -10,6 +10,7 @@ from typing import Final
 import numpy as np
 
 from contracts.accounts import Accounts
+from contracts.chain import only_closes
 from contracts.messages.batches import numbers_of
 from contracts.messages.changes import Change, Direction
 from contracts.messages.events import (
@@ -70,6 +71,8 @@ class Projection:
         self.at_ms = state.at_ms
         """Timestamp of the newest event. The tip's can be later, if a source has no events."""
         self.active_ms = state.active_ms
+        self.active_sequence = state.cursor.tip.sequence
+        """No later event has done anything but advance the closed timestamp."""
         """Timestamp of the newest event that did more than close a timestamp."""
         self.recorded_totals = [*map(decode_totals, state.recorded_totals)]
         """The totals before the first event with the timestamp `at_ms`, by currency number."""
@@ -134,8 +137,8 @@ class Projection:
             results.batches[batch.sender_id, batch.first_number] = result
             if outcomes.receivers:
                 self.outboxes.await_settlement(frame)
-        if not _only_closes(frame):
-            self.active_ms = self.at_ms
+        if not only_closes(frame):
+            self.active_ms, self.active_sequence = self.at_ms, cursor.tip.sequence
         return results
 
     def _apply_events(
@@ -393,9 +396,3 @@ class Projection:
         self, event: TransferDeduplicated, _sequence: int, request_number: int, _context: Context
     ) -> Result:
         return duplicate_transfer(request_number, event.first_sequence)
-
-
-def _only_closes(frame: JournalFrame) -> bool:
-    return isinstance(frame, EventFrame) and all(
-        type(event) is TimestampClosed for event in frame.events
-    )

@@ -1,8 +1,8 @@
 """Linearizable reads with Raft's ReadIndex (Ongaro, Consensus: Bridging Theory and Practice, 6.4).
 
-A query waits until the reader has read the journal up to an end that NATS reported after the query
-arrived. At most one request for the end is in flight, and all queries that arrived before it was
-sent share it. A query never joins a request in flight, whose response may predate the query.
+A query waits until the reader has read the journal up to an end that was requested after the query
+arrived (`infra.broker.committed_end`). All queries that arrived before a request was sent share it.
+A query never joins a request in flight, whose response may predate the query.
 """
 
 import asyncio
@@ -15,16 +15,15 @@ from infra.runtime.waits import Progress, yield_for_group_commit
 
 _log = logging.getLogger(__name__)
 
-_RETRY_S: Final = 0.1
-"""Delay before a failed request for the journal's end is repeated."""
+HEDGE_S: Final = 0.2
+"""How long a request is the only one. A leader that died never responds, and a slow one may."""
 
 
 class ReadIndex:
     """The read barrier of one partition."""
 
-    def __init__(self, journal_end: Callable[[], Awaitable[int]], position: Progress) -> None:
-        """`journal_end` and the reader's `position` count stream sequences."""
-        self._journal_end = journal_end
+    def __init__(self, position: Progress) -> None:
+        """The reader's `position` counts stream sequences."""
         self._position = position
         self._sent = 0
         """Number of the latest request."""
@@ -44,29 +43,30 @@ class ReadIndex:
             self._waiting -= 1
         await self._position.reach(self._end)
 
-    async def run(self) -> None:
+    async def run(self, journal_end: Callable[[], Awaitable[int]]) -> None:
         """Request the journal's end whenever queries wait for it, until cancelled."""
-        while True:
-            await self._is_wanted.wait()
-            await yield_for_group_commit()
-            self._is_wanted.clear()
-            self._sent += 1
-            if await self._request_end():
-                self._responded.advance(self._sent)
-                continue
-            await asyncio.sleep(_RETRY_S)  # noqa: TID251  # poll: a quorum is not announced
-            if self._waiting:
-                self._is_wanted.set()
+        async with asyncio.TaskGroup() as requests:
+            while True:
+                await self._is_wanted.wait()
+                await yield_for_group_commit()
+                self._is_wanted.clear()
+                self._sent += 1
+                requests.create_task(self._request(self._sent, journal_end))
+                try:
+                    async with asyncio.timeout(HEDGE_S):
+                        await self._responded.reach(self._sent)
+                except TimeoutError:
+                    if self._waiting:
+                        self._is_wanted.set()
 
-    async def _request_end(self) -> bool:
-        """Update the journal's end, and return whether that succeeded."""
+    async def _request(self, number: int, journal_end: Callable[[], Awaitable[int]]) -> None:
         applied = self._position.reached
         try:
-            end = await self._journal_end()
+            end = await journal_end()
         except BrokerError as error:
             _log.debug("The journal's end is unknown: %s", error)
-            return False
-        if end < applied:  # this server lags, so other readers may be further ahead still
-            return False
-        self._end = end
-        return True
+            return
+        # Whoever reports less than this reader has seen is out of date.
+        if end >= applied and number > self._responded.reached:
+            self._end = end
+            self._responded.advance(number)

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 
@@ -11,6 +11,7 @@ from msgspec import Struct
 from contracts.messages.changes import ChangeFrame
 from contracts.messages.status import ReaderPartition
 from contracts.subjects import READER_QUEUE, journal_stream, query_all_subject, query_subject
+from infra.broker.committed_end import request_end
 from infra.broker.high_water_mark import HighWaterMark, HighWaterMarkFile
 from infra.broker.port import Broker, Consumer, StoredMessage, SubjectSubscription
 from infra.broker.verifier import ChainVerifier, Link, foreign_journal_error
@@ -71,9 +72,7 @@ class Partition:
         """The latest projected sequence."""
         self._position = Progress(state.cursor.stream_sequence)
         """Stream sequence of the last frame read, whether or not it was chained."""
-        self._read_index = ReadIndex(
-            partial(shared.broker.last_sequence, journal_stream(number)), self._position
-        )
+        self._read_index = ReadIndex(self._position)
         self._unchained = 0
         """Number of frames that were dropped because they do not continue the chain."""
         self._consumer: Consumer | None = None
@@ -93,10 +92,11 @@ class Partition:
         chain = ChainVerifier(self.number, tip, end=end, mark=mark, on_skip=self._skip)
         # A new reader skips the results up to here, because no proxy is waiting for them.
         quiet_until = end if mark is None else 0
+        source_of_ends = await self._source_of_ends()
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self.flusher.run())
-                tasks.create_task(self._read_index.run())
+                tasks.create_task(self._read_index.run(source_of_ends))
                 tasks.create_task(self._consume(chain, after, quiet_until))
                 await self._reach(end)
                 while not await self._is_anchored():
@@ -125,6 +125,7 @@ class Partition:
             tip_hash=tip.hash.hex(),
             unchained_frames=self._unchained,
             in_transit_minor=in_transit_minor,
+            active_sequence=self._projection.active_sequence,
         )
 
     async def _end_now(self, mark: HighWaterMark | None) -> int:
@@ -132,6 +133,15 @@ class Partition:
         broker, stream = self._shared.broker, journal_stream(self.number)
         end = partial(journal_end, broker, self.number, mark)
         return await retry_until_success(broker, end, f"the journal {stream}")
+
+    async def _source_of_ends(self) -> Callable[[], Awaitable[int]]:
+        """Return how to learn where the journal ends. With one replica, no writer is needed."""
+        broker, stream = self._shared.broker, journal_stream(self.number)
+        read_extent = partial(broker.extent, stream)
+        extent = await retry_until_success(broker, read_extent, f"the journal {stream}")
+        if extent.is_replicated:
+            return partial(request_end, broker, self.number)
+        return partial(broker.last_sequence, stream)
 
     async def _check(self, mark: HighWaterMark | None) -> StoredMessage | None:
         """Return the journal message at the cursor. Raise JournalMismatchError if it differs."""

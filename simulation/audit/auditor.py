@@ -280,6 +280,8 @@ class Auditor:
         check(caller == requester, f"requested by {requester}, but attributed to {caller}")
 
     def _decided(self, event: Event, position: Position) -> None:
+        if not position.sender_id and isinstance(event, TimestampClosed):
+            return  # a barrier
         command = self._commands.get((position.sender_id, position.number))
         if command is None:
             raise InvariantError("no command caused this event")

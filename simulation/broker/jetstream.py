@@ -2,12 +2,14 @@
 
 An append is conditional on the stream's last sequence, counting appends that are not durable yet.
 It becomes durable, then readable, and is then acknowledged. A crash loses memory streams or their
-tails; a journal loses only appends that were never acknowledged.
+tails; a journal loses only appends that were never acknowledged. A replicated
+journal may have a server that lags, which reports an old end and delays its consumers.
 """
 
 import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Protocol
 
 from contracts.subjects import JOURNAL_STREAM_PREFIX, SLOT_MAP_SUBJECT, WALLET_STREAM
@@ -39,6 +41,19 @@ class StreamConsumer(Protocol):
 
 
 @dataclass(eq=False)
+class Lag:
+    """A server that believes it leads a stream, and stores nothing after `end`."""
+
+    end: int
+    consumers: list[StreamConsumer]
+    """Those that read its replica."""
+    acknowledgements: list[Callable[[], None]] | None
+    """If it is the leader, those that it owes. A deposed leader gets no appends: None."""
+    is_asked: Callable[[], bool]
+    """Decides whether its response to a request is the first."""
+
+
+@dataclass(eq=False)
 class Stream:
     """One stream. Its messages are numbered from 1 without gaps."""
 
@@ -51,6 +66,9 @@ class Stream:
     """Sequence of the first message that clients get. Those before stay here for audits."""
     consumers: list[StreamConsumer] = field(default_factory=list)
     changed: asyncio.Event = field(default_factory=asyncio.Event)
+    committed: int = 0
+    """Sequence of the last conditional append that became durable."""
+    lag: Lag | None = None
 
     def messages_after(self, sequence: int) -> list[StoredMessage]:
         """Return the messages after a sequence; for a bucket (no subjects), each key's last one."""
@@ -91,6 +109,7 @@ class JetStream:
         self.network_model = network_model
         self.generation = 0
         """If set, tells servers apart in an archive, like the streams' creation time."""
+        self.is_replicated = False
         self.streams: dict[str, Stream] = {}
         self.on_stored: Callable[[Stream, StoredMessage], None] | None = None
         """Called with every stored message, before any consumer gets it."""
@@ -152,15 +171,26 @@ class JetStream:
     def extent(self, name: str) -> Extent:
         """Return which messages a stream has."""
         stream = self.stream(name)
-        messages = stream.messages[stream.first - 1 :]
+        last = stream.lag.end if stream.lag and stream.lag.is_asked() else len(stream.messages)
+        messages = stream.messages[stream.first - 1 : last]
         return Extent(
             stream.first,
-            len(stream.messages),
+            last,
             sum(len(each.data) for each in messages),
             messages[-1].at_ns - messages[0].at_ns if messages else 0,
             may_truncate=True,
             archived_as=f"{name}-{self.generation}" if self.generation else name,
+            is_replicated=self.is_replicated,
         )
+
+    def end_lag(self, name: str) -> None:
+        """Let a stream's lagging server catch up."""
+        stream = self.streams[name]
+        lag, stream.lag = stream.lag, None
+        for consumer in list(stream.consumers):
+            consumer.deliver()
+        for acknowledge in (lag and lag.acknowledgements) or ():
+            acknowledge()
 
     def truncate(self, name: str, first: int) -> None:
         """Hide a journal's messages before sequence `first`."""
@@ -241,7 +271,10 @@ class JetStream:
         self, stream: Stream, subject: str, data: bytes, note: str, settle: Settle
     ) -> None:
         message = self._store(stream, subject, data, note)
-        if self.network_model is None or not self.network_model.loses_acknowledgement():
+        stream.committed = message.sequence
+        if stream.lag and stream.lag.acknowledgements is not None:
+            stream.lag.acknowledgements.append(partial(settle, message.sequence))
+        elif self.network_model is None or not self.network_model.loses_acknowledgement():
             settle(message.sequence)
 
     def _store(self, stream: Stream, subject: str, data: bytes, note: str = "") -> StoredMessage:
@@ -251,6 +284,7 @@ class JetStream:
         if self.on_stored is not None:
             self.on_stored(stream, message)
         for consumer in list(stream.consumers):
-            consumer.deliver()
+            if stream.lag is None or consumer not in stream.lag.consumers:
+                consumer.deliver()
         stream.notify()
         return message

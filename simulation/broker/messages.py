@@ -4,7 +4,8 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from contextvars import Context, copy_context
+from dataclasses import dataclass, field
 from typing import Any
 
 from infra.broker.port import DisconnectedError, NoResponseError
@@ -23,6 +24,7 @@ class OpenRequest:
     def __init__(self, *, wanted: int | None) -> None:
         self.responses: list[bytes] = []
         self.enough = asyncio.Event()
+        self.on_response: Handler = lambda _response: None
         self._wanted = wanted
         """Number of responses to wait for. None means one from each service."""
 
@@ -34,6 +36,7 @@ class OpenRequest:
 
     def add_response(self, response: bytes) -> None:
         """Add a response."""
+        self.on_response(response)
         self.responses.append(response)
         if len(self.responses) >= (self._wanted or 0):
             self.enough.set()
@@ -47,6 +50,8 @@ class Subscription:
     handler: Callable[[bytes], Any]
     queue: str = ""
     is_ended: bool = False
+    context: Context = field(default_factory=copy_context)
+    """Tells which process subscribed."""
 
     async def end(self) -> None:
         """See the port."""
@@ -81,9 +86,8 @@ class Exchange(JetStream):
         request.sent_to(len(services))
         for service in services:
             connection = service.connection
-            connection.session.down.send(
-                connection.start_response, service.handler, requester, request, data
-            )
+            start = connection.start_response
+            connection.session.down.send(start, service, requester, request, data)
 
     def _recipients(self, subject: str, table: dict[str, list[Subscription]]) -> list[Subscription]:
         """Return every subscriber without a group, and one member of each group."""
@@ -182,12 +186,13 @@ class MemoryMessages:
         return request.responses[:wanted]
 
     def start_response(
-        self, responder: Responder, requester: TcpConnection, request: OpenRequest, data: bytes
+        self, service: Subscription, requester: TcpConnection, request: OpenRequest, data: bytes
     ) -> None:
         """Handle another connection's request in a new task."""
         if self._closed.is_set():
             return
-        task = asyncio.ensure_future(self._respond(responder, requester, request, data))
+        responding = self._respond(service.handler, requester, request, data)
+        task = asyncio.create_task(responding, context=service.context.copy())
         self._response_tasks[task] = None
         task.add_done_callback(lambda done: self._response_tasks.pop(done, None))
 

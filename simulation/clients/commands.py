@@ -12,6 +12,7 @@ from contracts.messages.commands import ChangeAccount, Command, Transfer
 from contracts.messages.queries import AccountQuery, AccountResponse, HoldStatus
 from contracts.messages.results import Result
 from contracts.rejections import KEY_NOT_CONSUMED, PROVISIONAL
+from contracts.subjects import journal_stream
 from proxy.gateway.batch_split import BATCH_FRAME_TRANSFERS_MIN
 from proxy.gateway.gateway import Gateway
 from proxy.problems import Problem
@@ -24,7 +25,7 @@ from simulation.clients.seller import seller_rounds
 from simulation.clients.watcher import Watcher
 from simulation.clients.workload import Workload
 from simulation.processes import unless_gone
-from simulation.world import World
+from simulation.world import Appended, World
 
 _WAITS_MS: Final = (1_500, 4_000, 10_000)
 _SEQUEL_DELAYS_S: Final = (0.0, 0.0, 0.3, 1.0)
@@ -64,6 +65,8 @@ class Clients:
         """The watcher, which runs to the end."""
         self._not_rejected = Counter[Command]()
         """Per command, the number of requests that did not end in a provisional rejection."""
+        self._reads: set[asyncio.Task[None]] = set()
+        world.listeners.append(self._read_during_lag)
 
     @property
     def only_rejected(self) -> list[Command]:
@@ -153,6 +156,20 @@ class Clients:
                 )
             except InvariantError as violation:
                 self._world.on_violation(violation)
+
+    def _read_during_lag(self, appended: Appended) -> None:
+        """Often read a balance just after a frame that a lagging server lacks."""
+        stream = self._world.server.streams.get(appended.stream)
+        if stream is None or stream.lag is None or self._rng.random() < 0.5:
+            return
+        books = self._books
+        accounts = [
+            a for a in books.accounts if journal_stream(books.partition_of(a)) == stream.name
+        ]
+        if accounts:
+            read = asyncio.create_task(self._read_balance(self._rng.choice(accounts)))
+            self._reads.add(read)
+            read.add_done_callback(self._reads.discard)
 
     async def _read_totals(self) -> None:
         """Query the totals once, now or at a random recent timestamp."""

@@ -72,6 +72,7 @@ def reader(name: str) -> ReaderOverview:
     return {
         "id": name,
         "sequence": 17,
+        "active_sequence": 16,
         "stored_sequence": 16,
         "lag_frames": 0,
         "accounts": 0,

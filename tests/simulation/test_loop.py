@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from simulation.loop import DeadlockError, TimeLimitError, VirtualLoop
+from simulation.loop import SCHEDULED_AS, DeadlockError, TimeLimitError, VirtualLoop
 
 
 def play(work: Coroutine[Any, Any, Any], time_max_s: float = 1e9) -> tuple[Any, float]:
@@ -36,6 +36,22 @@ def test_timers_fire_in_the_order_of_their_times() -> None:
         return fired
 
     assert play(work())[0] == [1, 2, 3]
+
+
+def test_a_paused_process_runs_nothing_while_its_clock_advances() -> None:
+    async def process() -> float:
+        SCHEDULED_AS.set("a")
+        await asyncio.sleep(1)
+        return asyncio.get_running_loop().time()
+
+    async def work() -> float:
+        loop = asyncio.get_running_loop()
+        assert isinstance(loop, VirtualLoop)
+        loop.call_later(0.5, loop.pause, "a")
+        loop.call_later(3, loop.resume, "a")
+        return await asyncio.create_task(process())
+
+    assert play(work())[0] == 3
 
 
 def test_a_timeout_fires_at_its_deadline() -> None:

@@ -18,6 +18,7 @@ from contracts.messages.events import TransferCompleted, TransferSent, TransferS
 from contracts.messages.frames import decode_event_frame
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.subjects import journal_stream
+from infra.broker.port import Broker
 from simulation.__main__ import run_seeds
 from simulation.run import run_seed
 from simulation.splits import UNSPLIT
@@ -63,6 +64,20 @@ def test_a_few_seeds_are_clean_and_take_different_courses() -> None:
     outcomes = run_seeds(range(6, 9), processes=1)
     assert [each.failure for each in outcomes if each.failure] == []
     assert len({each.journals for each in outcomes}) == len(outcomes), "seeds differ"
+
+
+@pytest.mark.slow
+def test_a_reader_that_asks_nats_for_a_replicated_journals_end_is_caught(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """That was the read path of 1.2."""
+
+    async def ask_nats(broker: Broker, partition: int) -> int:
+        return await broker.last_sequence(journal_stream(partition))
+
+    monkeypatch.setattr("reader.service.partition.request_end", ask_nats)
+    failures = (run_seed(seed).failure for seed in range(100))
+    assert "was committed before" in next(filter(None, failures), "every seed is clean")
 
 
 @pytest.mark.slow

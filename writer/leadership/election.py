@@ -33,6 +33,7 @@ timeout, because the journal's stream may have no leader.
 """
 _RENEWAL_TTL_S: Final = 60
 """Time to live of a renewal in NATS."""
+_QUORUM_MS: Final = 2_000
 _RENEWED_S: Final = LEASE_RENEWED_MS / 1_000
 _LEASE: Final = lease_subject("")
 _RENEWALS: Final = msgspec.json.Decoder(Renewal)
@@ -92,6 +93,11 @@ class Election:
         A NATS cluster without a quorum accepts no writes, so no transfer can be executed.
         """
         return self._now_ms() - self.leases.own_renewal_ms < QUEUE_OUTAGE_MS_MAX
+
+    @property
+    def has_quorum(self) -> bool:
+        """Whether the broker has stored this process's lease in the last two seconds."""
+        return self._now_ms() - self.leases.own_renewal_ms < _QUORUM_MS
 
     @property
     def clock_offset_ms(self) -> int:

@@ -33,7 +33,8 @@ class Clock:
         stopwatch_ns: Callable[[], int] = _stopwatch_ns,
         wall_ns: Callable[[], int] = time.time_ns,
     ) -> None:
-        self._stopwatch_ns = stopwatch_ns
+        self.stopwatch_ns = stopwatch_ns
+        """A monotonic clock that keeps running while the process or its machine is paused."""
         self._wall_ns = wall_ns
         self._read_at_ns = stopwatch_ns()
         self._time_ns = wall_ns()
@@ -43,7 +44,7 @@ class Clock:
 
     def now_ms(self) -> int:
         """Return the timestamp for new events, Unix ms. It never decreases."""
-        read_at_ns = self._stopwatch_ns()
+        read_at_ns = self.stopwatch_ns()
         elapsed_ns = read_at_ns - self._read_at_ns
         earliest_ns = self._time_ns + elapsed_ns // 2
         latest_ns = earliest_ns + elapsed_ns

@@ -13,14 +13,22 @@ import asyncio
 import logging
 from collections import deque
 from time import perf_counter  # noqa: TID251  # times the hops; decides nothing
+from typing import Final
 
 from contracts.limits import TICK_MS
-from contracts.messages.frames import StepFrame
+from contracts.messages.commands import CloseTimestamp
+from contracts.messages.frames import CommandFrame, StepFrame
 from contracts.messages.results import format_decision_times
 from contracts.messages.steps import Tick
 from contracts.partitions import partition_title
-from contracts.subjects import journal_subject, queue_stream
-from infra.broker.port import BrokerError, Consumer, FatalBrokerError, StoredMessage
+from contracts.subjects import end_subject, journal_stream, journal_subject, queue_stream
+from infra.broker.port import (
+    BrokerError,
+    Consumer,
+    FatalBrokerError,
+    StoredMessage,
+    SubjectSubscription,
+)
 from infra.runtime.waits import yield_for_group_commit
 from infra.runtime.wall_clock import unix_us
 from infra.storage.checked_file import CorruptFileError
@@ -45,9 +53,13 @@ from writer.service.queue import (
     queued_since_ns,
     queued_steps,
 )
+from writer.service.read_lease import SUCCESSOR_WAIT_NS, ReadLease
 from writer.service.shared import PartitionContext
 
 _log = logging.getLogger(__name__)
+
+_BARRIER: Final = QueuedFrame(0, CommandFrame("", 0, [CloseTimestamp("any")]))
+"""Causes a frame that changes nothing. It has no sender, so no result is pushed."""
 
 
 class Leader:
@@ -75,12 +87,15 @@ class Leader:
         """
         self._is_withdrawn = False
         self._woken = asyncio.Event()
-        """Set when a frame is buffered, a tick is due, or leadership is withdrawn."""
+        """Set when a frame is buffered, a tick or a barrier is due, or leadership is withdrawn."""
         self._taken = asyncio.Event()
         """Set when a commit group is taken from the buffer."""
         self._is_tick_due = False
         self._postponed: dict[int, int] = {}
         """Queue sequence of the latest batch that waited for holds to expire → when, Unix ms."""
+        self._read_lease = ReadLease(context.shared.clock.stopwatch_ns, self._woken)
+        self._end_requests: SubjectSubscription | None = None
+        """Set if the journal is replicated. Otherwise readers ask NATS where it ends."""
 
     @property
     def epoch(self) -> int:
@@ -94,12 +109,18 @@ class Leader:
 
     # --- begin and end ---
 
-    async def begin(self) -> bool:
-        """Open an epoch. Return False if leadership was withdrawn first."""
+    async def begin(self, received_ns: int) -> bool:
+        """Open an epoch. Return False if leadership was withdrawn first.
+
+        `received_ns` is when the journal's last message was received, by the clock's stopwatch.
+        """
         machine, shared = self.machine, self._shared
         self._leadership.on_withdrawn = self._finish
         # Before the epoch: a leader that can't read its queue must leave no trace in the journal.
         self._queue = await self._consume_queue(machine.position)
+        extent = await self._broker.extent(journal_stream(self.partition))
+        if extent.is_replicated and self.journal_sequence:
+            await self._outlast_read_lease(received_ns)
         if self._is_withdrawn:
             return False  # opening an epoch would needlessly fence the new leader
         shared.clock.note_journal(machine.tip.at_ms)
@@ -107,6 +128,9 @@ class Leader:
         assert opened.data is not None, "an epoch is an event"
         self._note_durable(opened, await (await self._append(opened.data)))
         self._leadership.epoch = self.epoch
+        if extent.is_replicated:
+            subject = end_subject(self.partition)
+            self._end_requests = await self._broker.serve(subject, self._read_lease.respond)
         self._steps.send(opened.outgoing, machine.timestamp())
         _log.info(
             "%s: epoch %s opened at sequence %s, %s transfers unfinished",
@@ -144,8 +168,17 @@ class Leader:
     async def end(self) -> None:
         """Stop consuming the queue and accepting steps. Undecided steps are resent by senders."""
         self._steps.local.pop(self.partition, None)
+        if self._end_requests is not None:
+            await self._end_requests.end()
         if self._queue is not None:
             await self._queue.close()
+
+    async def _outlast_read_lease(self, received_ns: int) -> None:
+        """Wait until the previous leader's read lease has certainly expired."""
+        stopwatch_ns = self._shared.clock.stopwatch_ns
+        while (left_ns := received_ns + SUCCESSOR_WAIT_NS - stopwatch_ns()) > 0:  # noqa: ASYNC110
+            # The event loop has another clock, with a resolution of a millisecond.
+            await asyncio.sleep(left_ns / 1e9 + 0.001)  # noqa: TID251  # a lease is a duration
 
     def _finish(self) -> None:
         """Stop after the current frame, because leadership has been withdrawn."""
@@ -262,6 +295,8 @@ class Leader:
             if self._is_tick_due:  # only one after a stall, however long that was
                 self._is_tick_due = False
                 self._steps.send([Outgoing(self.partition, Tick(self.epoch))], self.durable.at_ms)
+            if self._read_lease.needs_barrier:
+                self._buffer.appendleft(_BARRIER)
             if self._buffer:
                 await self._shared.group_commit.join()
                 commit_group = next_commit_group(self._buffer)
@@ -274,6 +309,7 @@ class Leader:
         return None
 
     async def _append(self, data: bytes, note: str = "") -> asyncio.Future[int]:
+        self._read_lease.sending(self.journal_sequence + 1)
         return await self._broker.append(
             journal_subject(self.partition),
             data,
@@ -287,6 +323,7 @@ class Leader:
             raise BrokerError(f"another message was stored before {stream_sequence}")
         self.journal_sequence = stream_sequence
         self.durable = decision.tip
+        self._read_lease.acknowledged()
         self._high_water_mark.record(decision.tip.sequence, decision.tip.hash, stream_sequence)
 
 

@@ -87,7 +87,7 @@ class PartitionWriter:
         machine, journal_sequence = await self._standby.until_leadership()
         if self._leadership.use():  # unless withdrawn while the journal's tail was replayed
             leader = self._leader = Leader(self._context, machine, journal_sequence)
-            if await leader.begin():
+            if await leader.begin(self._standby.received_ns):
                 self.is_leading.set()
                 self._leadership.settled.set()
                 await leader.run()

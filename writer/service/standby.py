@@ -51,6 +51,9 @@ class Standby:
         """Stream sequence of the last frame that continued the chain."""
         self._machine: Machine | None = None
         """Set while the journal is being replayed."""
+        self._stopwatch_ns = shared.clock.stopwatch_ns
+        self.received_ns = 0
+        """By the stopwatch, a time at which the last message replayed had been received."""
 
     @property
     def replayed(self) -> tuple[Machine, int] | None:
@@ -67,7 +70,7 @@ class Standby:
         await check_journal(self._broker, self._partition, mark, what)
         machine, last = await self._snapshots.restore(self._fresh)
         start = self._tip_position = last.sequence if last else 0
-        self._position = Progress(start)
+        self._position, self.received_ns = Progress(start), self._stopwatch_ns()
         end = await self._end_now()
         chain = ChainVerifier(self._partition, machine.tip, end=end, mark=mark, on_skip=self._skip)
         consumer = await self._broker.consume(journal_stream(self._partition), after=last)
@@ -98,6 +101,7 @@ class Standby:
         self._machine = machine
         try:
             async for messages in consumer:
+                self.received_ns = self._stopwatch_ns()
                 for message in messages:
                     for tip, frame, stored in chain.verify(message):
                         await asyncio.sleep(0)  # noqa: TID251  # yield to the partitions led here

@@ -525,7 +525,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Check that this proxy reaches a quorum of NATS, with one linearizable read
+         * Check that this proxy reaches a writer, and that writer a quorum of NATS
          * @description During an election it fails on all proxies. Take a proxy out only if it keeps failing while
          *     another one passes.
          */
@@ -2783,6 +2783,8 @@ export interface components {
          */
         ReaderOverview: {
             accounts: number;
+            /** @description Later events have changed nothing: reads may cause such events. */
+            active_sequence: number;
             id: string;
             /** @description Frames received but not yet applied. */
             lag_frames: number;

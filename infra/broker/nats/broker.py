@@ -25,7 +25,6 @@ from contracts.subjects import (
 from infra.broker.archived import ArchivedJournals, JournalArchive
 from infra.broker.nats.appends import Appends
 from infra.broker.nats.buffer import OverflowBudget
-from infra.broker.nats.leader_lease import holds_lease, leader_since
 from infra.broker.nats.messages import NatsMessages
 from infra.broker.nats.monitoring import has_gap
 from infra.broker.nats.ordered_consumer import NatsConsumer
@@ -85,8 +84,6 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         """Host and port of the server that the client is or was last connected to."""
         self._lost_s = 0.0
         self._queue_configs: dict[str, dict[str, Any]] = {}
-        self._leader_since: dict[str, str | None] = {}
-        """Stream → `leader_since` of the last response that came with a lease."""
 
     @classmethod
     async def connect(
@@ -229,18 +226,12 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         return consumer
 
     async def last_sequence(self, stream: str) -> int:
-        """See the port. A replica or a deposed leader would report its own, older state."""
-        while True:
-            known = self._leader_since.get(stream)
-            response = await self._stream_info(stream)
-            if not holds_lease(response):
-                raise NoResponseError(f"{stream} has no leader that hears from a majority")
-            self._leader_since[stream] = leader_since(response)
-            # NATS reads a stream's end before its leader, so in a new leader's first response the
-            # end may date from before it caught up.
-            if self._leader_since[stream] == known:
-                last: int = response["state"]["last_seq"]
-                return last
+        """See the port. Followers respond too, while a stream is new or has no leader."""
+        response = await self._stream_info(stream)
+        if _is_replicated(response) and not response.get("cluster", {}).get("leader_since"):
+            raise NoResponseError(f"{stream} has no leader")
+        last: int = response["state"]["last_seq"]
+        return last
 
     async def _stream_info(self, stream: str) -> dict[str, Any]:
         response = await self.api(f"STREAM.INFO.{stream}")
@@ -261,6 +252,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             may_truncate=not config.get("deny_purge"),
             archived_as=f"{stream}-{unix_ns(response['created'])}",
             has_lost=has_gap(response) and not response.get("cluster", {}).get("replicas"),
+            is_replicated=_is_replicated(response),
         )
 
     async def truncate(self, stream: str, first: int) -> None:
@@ -364,6 +356,11 @@ class NatsBroker(ArchivedJournals, NatsMessages):
 
     async def _on_closed(self) -> None:
         self._closed.set()
+
+
+def _is_replicated(stream_info: Mapping[str, Any]) -> bool:
+    replica_count: int = stream_info["config"]["num_replicas"]
+    return replica_count > 1
 
 
 def _reject_truncated(stream: str, extent: Extent, sequence: int) -> None:

@@ -14,7 +14,7 @@ import msgspec
 import nats.errors
 from nats.aio.subscription import Subscription
 
-from contracts.subjects import REQUESTERS_INBOXES, WALLET_STREAM
+from contracts.subjects import WALLET_STREAM, reply_inboxes
 from infra.broker.nats.appends import stored_revision
 from infra.broker.nats.streams import API_TIMEOUT_S, is_missing, stored_message
 from infra.broker.nats.wire import Client, Message, new_token
@@ -110,10 +110,11 @@ class NatsMessages:
         self, subject: str, handler: Callable[[bytes], Awaitable[bytes | None]], *, queue: str = ""
     ) -> SubjectSubscription:
         """See the port."""
+        inboxes = reply_inboxes(subject)
 
         async def respond(message: Message) -> None:
             # NATS lets clients name any reply subject, even one that only this role may publish to.
-            if not message.reply.startswith(REQUESTERS_INBOXES):
+            if not message.reply.startswith(inboxes):
                 return
             try:
                 data = await handler(message.data)

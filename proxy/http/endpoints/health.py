@@ -81,7 +81,7 @@ async def readiness(app: App, _: Request) -> WholeResponse:
 
 
 async def quorum(app: App, _: Request) -> WholeResponse:
-    """Check that this proxy reaches a quorum of NATS, with one linearizable read.
+    """Check that this proxy reaches a writer, and that writer a quorum of NATS.
 
     During an election it fails on all proxies. Take a proxy out only if it keeps failing while
     another one passes.
@@ -89,7 +89,7 @@ async def quorum(app: App, _: Request) -> WholeResponse:
     if not await app.gateway.reaches_quorum():
         raise Problem(
             problems.QUERY_TIMEOUT,
-            "This proxy can't reach a NATS quorum or a reader of partition 0. Use another proxy.",
+            "This proxy can't reach a NATS quorum or a writer. Use another proxy.",
         )
     healthy: Healthy = {"status": "ok"}
     return json_response(200, healthy)

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from contracts.partitions import all_partitions
 from ewallet.backup.cut import WalletHistory
+from infra.broker.port import Extent
 from tests.ewallet.backup.backup_world import (
     PARTITIONS,
     Frames,
@@ -31,17 +32,17 @@ async def cut_while_writing(written: Frames, begun: int, rng: Random) -> Frames:
         reader, writer = await connect(), await connect()
         await writer.ensure_streams(PARTITIONS)
         await store(writer, written[:begun])
-        at, last_sequence = begun, reader.last_sequence
+        at, extent = begun, reader.extent
 
-        async def racing_last_sequence(stream: str) -> int:
+        async def racing_extent(stream: str) -> Extent:
             nonlocal at
             count = rng.choice([0, 0, 1, 3, 10])
             await store(writer, written[at : at + count])
             at += count
-            return await last_sequence(stream)
+            return await extent(stream)
 
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(reader, "last_sequence", racing_last_sequence)
+            patch.setattr(reader, "extent", racing_extent)
             return await frames_of(WalletHistory(reader, PARTITIONS, close_timeout_s=None))
 
 

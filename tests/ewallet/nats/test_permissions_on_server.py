@@ -18,6 +18,7 @@ from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import (
     API_KEYS_SUBJECT,
+    end_subject,
     inbox_prefix,
     journal_subject,
     queue_stream,
@@ -28,6 +29,7 @@ from ewallet.nats.binary import find_nats_server
 from ewallet.nats.configuration import NatsSettings, render
 from ewallet.nats.permissions import Role, permissions_of_roles
 from ewallet.nats.server import await_server, new_nats_settings
+from infra.broker.committed_end import encode_end, request_end
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.reader_consumers import serve_reader_consumers
 from infra.broker.port import BrokerError
@@ -158,6 +160,7 @@ async def connections(settings: NatsSettings) -> AsyncIterator[dict[Role, RoleCo
 
 
 FORBIDDEN = [
+    (Role.PROXY, "wallet.end.0"),
     (Role.PROXY, "wallet.evt.0"),
     (Role.PROXY, "wallet.res.proxy-1"),
     (Role.PROXY, "wallet.chg.0"),
@@ -484,6 +487,25 @@ async def test_a_reader_consumes_a_journal_once_its_writer_runs(settings: NatsSe
                     break
         assert read == list(range(1, 201))
         await consumer.close()
+
+
+@pytest.mark.parametrize("role", [Role.READER, Role.WRITER])
+async def test_a_writer_reports_a_journals_end_and_writes_nowhere_else_for_that(
+    settings: NatsSettings, connections: dict[Role, RoleConnection], role: Role
+) -> None:
+    async with connected(settings, Role.WRITER) as writer, connected(settings, role) as asker:
+
+        async def respond(_request: bytes) -> bytes:
+            return encode_end(7)
+
+        await writer.serve(end_subject(0), respond)
+        await writer.last_sequence("CMD_0")  # the server knows of the subscription now
+        for reply in FORGED:
+            await connections[Role.READER].client.publish(end_subject(0), b"", reply=reply)
+        await connections[Role.READER].client.flush()
+        assert await request_end(asker, 0) == 7
+        for stream in ("CMD_0", "EVT_0", "KV_WALLET"):
+            assert await writer.last_sequence(stream) == 0
 
 
 async def test_a_writer_responds_to_proxies_and_writes_nowhere_else_for_them(

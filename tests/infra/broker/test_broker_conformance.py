@@ -49,6 +49,19 @@ async def test_appends_in_flight_are_stored_in_their_order(connect: Connect) -> 
     assert [m.data for m in await read(broker, 50)] == [b"%d" % at for at in range(50)]
 
 
+async def test_a_single_replica_reports_every_message_that_it_has_delivered(
+    connect: Connect,
+) -> None:
+    """So readers of an unreplicated journal need no writer to learn where it ends."""
+    writer, reader = await connect(), await connect()
+    assert not (await reader.extent(JOURNAL)).is_replicated
+    consumer = await reader.consume(JOURNAL, after=None)
+    for last in range(100):
+        acknowledged = await writer.append(JOURNAL_SUBJECT, b"a", expected_last_sequence=last)
+        (delivered,) = await take(consumer, 1)
+        assert await reader.last_sequence(JOURNAL) == delivered.sequence == await acknowledged
+
+
 async def test_an_append_with_the_wrong_expected_sequence_is_rejected(connect: Connect) -> None:
     broker = await connect()
     await append(broker, b"a", 0)

@@ -20,9 +20,9 @@ class Scene:
     def __init__(self) -> None:
         self.position = Progress(READ)
         self.requests: asyncio.Queue[asyncio.Future[int]] = asyncio.Queue()
-        self.index = ReadIndex(self._request, self.position)
+        self.index = ReadIndex(self.position)
 
-    async def _request(self) -> int:
+    async def request(self) -> int:
         response: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self.requests.put_nowait(response)
         return await response
@@ -42,7 +42,7 @@ class Scene:
 @pytest.fixture
 async def scene() -> AsyncIterator[Scene]:
     scene = Scene()
-    async with running(scene.index.run()):
+    async with running(scene.index.run(scene.request)):
         yield scene
 
 
@@ -71,12 +71,32 @@ async def test_a_query_does_not_join_a_request_in_flight(scene: Scene) -> None:
 async def test_without_a_credible_end_a_query_waits_for_the_next_request(
     scene: Scene, response: int | BrokerError
 ) -> None:
-    """An end before the reader's own position comes from a server that lags."""
+    """An end before the reader's own position comes from a leader that is out of date."""
     query = scene.query()
     await scene.respond(response)
     assert not query.done()
     await scene.respond(READ)
     await query
+
+
+async def test_a_request_without_a_response_is_hedged_and_still_counts(scene: Scene) -> None:
+    query = scene.query()
+    slow, _unanswered = await scene.requests.get(), await scene.requests.get()
+    slow.set_result(READ)
+    await query
+
+
+async def test_a_late_response_does_not_replace_a_newer_one(scene: Scene) -> None:
+    early = scene.query()
+    slow = await scene.requests.get()
+    late = scene.query()
+    hedge = await scene.requests.get()
+    hedge.set_result(READ + 1)
+    slow.set_result(READ)
+    await turns()
+    assert not late.done()
+    scene.position.advance(READ + 1)
+    await asyncio.gather(early, late)
 
 
 async def test_a_query_that_gives_up_does_not_affect_the_others(scene: Scene) -> None:

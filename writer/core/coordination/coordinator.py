@@ -34,6 +34,7 @@ from contracts.messages.events import (
     Event,
     FormatRaised,
     StepResponseRecorded,
+    TimestampClosed,
 )
 from contracts.messages.steps import (
     Acknowledgement,
@@ -130,12 +131,13 @@ class Coordinator:
                 return CoordinationBegun(*content_of(message), message.coordination, message.memo)
             case StepResponse():
                 return self._decide_response(message)
+            case CloseTimestamp():
+                return TimestampClosed()
             case (
                 Transfer()
                 | OpenAccount()
                 | ChangeAccount()
                 | DefineAsset()
-                | CloseTimestamp()
                 | TakeStep()
                 | Tick()
                 | Ping()
@@ -174,7 +176,7 @@ class Coordinator:
         match event:
             case EpochOpened():
                 self.outcomes.set_key(event.fingerprint_key)
-            case FormatRaised():
+            case FormatRaised() | TimestampClosed():
                 pass
             case CoordinationBegun():
                 self._begin(event, at_ms)

@@ -561,6 +561,7 @@ class ReaderStatus(TypedDict):
 
     id: str
     sequence: int
+    active_sequence: int
     stored_sequence: int
     lag_frames: int
     accounts: int

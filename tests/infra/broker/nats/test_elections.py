@@ -21,7 +21,6 @@ from contracts.subjects import (
 )
 from ewallet.cli.operator import connection as command
 from infra.broker.nats.broker import NatsBroker
-from infra.broker.nats.leader_lease import LEASE_NS
 from infra.broker.nats.streams import API_TIMEOUT_S, NO_MESSAGE
 from infra.broker.port import APPEND_S_MAX, AppendTimeoutError, BrokerError, NoResponseError
 from infra.broker.slot_map import read_slot_map
@@ -78,25 +77,6 @@ async def append(broker: NatsBroker, data: bytes) -> int:
             return await (await broker.append(SUBJECT, data, expected_last_sequence=last))
         except BrokerError:
             await asyncio.sleep(RETRY_S)
-
-
-async def test_the_first_end_that_a_new_leader_reports_is_not_trusted(
-    broker: NatsBroker, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """NATS may have read it before it caught up. That race is too narrow to provoke."""
-    await broker.last_sequence(STREAM)
-    api, responses = broker.api, list[dict[str, Any]]()
-
-    async def outdated_at_first(subject: str) -> dict[str, Any]:
-        response = await api(subject)
-        response["cluster"]["leader_since"] = "2100-01-01T00:00:00Z"
-        if not responses:
-            response["state"]["last_seq"] = 0
-        responses.append(response)
-        return response
-
-    monkeypatch.setattr(broker, "api", outdated_at_first)
-    assert await broker.last_sequence(STREAM) > 0
 
 
 async def test_no_response_to_a_proxy_is_stored_on_any_server(
@@ -218,24 +198,3 @@ async def test_a_message_that_only_a_deposed_leader_lacks_is_not_reported_as_gon
 
     monkeypatch.setattr(broker, "api", respond)
     assert await broker.stored_message(STREAM, 1) is not None
-
-
-async def test_a_leader_that_hears_from_no_follower_reports_no_end(
-    cluster: NatsCluster, leader: int
-) -> None:
-    """NATS lets it respond for 10 s or more, while the others could have elected a successor."""
-    async with (
-        asyncio.timeout(HANG_S),
-        connected(cluster.nats_urls("reader")[leader], "reader") as reader,
-    ):
-        for number in set(range(SERVERS)) - {leader}:
-            cluster.pause(number)
-        while True:
-            with suppress(NoResponseError):
-                info = await reader.api(f"STREAM.INFO.{STREAM}")
-                followers = info.get("cluster", {}).get("replicas", [])
-                if not any(0 < each["active"] < LEASE_NS for each in followers):
-                    break
-            await asyncio.sleep(RETRY_S)
-        with pytest.raises(BrokerError):
-            await reader.last_sequence(STREAM)

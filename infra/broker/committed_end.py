@@ -1,0 +1,81 @@
+"""Where a journal ends: a stream sequence at or after every frame that is committed.
+
+With one replica, NATS stores a frame before anyone learns of it, so its own figure is exact. With
+more, only the partition's leader knows (`writer.service.read_lease`).
+"""
+
+import asyncio
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Final
+
+from contracts.partitions import partition_title
+from contracts.subjects import end_subject, journal_stream
+from infra.broker.port import APPEND_S_MAX, Broker, BrokerError, NoResponseError
+
+_FAILOVER_S: Final = APPEND_S_MAX + 0.5
+"""A partition whose leader doesn't respond for this long has none."""
+_STORED_S_MAX: Final = 30.0
+"""How long NATS may take to report a frame that a running leader has sent."""
+_POLL_S: Final = 0.02
+
+
+def encode_end(stream_sequence: int) -> bytes:
+    """Return a leader's response to `request_end`."""
+    return b"%d" % stream_sequence
+
+
+async def request_end(broker: Broker, partition: int) -> int:
+    """Ask the leader of a replicated journal for its end. Raise NoResponseError.
+
+    The frame at that stream sequence may still be in flight. If it is lost, the next epoch's first
+    frame takes its place.
+    """
+    response = await broker.request(end_subject(partition), b"", timeout_s=APPEND_S_MAX)
+    if not response.isdigit():
+        raise NoResponseError(f"{end_subject(partition)}: response not understood")
+    return int(response)
+
+
+async def committed_ends(broker: Broker, partitions: Collection[int]) -> dict[int, int]:
+    """Return, by partition, a stored stream sequence at or after all that is committed now.
+
+    This is for commands, which must also work while the writers are stopped. For a partition
+    without a leader it trusts NATS. Raise BrokerError.
+    """
+    tasks = {each: asyncio.create_task(_committed_end(broker, each)) for each in partitions}
+    try:
+        return {partition: await task for partition, task in tasks.items()}
+    finally:
+        for task in tasks.values():
+            task.cancel()
+        await asyncio.gather(*tasks.values(), return_exceptions=True)
+
+
+async def _committed_end(broker: Broker, partition: int) -> int:
+    stream, loop = journal_stream(partition), asyncio.get_running_loop()
+    extent = await broker.extent(stream)
+    if not extent.is_replicated:
+        return extent.last
+    deadline_s = loop.time() + _STORED_S_MAX
+    while loop.time() < deadline_s:
+        sent = await _end_if_led(broker, partition)
+        for _ in range(round(_FAILOVER_S / _POLL_S)):
+            if (stored := await broker.last_sequence(stream)) >= sent:
+                return stored
+            await asyncio.sleep(_POLL_S)
+    raise BrokerError(
+        f"{partition_title(partition)}: for {_STORED_S_MAX:g} s, NATS has reported less than the"
+        " writer has appended. Check the NATS servers' disks and routes, and try again."
+    )
+
+
+async def _end_if_led(broker: Broker, partition: int) -> int:
+    """Return the end that the partition's leader reports, or 0 if it has no leader."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_FAILOVER_S):
+            while True:
+                with suppress(NoResponseError):
+                    return await request_end(broker, partition)
+                await asyncio.sleep(_POLL_S)
+    return 0
