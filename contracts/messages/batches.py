@@ -232,10 +232,10 @@ class Outcomes(StrictStruct, frozen=True):
     def final_codes(self) -> bytes:
         """`codes`, with each DUPLICATE replaced by the code of the original outcome.
 
-        Empty only if the whole batch completed, without a deferred transfer.
+        Empty if all stored transfers completed.
         """
         if not self.first_codes:
-            return self.codes or bytes([COMPLETED]) * int.from_bytes(self.stored).bit_count()
+            return self.codes
         codes = np.frombuffer(self.codes, np.uint8).copy()
         codes[codes == DUPLICATE] = np.frombuffer(self.first_codes, np.uint8)
         return codes.tobytes()

@@ -59,12 +59,6 @@ def test_a_batch_is_equivalent_to_its_transfers() -> None:
     ]
 
 
-def test_no_result_claims_that_all_transfers_completed_if_some_were_deferred() -> None:
-    """To a proxy of release 1.0, empty codes mean just that. It ignores codes of another length."""
-    assert Outcomes().final_codes == b""
-    assert Outcomes(stored=bytes([0b1010_0000])).final_codes == bytes([COMPLETED, COMPLETED])
-
-
 def test_a_decided_batch_is_equivalent_to_a_frame_with_one_event_per_transfer() -> None:
     tip = Tip(sequence=4, hash=b"h" * 32, epoch=2, at_ms=1_000)
     outcomes = Outcomes(

@@ -160,6 +160,13 @@ def test_transfers_that_a_result_leaves_out_are_resent() -> None:
     assert outcomes.replayed.tolist() == [False, False, False, True, False]
 
 
+def test_a_result_without_codes_completes_only_the_transfers_that_were_stored() -> None:
+    outcomes = BatchOutcomes(3)
+    result = BatchResult(7, b"", stored=bytes([0b1010_0000]))
+    assert outcomes.record_batch(np.arange(3), result).tolist() == [1]
+    assert outcomes.codes.tolist() == [COMPLETED, PENDING, COMPLETED]
+
+
 @pytest.mark.parametrize(
     ("codes", "stored"),
     [
