@@ -367,6 +367,7 @@ def test_batches_have_their_serial_outcomes_under_loss_duplication_reordering_an
             for _ in range(rng.choice([1, 8, 90]))
         ]
         serial.command(*rest)
+        faulty_attempts = 8  # some batches take dozens, and every crash replays them all
         while rest:
             events = world.transfer_batch(*rest)
             rest = [
@@ -374,7 +375,11 @@ def test_batches_have_their_serial_outcomes_under_loss_duplication_reordering_an
                 for each, event in zip(rest, events, strict=True)
                 if outcome(event) == "deferred"
             ]
-            shake(world, rng, 10)
+            if faulty_attempts:
+                faulty_attempts -= 1
+                shake(world, rng, 10)
+            else:
+                world.settle()
         check_recoverable(world, rng.randrange(3))
     world.settle()
     world.check_settled()
