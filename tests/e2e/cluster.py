@@ -276,12 +276,10 @@ class Cluster:
 
     # --- inspection ---
 
-    def image_and_health(self, service: str) -> str:
-        """Return, for example, "ewallet:e2e healthy", or "" while a service has no container."""
-        shown = "{{.Config.Image}} {{.State.Health.Status}}"
-        with suppress(AssertionError):
-            return self._docker("inspect", "--format", shown, self._name(service)).strip()
-        return ""
+    def unhealthy_containers(self) -> set[str]:
+        """Return the ids of the containers that Docker calls unhealthy."""
+        filters = (f"--filter=name={self.project}-", "--filter=health=unhealthy")
+        return set(self._docker("ps", "--quiet", "--no-trunc", *filters).split())
 
     def nats_leader(self) -> str:
         """Return the NATS server that leads most journals."""

@@ -46,6 +46,7 @@ def old_cluster(previous: Checkout) -> Iterator[Cluster]:
         yield cluster
         cluster.check_no_quarantine()
     finally:
+        print(cluster.logs())  # noqa: T201  # pytest shows them only after a failure
         cluster.down(forget=True)
 
 
@@ -79,11 +80,11 @@ async def upgrade_with_a_stop(cluster: Cluster) -> None:
 
 async def replace_readers_with_a_slow_rebuild(cluster: Cluster, load: Load) -> None:
     peer = await run_in(cluster, "reader-2", "hostname")
+    before = await asyncio.to_thread(cluster.containers)
     await run_in(cluster, "reader-1", "touch", "/data/hold")
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(replace(cluster, load, "reader-1", "reader-2"))
-        held = f"ewallet:{cluster.checkout.tag} unhealthy"
-        await asyncio.to_thread(until, lambda: cluster.image_and_health("reader-1"), held.__eq__)
+        await asyncio.to_thread(until, cluster.unhealthy_containers, lambda ids: ids - before)
         await load.settle()
         assert await run_in(cluster, "reader-2", "hostname") == peer
         await run_in(cluster, "reader-1", "rm", "-r", "/data/history", "/data/hold")
