@@ -2,11 +2,7 @@
 
 import asyncio
 import json
-import socket
-import subprocess
-import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -14,10 +10,11 @@ import nats
 from nats.aio.client import Client
 
 from contracts.subjects import journal_subject
-from ewallet.host.ports import free_loopback_ports
-from ewallet.nats.binary import find_nats_server
 from infra.broker.nats.streams import journal_config
 from tests.connections import DEADLINE_S
+from tests.single_server import single_server
+
+FRAMES = [b"one", b"two", b"three"]
 
 
 def write_journal(
@@ -51,47 +48,11 @@ def write_journal(
         if truncate_to is not None:
             await jetstream.purge_stream(config["name"], seq=truncate_to)
 
-    with _server(store) as port:
-        asyncio.run(_with_client(port, write))
+    with single_server(store) as server:
+        asyncio.run(_with_client(server.url, write))
 
 
-@contextmanager
-def _server(store: Path) -> Iterator[int]:
-    """Run a nats-server that fsyncs every write, yield its port, and stop it."""
-    (port,) = free_loopback_ports(1)
-    store.mkdir(parents=True, exist_ok=True)
-    settings = store.parent / f"{store.name}.conf"
-    settings.write_text(
-        f'listen: "127.0.0.1:{port}"\njetstream {{ store_dir: "{store}", sync_interval: always }}\n'
-    )
-    with subprocess.Popen(
-        [find_nats_server(None), "-c", settings],
-        stdout=subprocess.DEVNULL,
-        stderr=subprocess.DEVNULL,
-    ) as server:
-        try:
-            _await_listener(port)
-            yield port
-        finally:
-            server.terminate()
-
-
-def _await_listener(port: int) -> None:
-    """Return when the server accepts connections, which is after its recovery."""
-    deadline = time.monotonic() + DEADLINE_S
-    while True:
-        try:
-            socket.create_connection(("127.0.0.1", port), timeout=DEADLINE_S).close()
-        except ConnectionRefusedError as error:
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"nothing listens on port {port}") from error
-            time.sleep(0.01)
-        else:
-            return
-
-
-async def _with_client(port: int, work: Callable[[Client], Awaitable[None]]) -> None:
-    url = f"nats://127.0.0.1:{port}"
+async def _with_client(url: str, work: Callable[[Client], Awaitable[None]]) -> None:
     client = await nats.connect(url, allow_reconnect=False, connect_timeout=int(DEADLINE_S))
     try:
         await work(client)

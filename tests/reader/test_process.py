@@ -18,8 +18,6 @@ from contracts.messages.queries import (
     Query,
 )
 from contracts.subjects import journal_subject, query_subject
-from ewallet.host.ports import free_loopback_ports
-from ewallet.nats.binary import find_nats_server
 from infra.broker.nats.broker import NatsBroker
 from infra.storage.partition_store import history_folder
 from tests.connections import connected
@@ -27,6 +25,7 @@ from tests.reader.desk import stored_rows
 from tests.reader.histories import ACCOUNT_IDS, busy_writer
 from tests.reader.journal_writer import Writer
 from tests.reader.query_client import response_to
+from tests.single_server import single_server
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
@@ -100,27 +99,13 @@ async def wallet(tmp_path: Path) -> AsyncIterator[ReaderHost]:
 
 @asynccontextmanager
 async def wallet_without_journals(folder: Path) -> AsyncIterator[ReaderHost]:
-    async with _nats_server(folder / "nats") as url, connected(url, "proxy") as broker:
-        wallet = ReaderHost(url, folder, broker)
-        try:
-            yield wallet
-        finally:
-            await wallet.end()
-
-
-@asynccontextmanager
-async def _nats_server(folder: Path) -> AsyncIterator[str]:
-    (port,) = free_loopback_ports(1)
-    server = await asyncio.create_subprocess_exec(
-        find_nats_server(None),
-        *("-js", "-sd", folder, "-a", "127.0.0.1", "-p", str(port)),
-        stderr=subprocess.DEVNULL,
-    )
-    try:
-        yield f"nats://127.0.0.1:{port}"
-    finally:
-        server.terminate()
-        await asyncio.wait_for(server.wait(), DEADLINE_S)
+    with single_server(folder / "nats") as server:
+        async with connected(server.url, "proxy") as broker:
+            wallet = ReaderHost(server.url, folder, broker)
+            try:
+                yield wallet
+            finally:
+                await wallet.end()
 
 
 async def test_a_reader_signals_readiness_and_stops_cleanly(wallet: ReaderHost) -> None:

@@ -37,7 +37,11 @@ class Stack:
     def __init__(self, data: Path, **settings: str) -> None:
         self.data = data
         self.url = ""
+        self.output = ""
+        """What the last start printed until it was ready."""
         self.command = [sys.executable, "-m", "ewallet"]
+        self.umask = -1
+        """By default, that of this process."""
         self._settings = settings
         self._process: subprocess.Popen[str] | None = None
 
@@ -50,23 +54,29 @@ class Stack:
         """Start the wallet, and return when it is ready."""
         process = self._process = self._spawn()
         assert process.stdout is not None
+        self.output = ""
         for line in process.stdout:
+            self.output += line
             if line.startswith("ready: "):
                 self.url = line.split()[1]
                 return self
         pytest.fail(f"ewallet up ended with {process.wait()}:\n{self.errors()}")
 
-    def refuses_to_start(self) -> str:
+    def refuses_to_start(self, *options: str) -> str:
         """Start the wallet, check that it exits with an error, and return its output."""
         before = len(self.errors()) if self._stderr.exists() else 0
-        self._process = self._spawn()
+        self._process = self._spawn(*options)
         assert self._wait() != 0
         return self.errors()[before:]
 
-    def stop(self, number: signal.Signals = signal.SIGTERM) -> None:
-        """Stop the wallet, and check that it exits cleanly."""
+    def send_signal(self, number: signal.Signals) -> None:
+        """Signal `ewallet up` itself."""
         assert self._process is not None
         self._process.send_signal(number)
+
+    def stop(self, number: signal.Signals = signal.SIGTERM) -> None:
+        """Stop the wallet, and check that it exits cleanly."""
+        self.send_signal(number)
         code = self._wait()
         assert number == signal.SIGKILL or code == 0, self.errors()
 
@@ -111,8 +121,12 @@ class Stack:
 
     def pids(self, role: str) -> list[int]:
         """Return the process ids of a role: nats-server, writer, reader or proxy."""
+        return [pid for pid in self.children() if role in command_of(pid)]
+
+    def children(self) -> list[int]:
+        """Return the process ids of all running children."""
         assert self._process is not None
-        return [pid for pid in children_of(self._process.pid) if role in command_of(pid)]
+        return children_of(self._process.pid)
 
     def nats_url(self, role: Role) -> str:
         """Return the address of the wallet's nats-server, with the password of a role."""
@@ -146,7 +160,7 @@ class Stack:
     def _stderr(self) -> Path:
         return self.data.parent / f"{self.data.name}.stderr"
 
-    def _spawn(self) -> subprocess.Popen[str]:
+    def _spawn(self, *options: str) -> subprocess.Popen[str]:
         settings = {
             "EWALLET_DATA_DIR": str(self.data),
             "EWALLET_HTTP_PORT": "0",
@@ -154,8 +168,9 @@ class Stack:
         }
         with self._stderr.open("ab") as stderr:
             return subprocess.Popen(
-                [*self.command, "up"],
+                [*self.command, "up", *options],
                 env=environment(**settings | self._settings),
+                umask=self.umask,
                 stdout=subprocess.PIPE,
                 stderr=stderr,
                 text=True,

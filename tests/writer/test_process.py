@@ -9,9 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from ewallet.host.ports import free_loopback_ports
-from ewallet.nats.binary import find_nats_server
 from tests.nats_cluster import SERVERS, NatsCluster
+from tests.single_server import single_server
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
@@ -19,27 +18,13 @@ DEADLINE_S = 60.0
 
 
 def test_a_server_that_does_not_sync_always_is_rejected(tmp_path: Path) -> None:
-    port, monitor = free_loopback_ports(2)
-    server = subprocess.Popen(
-        [
-            find_nats_server(None),
-            *("-js", "-sd", tmp_path / "nats", "-a", "127.0.0.1"),
-            *("-p", str(port), "-m", str(monitor)),
-        ],
-        stderr=subprocess.PIPE,
-        text=True,
-    )
-    assert server.stderr is not None
-    try:
-        for line in server.stderr:
-            if "Server is ready" in line:
-                break
+    with single_server(tmp_path / "nats", syncs_always=False) as server:
         writer = subprocess.run(
             [sys.executable, "-m", "writer"],
             env={
                 **os.environ,
-                "EWALLET_NATS_URL": f"nats://127.0.0.1:{port}",
-                "EWALLET_NATS_MONITOR_URL": f"http://127.0.0.1:{monitor}",
+                "EWALLET_NATS_URL": server.url,
+                "EWALLET_NATS_MONITOR_URL": server.monitor_url,
                 "EWALLET_PARTITIONS": "1",
                 "EWALLET_DATA_DIR": str(tmp_path / "data"),
             },
@@ -48,10 +33,6 @@ def test_a_server_that_does_not_sync_always_is_rejected(tmp_path: Path) -> None:
             timeout=DEADLINE_S,
             check=False,
         )
-    finally:
-        server.terminate()
-        with server:
-            server.wait(DEADLINE_S)
     assert writer.returncode == os.EX_CONFIG
     assert "sync_interval: always" in writer.stderr.splitlines()[-1]
 

@@ -3,7 +3,6 @@
 To add one, add a line to IMPLEMENTATIONS: a context manager that yields a function to connect.
 """
 
-import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from itertools import count
@@ -13,12 +12,11 @@ from typing import Final
 
 from nats.aio.client import Client
 
-from ewallet.host.ports import free_loopback_ports
-from ewallet.nats.binary import find_nats_server
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import Broker
 from simulation.broker.broker import MemoryServer
 from tests.connections import DEADLINE_S, connected
+from tests.single_server import single_server
 
 Connect = Callable[[], Awaitable[Broker]]
 
@@ -73,24 +71,14 @@ async def in_network_model(_folder: Path) -> AsyncIterator[Connect]:
 
 @asynccontextmanager
 async def over_nats(folder: Path) -> AsyncIterator[Connect]:
-    binary = find_nats_server(None)
-    (port,) = free_loopback_ports(1)
-    with subprocess.Popen(  # noqa: ASYNC220  # starts at once
-        [binary, "-js", "-sd", folder, "-a", "127.0.0.1", "-p", str(port)],
-        stderr=subprocess.DEVNULL,
-    ) as server:
-        try:
-            async with AsyncExitStack() as connections:
+    with single_server(folder / "nats", syncs_always=False) as server:
+        async with AsyncExitStack() as connections:
 
-                async def connect() -> NatsBroker:
-                    url = f"nats://127.0.0.1:{port}"
-                    connecting = connected(url, "proxy", append_timeout_s=DEADLINE_S)
-                    return await connections.enter_async_context(connecting)
+            async def connect() -> NatsBroker:
+                connecting = connected(server.url, "proxy", append_timeout_s=DEADLINE_S)
+                return await connections.enter_async_context(connecting)
 
-                await connect()  # the server is ready
-                yield connect
-        finally:
-            server.kill()
+            yield connect
 
 
 Implementation = Callable[[Path], AbstractAsyncContextManager[Connect]]

@@ -23,7 +23,7 @@ from tests.proxy.world import Services, running
 
 
 class LiveWallet:
-    """A running proxy over `Services`, and a client of it."""
+    """A proxy in front of in-memory writers and readers, and a client of it."""
 
     def __init__(
         self,

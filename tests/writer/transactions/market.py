@@ -1,4 +1,4 @@
-"""`Cores` with named accounts, and a short notation for transactions and their outcomes."""
+"""The writers' cores with named accounts, and a short notation for transactions and outcomes."""
 
 from dataclasses import dataclass, field
 

@@ -9,8 +9,8 @@ from contracts.subjects import journal_stream
 from infra.broker.nats.monitoring import damaged_journals
 from infra.broker.port import Consumer, FatalBrokerError
 from tests.connections import DEADLINE_S, connected
-from tests.infra.broker.nats.single_server import FRAMES, server
-from tests.written_journal import write_journal
+from tests.single_server import single_server
+from tests.written_journal import FRAMES, write_journal
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
@@ -27,7 +27,7 @@ async def test_archived_messages_are_not_missing(tmp_path: Path) -> None:
         await asyncio.to_thread(
             write_journal, store, partition, frames, settings=settings, truncate_to=first
         )
-    with server(store) as (url, monitor_url):
+    with single_server(store) as (url, monitor_url):
         async with connected(url):
             assert await asyncio.to_thread(damaged_journals, monitor_url) == []
 
@@ -40,7 +40,7 @@ async def test_nothing_after_lost_messages_is_read_and_the_loss_is_reported(
     await asyncio.to_thread(
         write_journal, store, 0, FRAMES, settings={"deny_delete": False}, delete=lost
     )
-    with server(store) as (url, monitor_url):
+    with single_server(store) as (url, monitor_url):
         async with connected(url) as broker:
             assert await asyncio.to_thread(damaged_journals, monitor_url) == [journal_stream(0)]
             consumer = await broker.consume(journal_stream(0), after=None)
@@ -56,6 +56,6 @@ async def test_nothing_after_lost_messages_is_read_and_the_loss_is_reported(
 async def test_an_intact_journal_reports_no_loss(tmp_path: Path) -> None:
     store = tmp_path / "store"
     await asyncio.to_thread(write_journal, store, 0, FRAMES)
-    with server(store) as (url, monitor_url):
+    with single_server(store) as (url, monitor_url):
         async with connected(url):
             assert await asyncio.to_thread(damaged_journals, monitor_url) == []

@@ -12,8 +12,8 @@ from contracts.messages.status import NatsServer
 from infra.broker.nats import monitoring
 from infra.broker.nats.monitoring import watch_health
 from tests.connections import DEADLINE_S, connected
-from tests.infra.broker.nats.single_server import FRAMES, server
-from tests.written_journal import write_journal
+from tests.single_server import single_server
+from tests.written_journal import FRAMES, write_journal
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
@@ -28,7 +28,7 @@ async def test_an_unresponsive_server_is_reported_until_it_recovers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(monitoring, "_CHECK_INTERVAL_S", 0.01)
-    with server(tmp_path / "store") as (_, url):
+    with single_server(tmp_path / "store") as (_, url):
         problems = {url: "It was away."}
         watching = asyncio.create_task(watch_health(url, problems, {}))
         await until(lambda: not problems)
@@ -67,7 +67,7 @@ async def test_a_server_that_lost_messages_is_unhealthy_and_counted_once(
     await asyncio.to_thread(
         write_journal, store, 0, FRAMES, settings={"deny_delete": False}, delete=2
     )
-    with server(store) as (url, monitor_url):
+    with single_server(store) as (url, monitor_url):
         async with connected(url):
             watching = asyncio.create_task(watch_health(monitor_url, {}, servers))
             for _ in range(3):

@@ -1,64 +1,45 @@
 """Every server must fsync before it acknowledges, also one that starts later."""
 
 import asyncio
-import subprocess
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
-from ewallet.nats.binary import find_nats_server
+from ewallet.host.ports import free_loopback_ports
 from infra.broker.nats.monitoring import check_sync_always, watch_health
 from infra.broker.port import BrokerError, FatalBrokerError
-from tests.infra.broker.nats.single_server import free_address
+from tests.single_server import single_server
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 DEADLINE_S = 60.0
 
 
-@contextmanager
-def server(folder: Path, sync_interval: str, address: str) -> Iterator[str]:
-    """Run a nats-server, and yield its monitoring address, which responds once it has started."""
-    conf = folder / f"{address}.conf"
-    conf.write_text(
-        f'listen: "{free_address()}"\nhttp: "{address}"\n'
-        f'jetstream {{ store_dir: "{folder}/{address}", sync_interval: {sync_interval} }}\n'
-    )
-    process = subprocess.Popen([find_nats_server(None), "-c", conf], stderr=subprocess.DEVNULL)
-    try:
-        yield f"http://{address}"
-    finally:
-        process.kill()
-        process.wait(DEADLINE_S)
+def unused_url() -> str:
+    return f"http://127.0.0.1:{free_loopback_ports(1)[0]}"
 
 
 async def test_an_unreachable_server_is_checked_when_it_returns(tmp_path: Path) -> None:
-    here, away = free_address(), free_address()
-    with server(tmp_path, "always", here) as url:
-        async with asyncio.timeout(DEADLINE_S):
-            while True:
-                with suppress(BrokerError):
-                    assert await check_sync_always(url) == []
-                    break
-                await asyncio.sleep(0.05)
-        silent = await check_sync_always(f"{url}, http://{away}", replicas=2)
-        assert silent == [f"http://{away}"]
-        with server(tmp_path, "2m", away):
+    with single_server(tmp_path / "here") as (_, url):
+        (port,) = free_loopback_ports(1)
+        away = f"http://127.0.0.1:{port}"
+        assert await check_sync_always(url) == []
+        silent = await check_sync_always(f"{url}, {away}", replicas=2)
+        assert silent == [away]
+        with single_server(tmp_path / "away", syncs_always=False, monitor_port=port):
             with pytest.raises(
-                FatalBrokerError, match=f"{away} runs without `sync_interval: always`"
+                FatalBrokerError, match=f"{port} runs without `sync_interval: always`"
             ):
-                await asyncio.wait_for(watch_health(silent[0], {}, {}, silent), DEADLINE_S)
+                await asyncio.wait_for(watch_health(away, {}, {}, silent), DEADLINE_S)
             with pytest.raises(FatalBrokerError, match="runs without"):
-                await check_sync_always(f"{url},http://{away}")
+                await check_sync_always(f"{url},{away}")
 
 
 async def test_a_server_that_does_not_respond_is_not_trusted() -> None:
     with pytest.raises(BrokerError, match="does not tell"):
-        await check_sync_always(f"http://{free_address()}")
+        await check_sync_always(unused_url())
     with pytest.raises(FatalBrokerError, match="names 1 servers and EWALLET_REPLICAS is 3"):
-        await check_sync_always(f"http://{free_address()}", replicas=3)
+        await check_sync_always(unused_url(), replicas=3)
 
 
 async def test_a_server_that_dies_mid_response_counts_as_unreachable() -> None:
