@@ -26,7 +26,6 @@ from infra.runtime.process import (
 from infra.runtime.wall_clock import unix_us
 from proxy.access.authentication import Authenticator
 from proxy.access.callers import Callers
-from proxy.access.keys import read_keys
 from proxy.access.quota import Limits
 from proxy.config import ProxySettings, TraceSettings, read_proxy_settings
 from proxy.gateway.gateway import Gateway
@@ -117,9 +116,7 @@ async def _authenticator(broker: Broker, settings: ProxySettings) -> Authenticat
         from proxy.access.tokens import Tokens  # noqa: PLC0415
 
         authenticator = Authenticator(tokens=Tokens(settings.tokens))
-    authenticator.use_keys(
-        await retry_until_success(broker, partial(read_keys, broker), "the API keys")
-    )
+    await retry_until_success(broker, partial(authenticator.load_keys, broker), "the API keys")
     return authenticator
 
 

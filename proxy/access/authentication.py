@@ -18,7 +18,7 @@ from aiohttp import hdrs, web
 from infra.broker.port import Broker, BrokerError
 from proxy.access.hosts import is_same_origin, origin_mismatch
 from proxy.access.identity import UNRESTRICTED, Identity, Scope
-from proxy.access.keys import KEY_PREFIX, REFRESH_S, ApiKey, digest_of, read_keys
+from proxy.access.keys import KEY_PREFIX, REFRESH_S, ApiKey, KeyList, digest_of, read_key_list
 from proxy.problems import (
     INSUFFICIENT_SCOPE,
     ORIGIN_NOT_ALLOWED,
@@ -58,6 +58,8 @@ class Authenticator:
         self._tokens = tokens
         self._by_digest: dict[str, Identity] = {}
         self._key_ids: frozenset[str] = frozenset()
+        self._newest = KeyList()
+        """The newest list of keys that was loaded."""
         self._cache: dict[str, Identity] = {}
         """Cache of verified credentials, oldest first: API keys, and digests of tokens."""
         self._reload_wanted = asyncio.Event()
@@ -136,6 +138,17 @@ class Authenticator:
         self._by_digest = {key.digest: key.identity for key in keys}
         self._key_ids = frozenset(key.key_id for key in keys)
 
+    async def load_keys(self, broker: Broker) -> None:
+        """Accept the stored API keys. Raise BrokerError.
+
+        A superseded list is ignored, because it could revive a revoked key.
+        """
+        stored = await read_key_list(broker)
+        if stored.is_superseded_by(self._newest):
+            return
+        self._newest = stored
+        self.use_keys(stored.keys)
+
     async def run(self, broker: Broker, on_change: Callable[[], None]) -> None:
         """Keep API keys and the JWKS current, calling `on_change` after possible revocations.
 
@@ -157,7 +170,7 @@ class Authenticator:
             reloaded, self._next_reload = self._next_reload, asyncio.Event()
             with suppress(BrokerError, TimeoutError):
                 async with asyncio.timeout(REFRESH_S):
-                    self.use_keys(await read_keys(broker))
+                    await self.load_keys(broker)
             known = self._cache.items()
             self._cache = {
                 entry: identity for entry, identity in known if self.is_current(identity)

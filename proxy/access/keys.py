@@ -56,6 +56,19 @@ class ApiKey(Struct, frozen=True):
         return identify(self.name, self.scopes, key_id=self.key_id, expires_at=self.expires_at)
 
 
+class KeyList(Struct, frozen=True):
+    """One revision of the list of unrevoked keys. Revision 0 means that none is stored."""
+
+    keys: list[ApiKey] = []
+    revision: int = 0
+    stored_ns: int = 0
+    """When NATS stored it, Unix ns."""
+
+    def is_superseded_by(self, other: "KeyList") -> bool:
+        """Return whether `other` replaced this list. A restore starts the revisions over."""
+        return 0 < self.revision < other.revision and self.stored_ns <= other.stored_ns
+
+
 _LIST: Final = msgspec.json.Decoder(list[ApiKey])
 
 
@@ -81,8 +94,7 @@ def make_key(
 
 async def read_keys(broker: Broker) -> list[ApiKey]:
     """Return all unrevoked keys. Raise FatalBrokerError if the stored list is corrupt."""
-    keys, _ = await _read(broker)
-    return keys
+    return (await read_key_list(broker)).keys
 
 
 async def change_keys(broker: Broker, change: Callable[[list[ApiKey]], list[ApiKey]]) -> None:
@@ -91,10 +103,10 @@ async def change_keys(broker: Broker, change: Callable[[list[ApiKey]], list[ApiK
     Raise BrokerError on failure.
     """
     for _ in range(_ATTEMPTS_MAX):
-        keys, revision = await _read(broker)
-        data = msgspec.json.encode(change(keys))
+        stored = await read_key_list(broker)
+        data = msgspec.json.encode(change(stored.keys))
         try:
-            await broker.put(API_KEYS_SUBJECT, data, expected_revision=revision)
+            await broker.put(API_KEYS_SUBJECT, data, expected_revision=stored.revision)
         except AppendRejectedError:
             continue  # lost the race against a concurrent update
         except NoResponseError as error:
@@ -103,13 +115,13 @@ async def change_keys(broker: Broker, change: Callable[[list[ApiKey]], list[ApiK
     raise BrokerError("Concurrent updates to the API keys prevented this change. Try again.")
 
 
-async def _read(broker: Broker) -> tuple[list[ApiKey], int]:
-    """Return the list and its revision."""
+async def read_key_list(broker: Broker) -> KeyList:
+    """Like `read_keys`, with the revision. A deposed NATS leader may respond with an old one."""
     found = await broker.value(API_KEYS_SUBJECT)
     if found is None:
-        return [], 0
+        return KeyList()
     try:
-        return _LIST.decode(found.data), found.sequence
+        return KeyList(_LIST.decode(found.data), found.sequence, found.at_ns)
     except DECODE_ERRORS as error:
         raise FatalBrokerError(
             f"The list of API keys (key `api-keys` of the bucket `WALLET`) is damaged: {error}."

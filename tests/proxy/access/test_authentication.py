@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import count
 from pathlib import Path
 
 import aiohttp
 import pytest
 
 from contracts.slot_map import SlotMap
+from contracts.subjects import WALLET_STREAM
 from infra.broker.slot_map import ensure_slot_map
 from proxy.access import authentication
 from proxy.access.authentication import RELOAD_PAUSE_S, Authenticator
@@ -88,6 +90,28 @@ async def test_known_keys_stay_valid_while_the_broker_is_unreachable() -> None:
             await looks.get()
         with pytest.raises(Problem):  # the list is empty
             await authenticator.authenticate(key)
+
+
+@pytest.mark.virtual_time
+async def test_a_stale_server_does_not_revive_a_revoked_key_but_a_restored_list_counts() -> None:
+    server = MemoryServer(count().__next__)
+    broker = server.connect()
+    key, stored = key_for("shop", Scope.READ)
+    authenticator = Authenticator()
+    await broker.ensure_streams(1)
+    await change_keys(broker, lambda _: [stored])
+    await change_keys(broker, lambda _: [])
+    await authenticator.load_keys(broker)
+
+    server.lose_tail(WALLET_STREAM, 1)  # what a deposed leader has stored
+    await authenticator.load_keys(broker)
+    with pytest.raises(Problem):
+        await authenticator.authenticate(key)
+
+    server.lose_tail(WALLET_STREAM, 1)  # a restore begins with empty servers
+    await change_keys(broker, lambda _: [stored])
+    await authenticator.load_keys(broker)
+    assert await authenticator.authenticate(key) == stored.identity
 
 
 @pytest.mark.virtual_time
