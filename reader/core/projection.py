@@ -71,9 +71,9 @@ class Projection:
         self.at_ms = state.at_ms
         """Timestamp of the newest event. The tip's can be later, if a source has no events."""
         self.active_ms = state.active_ms
+        """Timestamp of the newest event that did more than close a timestamp."""
         self.active_sequence = state.cursor.tip.sequence
         """No later event has done anything but advance the closed timestamp."""
-        """Timestamp of the newest event that did more than close a timestamp."""
         self.recorded_totals = [*map(decode_totals, state.recorded_totals)]
         """The totals before the first event with the timestamp `at_ms`, by currency number."""
         self.memtable = memtable
@@ -309,7 +309,9 @@ class Projection:
 
     def _timestamp_closed(
         self, _event: TimestampClosed, sequence: int, request_number: int, context: Context
-    ) -> Result:
+    ) -> Result | None:
+        if not context.sender_id:  # a leader's barrier
+            return None
         return Result(request_number, None, 0, sequence, context.at_ms, duplicate=False)
 
     def _transfer_completed(

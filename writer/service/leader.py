@@ -295,8 +295,9 @@ class Leader:
             if self._is_tick_due:  # only one after a stall, however long that was
                 self._is_tick_due = False
                 self._steps.send([Outgoing(self.partition, Tick(self.epoch))], self.durable.at_ms)
-            if self._read_lease.needs_barrier:
-                self._buffer.appendleft(_BARRIER)
+            # Any frame renews the lease. Barriers that went first could starve a batch.
+            if self._read_lease.needs_barrier and not self._buffer:
+                self._buffer.append(_BARRIER)
             if self._buffer:
                 await self._shared.group_commit.join()
                 commit_group = next_commit_group(self._buffer)

@@ -7,18 +7,20 @@ from pathlib import Path
 import pytest
 
 from contracts.chain import only_closes
+from contracts.messages.batches import COMPLETED
 from contracts.messages.commands import DefineAsset
 from contracts.messages.feed import TipQuery
 from contracts.messages.frames import decode_events
 from contracts.messages.queries import AccountQuery, AccountResponse
 from contracts.partitions import COORDINATOR, all_partitions
-from contracts.subjects import journal_stream
+from contracts.subjects import journal_stream, result_subject
 from ewallet.backup.cut import WalletHistory
 from infra.broker.committed_end import committed_ends
 from infra.broker.port import StoredMessage
 from proxy.gateway.gateway import Gateway
 from simulation.broker.jetstream import Lag
-from tests.proxy.world import Services, opening, submit, transfer, turns
+from tests.proxy.gateway.batch_lines import pay
+from tests.proxy.world import Services, opening, running, submit, transfer, turns
 from writer.service.read_lease import READ_LEASE_NS, SUCCESSOR_WAIT_NS, ReadLease
 
 pytestmark = pytest.mark.virtual_time
@@ -177,3 +179,37 @@ async def test_constant_reading_appends_one_small_barrier_for_each_lease(
     assert all(only_closes(decode_events(each.data)) for each in barriers)
     assert max(len(each.data) for each in barriers) < 120
     assert await active_sequence(gateway) == active, "the console would read again"
+
+
+async def test_a_barrier_has_no_result(cluster: Services, gateway: Gateway) -> None:
+    """NATS would log a permissions violation for each one, because it has no sender."""
+    results: list[bytes] = []
+    await cluster.connect().subscribe(result_subject(""), results.append)
+    await asyncio.sleep(2 * LEASE_S)
+    assert await balance(gateway) == 0
+    await turns()
+    assert only_closes(decode_events(journal(cluster)[-1].data))
+    assert results == []
+
+
+async def test_barriers_do_not_starve_a_batch_while_appends_outlast_the_lease(
+    cluster: Services, gateway: Gateway
+) -> None:
+    stream = cluster.server.streams[JOURNAL]
+
+    async def acknowledge_slowly() -> None:
+        while True:
+            stream.lag = Lag(len(stream.messages), [], [], lambda: False)
+            await asyncio.sleep(2 * LEASE_S)
+            cluster.server.end_lag(JOURNAL)
+
+    async def read_constantly() -> None:
+        async with asyncio.TaskGroup() as reads:
+            while True:
+                reads.create_task(balance(gateway))
+                await asyncio.sleep(LEASE_S / 5)
+
+    async with running(acknowledge_slowly()), running(read_constantly()):
+        await asyncio.sleep(5)
+        assert await pay(gateway, [("a", "b", 1)] * 100) == [COMPLETED] * 100
+        assert await balance(gateway) == 100
