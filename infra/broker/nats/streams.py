@@ -178,7 +178,7 @@ def _check_replicas(found: dict[str, Any], replicas: int) -> None:
         raise FatalBrokerError(
             f"Stream {found['name']} has {kept} replicas and EWALLET_REPLICAS is {replicas}. Set "
             f"EWALLET_REPLICAS={kept}, or change each stream of this wallet first, as an operator: "
-            f"nats stream edit {found['name']} --replicas {replicas}"
+            f"nats stream edit {found['name']} --replicas {replicas}. Then restart the readers."
         )
 
 
