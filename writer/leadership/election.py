@@ -55,7 +55,8 @@ class Election:
         self._changed = asyncio.Event()
         """Set when this process's state changes, to renew the lease early."""
         self.leaderships = {
-            partition: Leadership(self._changed.set) for partition in all_partitions
+            partition: Leadership(self._changed.set, self._is_isolated)
+            for partition in all_partitions
         }
         self._is_leaving = False
 
@@ -163,6 +164,9 @@ class Election:
                 await self._broker.put(lease_subject(self._writer_id), data, ttl_s=_RENEWAL_TTL_S)
         except TimeoutError as error:
             raise NoResponseError(f"no response within {timeout_s} s") from error
+
+    def _is_isolated(self) -> bool:
+        return self.leases.is_isolated(self._now_ms())
 
     def _now_ms(self) -> int:
         return int(asyncio.get_running_loop().time() * 1_000)

@@ -10,7 +10,9 @@ from collections.abc import Callable
 class Leadership:
     """The right to lead one partition."""
 
-    def __init__(self, changed: Callable[[], None]) -> None:
+    def __init__(self, changed: Callable[[], None], is_isolated: Callable[[], bool]) -> None:
+        self.is_isolated = is_isolated
+        """Returns whether this process misses its own renewals, so that it may be replaced."""
         self.granted = asyncio.Event()
         self.on_withdrawn: Callable[[], None] | None = None
         """Callback that stops the leader. None while this process is not leading."""

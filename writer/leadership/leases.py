@@ -86,9 +86,13 @@ class Leases:
         self.live.pop(writer_id, None)
         self._ends_ms.pop(writer_id, None)
 
+    def is_isolated(self, now_ms: int) -> bool:
+        """Return whether this writer may be isolated, because it misses its own renewals."""
+        return now_ms - self.own_renewal_ms > _ISOLATED_MS
+
     def expire(self, now_ms: int) -> bool:
         """Remove expired leases. Return False, removing none, if this writer may be isolated."""
-        if now_ms - self.own_renewal_ms > _ISOLATED_MS:
+        if self.is_isolated(now_ms):
             return False
         for writer_id, end_ms in [*self._ends_ms.items()]:
             if end_ms <= now_ms:

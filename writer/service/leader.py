@@ -93,7 +93,9 @@ class Leader:
         self._is_tick_due = False
         self._postponed: dict[int, int] = {}
         """Queue sequence of the latest batch that waited for holds to expire → when, Unix ms."""
-        self._read_lease = ReadLease(context.shared.clock.stopwatch_ns, self._woken)
+        self._read_lease = ReadLease(
+            context.shared.clock.stopwatch_ns, self._woken, context.leadership.is_isolated
+        )
         self._end_requests: SubjectSubscription | None = None
         """Set if the journal is replicated. Otherwise readers ask NATS where it ends."""
 

@@ -20,6 +20,7 @@ at nearly the same rate, and keep running while a process is paused.
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from infra.broker.committed_end import encode_end
@@ -30,6 +31,8 @@ READ_LEASE_NS: Final = 500_000_000
 """Shorter than a writer's lease in the election, so that failover after a crash doesn't wait."""
 SUCCESSOR_WAIT_NS: Final = READ_LEASE_NS * 105 // 100
 """Allows one writer's clock to run 5 % faster than another's."""
+_ISOLATED_PAUSE_S: Final = READ_LEASE_NS / 1e9
+"""How long an isolated leader delays a barrier, so that a successor can open its epoch first."""
 
 
 class ReadLease:
@@ -38,10 +41,13 @@ class ReadLease:
     It has no reference to the state machine, so a request that waits keeps no old state alive.
     """
 
-    def __init__(self, stopwatch_ns: Callable[[], int], woken: asyncio.Event) -> None:
-        """`woken` is set when a request needs a barrier."""
+    def __init__(
+        self, stopwatch_ns: Callable[[], int], woken: asyncio.Event, is_isolated: Callable[[], bool]
+    ) -> None:
+        """`woken` is set when a request needs a barrier. See `Leadership.is_isolated`."""
         self._stopwatch_ns = stopwatch_ns
         self._woken = woken
+        self._is_isolated = is_isolated
         self._end = 0
         """Stream sequence of the last frame that was sent."""
         self._sent_ns = 0
@@ -67,8 +73,13 @@ class ReadLease:
     async def respond(self, _request: bytes) -> bytes | None:
         """Return the journal's end, or None if no frame is acknowledged in time."""
         arrived_ns = self._stopwatch_ns()
+        if self._is_isolated():
+            # A successor may be waiting. Back-to-back leases would keep it out for good.
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_ISOLATED_PAUSE_S):
+                    await self._expiry.reach(arrived_ns)
         if arrived_ns > self._expiry.reached:
-            self._wanted_ns = arrived_ns
+            self._wanted_ns = max(self._wanted_ns, arrived_ns)
             self._woken.set()
             try:
                 async with asyncio.timeout(APPEND_S_MAX):

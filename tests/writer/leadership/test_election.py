@@ -24,7 +24,7 @@ def wallet(tmp_path: Path) -> WriterCluster:
 
 
 def test_leadership_that_is_withdrawn_before_its_use_delays_no_other_writer() -> None:
-    leadership = Leadership(lambda: None)
+    leadership = Leadership(lambda: None, lambda: False)
     leadership.grant()
     leadership.withdraw()
     assert not leadership.use()

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -13,12 +14,18 @@ from contracts.messages.feed import TipQuery
 from contracts.messages.frames import decode_events
 from contracts.messages.queries import AccountQuery, AccountResponse
 from contracts.partitions import COORDINATOR, all_partitions
-from contracts.subjects import journal_stream, result_subject
+from contracts.subjects import (
+    LEASES_STREAM,
+    journal_stream,
+    lease_subject,
+    queue_stream,
+    result_subject,
+)
 from ewallet.backup.cut import WalletHistory
 from infra.broker.committed_end import committed_ends
 from infra.broker.port import StoredMessage
 from proxy.gateway.gateway import Gateway
-from simulation.broker.jetstream import Lag
+from simulation.broker.jetstream import Lag, Stream
 from tests.proxy.gateway.batch_lines import pay
 from tests.proxy.world import Services, opening, running, submit, transfer, turns
 from writer.service.read_lease import READ_LEASE_NS, SUCCESSOR_WAIT_NS, ReadLease
@@ -46,7 +53,7 @@ async def gateway(cluster: Services) -> AsyncIterator[Gateway]:
 @pytest.fixture
 async def lease() -> ReadLease:
     loop = asyncio.get_running_loop()
-    return ReadLease(lambda: round(loop.time() * 1e9), asyncio.Event())
+    return ReadLease(lambda: round(loop.time() * 1e9), asyncio.Event(), lambda: False)
 
 
 def journal(cluster: Services) -> list[StoredMessage]:
@@ -61,6 +68,13 @@ async def balance(gateway: Gateway) -> int:
     response = await gateway.query(AccountQuery("b"))
     assert isinstance(response, AccountResponse)
     return response.posted_minor
+
+
+async def read_constantly(gateway: Gateway) -> None:
+    async with asyncio.TaskGroup() as reads:
+        while True:
+            reads.create_task(balance(gateway))
+            await asyncio.sleep(LEASE_S / 25)
 
 
 async def active_sequence(gateway: Gateway) -> int:
@@ -111,6 +125,30 @@ async def test_a_successor_waits_only_if_there_can_be_a_lease(
         await asyncio.sleep(5)
         waited_ns = journal(cluster)[1].at_ns - started_ns
     assert (waited_ns >= SUCCESSOR_WAIT_NS) == is_replicated
+
+
+async def test_constant_reading_does_not_keep_a_successor_out(
+    cluster: Services, tmp_path: Path
+) -> None:
+    """The leader has lost its route to the leases and its queue, but can still append."""
+    streams = cluster.server.streams
+
+    def lose_renewal(stream: Stream, message: StoredMessage) -> None:
+        if message.subject == lease_subject("w"):
+            stream.messages.pop()
+
+    async with cluster.gateway() as gateway, cluster.writer(COORDINATOR), cluster.reader():
+        await submit(gateway, opening("a"), opening("b"))
+        cut_off = [*streams[LEASES_STREAM].consumers, *streams[queue_stream(0)].consumers]
+        cluster.settings = replace(cluster.settings, data_dir=tmp_path / "successor")
+        (tmp_path / "successor" / "high-water-marks").mkdir(parents=True)
+        async with cluster.writer(COORDINATOR, name="successor"), running(read_constantly(gateway)):
+            await asyncio.sleep(1)
+            for name in (LEASES_STREAM, queue_stream(0)):
+                streams[name].lag = Lag(0, cut_off, None, lambda: False)
+            cluster.server.on_stored = lose_renewal
+            (paid,) = await submit(gateway, transfer("t1"))
+    assert paid is not None
 
 
 # --- a server that lags ---
@@ -203,13 +241,7 @@ async def test_barriers_do_not_starve_a_batch_while_appends_outlast_the_lease(
             await asyncio.sleep(2 * LEASE_S)
             cluster.server.end_lag(JOURNAL)
 
-    async def read_constantly() -> None:
-        async with asyncio.TaskGroup() as reads:
-            while True:
-                reads.create_task(balance(gateway))
-                await asyncio.sleep(LEASE_S / 5)
-
-    async with running(acknowledge_slowly()), running(read_constantly()):
+    async with running(acknowledge_slowly()), running(read_constantly(gateway)):
         await asyncio.sleep(5)
         assert await pay(gateway, [("a", "b", 1)] * 100) == [COMPLETED] * 100
         assert await balance(gateway) == 100
