@@ -36,7 +36,7 @@ from contracts.versions import Version
 from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, SplitChecker
 from infra.broker.committed_end import committed_ends
 from infra.broker.high_water_mark import HighWaterMark
-from infra.broker.port import APPEND_S_MAX, Broker, StoredMessage
+from infra.broker.port import APPEND_S_MAX, Broker, Extent, StoredMessage
 from infra.broker.slot_map import read_cluster_version
 from infra.broker.verifier import BrokenChainError, ChainVerifier, Link, foreign_journal_error
 from infra.runtime.journal_check import JournalMismatchError, checked_mark, is_anchored
@@ -118,7 +118,7 @@ class WalletHistory(History):
                 )
                 stack.push_async_callback(consumer.close)
                 journals.append(JournalReader(partition, consumer, last, end, mark))
-                journals[-1].extend(await self._end_of(partition))  # fails now if it shrank
+                journals[-1].extend_to(await self._broker.extent(journal_stream(partition)))
             checker = SplitChecker(
                 self.partition_count, {n: at.tip for n, at in self._after.items()}
             )
@@ -234,6 +234,11 @@ class JournalReader:
                 " persists, stop the wallet and keep a copy of its data."
             )
         self._end, self._stored_end = max(self._end, end), end
+
+    def extend_to(self, extent: Extent) -> None:
+        """Like `extend`, but for a replicated journal NATS may report less than it holds."""
+        if not extent.is_replicated or extent.last > self._end:
+            self.extend(extent.last)
 
     async def peek(self) -> int:
         """Return the timestamp of the next frame, or -1 at the end."""

@@ -17,6 +17,8 @@ _FAILOVER_S: Final = APPEND_S_MAX + 0.5
 """A partition whose leader doesn't respond for this long has none."""
 _STORED_S_MAX: Final = 30.0
 """How long NATS may take to report a frame that a running leader has sent."""
+_SAMPLES: Final = 16
+"""Requests to NATS without a writer. A deposed server and its successor race to respond."""
 _POLL_S: Final = 0.02
 
 
@@ -60,6 +62,8 @@ async def _committed_end(broker: Broker, partition: int) -> int:
     deadline_s = loop.time() + _STORED_S_MAX
     while loop.time() < deadline_s:
         sent = await _end_if_led(broker, partition)
+        if sent is None:
+            return max([await broker.last_sequence(stream) for _ in range(_SAMPLES)])
         for _ in range(round(_FAILOVER_S / _POLL_S)):
             if (stored := await broker.last_sequence(stream)) >= sent:
                 return stored
@@ -70,12 +74,12 @@ async def _committed_end(broker: Broker, partition: int) -> int:
     )
 
 
-async def _end_if_led(broker: Broker, partition: int) -> int:
-    """Return the end that the partition's leader reports, or 0 if it has no leader."""
+async def _end_if_led(broker: Broker, partition: int) -> int | None:
+    """Return the end that the partition's leader reports, or None if it has no leader."""
     with suppress(TimeoutError):
         async with asyncio.timeout(_FAILOVER_S):
             while True:
                 with suppress(NoResponseError):
                     return await request_end(broker, partition)
                 await asyncio.sleep(_POLL_S)
-    return 0
+    return None

@@ -21,6 +21,7 @@ from ewallet.backup.cut import JournalReader, consistent_cut
 from ewallet.backup.stored_cuts import JournalCut
 from infra.backup.archive import Archive, copy_past, in_archive_thread
 from infra.backup.locations import Location
+from infra.broker.committed_end import committed_ends
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import (
     Broker,
@@ -31,7 +32,7 @@ from infra.broker.port import (
     StoredMessage,
 )
 from infra.broker.verifier import Link
-from infra.runtime.journal_check import checked_mark, is_anchored, journal_end
+from infra.runtime.journal_check import checked_mark, is_anchored
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.daemon_threads import DaemonThreads
 
@@ -137,7 +138,7 @@ class JournalCopier:
             extent = await self._broker.extent(journal_stream(partition))
             if extent.archived_as != tail.name:
                 raise BrokerError(f"The journal {tail.name} was replaced by {extent.archived_as}")
-            tail.reader.extend(extent.last)
+            tail.reader.extend_to(extent)
         readers = [tail.reader for tail in self._tails.values()]
         async for reader in consistent_cut(self._broker, readers, may_close=True):
             tail = self._tails[reader.partition]
@@ -191,6 +192,7 @@ async def journal_copier(
     """
     async with AsyncExitStack() as stack:
         tails = {}
+        ends = await committed_ends(broker, all_partitions(slots.partition_count))
         for partition in all_partitions(slots.partition_count):
             stream = journal_stream(partition)
             extent = await broker.extent(stream)
@@ -203,7 +205,7 @@ async def journal_copier(
                     " older copy of its store, stop the wallet and restore this backup."
                 )
             mark = await checked_mark(broker, partition, data_dir)
-            end = await journal_end(broker, partition, mark)
+            end = max(ends[partition], mark.stream_sequence if mark else 0)
             consumer = await broker.consume(stream, after=archived)
             stack.push_async_callback(consumer.close)
             tails[partition] = _Tail(partition, name, consumer, archived, end=end, mark=mark)

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from itertools import cycle
 from pathlib import Path
 
 import pytest
@@ -184,6 +185,8 @@ async def test_a_backup_includes_what_a_lagging_server_does_not_report(
 async def test_a_command_finds_the_ends_of_a_stopped_wallet(cluster: Services) -> None:
     async with cluster.gateway(), cluster.writer():
         await asyncio.sleep(1)
+    is_first = cycle([True, True, False])
+    cluster.server.streams[JOURNAL].lag = Lag(0, [], None, lambda: next(is_first))
     assert await committed_ends(cluster.connect(), [0, COORDINATOR]) == {0: 1, COORDINATOR: 1}
 
 
