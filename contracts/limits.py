@@ -119,7 +119,7 @@ OUTBOX_BYTES_MAX: Final = 8 * 1_024 * 1_024
 DESTINATION_TRANSFERS_MAX: Final = 4_096
 """Unfinished coordinated transfers, or transactions, that one caller may have from a partition to a
 destination. It is a bulkhead, as OUTBOX_TRANSFERS_MAX is for choreography. All callers together may
-have half as many more: see `writer.core.occupancy`.
+have 50 % more: see `writer.core.occupancy`.
 """
 
 ACKNOWLEDGEMENT_REJECTIONS_MAX: Final = 255

@@ -34,7 +34,7 @@ class Rejection(IntEnum):
     SAME_ACCOUNT = 40
     """Payer and payee are the same account."""
     CROSS_PARTITION_NOT_SUPPORTED = 50
-    """Payer and payee live in different partitions. Writers never decide this."""
+    """Payer and payee live in different partitions. Retired: writers no longer decide this."""
     FROM_ACCOUNT_NOT_FOUND = 60
     TO_ACCOUNT_NOT_FOUND = 70
     FROM_ACCOUNT_NOT_OPEN = 73

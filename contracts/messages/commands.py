@@ -252,7 +252,7 @@ class ForcedRefund(Refund, frozen=True, tag=5):
 
 
 class Force(StrictStruct, frozen=True, tag=2):
-    """The terms of a single transfer that passes its payer's funds check, freeze and limit.
+    """The terms of a single transfer that bypasses its payer's funds check, freeze and limit.
 
     Since format 10 it may capture a hold, and exceed it. A debit with this tag spends nothing.
     Since format 11, proxies send a `CountedForce`.
@@ -260,7 +260,7 @@ class Force(StrictStruct, frozen=True, tag=2):
 
 
 class CountedForce(Force, frozen=True, tag=6):
-    """The terms of a forced debit that counts against the spending limit which it passes."""
+    """The terms of a forced debit that counts against the spending limit that it bypasses."""
 
 
 class UpTo(StrictStruct, frozen=True, tag=3):

@@ -24,7 +24,7 @@ from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
 
 CallerName = Annotated[str, Meta(max_length=CALLER_LENGTH_MAX)]
-"""Whose share of the receiver's tables a step takes; "" if unknown. It authorises nothing."""
+"""The caller whose quota a step counts against; "" if unknown. It authorises nothing."""
 
 
 class Coordinate(StrictStruct, frozen=True, tag=1):

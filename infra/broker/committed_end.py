@@ -55,7 +55,8 @@ async def committed_ends(broker: Broker, partitions: Collection[int]) -> dict[in
 
 
 async def _committed_end(broker: Broker, partition: int) -> int:
-    stream, loop = journal_stream(partition), asyncio.get_running_loop()
+    stream = journal_stream(partition)
+    loop = asyncio.get_running_loop()
     extent = await broker.extent(stream)
     if not extent.is_replicated:
         return extent.last

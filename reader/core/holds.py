@@ -70,8 +70,8 @@ class OpenHolds:
         return next(self._packed.irange(key.encode(), _after(key)), None)
 
 
-def with_flag(packed: bytes) -> bytes:
-    """Convert a hold from a snapshot of 1.x, which has no flag and is not binding."""
+def add_binding_flag(packed: bytes) -> bytes:
+    """Convert a hold from a snapshot of 1.x, which lacks the flag and is not binding."""
     account_id, hold_id, rest = packed.split(b" ", 2)
     flag_at = _NUMBERS.size - 1
     return b" ".join((account_id, hold_id, rest[:flag_at] + b"\0" + rest[flag_at:]))

@@ -138,7 +138,8 @@ class Projection:
             if outcomes.receivers:
                 self.outboxes.await_settlement(frame)
         if not only_closes(frame):
-            self.active_ms, self.active_sequence = self.at_ms, cursor.tip.sequence
+            self.active_ms = self.at_ms
+            self.active_sequence = cursor.tip.sequence
         return results
 
     def _apply_events(

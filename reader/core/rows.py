@@ -381,5 +381,5 @@ class State(Struct, frozen=True, array_like=True, tag=14):
     """See `Directory.memos`. They have chunks of their own too."""
     accounts: Sequence[bytes] = ()
     """The chunks of `Accounts.dump_state`. Empty before the first snapshot."""
-    holds_have_flags: bool = False
-    """False in the snapshots of 1.x: see `reader.core.holds.with_flag`."""
+    holds_have_binding_flag: bool = False
+    """False in the snapshots of 1.x: see `reader.core.holds.add_binding_flag`."""

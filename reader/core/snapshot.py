@@ -8,7 +8,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from contracts.totals import encode_totals
-from reader.core.holds import with_flag
+from reader.core.holds import add_binding_flag
 from reader.core.projection import Projection
 from reader.core.rows import State
 
@@ -32,7 +32,7 @@ def dump_state(projection: Projection) -> Iterator[bytes]:
         active_ms=projection.active_ms,
         recorded_totals=[*map(encode_totals, projection.recorded_totals)],
         lineage=projection.lineage,
-        holds_have_flags=True,
+        holds_have_binding_flag=True,
     )
     holds = projection.transactions.holds.packed()
     parts = chain([state], _chunks_of(holds), _chunks_of([*projection.directory.memos.items()]))
@@ -48,7 +48,7 @@ def state_in(chunks: Iterator[bytes]) -> State:
     """Decode a snapshot. Raise msgspec.DecodeError if it has another format version."""
     state = msgpack.decode(next(chunks), type=State)
     holds = [*chain.from_iterable(takewhile(bool, map(_decode_holds, chunks)))]
-    if not state.holds_have_flags:
-        holds = [*map(with_flag, holds)]
+    if not state.holds_have_binding_flag:
+        holds = [*map(add_binding_flag, holds)]
     memos = [*chain.from_iterable(takewhile(bool, map(_decode_memos, chunks)))]
     return replace(state, holds=holds, account_memos=memos, accounts=[*chunks])

@@ -15,12 +15,12 @@ from infra.runtime.waits import Progress, yield_for_group_commit
 
 _log = logging.getLogger(__name__)
 
-HEDGE_S: Final = 0.2
-"""How long a request is the only one. A leader that died never responds, and a slow one may."""
+_HEDGE_S: Final = 0.2
+"""Delay before a request without a response is hedged. It stays open, as the leader may be slow."""
 
 
 class ReadIndex:
-    """The read barrier of one partition."""
+    """Delays one partition's linearizable queries until its reader has caught up."""
 
     def __init__(self, position: Progress) -> None:
         """The reader's `position` counts stream sequences."""
@@ -53,7 +53,7 @@ class ReadIndex:
                 self._sent += 1
                 requests.create_task(self._request(self._sent, journal_end))
                 try:
-                    async with asyncio.timeout(HEDGE_S):
+                    async with asyncio.timeout(_HEDGE_S):
                         await self._responded.reach(self._sent)
                 except TimeoutError:
                     if self._waiting:

@@ -136,7 +136,8 @@ class Partition:
 
     async def _source_of_ends(self) -> Callable[[], Awaitable[int]]:
         """Return how to learn where the journal ends. With one replica, no writer is needed."""
-        broker, stream = self._shared.broker, journal_stream(self.number)
+        broker = self._shared.broker
+        stream = journal_stream(self.number)
         read_extent = partial(broker.extent, stream)
         extent = await retry_until_success(broker, read_extent, f"the journal {stream}")
         if extent.is_replicated:

@@ -2,8 +2,8 @@
 
 An append is conditional on the stream's last sequence, counting appends that are not durable yet.
 It becomes durable, then readable, and is then acknowledged. A crash loses memory streams or their
-tails; a journal loses only appends that were never acknowledged. A replicated
-journal may have a server that lags, which reports an old end and delays its consumers.
+tails; a journal loses only appends that were never acknowledged. A replicated journal may have
+a server that lags, which reports an old end and delays its consumers.
 """
 
 import asyncio

@@ -22,7 +22,7 @@ class WatchedServer(MemoryServer):
     ) -> None:
         """Call `violate` if a writer reports less of a journal than was committed."""
         super().__init__(now_ns)
-        self.is_replicated = self._may_lag = is_replicated
+        self.is_replicated = is_replicated
         self._violate = violate
         self.first_lost: dict[str, list[bytes]] = {}
         """For the subjects that are watched, the first few messages that no stream accepted."""
@@ -41,7 +41,7 @@ class WatchedServer(MemoryServer):
         responds first to half of the requests, while its successor acknowledges appends.
         """
         stream = self.streams.get(name)
-        if not self._may_lag or stream is None or stream.lag is not None:
+        if not self.is_replicated or stream is None or stream.lag is not None:
             return False
         stream.lag = Lag(
             len(stream.messages),

@@ -4,7 +4,7 @@ import re
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from threading import Thread
-from typing import ClassVar, Final
+from typing import ClassVar
 
 import pytest
 from click.testing import CliRunner
@@ -13,9 +13,6 @@ from ewallet.cli.main import COMMANDS, main
 from ewallet.cli.operator.connection import environment_of
 from ewallet.cli.transfers import transfer_text
 from ewallet.nats.permissions import Role
-
-DOCS: Final = Path(__file__).parents[2] / "docs"
-_SETTING: Final = re.compile(r"`(EWALLET_[A-Z_]+)`")
 
 
 @pytest.mark.parametrize(

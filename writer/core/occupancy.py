@@ -1,7 +1,7 @@
-"""Shares a bounded table among callers, so that none of them can fill it.
+"""Per-caller quotas in a bounded table, so that no caller can fill it.
 
 A caller may hold at most twice what stays free. Alone, it gets two thirds of the table. Each of n
-busy callers settles at 2 / (2n + 1) of it, and half such a share stays free for everyone else.
+busy callers settles at 2 / (2n + 1) of it, and 1 / (2n + 1) stays free for everyone else.
 Source: Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches"
 (1998).
 """
@@ -20,6 +20,7 @@ class Occupancy:
         """The caller and the weight of each entry."""
         self._by_caller = Counter[str]()
         self.weight = 0
+        """The total weight of all entries."""
 
     def has_room(self, caller: str, weight: int = 1) -> bool:
         """Return whether a caller may add an entry."""

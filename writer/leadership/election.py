@@ -34,6 +34,7 @@ timeout, because the journal's stream may have no leader.
 _RENEWAL_TTL_S: Final = 60
 """Time to live of a renewal in NATS."""
 _QUORUM_MS: Final = 2_000
+"""How long a stored renewal counts as evidence that NATS has a quorum."""
 _RENEWED_S: Final = LEASE_RENEWED_MS / 1_000
 _LEASE: Final = lease_subject("")
 _RENEWALS: Final = msgspec.json.Decoder(Renewal)

@@ -64,7 +64,8 @@ class ReadLease:
 
     def sending(self, stream_sequence: int) -> None:
         """Note a frame just before it is sent. The previous one has been acknowledged."""
-        self._end, self._sent_ns = stream_sequence, self._stopwatch_ns()
+        self._end = stream_sequence
+        self._sent_ns = self._stopwatch_ns()
 
     def acknowledged(self) -> None:
         """Extend the lease, because the last frame is durable."""

@@ -70,7 +70,8 @@ class Standby:
         await check_journal(self._broker, self._partition, mark, what)
         machine, last = await self._snapshots.restore(self._fresh)
         start = self._tip_position = last.sequence if last else 0
-        self._position, self.received_ns = Progress(start), self._stopwatch_ns()
+        self._position = Progress(start)
+        self.received_ns = self._stopwatch_ns()
         end = await self._end_now()
         chain = ChainVerifier(self._partition, machine.tip, end=end, mark=mark, on_skip=self._skip)
         consumer = await self._broker.consume(journal_stream(self._partition), after=last)

@@ -8,5 +8,5 @@ Invariants:
 - A hold is captured, voided, replaced or expires exactly once, and its id is never used again.
 - Only its expiry, or a caller who may debit any account, ends a binding hold (`holds`).
 - Between two accounts, all refunds of a payment return at most what it paid (`refunds`).
-- No waiting refund is overtaken forever (`refund_queues`).
+- No waiting refund is overtaken for ever (`refund_queues`).
 """

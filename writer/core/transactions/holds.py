@@ -140,7 +140,7 @@ class Holds:
         """
         if record.content == self._content(command):
             return True
-        if record.content != self._content(command, is_owners=True):
+        if record.content != self._content(command, is_placed_by_owner=True):
             return False
         if self._placed_by(command) is not PlacedBy.OTHER:
             return True
@@ -208,17 +208,17 @@ class Holds:
         return IdempotencyRecord(hold.sequence, self._placed_content(hold.placed), None)
 
     def _placed_content(self, hold: HoldPlaced) -> bytes:
-        return self._content(hold, is_owners=hold.placed_by is PlacedBy.OWNER)
+        return self._content(hold, is_placed_by_owner=hold.placed_by is PlacedBy.OWNER)
 
     def _content(
-        self, hold: PlaceHold | HoldPlaced | HoldRejected, *, is_owners: bool = False
+        self, hold: PlaceHold | HoldPlaced | HoldRejected, *, is_placed_by_owner: bool = False
     ) -> bytes:
         """Return a content fingerprint. Stored ones stay valid, since it omits what is unset."""
         if isinstance(hold, HoldPlaced):
             replaces = hold.replaced.hold_id if hold.replaced else ""
         else:
             replaces = hold.replaces
-        optional = filter(None, [replaces, is_owners])
+        optional = filter(None, [replaces, is_placed_by_owner])
         return self._outcomes.content_of(
             hold.amount_minor, hold.expires_at_ms, hold.memo, *optional
         )
