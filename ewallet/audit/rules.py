@@ -19,16 +19,16 @@ from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
 from ewallet.audit import batches
 from ewallet.audit.books import Books, split_books
-from ewallet.audit.branches import FIRST_DEBITS, Branches
-from ewallet.audit.content import content_of
 from ewallet.audit.context import Context, check_amount
 from ewallet.audit.findings import ViolationError
-from ewallet.audit.holds import Holds
-from ewallet.audit.limits import AccountLimits
-from ewallet.audit.outboxes import Debit, Debits, Outboxes
+from ewallet.audit.payments.branches import FIRST_DEBITS, Branches
+from ewallet.audit.payments.content import content_of
+from ewallet.audit.payments.holds import Holds
+from ewallet.audit.payments.limits import AccountLimits
+from ewallet.audit.payments.outboxes import Debit, Debits, Outboxes
+from ewallet.audit.payments.refunds import Refunds
+from ewallet.audit.payments.transactions import Transactions
 from ewallet.audit.privileges import Grant, LiftedLimits
-from ewallet.audit.refunds import Refunds
-from ewallet.audit.transactions import Transactions
 
 COORDINATOR_EVENTS: Final = frozenset(
     {

@@ -37,8 +37,8 @@ from ewallet.audit.checkpoint import Checkpoint, Extension
 from ewallet.audit.context import Context
 from ewallet.audit.findings import Finding, FindingError, MissingCauseError, ViolationError
 from ewallet.audit.keys import ConsumedKeys
+from ewallet.audit.payments.refunds import Refunds
 from ewallet.audit.privileges import Privileges
-from ewallet.audit.refunds import Refunds
 from ewallet.audit.replay import totals_of
 from ewallet.audit.rules import Rules
 from ewallet.audit.snapshots import SnapshotAudit

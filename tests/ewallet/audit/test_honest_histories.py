@@ -20,7 +20,7 @@ from contracts.messages.commands import (
 from contracts.messages.events import Event
 from contracts.slot_map import SlotMap
 from ewallet.audit.keys import ConsumedKeys
-from ewallet.audit.refunds import Refunds
+from ewallet.audit.payments.refunds import Refunds
 from ewallet.audit.replay import Replay, totals_of
 from ewallet.audit.rules import COORDINATOR_EVENTS, WITHOUT_EFFECT, Rules
 from tests.ewallet.audit.consumer_history import consumer_history

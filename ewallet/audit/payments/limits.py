@@ -19,10 +19,10 @@ from contracts.messages.batches import SentRange
 from contracts.messages.commands import NO_LIMITS, CountedRefund, Limits, Period, Refund, is_forced
 from ewallet.audit.batches import Batch, Changes
 from ewallet.audit.books import Books
-from ewallet.audit.branches import FIRST_CREDITS, FIRST_DEBITS, PAYING
 from ewallet.audit.context import Context
 from ewallet.audit.findings import ViolationError
-from ewallet.audit.transactions import Transactions
+from ewallet.audit.payments.branches import FIRST_CREDITS, FIRST_DEBITS, PAYING
+from ewallet.audit.payments.transactions import Transactions
 
 _DAY_MS: Final = 86_400_000
 _KEEPS_ROOM_FORMAT: Final = 10

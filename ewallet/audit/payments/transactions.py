@@ -5,10 +5,7 @@ payer's partition. `contracts.messages.events` describes the protocol.
 """
 
 from collections import Counter
-from collections.abc import Iterable
-from typing import Final
 
-from msgspec import Struct, field
 from msgspec.structs import replace
 
 from contracts.coordination import Sides
@@ -25,7 +22,6 @@ from contracts.messages.commands import (
     is_forced,
 )
 from contracts.messages.events import (
-    Reservation,
     SharePosted,
     ShareReleased,
     ShareReserved,
@@ -38,41 +34,22 @@ from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
 from ewallet.audit.context import Context
 from ewallet.audit.findings import MissingCauseError, ViolationError
-from ewallet.audit.holds import Holds
+from ewallet.audit.payments.holds import Holds
+from ewallet.audit.payments.refunds import Refunds
+from ewallet.audit.payments.shares import (
+    RULE,
+    LaterEvent,
+    Share,
+    Transaction,
+    check_aborted,
+    check_all_reserved,
+    check_committed,
+    end_share,
+    held_by_account,
+    name_of,
+    reason_of,
+)
 from ewallet.audit.privileges import ForcedDebit
-from ewallet.audit.refunds import Refunds
-
-_RULE: Final = "transaction"
-
-_LaterEvent = ShareReserved | SharePosted | ShareReleased | TransactionFinished
-
-
-class _Share(Struct):
-    """One partition's part of a transaction."""
-
-    accounts: set[str] = field(default_factory=set)
-    payers: set[str] = field(default_factory=set)
-    unreserved_sides: int = Sides.NONE
-    """The `Sides` that it has, and has not reserved."""
-    held_minor: Counter[str] = field(default_factory=Counter)
-    end: SharePosted | ShareReleased | None = None
-    at_ms: int = 0
-    """The time of its latest event."""
-
-
-class _Transaction(Struct):
-    """A cross-partition transaction that has not finished."""
-
-    begun: TransactionBegun
-    begun_ms: int
-    driver: int
-    shares: dict[int, _Share]
-    """By partition."""
-
-    @property
-    def driver_share(self) -> _Share:
-        """The share whose end is the decision: posted for a commit, released for an abort."""
-        return self.shares[self.driver]
 
 
 class Transactions:
@@ -82,7 +59,7 @@ class Transactions:
         self._slots = slots
         self._holds = holds
         self._refunds = refunds
-        self._transactions: dict[IdempotencyKey, _Transaction] = {}
+        self._transactions: dict[IdempotencyKey, Transaction] = {}
 
     def in_transit_minor(self) -> Counter[str]:
         """Return, by currency, what was debited minus what was credited."""
@@ -147,18 +124,18 @@ class Transactions:
     def _check_terms(self, at: Context, event: TransactionCompleted | TransactionBegun) -> None:
         terms = event.terms
         amount_minor = event.transfers[0].amount_minor
-        excluded = f"{_name(event)} has terms that exclude its hold or its further transfers"
+        excluded = f"{name_of(event)} has terms that exclude its hold or its further transfers"
         if hold_of(event) and not isinstance(terms, Force):
-            raise ViolationError(_RULE, excluded)
+            raise ViolationError(RULE, excluded)
         is_plain_refund = isinstance(terms, Refund) and not is_forced(terms)
         if len(event.transfers) > 1 and not is_plain_refund:
-            raise ViolationError(_RULE, excluded)
+            raise ViolationError(RULE, excluded)
         if isinstance(terms, Refund):
             self._refunds.cite(at, event, terms)
         elif isinstance(terms, UpTo) and amount_minor > terms.requested_minor:
             raise ViolationError(
                 "amount",
-                f"{_name(event)} pays {amount_minor} minor units, but at most"
+                f"{name_of(event)} pays {amount_minor} minor units, but at most"
                 f" {terms.requested_minor} were requested",
             )
 
@@ -173,32 +150,32 @@ class Transactions:
         """Begin a cross-partition transaction."""
         key = event.from_account_id, event.transaction_id
         if key in self._transactions:
-            raise ViolationError("idempotency", f"{_name(event)} has already begun")
+            raise ViolationError("idempotency", f"{name_of(event)} has already begun")
         if at.caller is not None and at.caller != event.caller:
-            raise ViolationError("authorisation", f"{_name(event)} names another caller")
+            raise ViolationError("authorisation", f"{name_of(event)} names another caller")
         if self._slots.partition_of(event.from_account_id) != at.partition:
-            raise ViolationError(_RULE, f"{_name(event)} begins outside its first payer's journal")
+            raise ViolationError(RULE, f"{name_of(event)} begins outside its first payer's journal")
         at.check_owner(event.from_account_id, event.caller)
         at.consume(event.from_account_id, event.transaction_id)
         if event.terms is not None:
             self._check_terms(at, event)
-        transaction = _Transaction(
+        transaction = Transaction(
             begun=event, begun_ms=at.frame_ms, driver=at.partition, shares=self._shares_of(event)
         )
         self._transactions[key] = transaction
         self._reserve(at, transaction, event)
 
-    def _shares_of(self, event: TransactionBegun) -> dict[int, _Share]:
-        shares: dict[int, _Share] = {}
+    def _shares_of(self, event: TransactionBegun) -> dict[int, Share]:
+        shares: dict[int, Share] = {}
         for transfer in event.transfers:
             payer = transfer.from_account_id
-            debited = shares.setdefault(self._slots.partition_of(payer), _Share())
+            debited = shares.setdefault(self._slots.partition_of(payer), Share())
             debited.accounts.add(payer)
             debited.payers.add(payer)
             debited.unreserved_sides |= Sides.DEBITS
 
             payee = transfer.to_account_id
-            credited = shares.setdefault(self._slots.partition_of(payee), _Share())
+            credited = shares.setdefault(self._slots.partition_of(payee), Share())
             credited.accounts.add(payee)
             credited.unreserved_sides |= Sides.CREDITS
         return shares
@@ -210,15 +187,15 @@ class Transactions:
         self._reserve(at, transaction, event)
 
     def _reserve(
-        self, at: Context, transaction: _Transaction, event: TransactionBegun | ShareReserved
+        self, at: Context, transaction: Transaction, event: TransactionBegun | ShareReserved
     ) -> None:
         share = transaction.shares[at.partition]
-        held_minor = _held_by_account(event.reservations)
+        held_minor = held_by_account(event.reservations)
         has_extra_side = event.sides & ~share.unreserved_sides
         has_extra_account = not share.accounts.issuperset(held_minor)
         if has_extra_side or has_extra_account:
-            detail = f"{_name(transaction.begun)} reserves something that it does not need"
-            raise ViolationError(_RULE, detail)
+            detail = f"{name_of(transaction.begun)} reserves something that it does not need"
+            raise ViolationError(RULE, detail)
         share.unreserved_sides &= ~event.sides
         share.held_minor.update(held_minor)
         share.at_ms = at.frame_ms
@@ -226,7 +203,7 @@ class Transactions:
             self._reserve_debits(at, transaction, event)
 
     def _reserve_debits(
-        self, at: Context, transaction: _Transaction, event: TransactionBegun | ShareReserved
+        self, at: Context, transaction: Transaction, event: TransactionBegun | ShareReserved
     ) -> None:
         begun = transaction.begun
         share = transaction.shares[at.partition]
@@ -239,11 +216,11 @@ class Transactions:
                 self._holds.check_release(payer, begun.hold_id, begun.caller)
                 covered_minor += self._holds.amount_minor(payer, begun.hold_id)
             if covered_minor < _net_debit_minor(begun, payer):
-                raise ViolationError(_RULE, f"{_name(begun)} reserves less than {payer} pays")
+                raise ViolationError(RULE, f"{name_of(begun)} reserves less than {payer} pays")
         if isinstance(event.terms, Refund):
             if event.transfers != begun.transfers:
-                detail = f"{_name(begun)} has other transfers than when it began"
-                raise ViolationError(_RULE, detail)
+                detail = f"{name_of(begun)} has other transfers than when it began"
+                raise ViolationError(RULE, detail)
             self._refunds.reserve(begun, event.terms, share.payers)
 
     def post(self, at: Context, event: SharePosted) -> None:
@@ -252,19 +229,21 @@ class Transactions:
         share = transaction.shares[at.partition]
         is_driver = at.partition == transaction.driver
         if is_driver:
-            _check_all_reserved(at, transaction, event)
+            check_all_reserved(at, transaction, event)
         else:
-            _check_committed(at, transaction, event)
+            check_committed(at, transaction, event)
         posted_accounts = sorted(reservation.account_id for reservation in event.reservations)
         if posted_accounts != sorted(share.accounts):
-            raise ViolationError(_RULE, f"{_name(event)} does not post to exactly its accounts")
+            raise ViolationError(RULE, f"{name_of(event)} does not post to exactly its accounts")
         named_hold_id = transaction.begun.hold_id if is_driver else ""
         captured_hold_id = event.capture.hold_id if event.capture else ""
         if captured_hold_id != named_hold_id:
-            raise ViolationError("hold", f"{_name(event)} does not capture the hold that it named")
+            raise ViolationError(
+                "hold", f"{name_of(event)} does not capture the hold that it named"
+            )
         self._capture(event)
         _check_same_terms(event, transaction.begun)
-        _end(at, share, event)
+        end_share(at, share, event)
         if isinstance(event.terms, Refund):
             self._refunds.end(event, event.terms, share.payers, is_posted=True)
         if is_driver and is_forced(event.terms):
@@ -275,23 +254,23 @@ class Transactions:
         transaction = self._with_open_share(at, event)
         share = transaction.shares[at.partition]
         if isinstance(transaction.driver_share.end, SharePosted):
-            raise ViolationError(_RULE, f"{_name(event)} is released here, but was committed")
+            raise ViolationError(RULE, f"{name_of(event)} is released here, but was committed")
         is_driver = at.partition == transaction.driver
         # Another partition may reject its share only while it has something left to reserve.
         if not is_driver and share.unreserved_sides == Sides.NONE:
-            _check_aborted(at, transaction, event)
+            check_aborted(at, transaction, event)
         if event.reason is Rejection.INSUFFICIENT_FUNDS:
             self._check_lack_of_funds(at, transaction, event)
         for payer in event.payer_ids:
             at.consume(payer, event.transaction_id)
-        _end(at, share, event)
+        end_share(at, share, event)
         terms = transaction.begun.terms
         are_debits_reserved = not share.unreserved_sides & Sides.DEBITS
         if isinstance(terms, Refund) and are_debits_reserved:
             self._refunds.end(event, terms, share.payers, is_posted=False)
 
     def _check_lack_of_funds(
-        self, at: Context, transaction: _Transaction, event: ShareReleased
+        self, at: Context, transaction: Transaction, event: ShareReleased
     ) -> None:
         """The payer's partition must show the shortfall, and the driver may only repeat it."""
         partition = self._slots.partition_of(_failed_payer(event))
@@ -299,8 +278,8 @@ class Transactions:
             _check_shortfall(at, event, transaction.begun.hold_id, transaction.begun.terms)
         elif at.partition == transaction.driver:
             share = transaction.shares[partition]
-            if _reason_of(share) is not Rejection.INSUFFICIENT_FUNDS:
-                detail = f"{_name(event)} is rejected for funds, but not by partition {partition}"
+            if reason_of(share) is not Rejection.INSUFFICIENT_FUNDS:
+                detail = f"{name_of(event)} is rejected for funds, but not by partition {partition}"
                 raise MissingCauseError(partition, "rejection", detail)
             at.check_after(share.at_ms, partition)
 
@@ -309,13 +288,13 @@ class Transactions:
         transaction = self._find(event)
         for partition, share in transaction.shares.items():
             if share.end is None:
-                detail = f"{_name(event)} finishes without the share of partition {partition}"
-                raise MissingCauseError(partition, _RULE, detail)
+                detail = f"{name_of(event)} finishes without the share of partition {partition}"
+                raise MissingCauseError(partition, RULE, detail)
             at.check_after(share.at_ms, partition)
         is_driver = at.partition == transaction.driver
-        is_as_decided = event.reason is _reason_of(transaction.driver_share)
+        is_as_decided = event.reason is reason_of(transaction.driver_share)
         if not is_driver or not is_as_decided:
-            raise ViolationError(_RULE, f"the outcome of {_name(event)} is not what was decided")
+            raise ViolationError(RULE, f"the outcome of {name_of(event)} is not what was decided")
         del self._transactions[event.from_account_id, event.transaction_id]
 
     def _capture(self, event: TransactionCompleted | SharePosted) -> None:
@@ -325,20 +304,20 @@ class Transactions:
         debit_minor = _net_debit_minor(event, payer)
         self._holds.capture(payer, event.capture, debit_minor, is_forced=is_forced(event.terms))
 
-    def _find(self, event: _LaterEvent) -> _Transaction:
+    def _find(self, event: LaterEvent) -> Transaction:
         transaction = self._transactions.get((event.from_account_id, event.transaction_id))
         if transaction is None:
             driver = self._slots.partition_of(event.from_account_id)
-            raise MissingCauseError(driver, _RULE, f"{_name(event)} is not in flight")
+            raise MissingCauseError(driver, RULE, f"{name_of(event)} is not in flight")
         return transaction
 
-    def _with_open_share(self, at: Context, event: _LaterEvent) -> _Transaction:
+    def _with_open_share(self, at: Context, event: LaterEvent) -> Transaction:
         transaction = self._find(event)
         share = transaction.shares.get(at.partition)
         if share is None or share.end is not None:
-            raise ViolationError(_RULE, f"{_name(event)} has no open share in this partition")
+            raise ViolationError(RULE, f"{name_of(event)} has no open share in this partition")
         if isinstance(event, OfTransaction) and event.transfers != transaction.begun.transfers:
-            raise ViolationError(_RULE, f"{_name(event)} has other transfers than when it began")
+            raise ViolationError(RULE, f"{name_of(event)} has other transfers than when it began")
         at.check_after(transaction.begun_ms, transaction.driver)
         return transaction
 
@@ -350,52 +329,12 @@ def hold_of(event: TransactionCompleted | TransactionBegun) -> str:
     return event.capture.hold_id if event.capture else ""
 
 
-def _check_all_reserved(at: Context, transaction: _Transaction, event: SharePosted) -> None:
-    """The driver commits only after every partition has reserved its whole share."""
-    for partition, share in transaction.shares.items():
-        _check_not_released(share, partition, event)
-        if share.unreserved_sides != Sides.NONE and share.end is None:
-            lack = f"partition {partition} has not reserved its share"
-            raise MissingCauseError(partition, _RULE, f"{_name(event)} is posted, but {lack}")
-        at.check_after(share.at_ms, partition)
-
-
-def _check_committed(at: Context, transaction: _Transaction, event: SharePosted) -> None:
-    """Another partition posts only after the driver has."""
-    for partition, share in transaction.shares.items():
-        _check_not_released(share, partition, event)
-        if partition != transaction.driver:
-            continue
-        if share.end is None:
-            detail = f"{_name(event)} is posted, but partition {partition} has not committed it"
-            raise MissingCauseError(partition, _RULE, detail)
-        at.check_after(share.at_ms, partition)
-
-
-def _check_not_released(share: _Share, partition: int, event: SharePosted) -> None:
-    if isinstance(share.end, ShareReleased):
-        detail = f"{_name(event)} is posted here, but released in partition {partition}"
-        raise ViolationError(_RULE, detail)
-
-
-def _check_aborted(at: Context, transaction: _Transaction, event: ShareReleased) -> None:
-    if transaction.driver_share.end is None:
-        detail = f"{_name(event)} is released here, but was not aborted"
-        raise MissingCauseError(transaction.driver, _RULE, detail)
-    at.check_after(transaction.driver_share.at_ms, transaction.driver)
-
-
-def _reason_of(share: _Share) -> Rejection | None:
-    """Return why a share was released, or None if it wasn't."""
-    return share.end.reason if isinstance(share.end, ShareReleased) else None
-
-
 def _check_same_terms(event: ShareReserved | SharePosted, begun: TransactionBegun) -> None:
     terms = event.terms
     if isinstance(terms, Refund) and isinstance(begun.terms, Refund):
         terms = replace(terms, refunded_minor=begun.terms.refunded_minor)  # each event has its own
     if terms != begun.terms:
-        raise ViolationError(_RULE, f"{_name(event)} has other terms than when it began")
+        raise ViolationError(RULE, f"{name_of(event)} has other terms than when it began")
 
 
 def _list_forced(at: Context, event: OfTransaction, caller: Caller | None) -> None:
@@ -415,22 +354,6 @@ def _list_forced(at: Context, event: OfTransaction, caller: Caller | None) -> No
         privileges.forced_debits.add(debit, transfer.amount_minor)
 
 
-def _end(at: Context, share: _Share, event: SharePosted | ShareReleased) -> None:
-    if _held_by_account(event.reservations) != share.held_minor:
-        raise ViolationError(_RULE, f"{_name(event)} does not release what it reserved")
-    share.end = event
-    share.at_ms = at.frame_ms
-
-
-def _held_by_account(reservations: Iterable[Reservation]) -> Counter[str]:
-    held = Counter[str]()
-    for each in reservations:
-        if each.held_minor < 0:
-            raise ViolationError("amount", f"{each.account_id} has a negative reservation")
-        held[each.account_id] += each.held_minor
-    return held
-
-
 def _net_debit_minor(transaction: OfTransaction, account_id: str) -> int:
     net_minor = 0
     for transfer in transaction.transfers:
@@ -443,7 +366,9 @@ def _net_debit_minor(transaction: OfTransaction, account_id: str) -> int:
 
 def _failed_payer(event: TransactionRejected | ShareReleased) -> str:
     if not 0 <= event.transfer_index < len(event.transfers):
-        raise ViolationError("rejection", f"{_name(event)} is rejected for no transfer of its own")
+        raise ViolationError(
+            "rejection", f"{name_of(event)} is rejected for no transfer of its own"
+        )
     return event.transfers[event.transfer_index].from_account_id
 
 
@@ -452,15 +377,13 @@ def _check_shortfall(
 ) -> None:
     payer = _failed_payer(event)
     if is_forced(terms):
-        raise ViolationError("rejection", f"{_name(event)} is forced, but rejected for funds")
+        raise ViolationError("rejection", f"{name_of(event)} is forced, but rejected for funds")
     if hold_id and payer == event.from_account_id:
-        raise ViolationError("rejection", f"{_name(event)} is rejected for funds that are on hold")
+        raise ViolationError(
+            "rejection", f"{name_of(event)} is rejected for funds that are on hold"
+        )
     held_minor = 0
     if isinstance(event, ShareReleased):
-        held_minor = _held_by_account(event.reservations)[payer]
+        held_minor = held_by_account(event.reservations)[payer]
     needed_minor = 1 if isinstance(terms, UpTo) else _net_debit_minor(event, payer)
     at.check_shortfall(payer, needed_minor - held_minor)
-
-
-def _name(event: OfTransaction | _LaterEvent) -> str:
-    return f"transaction {event.transaction_id} of {event.from_account_id}"

@@ -24,10 +24,10 @@ from contracts.messages.batches import COMPLETED, codes_of, columns_of
 from contracts.messages.commands import CountedRefund, LinkedTransfer, OfTransaction, Refund
 from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, ReceivedBatch
 from ewallet.audit import batches
-from ewallet.audit.branches import PAYING
 from ewallet.audit.context import Context
 from ewallet.audit.findings import Finding, ViolationError
 from ewallet.audit.keys import ConsumedKeys, Words, texts_of
+from ewallet.audit.payments.branches import PAYING
 
 _RULE: Final = "refund"
 _CHUNK_KEYS: Final = 4_096

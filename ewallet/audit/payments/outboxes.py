@@ -18,9 +18,9 @@ from contracts.messages.events import (
 )
 from contracts.postings import total_minor
 from contracts.rejections import Rejection
-from ewallet.audit.content import Content, content_of, describe
 from ewallet.audit.context import Context
 from ewallet.audit.findings import MissingCauseError, ViolationError
+from ewallet.audit.payments.content import Content, content_of, describe
 
 
 class Debit(NamedTuple):

@@ -25,9 +25,9 @@ from contracts.partitions import COORDINATOR
 from contracts.protocols import ABORTING_STEPS, PROTOCOLS
 from contracts.protocols.lifecycle import Phase
 from contracts.slot_map import SlotMap
-from ewallet.audit.content import Content, content_of, describe
 from ewallet.audit.context import Context
 from ewallet.audit.findings import MissingCauseError, ViolationError
+from ewallet.audit.payments.content import Content, content_of, describe
 
 _Steps = tuple[Step, ...]
 _StepEvent = StepTaken | StepRejected | TransferFinished
