@@ -7,9 +7,8 @@ Their `lookup` turns a currency's code into the currency of a command (`proxy.ga
 Authorisation is checked separately, in `proxy.access`.
 """
 
-import json
 from collections.abc import Iterable
-from typing import Annotated, Any, Final, Literal, NoReturn
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
@@ -27,9 +26,9 @@ from contracts.messages.commands import (
     Transfer,
 )
 from contracts.messages.queries import AccountResponse
-from contracts.money import ISO_DECIMALS, AmountProblem, CurrencyLookup, iso_currency, parse_amount
+from contracts.money import AmountProblem, CurrencyLookup, iso_currency, parse_amount
 from contracts.references import is_reference
-from proxy.problems import INVALID_JSON, INVALID_REQUEST, FieldProblem, Problem
+from proxy.problems import INVALID_REQUEST, Problem
 from proxy.requests.fields import (
     Amount,
     Currency,
@@ -43,7 +42,7 @@ from proxy.requests.fields import (
     Status,
     invalid,
 )
-from proxy.requests.validation import validate
+from proxy.requests.validation import members_of, to_minor, valid_values, validate, validate_body
 
 _LIMIT: Final = "How far the balance may go below zero."
 MAX_BALANCE: Final = "A credit that would take the balance above it is rejected. null for none."
@@ -134,12 +133,6 @@ _TRANSFERS: Final = msgspec.json.Decoder(TransferRequest)
 
 REQUIRED_MEMBERS: Final = len(TransferRequest.__struct_fields__) - 2
 """Number of fields in a transfer without a reference and metadata."""
-
-_MOST_DECIMALS: Final = max(ISO_DECIMALS, key=lambda code: ISO_DECIMALS[code])
-"""Fallback for checking an amount's syntax when the request has no valid currency."""
-
-_AMOUNTS: Final = {"amount": 1, "overdraft_limit": 0}
-"""The amount fields, and the minimum of each in minor units."""
 
 
 def parse_transfer(
@@ -309,11 +302,11 @@ def _settings(
     values, problems = validate_body(schema, members, currency, lookup=lookup)
     currency = values.get("currency") or currency
     if values.get("max_balance") is not None:
-        problems += _to_minor(values, "max_balance", currency, 0)
+        problems += to_minor(values, "max_balance", currency, 0)
     if isinstance(values.get("spending_limit"), Members):
         limit, found = validate(SpendingLimitRequest, values["spending_limit"])
         if "amount" in limit:
-            found += _to_minor(limit, "amount", currency, 0)
+            found += to_minor(limit, "amount", currency, 0)
         problems += [{**each, "field": f"spending_limit.{each['field']}"} for each in found]
         if not found:
             values["spending_limit"] = SpendingLimit(limit["amount"], limit["per"])
@@ -332,72 +325,3 @@ def parse_asset(code: str, body: bytes, caller: Caller | None) -> DefineAsset:
 def parse_sign_in(body: bytes) -> str:
     """Return the API key in a sign-in request. Raise Problem listing all validation errors."""
     return str(valid_values(SignInRequest, members_of(body))["key"])
-
-
-def valid_values(
-    schema: type[Struct],
-    members: Iterable[tuple[str, object]],
-    currency: str | None = None,
-    lookup: CurrencyLookup = iso_currency,
-) -> dict[str, Any]:
-    """Return validated values, with amounts in minor units. Raise Problem listing all errors.
-
-    `currency` applies unless the members state one.
-    """
-    values, problems = validate_body(schema, members, currency, lookup=lookup)
-    if problems:
-        raise Problem(INVALID_REQUEST, errors=problems)
-    return values
-
-
-def validate_body(
-    schema: type[Struct],
-    members: Iterable[tuple[str, object]],
-    currency: str | None = None,
-    *,
-    lookup: CurrencyLookup,
-) -> tuple[dict[str, Any], list[FieldProblem]]:
-    """Like `valid_values`, but return the errors with the values."""
-    values, problems = validate(schema, members)
-    if values.get("currency") is not None:
-        currency = values["currency"] = lookup(values["currency"])
-        if currency is None:
-            problems.append(invalid("unknown_currency").of("currency"))
-    for field, min_minor in _AMOUNTS.items():
-        if values.get(field) is not None:
-            problems += _to_minor(values, field, currency, min_minor)
-    return values, problems
-
-
-def _to_minor(
-    values: dict[str, Any], field: str, currency: str | None, min_minor: int
-) -> list[FieldProblem]:
-    """Convert an amount to minor units in place, and return its error if it has one."""
-    minor = values[field] = parse_amount(values[field], currency or _MOST_DECIMALS)
-    if isinstance(minor, AmountProblem):
-        is_certain = currency is not None or minor is AmountProblem.FORMAT
-        return [invalid(minor.value).of(field)] if is_certain else []
-    return [invalid("amount_not_positive").of(field)] if minor < min_minor else []
-
-
-def members_of(body: bytes) -> list[tuple[str, object]]:
-    """Return a JSON object's members in order, including duplicate keys.
-
-    Raise Problem if the body is not a JSON object.
-    """
-    try:
-        text = body.decode("utf-8")
-        # `json.loads` explains a byte order mark, but would build a decoder for every body.
-        value = json.loads(text) if text.startswith("\ufeff") else _MEMBERS.decode(text)
-    except (ValueError, RecursionError) as error:
-        raise Problem(INVALID_JSON, f"The body is not JSON: {error}.") from None
-    if not isinstance(value, Members):
-        raise Problem(INVALID_JSON)
-    return value
-
-
-def _reject_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is not a JSON number")
-
-
-_MEMBERS: Final = json.JSONDecoder(object_pairs_hook=Members, parse_constant=_reject_constant)

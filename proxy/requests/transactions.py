@@ -31,15 +31,8 @@ from proxy.requests.fields import (
     conflict,
     invalid,
 )
-from proxy.requests.schemas import (
-    TransferRequest,
-    members_of,
-    parse_transfer_fast,
-    pop_memo,
-    valid_values,
-    validate_body,
-)
-from proxy.requests.validation import validate
+from proxy.requests.schemas import TransferRequest, parse_transfer_fast, pop_memo
+from proxy.requests.validation import members_of, valid_values, validate, validate_body
 
 _ERRORS_MAX: Final = 100
 """Field errors in one response, so that a small request cannot cause a huge response."""

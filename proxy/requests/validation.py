@@ -1,18 +1,26 @@
 """Validate path, query and body fields against a request schema."""
 
+import json
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache
-from typing import Any
+from typing import Any, Final, NoReturn
 
 from msgspec import UNSET, Struct
 from msgspec.structs import fields
 
 from contracts.limits import ID_LENGTH_MAX
-from proxy.problems import FieldProblem
-from proxy.requests.fields import JSON_RULES, RULES, InvalidValue, invalid
+from contracts.money import ISO_DECIMALS, AmountProblem, CurrencyLookup, iso_currency, parse_amount
+from proxy.problems import INVALID_JSON, INVALID_REQUEST, FieldProblem, Problem
+from proxy.requests.fields import JSON_RULES, RULES, InvalidValue, Members, invalid
 
 Values = Mapping[str, Any]
 """Validated field values by name. An omitted field without a default is None."""
+
+_MOST_DECIMALS: Final = max(ISO_DECIMALS, key=lambda code: ISO_DECIMALS[code])
+"""Fallback for checking an amount's syntax when the request has no valid currency."""
+
+_AMOUNTS: Final = {"amount": 1, "overdraft_limit": 0}
+"""The amount fields, and the minimum of each in minor units."""
 
 
 class _Field(Struct, frozen=True):
@@ -90,3 +98,72 @@ def printable(name: str) -> str:
     """Return a client-supplied field name as truncated ASCII, safe to echo in a response."""
     text = name.encode("ascii", "backslashreplace").decode("ascii")
     return text if len(text) <= ID_LENGTH_MAX else text[: ID_LENGTH_MAX - 1] + "~"
+
+
+def valid_values(
+    schema: type[Struct],
+    members: Iterable[tuple[str, object]],
+    currency: str | None = None,
+    lookup: CurrencyLookup = iso_currency,
+) -> dict[str, Any]:
+    """Return validated values, with amounts in minor units. Raise Problem listing all errors.
+
+    `currency` applies unless the members state one.
+    """
+    values, problems = validate_body(schema, members, currency, lookup=lookup)
+    if problems:
+        raise Problem(INVALID_REQUEST, errors=problems)
+    return values
+
+
+def validate_body(
+    schema: type[Struct],
+    members: Iterable[tuple[str, object]],
+    currency: str | None = None,
+    *,
+    lookup: CurrencyLookup,
+) -> tuple[dict[str, Any], list[FieldProblem]]:
+    """Like `valid_values`, but return the errors with the values."""
+    values, problems = validate(schema, members)
+    if values.get("currency") is not None:
+        currency = values["currency"] = lookup(values["currency"])
+        if currency is None:
+            problems.append(invalid("unknown_currency").of("currency"))
+    for field, min_minor in _AMOUNTS.items():
+        if values.get(field) is not None:
+            problems += to_minor(values, field, currency, min_minor)
+    return values, problems
+
+
+def to_minor(
+    values: dict[str, Any], field: str, currency: str | None, min_minor: int
+) -> list[FieldProblem]:
+    """Convert an amount to minor units in place, and return its error if it has one."""
+    minor = values[field] = parse_amount(values[field], currency or _MOST_DECIMALS)
+    if isinstance(minor, AmountProblem):
+        is_certain = currency is not None or minor is AmountProblem.FORMAT
+        return [invalid(minor.value).of(field)] if is_certain else []
+    return [invalid("amount_not_positive").of(field)] if minor < min_minor else []
+
+
+def members_of(body: bytes) -> list[tuple[str, object]]:
+    """Return a JSON object's members in order, including duplicate keys.
+
+    Raise Problem if the body is not a JSON object.
+    """
+    try:
+        text = body.decode("utf-8")
+        # `json.loads` explains a byte order mark, but would build a decoder for every body.
+        value = json.loads(text) if text.startswith("\ufeff") else _MEMBERS.decode(text)
+    except (ValueError, RecursionError) as error:
+        raise Problem(INVALID_JSON, f"The body is not JSON: {error}.") from None
+    if not isinstance(value, Members):
+        raise Problem(INVALID_JSON)
+    return value
+
+
+def _reject_constant(name: str) -> NoReturn:
+    raise ValueError(f"{name} is not a JSON number")
+
+
+_MEMBERS: Final = json.JSONDecoder(object_pairs_hook=Members, parse_constant=_reject_constant)
