@@ -3,7 +3,7 @@
 Decoding checks the range of every number, so that no report can break the code that renders it.
 """
 
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 from msgspec import Meta, Struct
@@ -77,6 +77,15 @@ class ProxyMetrics(Struct, frozen=True):
     certificate_expiry_s: _Integer | None
 
 
+class FullDestination(NamedTuple):
+    """A destination at capacity, to which no more transfers can start."""
+
+    payee_partition: int
+    is_coordinated: bool
+    caller_name: str | None
+    """The caller that has used up its quota, or None if nobody has room."""
+
+
 class WriterPartition(Struct, frozen=True):
     """A partition that a writer leads."""
 
@@ -91,10 +100,7 @@ class WriterPartition(Struct, frozen=True):
     """Start of the oldest unfinished transfer, Unix ms; 0 if there is none."""
     tip_hash: str
     """Hash of the frame of `sequence`, hexadecimal."""
-    full: list[tuple[int, bool, str | None]] = []
-    """Destinations at capacity, to which no more transfers can start: (payee's partition, whether
-    the protocol needs the coordinator, the caller that has used up its share or None for all).
-    """
+    full: list[FullDestination] = []
 
 
 class WriterCoordinator(Struct, frozen=True):

@@ -73,6 +73,7 @@ from contracts.messages.events import (
     TransferSent,
     TransferStarted,
 )
+from contracts.messages.status import FullDestination
 from contracts.messages.steps import (
     Acknowledgement,
     Coordinate,
@@ -105,7 +106,6 @@ from writer.core.resends import count_tick
 from writer.core.rules import (
     Awaits,
     Blocked,
-    FullDestination,
     Message,
     Outgoing,
 )
@@ -232,7 +232,10 @@ class Partition:
     @property
     def full_destinations(self) -> list[FullDestination]:
         """Destinations at capacity, to which no more transfers can start."""
-        return self.branches.full + [(receiver, False, None) for receiver in self.outboxes.stalled]
+        return self.branches.full + [
+            FullDestination(receiver, is_coordinated=False, caller_name=None)
+            for receiver in self.outboxes.stalled
+        ]
 
     def due(self, at_ms: int) -> list[Event]:
         """Return the time-triggered events (hold expiries), at most DUE_EVENTS_MAX.

@@ -11,9 +11,6 @@ Message = Command | StepMessage
 RefundRequest = Transaction | ReserveShare
 """The messages that may ask for the debits of a refund."""
 
-FullDestination = tuple[int, bool, str | None]
-"""See `WriterPartition.full`."""
-
 
 def caller_name(message: Message) -> str:
     """Return the name of the caller on whose behalf a message is sent; "" if there is none."""

@@ -15,7 +15,12 @@ from contracts.messages.commands import (
     Transfer,
     VoidHold,
 )
-from contracts.messages.status import WriterCoordinator, WriterPartition, WriterStatus
+from contracts.messages.status import (
+    FullDestination,
+    WriterCoordinator,
+    WriterPartition,
+    WriterStatus,
+)
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from proxy.gateway.admission import Admission
@@ -38,7 +43,8 @@ def split(payer: int, *payees: int) -> Transaction:
 
 
 def led(partition: int, *full: tuple[int, bool, str | None]) -> WriterPartition:
-    return WriterPartition(partition, 1, 1, 0, 0, 0, "", full=list(full))
+    destinations = [FullDestination(*each) for each in full]
+    return WriterPartition(partition, 1, 1, 0, 0, 0, "", full=destinations)
 
 
 def reason(admission: Admission, command: Command) -> str | None:

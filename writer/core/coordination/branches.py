@@ -23,6 +23,7 @@ from contracts.messages.events import (
     TransferFinished,
     TransferStarted,
 )
+from contracts.messages.status import FullDestination
 from contracts.messages.steps import Coordinate, StepResponse, TakeStep
 from contracts.partitions import COORDINATOR
 from contracts.postings import BranchEvent, branch_postings, move_of
@@ -35,7 +36,7 @@ from writer.core.accounts.layer import AccountLayer
 from writer.core.accounts.reservations import ReservationKind
 from writer.core.accounts.shortfalls import debit_of
 from writer.core.occupancy import Occupancy
-from writer.core.rules import Awaits, Blocked, FullDestination, Outgoing, Wait, caller_name
+from writer.core.rules import Awaits, Blocked, Outgoing, Wait, caller_name
 
 _PAYER_RESERVES: Final = {
     BranchState.DEBITED: ReservationKind.POSTED_DEBIT,
@@ -104,7 +105,8 @@ class Branches:
         for receiver, occupancy in self._occupancy.items():
             caller = occupancy.heaviest_caller
             if not occupancy.has_room(caller):
-                full.append((receiver, True, None if occupancy.is_full else caller))
+                name = None if occupancy.is_full else caller
+                full.append(FullDestination(receiver, is_coordinated=True, caller_name=name))
         return full
 
     def _find(self, key: IdempotencyKey) -> Branch | None:
