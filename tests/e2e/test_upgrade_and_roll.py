@@ -37,6 +37,7 @@ def old_cluster(previous: Checkout) -> Iterator[Cluster]:
     if lack := missing_for_docker():
         pytest.fail(f"The end-to-end tests run on docker compose, and {lack}.")
     cluster = Cluster(f"ewallet-e2e-{secrets.token_hex(4)}")
+    cluster.partition_count = 2
     cluster.files = ("docker-compose.yml", str(Path(__file__).with_name("upgrade.yml")))
     cluster.build()
     cluster.checkout = previous
