@@ -186,7 +186,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=30, help="how long a fault is held")
     parser.add_argument("--report", type=Path, default=Path("availability-report.md"))
     parser.add_argument("--stale-reads", nargs="*", choices=CASES, help="by default, all cases")
-    parser.add_argument("--reads", type=int, default=20_000, help="how many, with the slow flush")
+    parser.add_argument("--reads", type=int, default=2_000, help="per round of the slow flush")
     parser.add_argument("--no-build", action="store_true", help="use the images of EWALLET_TAG")
     arguments = parser.parse_args()
     if lack := missing_for_docker():

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from itertools import count, cycle
+from itertools import count
 from secrets import token_hex
 from typing import Final, NamedTuple
 
@@ -28,6 +28,7 @@ from tests.system.bank import RETRY_S, minor, open_accounts
 from tests.system.market import send_until_decided
 
 WITNESSES: Final = ("201", "WebSocket", "feed")
+_REMOTE_201: Final = "201 from another partition"
 _CONNECTIONS: Final = {
     "reader-1": "nats-1",
     "proxy-1": "nats-1",
@@ -38,8 +39,10 @@ _HEARTBEAT_S: Final = 1.0
 """The interval of NATS's Raft heartbeats."""
 _SHOP_PAIRS: Final = 4
 _FLUSH_S: Final = 0.3
+"""Short enough that a reader, which misses heartbeats meanwhile, usually keeps its consumer."""
 _BATCH_TRANSFERS: Final = 1_000
-"""With their metadata, 16 batches fill the 8 MB after which NATS takes a snapshot."""
+_BATCHES_MIN: Final = 34
+"""Enough for two snapshots, which NATS takes every 8 MB."""
 
 
 @dataclass
@@ -71,7 +74,7 @@ class Probe:
         self.stale = Counter[str]()
         self.failed = 0
         self.shops: list[Shop] = []
-        self.partitions = range(hosts.partition_count)
+        self.ballast_account = self.account_in(0, "ballast")
         for number in range(_SHOP_PAIRS):
             partition = number % hosts.partition_count
             for offset in (0, 1):  # the second payer is in another partition, if there is one
@@ -107,7 +110,8 @@ class Probe:
         status, reply = await send_until_decided(self._session, self.url, "POST", "transfer", body)
         assert status == 201, reply
         shop.paid_minor += 1
-        return self._check("201", shop.name, shop.paid_minor)
+        witness = "201" if len(shop.partitions) == 1 else _REMOTE_201
+        return self._check(witness, shop.name, shop.paid_minor)
 
     def _check(self, witness: str, shop: str, shown_minor: int) -> list[asyncio.Task[bool]]:
         urls = [f"{proxy}/wallet/accounts/{shop}" for proxy in self._proxies]
@@ -170,19 +174,12 @@ class Probe:
             await asyncio.to_thread(self.hosts.restart, "writer-2")
             await asyncio.to_thread(self.hosts.await_ready)
 
-    async def send_batches(self) -> None:
-        """Fill the journals in turn, so that NATS takes snapshots."""
-        metadata = {"metadata": {"a": "a" * 250, "b": "b" * 250}}
-        local = [shop for shop in self.shops if len(shop.partitions) == 1]
-        for shop in cycle(local):
-            (partition,) = shop.partitions
-            payee = self.account_in(partition, "ballast")
-            batch = [
-                _cent(shop.payer, payee, token_hex(8)) | metadata for _ in range(_BATCH_TRANSFERS)
-            ]
-            async with self._session.post(f"{self.url}/wallet/transfers", json=batch) as response:
-                assert response.status == 200, await response.text()
-            await asyncio.sleep(0.1)
+    async def send_batch(self) -> None:
+        """Add half a megabyte to the first journal."""
+        payer = self.shops[0].payer
+        batch = [_ballast(payer, self.ballast_account) for _ in range(_BATCH_TRANSFERS)]
+        async with self._session.post(f"{self.url}/wallet/transfers", json=batch) as response:
+            assert response.status == 200, await response.text()
 
 
 def _cent(payer: str, payee: str, transaction_id: str) -> dict[str, object]:
@@ -195,15 +192,22 @@ def _cent(payer: str, payee: str, transaction_id: str) -> dict[str, object]:
     }
 
 
+def _ballast(payer: str, payee: str) -> dict[str, object]:
+    """Return a large transfer. Its metadata is random, because NATS compresses its Raft log."""
+    metadata = {"a": token_hex(125), "b": token_hex(125)}
+    return _cent(payer, payee, token_hex(8)) | {"metadata": metadata}
+
+
 async def _slow_flush(probe: Probe, reads: int) -> None:
     """The leader stores committed frames late, because it is flushing for a snapshot."""
     goal = probe.completed.total() + reads
     with probe.hosts.slow_flushes(1, _FLUSH_S):
-        async with probe.paying(0), asyncio.TaskGroup() as tasks:
-            batches = tasks.create_task(probe.send_batches())
-            while probe.completed.total() < goal:
-                await probe.await_payments(1)
-            batches.cancel()
+        async with probe.paying(0):
+            batches = 0
+            while batches < _BATCHES_MIN or probe.completed.total() < goal:
+                await probe.send_batch()
+                batches += 1
+                await asyncio.sleep(0.1)
 
 
 async def _paused_host(probe: Probe, _: int) -> None:
@@ -266,21 +270,22 @@ async def _run_round(case: str, probe: Probe, reads: int) -> bool:
     ended_s = time.monotonic()
     assert probe.completed, f"no read completed during {case}"
     await probe.recover()
-    counts = [f"{probe.stale[each]} of {probe.completed[each]} after {each}" for each in WITNESSES]
+    witnesses = WITNESSES if probe.hosts.partition_count == 1 else (_REMOTE_201, *WITNESSES)
+    counts = [f"{probe.stale[each]} of {probe.completed[each]} after {each}" for each in witnesses]
     print(
         f"{time.strftime('%H:%M:%S')} {case}: {probe.stale.total()} stale reads of"
         f" {probe.completed.total()} ({', '.join(counts)}), {probe.failed} failed,"
         f" recovered in {time.monotonic() - ended_s:.1f} s",
         flush=True,
     )
-    assert probe.completed.keys() == set(WITNESSES), "a witness showed no payment"
+    assert probe.completed.keys() == set(witnesses), "a witness showed no payment"
     is_fresh = not probe.stale
     probe.stale.clear()
     return is_fresh
 
 
 async def count_stale_reads(hosts: Hosts, cases: list[str], rounds: int, reads: int) -> None:
-    """Run `rounds` of each case, but the slow flush once, for `reads`. Fail if any was stale."""
+    """Run `rounds` of each case, and fail if a read was stale. A slow flush lasts for `reads`."""
     stale_rounds = Counter[str]()
     async with (
         connected() as session,
@@ -289,13 +294,13 @@ async def count_stale_reads(hosts: Hosts, cases: list[str], rounds: int, reads: 
     ):
         probe = Probe(hosts, session, tasks)
         accounts = [name for shop in probe.shops for name in (shop.name, shop.payer)]
-        accounts += [probe.account_in(partition, "ballast") for partition in probe.partitions]
+        accounts.append(probe.ballast_account)
         await open_accounts(probe.url, accounts, "1000000.00")
         watchers = [
             tasks.create_task(watch(client)) for watch in (probe.watch_websocket, probe.watch_feed)
         ]
         for case in cases:
-            for _ in range(1 if case == "slow-flush" else rounds):
+            for _ in range(rounds):
                 async with asyncio.timeout(2 * RUN_S_MAX):
                     if not await _run_round(case, probe, reads):
                         stale_rounds[case] += 1
