@@ -2,10 +2,13 @@
 
 A server is out only while it harms the cluster and all the others are known to work without it.
 Missing evidence therefore never takes a server out, and it brings back one that is out.
+
+An isolated server has no such evidence, so it is only paused, which loses nothing. It would
+otherwise raise its Raft terms in vain, and depose every leader when it returns.
 """
 
 from collections.abc import Mapping
-from enum import Enum
+from enum import Enum, auto
 from typing import Final
 
 from msgspec import Struct
@@ -16,6 +19,22 @@ CONFIRM_S: Final = 1.0
 """How long a reason must last. Disks that paused together don't resume at the same instant."""
 RETURN_S: Final = 3.0
 """How long there must be no reason before a server returns."""
+ROUTE_GRACE_S: Final = 1.5
+"""How long a route to a responding host may be missing. A host's routes time out up to a second
+apart, and losing the first must not look like a single cut link.
+"""
+SILENCE_S: Final = 1.5
+"""A server is isolated once its routes have been silent for this long. NATS sends a heartbeat every
+second, and closes a silent route after 2 s at the earliest.
+"""
+HARMLESS_PAUSE_S: Final = 2.0
+"""No election timer, which takes at least 4 s, expires during the silence and a shorter pause."""
+PAUSE_S_MAX: Final = 45.0
+"""The server may be the last one, which stale reads need. The chart's liveness probe would also
+restart it after 50 s.
+"""
+_RECENT_S: Final = 3.0
+"""Evidence of a quorum must be this recent to justify a pause."""
 _OTHERS_MIN: Final = 2
 
 
@@ -24,6 +43,14 @@ class Reason(Enum):
 
     STALLED_DISK = "its disk has stalled"
     CUT_LINK = "its link to another server is cut"
+
+
+class PauseOutcome(Enum):
+    """How the pause of an isolated server ends."""
+
+    RESUME = auto()
+    RESTART = auto()
+    """Discards its expired election timers. A new server waits to hear from the leaders."""
 
 
 class Health(Struct, frozen=True):
@@ -48,34 +75,57 @@ class Evidence(Struct, frozen=True, kw_only=True):
 
     name: str
     others: frozenset[str]
-    out_for: Reason | None
-    """Why the server was taken out; None while it runs."""
     is_recovering: bool
     """Whether it runs, but has not been healthy since it started."""
     fsync_s: float
     """How long the unfinished fsync has taken so far; 0 if there is none."""
-    routes: frozenset[str]
+    unreachable_s: Mapping[str, float]
+    """How long the route has been missing, for each server whose route port doesn't respond."""
+    silence_s: float
+    """How long its routes have delivered no message; 0 if it has none."""
     reports: Mapping[str, Report]
     """Only the fresh ones, by server."""
 
 
 def reason_to_be_out(evidence: Evidence) -> Reason | None:
     """Return why the server should be out now, or None if it should run."""
-    if not _others_form_quorum(evidence):
+    if not others_form_quorum(evidence):
         return None
     # Recovery may itself stall the disk, and would never finish if it were interrupted for that.
     if evidence.fsync_s >= STALL_S and not evidence.is_recovering:
         return Reason.STALLED_DISK
-    if not evidence.routes and evidence.out_for is not Reason.CUT_LINK:
-        return None  # it is down, starting or busy, which says nothing about its links
-    unreachable = evidence.others - evidence.routes - evidence.reports.keys()
-    # Both ends see the cut. Only the one with the later name yields.
-    if any(other < evidence.name for other in unreachable):
+    cut_off = {
+        other
+        for other, missing_s in evidence.unreachable_s.items()
+        if other not in evidence.reports or missing_s >= ROUTE_GRACE_S
+    }
+    if cut_off == evidence.others:
+        return Reason.CUT_LINK
+    # Both ends see a single cut. Only the one with the later name yields.
+    if any(other < evidence.name for other in cut_off):
         return Reason.CUT_LINK
     return None
 
 
-def _others_form_quorum(evidence: Evidence) -> bool:
+def should_pause(evidence: Evidence, quorum_age_s: float) -> bool:
+    """Return whether the server has just lost all contact with others that can work without it.
+
+    `quorum_age_s` is the time since `others_form_quorum` last held.
+    """
+    is_isolated = evidence.silence_s >= SILENCE_S and not evidence.reports
+    return is_isolated and quorum_age_s <= _RECENT_S
+
+
+def pause_outcome(evidence: Evidence, paused_s: float) -> PauseOutcome | None:
+    """Return how a pause that has lasted `paused_s` ends now, or None if it continues."""
+    if not evidence.reports and paused_s < PAUSE_S_MAX:
+        return None
+    if others_form_quorum(evidence) and paused_s >= HARMLESS_PAUSE_S:
+        return PauseOutcome.RESTART
+    return PauseOutcome.RESUME
+
+
+def others_form_quorum(evidence: Evidence) -> bool:
     """Return whether all other servers are healthy and connected to each other."""
     if len(evidence.others) < _OTHERS_MIN:
         return False

@@ -1,4 +1,4 @@
-"""Runs nats-server as a child process, except while the verdict is that it should be out.
+"""Runs nats-server as a child process, except while it should be out or paused.
 
 To a service manager, the watchdog behaves like the server: it passes signals on, and exits when the
 server exits by itself.
@@ -10,10 +10,20 @@ import signal
 import subprocess
 import time
 from collections.abc import Sequence
+from math import inf
 from typing import Final
 
 from ewallet.host.parent_death import die_with
-from ewallet.watchdog.decision import Reason, Verdict, reason_to_be_out
+from ewallet.watchdog.decision import (
+    PAUSE_S_MAX,
+    PauseOutcome,
+    Reason,
+    Verdict,
+    others_form_quorum,
+    pause_outcome,
+    reason_to_be_out,
+    should_pause,
+)
 from ewallet.watchdog.probes import Probes
 
 _log = logging.getLogger(__name__)
@@ -32,7 +42,7 @@ class Guard:
         """Start the server. Raise OSError if `command` can't be run."""
         self._command = command
         self._probes = probes
-        self._out_for: Reason | None = None
+        self._is_killed = False
         self._is_stopping = False
         self._signals: list[int] = []
         for number in (*_STOP_SIGNALS, *_OTHER_SIGNALS):
@@ -42,22 +52,29 @@ class Guard:
     def run(self) -> int:
         """Block until the server has exited or was told to stop, and return its exit code."""
         verdict = Verdict()
+        quorum_at_s = -inf
         while True:
             time.sleep(_TICK_S)
             self._pass_on_signals()
             code = self._server.poll()
-            if self._out_for is not None and self._is_stopping:
+            if self._is_killed and self._is_stopping:
                 return 0
-            if self._out_for is None and code is not None:
+            if not self._is_killed and code is not None:
                 return code if code >= 0 else _KILLED_BY - code
-            evidence = self._probes.evidence(self._out_for)
-            verdict = verdict.after(reason_to_be_out(evidence), time.monotonic())
-            if verdict.reason is None:
+            evidence = self._probes.evidence(is_running=not self._is_killed)
+            now_s = time.monotonic()
+            verdict = verdict.after(reason_to_be_out(evidence), now_s)
+            if others_form_quorum(evidence):
+                quorum_at_s = now_s
+            if self._is_killed:
                 # A killed process lingers, with its ports, for as long as it waits for the disk.
-                if code is not None:
+                if verdict.reason is None and code is not None:
                     self._bring_back()
-            elif self._out_for is None:
+            elif verdict.reason is not None:
                 self._take_out(verdict.reason)
+            elif should_pause(evidence, now_s - quorum_at_s):
+                quorum_at_s = -inf  # once per isolation
+                self._pause()
 
     def _start(self) -> subprocess.Popen[bytes]:
         return subprocess.Popen(
@@ -71,10 +88,35 @@ class Guard:
             self._is_stopping |= number in _STOP_SIGNALS
             self._server.send_signal(number)
 
-    def _take_out(self, reason: Reason) -> None:
+    def _kill(self) -> None:
         self._server.kill()  # a handover would need the disk or the link, and so might the log
-        self._out_for = reason
+        self._is_killed = True
         self._probes.forget_health()
+
+    def _pause(self) -> None:
+        """Stop the server until its isolation ends, or until a signal must be passed on."""
+        self._server.send_signal(signal.SIGSTOP)
+        self._probes.forget_health()  # if all are paused, the first two to continue are no quorum
+        began_s = time.monotonic()
+        _log.warning(
+            "This NATS server is paused, because it has lost contact with all the others. It"
+            " continues by itself within %.0f s. Check the network, and whether their hosts run.",
+            PAUSE_S_MAX,
+        )
+        outcome = None
+        while outcome is None and not self._signals:
+            time.sleep(_TICK_S)
+            evidence = self._probes.evidence(is_running=True)
+            outcome = pause_outcome(evidence, time.monotonic() - began_s)
+        if outcome is PauseOutcome.RESTART:
+            self._kill()
+            _log.info("This NATS server is taken out briefly, to rejoin without an election.")
+        else:
+            self._server.send_signal(signal.SIGCONT)
+            _log.info("This NATS server continues.")
+
+    def _take_out(self, reason: Reason) -> None:
+        self._kill()
         _log.warning(
             "This NATS server is taken out, because %s and the others are healthy. It returns"
             " by itself once that is repaired.",
@@ -84,5 +126,5 @@ class Guard:
     def _bring_back(self) -> None:
         self._probes.forget_health()
         self._server = self._start()
-        self._out_for = None
+        self._is_killed = False
         _log.info("This NATS server returns: its fault is over, or the others may need it.")

@@ -18,7 +18,8 @@ from typing import Final
 
 import msgspec
 
-from ewallet.watchdog.decision import Evidence, Health, Reason, Report
+from ewallet.nats.configuration import ROUTE_PORT
+from ewallet.watchdog.decision import Evidence, Health, Report
 from infra.broker.nats.monitoring import fetch
 from infra.storage.checked_file import sync_file
 
@@ -57,6 +58,14 @@ class Probes:
         self._healthy_at_s = -inf
         self._routes = (-inf, dict[str, float]())
         """When the routes were listed, and since when each server has had one."""
+        self._unrouted_since_s: dict[str, float] = {}
+        """Since when each server has had no route, as of the last listing."""
+        self._connected_at_s = dict.fromkeys(peers, -inf)
+        """When each server's route port last accepted a connection."""
+        self._message_counts: set[tuple[int, int]] = set()
+        """The id of each route, and how many messages it has delivered."""
+        self._received_at_s = inf
+        """When a count last rose, at the latest."""
         self._reports: dict[str, tuple[float, Report]] = {}
 
     def start(self, listener: socket.socket) -> None:
@@ -68,24 +77,39 @@ class Probes:
         _repeat(self._warn_if_blind, _UNHEARD_S)
         for peer in self._peers:
             _repeat(partial(self._ask, peer), _INTERVAL_S)
+            _repeat(partial(self._try_route_port, peer), _INTERVAL_S)
 
     def forget_health(self) -> None:
-        """Count the server as unhealthy until it passes another health check."""
+        """Report the server as unhealthy and without routes, until it has proved both again."""
         self._healthy_at_s = -inf
+        self._routes = -inf, {}
 
-    def evidence(self, out_for: Reason | None) -> Evidence:
+    def evidence(self, *, is_running: bool) -> Evidence:
         """Return what is known now."""
         return Evidence(
             name=self._name,
             others=frozenset(self._peers),
-            out_for=out_for,
-            is_recovering=out_for is None and self._healthy_at_s == -inf,
+            is_recovering=is_running and self._healthy_at_s == -inf,
             fsync_s=max(time.monotonic() - self._syncing_since_s, 0),
-            routes=self._fresh_routes(),
+            unreachable_s=self._unreachable_s(),
+            silence_s=self._silence_s(),
             reports=self._fresh_reports(),
         )
 
-    def _fresh_routes(self, age_s_min: float = 0) -> frozenset[str]:
+    def _unreachable_s(self) -> dict[str, float]:
+        return {
+            peer: time.monotonic() - since_s
+            for peer, since_s in self._unrouted_since_s.items()
+            if not _is_fresh(self._connected_at_s[peer])
+        }
+
+    def _silence_s(self) -> float:
+        listed_at_s, routes = self._routes
+        if not routes or not _is_fresh(listed_at_s):
+            return 0
+        return max(listed_at_s - self._received_at_s, 0)
+
+    def _fresh_routes(self, age_s_min: float) -> frozenset[str]:
         at_s, routes = self._routes
         if not _is_fresh(at_s):
             return frozenset()
@@ -114,8 +138,24 @@ class Probes:
         fetch(f"{self._monitor_url}/healthz?js-enabled-only=true")
         routes = fetch(f"{self._monitor_url}/routez").get("routes", [])
         names = {route["remote_name"] for route in routes}
+        counts = {(route["rid"], route["in_msgs"]) for route in routes}
+        if counts - self._message_counts:
+            self._received_at_s = time.monotonic()
+        self._message_counts = counts
         _, before = self._routes
         self._routes = began_s, {name: before.get(name, began_s) for name in names}
+        self._unrouted_since_s = {
+            peer: self._unrouted_since_s.get(peer, began_s) for peer in self._peers.keys() - names
+        }
+
+    def _try_route_port(self, peer: str) -> None:
+        """Find out whether a missing route could be made, even while the server is out."""
+        if peer not in self._unrouted_since_s:
+            return  # the peer would log each connection
+        began_s = time.monotonic()
+        host, _ = self._peers[peer]
+        socket.create_connection((host, ROUTE_PORT), _FRESH_S).close()
+        self._connected_at_s[peer] = began_s
 
     def _check_health(self) -> None:
         began_s = time.monotonic()

@@ -1,16 +1,28 @@
 """A NATS server is taken out only while it is sick and the others are known to work without it."""
 
+from math import inf
 from typing import Final
 
 import pytest
 
-from ewallet.watchdog.decision import Evidence, Health, Reason, Report, Verdict, reason_to_be_out
+from ewallet.watchdog.decision import (
+    Evidence,
+    Health,
+    PauseOutcome,
+    Reason,
+    Report,
+    Verdict,
+    others_form_quorum,
+    pause_outcome,
+    reason_to_be_out,
+    should_pause,
+)
 
 DISK: Final = Reason.STALLED_DISK
 LINK: Final = Reason.CUT_LINK
 
 
-def reasons(
+def observed(
     *,
     servers: str = "abc",
     stalled: str = "",
@@ -19,37 +31,42 @@ def reasons(
     dead: str = "",
     cut: str = "",
     unheard: str = "",
-) -> dict[str, Reason]:
-    """Return what all watchdogs decide. Servers are letters, and links are pairs of them.
+    blocked: str = "",
+    just_blocked: str = "",
+    unrouted: str = "",
+) -> list[Evidence]:
+    """Return what each watchdog knows. Servers are letters, and links are pairs of them.
 
-    The server on a host that is `out` doesn't run. On `unheard` links, only watchdogs are blocked.
+    The server on a host that is `out` doesn't run. On `unheard` links only the watchdogs' port is
+    blocked, and on `blocked` ones only the route port. `unrouted` links work, but lack a route.
     """
+    closed = f"{cut} {blocked} {just_blocked}"
 
-    def reachable(name: str, blocked: str) -> set[str]:
-        links = [set(link) for link in blocked.split()]
+    def reachable(name: str, broken: str) -> set[str]:
+        links = [set(link) for link in broken.split()]
         return {other for other in servers if {name, other} not in links} - {name, *dead}
 
     def health(name: str) -> Health:
-        routes = set() if name in out else reachable(name, cut) - set(out)
+        routes = set() if name in out else reachable(name, f"{closed} {unrouted}") - set(out)
         return Health(name not in stalled + behind + out, frozenset(routes))
 
     def heard(name: str) -> dict[str, Health]:
         return {other: health(other) for other in reachable(name, f"{cut} {unheard}")}
 
-    found = {}
-    for name in set(servers) - set(dead):
-        evidence = Evidence(
+    def evidence(name: str) -> Evidence:
+        others = frozenset(servers) - {name}
+        unreachable = others - (reachable(name, closed) - set(out))
+        return Evidence(
             name=name,
-            others=frozenset(servers) - {name},
-            out_for=(LINK if cut else DISK) if name in out else None,
+            others=others,
             is_recovering=name in behind,
             fsync_s=2.0 if name in stalled else 1.9,
-            routes=health(name).routes,
+            unreachable_s=dict.fromkeys(unreachable, 1.5 if blocked else 1.4),
+            silence_s=1.4 if health(name).routes or name in out else 1.5,
             reports={other: Report(own, heard(other)) for other, own in heard(name).items()},
         )
-        if reason := reason_to_be_out(evidence):
-            found[name] = reason
-    return found
+
+    return [evidence(name) for name in servers if name not in dead]
 
 
 CASES: Final[dict[str, tuple[dict[str, str], dict[str, Reason]]]] = {
@@ -74,6 +91,15 @@ CASES: Final[dict[str, tuple[dict[str, str], dict[str, Reason]]]] = {
     "it stays cut, and another disk stalls": ({"cut": "ab", "out": "b", "stalled": "a"}, {}),
     "a link is cut, and the disk at one end stalls": ({"cut": "ab", "stalled": "a"}, {"a": DISK}),
     "only the watchdogs' port is blocked": ({"unheard": "ab"}, {}),
+    "only the route port is blocked": ({"blocked": "ab"}, {"b": LINK}),
+    "it stays blocked": ({"blocked": "ab", "out": "b"}, {"b": LINK}),
+    "it stays blocked, and the third host dies": ({"blocked": "ab", "out": "b", "dead": "c"}, {}),
+    "a route has only just timed out": ({"just_blocked": "ab"}, {}),
+    "both routes of a server are blocked": ({"blocked": "ab ac"}, {"a": LINK}),
+    "they stay blocked": ({"blocked": "ab ac", "out": "a"}, {"a": LINK}),
+    "all routes are blocked": ({"blocked": "ab ac bc"}, {}),
+    "a restarted server has made only one route so far": ({"unrouted": "ab", "behind": "b"}, {}),
+    "all links are cut": ({"cut": "ab ac bc"}, {}),
     "a host is dead": ({"dead": "a"}, {}),
     "the last server must serve stale reads": ({"dead": "ab"}, {}),
     "an isolated server can't tell that it isn't the last": ({"cut": "ac bc"}, {}),
@@ -83,7 +109,50 @@ CASES: Final[dict[str, tuple[dict[str, str], dict[str, Reason]]]] = {
 @pytest.mark.parametrize("case", CASES)
 def test_a_sick_server_is_out_only_while_the_others_form_a_healthy_quorum(case: str) -> None:
     faults, expected = CASES[case]
-    assert reasons(**faults) == expected
+    reasons = {each.name: reason_to_be_out(each) for each in observed(**faults)}
+    assert {name: reason for name, reason in reasons.items() if reason} == expected
+
+
+PAUSES: Final[dict[str, tuple[dict[str, str], dict[str, str], str]]] = {
+    "a host is isolated": ({}, {"cut": "ac bc"}, "c"),
+    "all hosts are, which none can tell from its own isolation": ({}, {"cut": "ab ac bc"}, "abc"),
+    "a link is cut": ({}, {"cut": "ab"}, ""),
+    "a host dies": ({}, {"dead": "a"}, ""),
+    "a second host dies": ({"dead": "a"}, {"dead": "ab"}, ""),
+    "a host is isolated during a rolling restart": ({"behind": "a"}, {"cut": "ac bc"}, ""),
+    "the first server starts": ({"dead": "ab"}, {"dead": "ab", "behind": "c"}, ""),
+    "all watchdogs' ports are blocked": ({}, {"unheard": "ab ac bc"}, ""),
+    "all routes are silent, but the watchdogs respond": ({}, {"unrouted": "ab ac bc"}, ""),
+}
+"""The faults a moment ago, the faults now, and the servers that are paused."""
+
+
+@pytest.mark.parametrize("case", PAUSES)
+def test_a_server_is_paused_only_when_it_loses_all_contact_with_a_healthy_quorum(case: str) -> None:
+    before, now, expected = PAUSES[case]
+    ages_s = {each.name: 3.0 if others_form_quorum(each) else inf for each in observed(**before)}
+    paused = [each.name for each in observed(**now) if should_pause(each, ages_s[each.name])]
+    assert "".join(paused) == expected
+
+
+OUTCOMES: Final[dict[str, tuple[dict[str, str], float, PauseOutcome | None]]] = {
+    "it is still isolated": ({"cut": "ab ac"}, 44.9, None),
+    "it may be the last server": ({"cut": "ab ac"}, 45, PauseOutcome.RESUME),
+    "the others went on without it": ({"unrouted": "ab ac"}, 2, PauseOutcome.RESTART),
+    "the isolation was too short for an election": ({}, 1.9, PauseOutcome.RESUME),
+    "all servers were isolated": ({"unrouted": "ab ac bc"}, 30, PauseOutcome.RESUME),
+    "another host has died meanwhile": ({"dead": "c"}, 30, PauseOutcome.RESUME),
+    "another disk has stalled meanwhile": ({"stalled": "c"}, 30, PauseOutcome.RESUME),
+}
+"""The faults now, for how long the server `a` has been paused, and how its pause ends."""
+
+
+@pytest.mark.parametrize("case", OUTCOMES)
+def test_a_paused_server_is_restarted_only_while_the_others_form_a_healthy_quorum(
+    case: str,
+) -> None:
+    faults, paused_s, expected = OUTCOMES[case]
+    assert pause_outcome(observed(**faults)[0], paused_s) is expected
 
 
 @pytest.mark.parametrize(

@@ -27,8 +27,8 @@ def watchdog(name: str, servers: str, store: Path, command: tuple[str, ...]) -> 
     """Run a cluster's NATS server, except while it is sick.
 
     COMMAND, after `--`, starts the server. It is killed if its disk stalls or one of its links is
-    cut while the others are healthy, and started again afterwards. Watchdogs reach each other on
-    port 6223.
+    cut while the others are healthy, and started again afterwards. If it loses all contact with
+    the others, it is paused for up to 45 s. Watchdogs reach each other on port 6223.
     """
     names = {each.strip() for each in servers.split(",")} - {""}
     if name not in names:

@@ -25,6 +25,7 @@ from typing import Final
 
 import aiohttp
 
+from contracts.subjects import journal_stream
 from tests.e2e.availability.host_faults import BATCH_ACCOUNTS, FAULTS, MAY_TAKE_OUT
 from tests.e2e.availability.hosts import HOSTS, Hosts, new_disk
 from tests.e2e.availability.schedule import ScheduledBank
@@ -124,11 +125,13 @@ async def run_trial(
     trial.longest_s = max(books.waits_s.values())
     logs = hosts.logs_since(books.began.unix_s)
     trial.taken_out = logs.count("server is taken out")
+    elections = logs.count(f"new stream leader for 'WALLET > {journal_stream(0)}'")
     print(
         f"{time.strftime('%H:%M:%S')} {fault} on host {host}: {trial.bad_seconds} bad seconds"
         f" {books.bad_seconds}, longest wait {trial.longest_s:.1f} s, WebSockets silent for"
         f" {trial.silence_s:.1f} s, {trial.stale_reads} stale reads, {trial.taken_out} taken out,"
-        f" slow {trial.slow_servers}, retried {dict(books.errors)}",
+        f" {elections} elections of journal 0, slow {trial.slow_servers},"
+        f" retried {dict(books.errors)}",
         flush=True,
     )
     return trial

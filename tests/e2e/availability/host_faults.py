@@ -9,6 +9,7 @@ from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection, HTTPException
 from typing import Final
 
+from ewallet.nats.configuration import ROUTE_PORT
 from tests.e2e.availability.hosts import HOSTS, Hosts, services_on
 from tests.e2e.cluster import COMMAND_S_MAX, NATS
 
@@ -56,6 +57,16 @@ def _stall(hosts: Hosts, stalled: tuple[int, ...], lasting_s: float) -> None:
 
 def _drop(hosts: Hosts, host: int, others: list[int], share: float, lasting_s: float) -> None:
     with hosts.dropping(host, others, share):
+        time.sleep(lasting_s)
+
+
+def _cut_routes(hosts: Hosts, host: int, others: list[int], lasting_s: float) -> None:
+    with hosts.dropping(host, others, port=ROUTE_PORT):
+        time.sleep(lasting_s)
+
+
+def _cut_all_links(hosts: Hosts, _: int, lasting_s: float) -> None:
+    with hosts.dropping(1, [2, 3]), hosts.dropping(2, [3]):
         time.sleep(lasting_s)
 
 
@@ -110,6 +121,9 @@ FAULTS: Final[dict[str, Callable[[Hosts, int, float], None]]] = {
     "stall-disk": lambda hosts, host, s: _stall(hosts, (host,), s),
     "isolate": lambda hosts, host, s: _drop(hosts, host, _others(host), 1, s),
     "cut-link": lambda hosts, host, s: _drop(hosts, host, _others(host)[:1], 1, s),
+    "cut-route": lambda hosts, host, s: _cut_routes(hosts, host, _others(host)[:1], s),
+    "cut-both-routes": lambda hosts, host, s: _cut_routes(hosts, host, _others(host), s),
+    "cut-all-links": _cut_all_links,
     "packet-loss": lambda hosts, host, s: _drop(hosts, host, _others(host), 0.2, s),
     "starve-nats": _starve,
     "stall-all-disks": lambda hosts, _, s: _stall(hosts, HOSTS, s),
@@ -117,5 +131,15 @@ FAULTS: Final[dict[str, Callable[[Hosts, int, float], None]]] = {
 }
 """By name. The services are a host's writer, reader and proxy, all at once."""
 
-MAY_TAKE_OUT: Final = frozenset({"stall-disk", "cut-link", "packet-loss", "starve-nats"})
+MAY_TAKE_OUT: Final = frozenset(
+    {
+        "stall-disk",
+        "isolate",
+        "cut-link",
+        "cut-route",
+        "cut-both-routes",
+        "packet-loss",
+        "starve-nats",
+    }
+)
 """During any other fault, no watchdog may take its server out."""

@@ -37,6 +37,8 @@ _CONNECTIONS: Final = {
 }
 _HEARTBEAT_S: Final = 1.0
 """The interval of NATS's Raft heartbeats."""
+_FORGETTING_S: Final = 3.0
+"""After hearing no other watchdog for this long, a watchdog no longer pauses its server."""
 _SHOP_PAIRS: Final = 4
 _FLUSH_S: Final = 0.3
 """Short enough that a reader, which misses heartbeats meanwhile, usually keeps its consumer."""
@@ -213,17 +215,19 @@ async def _slow_flush(probe: Probe, reads: int) -> None:
 async def _paused_host(probe: Probe, _: int) -> None:
     """The leader wakes up after an election, and takes old acknowledgements for new ones."""
     hosts = probe.hosts
-    async with probe.paying(0.02):
-        await probe.await_payments(2)
-        # The followers acknowledge a heartbeat only when their leader has been paused.
-        await asyncio.to_thread(hosts.pause, *NATS[1:])
-        await asyncio.sleep(_HEARTBEAT_S)
-        await asyncio.to_thread(hosts.pause, *services_on(1))
-        await asyncio.to_thread(hosts.unpause, *NATS[1:])
-        with hosts.dropping(1, [2, 3]):  # or the host would hear of its successors at once
-            await probe.await_payments(5)
-            await asyncio.to_thread(hosts.unpause, *services_on(1))
-            await asyncio.sleep(2 * _HEARTBEAT_S)
+    with hosts.dropping(1, [2, 3], port=WATCHDOG_PORT):  # or it might keep its server paused
+        await asyncio.sleep(_FORGETTING_S)
+        async with probe.paying(0.02):
+            await probe.await_payments(2)
+            # The followers acknowledge a heartbeat only when their leader has been paused.
+            await asyncio.to_thread(hosts.pause, *NATS[1:])
+            await asyncio.sleep(_HEARTBEAT_S)
+            await asyncio.to_thread(hosts.pause, *services_on(1))
+            await asyncio.to_thread(hosts.unpause, *NATS[1:])
+            with hosts.dropping(1, [2, 3]):  # or the host would hear of its successors at once
+                await probe.await_payments(5)
+                await asyncio.to_thread(hosts.unpause, *services_on(1))
+                await asyncio.sleep(2 * _HEARTBEAT_S)
 
 
 async def _cut_route(probe: Probe, _: int) -> None:
