@@ -92,6 +92,12 @@ RESULT_BYTES_MAX: Final = 64 + (2 * TRANSACTION_TRANSFERS_MAX - 1) * 13
 TRANSACTION_BYTES_MAX: Final = 64 * 1_024
 """Body size of a transaction at the API."""
 
+COALESCED_PAYMENTS_MAX: Final = 256
+"""Independent transfers or transactions that share one request."""
+
+COALESCED_BYTES_MAX: Final = TRANSACTION_BYTES_MAX
+"""Body size of such a request."""
+
 ACCOUNT_HOLDS_MAX: Final = 10_000
 """Open holds on one account."""
 

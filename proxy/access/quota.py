@@ -76,8 +76,8 @@ class Quota:
         self._yield_slots = asyncio.Semaphore(_YIELDS_PER_ITERATION)
         self._rate = rate
 
-    async def acquire_request(self) -> None:
-        """Acquire `requests` for an HTTP request. Raise Problem if that takes more than a second.
+    async def acquire_request(self, wait_s: float = RETRY_AFTER_S) -> None:
+        """Acquire `requests` for an HTTP request. Raise Problem if that takes more than `wait_s`.
 
         A burst is queued instead of rejected, so a caller with many connections sees errors only
         while its requests are stuck.
@@ -86,7 +86,7 @@ class Quota:
             await self.requests.acquire()
             return
         try:
-            async with asyncio.timeout(RETRY_AFTER_S):
+            async with asyncio.timeout(wait_s):
                 await self.requests.acquire()
         except TimeoutError:
             raise Problem(

@@ -17,7 +17,12 @@ from proxy.http.app import App
 from proxy.http.backlog import Backlog
 from proxy.http.cors import cors_headers
 from proxy.http.request_log import LOGGED_STATUSES, request_fields
-from proxy.http.whole_response import WholeResponse, header_lines, problem_response
+from proxy.http.whole_response import (
+    StreamedResponse,
+    WholeResponse,
+    header_lines,
+    problem_response,
+)
 from proxy.live.websocket import WebSocketListener
 from proxy.problems import (
     HEADERS_TOO_LARGE,
@@ -267,7 +272,6 @@ class Connection(web.RequestHandler):
         """Send a response. During shutdown, close the connection afterwards."""
         if self.app.is_shutting_down:
             resp.force_close()
-        status = resp.status
         if isinstance(resp, WholeResponse):
             if self._metered is not None:
                 resp.add_lines(self._metered.rate_headers())
@@ -275,33 +279,51 @@ class Connection(web.RequestHandler):
                 resp.add_lines(header_lines(cors_headers(request, self.app.origins)))
             # A request that could not be parsed has no id yet.
             resp.add_request_id(REQUEST_ID.get() or self.app.request_log.new_id())
-            if status in LOGGED_STATUSES:
-                self._log_response(request, resp)
-        self.app.exporter.responses[self.route, status] += 1
-        if self._trace is not None:
-            self._end_trace(self._trace, request, resp)
+        route = self.route
+        self.record_response(request, route, resp)
         self._request = self._task = self._metered = self.route = None
-        finished = await super().finish_response(request, resp, start_time)
+        if self._trace is not None and not isinstance(resp, StreamedResponse):
+            self._end_trace(self._trace, request, route, resp)
+        try:
+            finished = await super().finish_response(request, resp, start_time)
+        finally:
+            if self._trace is not None:  # a streamed response does its work while it is sent
+                self._end_trace(self._trace, request, route, resp)
         self._responses += 1
         if self._is_half_closed and not self._pending_requests():
             self.close()
         return finished
 
     def _end_trace(
-        self, trace: Trace, request: web.BaseRequest, response: web.StreamResponse
+        self,
+        trace: Trace,
+        request: web.BaseRequest,
+        route: str | None,
+        response: web.StreamResponse,
     ) -> None:
         tracer, self._trace = self.app.tracer, None
         assert tracer is not None
-        trace.method, trace.route, trace.scheme = request.method, self.route, request.scheme
+        trace.method, trace.route, trace.scheme = request.method, route, request.scheme
         trace.status, trace.request_id = response.status, REQUEST_ID.get()
         if isinstance(response, WholeResponse) and response.problem is not None:
             trace.error_code = response.problem.kind.code
         trace.ended_us = tracer.now_us()
         tracer.export(trace)
 
-    def _log_response(self, request: web.BaseRequest, response: WholeResponse) -> None:
-        fields = request_fields(request, self.route) | {"location": response.location}
-        self.app.request_log.record(response.status, response.problem, fields)
+    def record_response(
+        self, request: web.BaseRequest, route: str | None, response: web.StreamResponse
+    ) -> None:
+        """Count a response in the metrics, and log it if an operator may be asked about it."""
+        status = response.status
+        self.app.exporter.responses[route, status] += 1
+        if status in LOGGED_STATUSES and isinstance(response, WholeResponse):
+            fields = request_fields(request, route) | {"location": response.location}
+            self.app.request_log.record(status, response.problem, fields)
+
+    def report_bug(self, error: BaseException | None) -> Problem:
+        """Log a handler's unexpected exception, and return the error for its client."""
+        self.log_exception("A request got 500 because of a bug. Report it.", exc_info=error)
+        return Problem(INTERNAL_ERROR)
 
     def log_exception(self, *args: Any, **options: Any) -> None:
         """Log a traceback, ours or aiohttp's, unless there have been too many."""
@@ -352,8 +374,7 @@ class Connection(web.RequestHandler):
         elif status == HTTPStatus.BAD_REQUEST:  # not logged, so clients can't flood the log
             problem = Problem(HEADERS_TOO_LARGE if isinstance(exc, LineTooLong) else MALFORMED_HTTP)
         else:
-            self.log_exception("A request got 500 because of a bug. Report it.", exc_info=exc)
-            problem = Problem(INTERNAL_ERROR)
+            problem = self.report_bug(exc)
         response = problem_response(problem)
         if problem.kind in _CLOSES_CONNECTION:
             response.force_close()

@@ -190,12 +190,12 @@ def _request_content(endpoint: Endpoint) -> dict[str, Any]:
     """Describe a request body. For a batch, the examples are combined into one array."""
     assert endpoint.body is not None
     examples: dict[str, Any] = {name: {"value": body} for name, body in endpoint.examples.items()}
-    content = {JSON: {"schema": _reference(endpoint.body)}}
+    content = {endpoint.content_type: {"schema": _reference(endpoint.body)}}
     if endpoint.is_batch:
         examples = {"batch": {"value": list(endpoint.examples.values())}}
         content = _batches_of(endpoint, endpoint.body)
     if examples:
-        content[JSON]["examples"] = examples
+        content[endpoint.content_type]["examples"] = examples
     return content
 
 

@@ -7,7 +7,7 @@ too large to buffer get the same head, and a streamed body.
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import AbstractContextManager, aclosing
 from functools import lru_cache
 from http import HTTPStatus
@@ -37,7 +37,7 @@ _CHUNK_BYTES: Final = 64 * 1_024
 RETRYABLE_STATUSES: Final = (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE)
 """Statuses whose responses carry `Retry-After`."""
 
-HeaderLines = Iterable[tuple[str, str]]
+HeaderLines = Sequence[tuple[str, str]]
 
 
 class _Sender(Protocol):
@@ -61,7 +61,7 @@ def _date_line(second: int) -> bytes:
     return f"Date: {format_date_time(second)}\r\n".encode("ascii")
 
 
-def header_lines(headers: HeaderLines) -> bytes:
+def header_lines(headers: Iterable[tuple[str, str]]) -> bytes:
     """Serialise headers, each terminated by CRLF."""
     return "".join([f"{name}: {value}\r\n" for name, value in headers]).encode("ascii")
 
@@ -89,7 +89,9 @@ class WholeResponse(web.StreamResponse):
         self._head = _head_prefix(status, content_type, cache_control)
         if headers:
             self._head += header_lines(headers)
-        self._content = body
+        self.own_headers: Final = headers
+        """The headers that its endpoint gave it."""
+        self.content: Final = body
         self._reuses_connection = True
 
     @property
@@ -112,8 +114,7 @@ class WholeResponse(web.StreamResponse):
     @property
     def location(self) -> str | None:
         """The value of the `Location` header, if there is one."""
-        _, found, rest = self._head.partition(b"\r\nLocation: ")
-        return rest.partition(b"\r\n")[0].decode() if found else None
+        return dict(self.own_headers).get("Location")
 
     async def prepare(self, request: web.BaseRequest) -> None:
         """Send the whole response, disconnecting a client that does not read it in time.
@@ -121,25 +122,26 @@ class WholeResponse(web.StreamResponse):
         If the request body is incomplete, the connection closes after the response. aiohttp then
         drains the rest of the body, only so that the client can read the response.
         """
+        head = self._head_bytes(self._negotiate_connection(request))
+        await _send(request, head if request.method == "HEAD" else head + self.content)
+
+    def _negotiate_connection(self, request: web.BaseRequest) -> bytes:
+        """Decide whether the connection stays open, and return the header line that says so."""
         if not (request.keep_alive and request.content.is_eof()):
             self.force_close()
-        connection = b""
         if not self._reuses_connection:
-            connection = b"Connection: close\r\n"
-        elif request.version == HttpVersion10:
-            connection = b"Connection: keep-alive\r\n"
-        head = self._head_bytes(connection)
-        await _send(request, head if request.method == "HEAD" else head + self._content)
+            return b"Connection: close\r\n"
+        return b"Connection: keep-alive\r\n" if request.version == HttpVersion10 else b""
 
     async def write_eof(self, data: bytes = b"") -> None:
         """Do nothing, because `prepare` has sent everything."""
 
     def serialize_with_close(self) -> bytes:
         """Return the serialised response, for a connection that is about to be closed."""
-        return self._head_bytes(b"Connection: close\r\n") + self._content
+        return self._head_bytes(b"Connection: close\r\n") + self.content
 
     def _head_bytes(self, connection: bytes) -> bytes:
-        length = b"Content-Length: %d\r\n\r\n" % len(self._content)
+        length = b"Content-Length: %d\r\n\r\n" % len(self.content)
         return b"".join((self._head, _date_line(int(time.time())), connection, length))
 
 
@@ -151,16 +153,24 @@ class StreamedResponse(WholeResponse):
     """
 
     def __init__(
-        self, content_type: str, chunks: AsyncGenerator[bytes], headers: HeaderLines = ()
+        self,
+        content_type: str,
+        chunks: AsyncGenerator[bytes],
+        headers: HeaderLines = (),
+        *,
+        keeps_alive: bool = False,
     ) -> None:
         super().__init__(HTTPStatus.OK, content_type, b"", headers)
         self._chunks = chunks
+        self._reuses_connection = keeps_alive
 
     async def prepare(self, request: web.BaseRequest) -> None:
-        """Send the response and close the connection, which also ends the body in HTTP/1.0."""
-        self.force_close()
+        """Send the response. In HTTP/1.0, closing the connection ends the body."""
         is_chunked = request.version != HttpVersion10
-        framing = b"Transfer-Encoding: chunked\r\n" * is_chunked + b"Connection: close\r\n\r\n"
+        if not is_chunked:
+            self.force_close()
+        connection = self._negotiate_connection(request)
+        framing = b"Transfer-Encoding: chunked\r\n" * is_chunked + connection + b"\r\n"
         await _send(request, self._head + _date_line(int(time.time())) + framing)
         if request.method == "HEAD":
             return

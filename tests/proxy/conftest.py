@@ -45,6 +45,7 @@ class HttpWallet:
     port: int
     client: aiohttp.ClientSession
     open_port: OpenPort
+    app: App
 
     @property
     def url(self) -> str:
@@ -113,7 +114,7 @@ async def run_wallet(
             host, port = open_port.sockets[0].getsockname()
             try:
                 async with aiohttp.ClientSession(f"http://{host}:{port}") as client:
-                    yield HttpWallet(world, time, gateway, host, port, client, open_port)
+                    yield HttpWallet(world, time, gateway, host, port, client, open_port, app)
             finally:
                 await open_port.close()
 

@@ -46,6 +46,10 @@ SETTINGS: Final = """
 include-name = ["POST /wallet/transfers", "POST /wallet/accounts"]
 phases.examples.enabled = false # it can't write lines of JSON
 generation.mode = "positive" # wrong items are rejected one by one, in a 200
+
+[[operations]]
+include-path-regex = "/coalesced$"
+enabled = false # they take only lines of JSON
 """
 PHASES: Final = ("Examples", "Coverage", "Fuzzing", "Stateful")
 

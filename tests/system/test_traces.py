@@ -176,6 +176,11 @@ def test_a_batch_has_a_round_trip_per_frame_not_per_transfer(traced: Traced) -> 
         assert traced.stages("POST", "/wallet/transfers", batch) == [expected]
 
 
+def test_a_coalesced_transfer_has_the_stages_of_a_single_one(traced: Traced) -> None:
+    lines = {"Content-Type": "application/x-ndjson"}
+    assert traced.stages("POST", "/wallet/transfer/coalesced", transfer(NEAR), **lines) == [DIRECT]
+
+
 def test_a_batch_of_many_frames_has_a_bounded_trace(traced: Traced) -> None:
     """Each transfer spends what the one before it brought from the other partition."""
     pair = account_in(0, "ping"), account_in(1, "pong")

@@ -239,6 +239,53 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/wallet/transfer/coalesced": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Make independent transfers in one request
+         * @description The Python and TypeScript clients use this for concurrent calls. The body has up to 256 lines
+         *     and 65,536 bytes, and each line is the body of a `POST /wallet/transfer`. Each gets the response
+         *     that it would have got as a request of its own with the same headers, and counts as one against
+         *     quotas and the rate limit.
+         *
+         *     Unlike those of a batch, the transfers are made in any order. Their responses are streamed, one
+         *     per line, as soon as each is known. If the stream ends early, retry the transfers without one.
+         */
+        post: operations["create_coalesced_transfers"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/wallet/transactions/coalesced": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Make independent transactions in one request
+         * @description This works like `POST /wallet/transfer/coalesced`, and each line is the body of a
+         *     `POST /wallet/transactions`.
+         */
+        post: operations["create_coalesced_transactions"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/wallet/accounts/{account_id}/transfers/{transaction_id}": {
         parameters: {
             query?: never;
@@ -1416,6 +1463,22 @@ export interface components {
             metadata?: {
                 [key: string]: string;
             };
+        };
+        /**
+         * CoalescedResponse
+         * @description The response that one line of a coalesced request would have got as a request of its own.
+         */
+        CoalescedResponse: {
+            /** @description The payment, or a problem document. */
+            body: Record<string, never>;
+            /** @description Such as `Location`, `Idempotent-Replayed` and `Retry-After`. */
+            headers: {
+                [key: string]: string;
+            };
+            /** @description The number of the line in the request, from 0. */
+            index: number;
+            /** @description The HTTP status. */
+            status: number;
         };
         /**
          * TransferPage
@@ -3761,6 +3824,80 @@ export interface operations {
                         /** @example invalid_arrow */
                         code?: string;
                     };
+                };
+            };
+            /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"];
+                };
+            };
+        };
+    };
+    create_coalesced_transfers: {
+        parameters: {
+            query?: never;
+            header?: {
+                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
+                Prefer?: string;
+                /** @description The commit protocol to use if the accounts are in different partitions. The `EWALLET_COORDINATION_CHOICES` setting lists the allowed values: by default, all except `2pc`. */
+                "Wallet-Coordination"?: "choreography" | "orchestration" | "tcc" | "2pc";
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/x-ndjson": components["schemas"]["SingleTransferRequest"];
+            };
+        };
+        responses: {
+            /** @description A line for each line of the request. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/x-ndjson": components["schemas"]["CoalescedResponse"];
+                };
+            };
+            /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"];
+                };
+            };
+        };
+    };
+    create_coalesced_transactions: {
+        parameters: {
+            query?: never;
+            header?: {
+                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
+                Prefer?: string;
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/x-ndjson": components["schemas"]["TransactionRequest"];
+            };
+        };
+        responses: {
+            /** @description A line for each line of the request. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/x-ndjson": components["schemas"]["CoalescedResponse"];
                 };
             };
             /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */

@@ -52,6 +52,8 @@ class Endpoint(Struct, frozen=True):
     problems: tuple[ProblemKind, ...] = ()
     """Errors specific to this endpoint, excluding those that any endpoint can return."""
     body: type[Struct] | None = None
+    content_type: str = JSON
+    """That of the body. With NDJSON, `body` describes one line."""
     is_batch: bool = False
     """Whether the request and response are batches: JSON arrays or NDJSON."""
     takes_arrow: bool = False

@@ -7,7 +7,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination
-from contracts.limits import TRANSACTION_BYTES_MAX
+from contracts.limits import BODY_BYTES_MAX, TRANSACTION_BYTES_MAX
 from contracts.messages.feed import CallerQuery, CallerResponse
 from contracts.messages.queries import (
     CreditStepsQuery,
@@ -21,6 +21,7 @@ from proxy.access.identity import Scope
 from proxy.http.app import App, Request
 from proxy.http.batches import submit_batch
 from proxy.http.bodies import read_body
+from proxy.http.coalesced import SUFFIX, CoalescedResponse, submit_coalesced
 from proxy.http.endpoints.endpoint import (
     PENDING,
     PENDING_HEADERS,
@@ -31,7 +32,7 @@ from proxy.http.endpoints.endpoint import (
     Reply,
 )
 from proxy.http.submission import credit_steps, query_reader, submit
-from proxy.http.whole_response import WholeResponse, json_response
+from proxy.http.whole_response import JSON_LINES, WholeResponse, json_response
 from proxy.problems import TRANSFER_NOT_EXECUTED, TRANSFER_NOT_FOUND, Problem
 from proxy.requests.fields import COORDINATION_HEADER
 from proxy.requests.parameters import (
@@ -88,6 +89,12 @@ async def transfer(app: App, request: Request) -> WholeResponse:
     held. Any other combination is invalid.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
+    return await _make_transfer(app, request, body)
+
+
+async def _make_transfer(app: App, request: Request, body: bytes) -> WholeResponse:
+    if len(body) > BODY_BYTES_MAX:  # a line of a coalesced request
+        raise Problem(problems.BODY_TOO_LARGE)
     coordination = _coordination(app, request.http)
     caller = request.identity.caller
     command = await app.gateway.assets.parse(parse_single_transfer, body, coordination, caller)
@@ -115,10 +122,37 @@ async def transaction(app: App, request: Request) -> WholeResponse:
     body = await read_body(
         request.http, timeout_s=app.body_timeout_s, bytes_max=TRANSACTION_BYTES_MAX
     )
+    return await _make_transaction(app, request, body)
+
+
+async def _make_transaction(app: App, request: Request, body: bytes) -> WholeResponse:
     command = await app.gateway.assets.parse(parse_transaction, body, request.identity.caller)
     check_payment(command, request.identity)
     request.quota.charge(len(command.transfers) - 1)  # the request itself was charged as one
     return await submit(app, request, command)
+
+
+async def coalesced_transfers(app: App, request: Request) -> WholeResponse:
+    """Make independent transfers in one request.
+
+    The Python and TypeScript clients use this for concurrent calls. The body has up to 256 lines
+    and 65,536 bytes, and each line is the body of a `POST /wallet/transfer`. Each gets the response
+    that it would have got as a request of its own with the same headers, and counts as one against
+    quotas and the rate limit.
+
+    Unlike those of a batch, the transfers are made in any order. Their responses are streamed, one
+    per line, as soon as each is known. If the stream ends early, retry the transfers without one.
+    """
+    return await submit_coalesced(app, request, _make_transfer)
+
+
+async def coalesced_transactions(app: App, request: Request) -> WholeResponse:
+    """Make independent transactions in one request.
+
+    This works like `POST /wallet/transfer/coalesced`, and each line is the body of a
+    `POST /wallet/transactions`.
+    """
+    return await submit_coalesced(app, request, _make_transaction)
 
 
 async def transfer_batch(app: App, request: Request) -> WholeResponse:
@@ -239,6 +273,10 @@ _REJECTED_TRANSFERS: Final = (
     problems.REFUND_EXCEEDED,
 )
 
+_COALESCED: Final = Reply(
+    200, "A line for each line of the request.", (CoalescedResponse,), content_type=JSON_LINES
+)
+
 TRANSFERS: Final = EndpointSection(
     "Transfers",
     "Retry the same request until you know the outcome: the money moves at most once. The Python"
@@ -330,6 +368,30 @@ TRANSFERS: Final = EndpointSection(
             headers=("Prefer", COORDINATION_HEADER),
             replies=(Reply(200, "An outcome for each transfer.", (TransferOutcome,)),),
             problems=(problems.INVALID_ARROW,),
+        ),
+        Endpoint(
+            "POST",
+            "/wallet/transfer" + SUFFIX,
+            coalesced_transfers,
+            Scope.TRANSFER,
+            other_scope=Scope.REFUND,
+            operation_id="create_coalesced_transfers",
+            body=SingleTransferRequest,
+            content_type=JSON_LINES,
+            headers=("Prefer", COORDINATION_HEADER),
+            replies=(_COALESCED,),
+        ),
+        Endpoint(
+            "POST",
+            "/wallet/transactions" + SUFFIX,
+            coalesced_transactions,
+            Scope.TRANSFER,
+            other_scope=Scope.REFUND,
+            operation_id="create_coalesced_transactions",
+            body=TransactionRequest,
+            content_type=JSON_LINES,
+            headers=("Prefer",),
+            replies=(_COALESCED,),
         ),
         Endpoint(
             "GET",

@@ -44,6 +44,12 @@ RULES: Final = {
     "transfer": Rule(Scope.TRANSFER, 201, "account_not_owned", 201, other_scope=Scope.REFUND),
     "transfer_batch": Rule(Scope.TRANSFER, "completed", "account_not_owned", "completed"),
     "transaction": Rule(Scope.TRANSFER, 201, "account_not_owned", 201, other_scope=Scope.REFUND),
+    "coalesced_transfers": Rule(
+        Scope.TRANSFER, 201, "account_not_owned", 201, other_scope=Scope.REFUND
+    ),
+    "coalesced_transactions": Rule(
+        Scope.TRANSFER, 201, "account_not_owned", 201, other_scope=Scope.REFUND
+    ),
     "place_hold": Rule(Scope.TRANSFER, 201, "account_not_found", 201),
     "void_hold": Rule(
         Scope.TRANSFER,
@@ -159,6 +165,11 @@ class Response(NamedTuple):
         if self.body.startswith(b"["):
             [outcome] = json.loads(self.body)
             return str(outcome.get("code", outcome["status"]))
+        if self.body.startswith(b'{"index"'):
+            line = json.loads(self.body)
+            outcome = line["body"].get("code", line["status"])
+            assert isinstance(outcome, Outcome)
+            return outcome
         return self.status if self.status < 300 else str(json.loads(self.body)["code"])
 
     def about(self, account_id: str, *, instead_of: str) -> Response:
@@ -193,6 +204,8 @@ async def ask(
             "Sec-WebSocket-Key": "MDEyMzQ1Njc4OWFiY2RlZg==",
         }
     body = _body(endpoint.name, account_id, client.key)
+    if body is not None:
+        headers["Content-Type"] = endpoint.content_type
     async with session.request(
         method or endpoint.method, path, json=body, headers=headers
     ) as response:
@@ -217,10 +230,13 @@ def _body(name: str, account_id: str, key: str) -> dict[str, Any] | list[dict[st
     """Return an idempotent request body for an endpoint."""
     payment = _payment(account_id, "issuer")
     leg = {field: value for field, value in payment.items() if field != "transaction_id"}
+    transaction = {"transaction_id": "split", "transfers": [leg, leg]}
     bodies: dict[str, dict[str, Any] | list[dict[str, Any]]] = {
         "transfer": payment,
         "transfer_batch": [payment],
-        "transaction": {"transaction_id": "split", "transfers": [leg, leg]},
+        "transaction": transaction,
+        "coalesced_transfers": payment,
+        "coalesced_transactions": transaction,
         "place_hold": {"amount": HIDDEN},
         "open_account": {"currency": "USD", "owner": "ann"},
         "open_accounts": [{"account_id": account_id, "currency": "USD", "owner": "ann"}],

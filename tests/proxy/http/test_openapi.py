@@ -115,6 +115,7 @@ def test_error_codes_statuses_and_kinds_are_enums() -> None:
     assert plain == {
         *("AssetDefinition.code", "AssetPending.code", "AssetEvent.code"),  # chosen by the client
         *("ProblemDocument.status", "ProblemDocument.type"),  # a number and a URL
+        "CoalescedResponse.status",
     }
 
 
@@ -193,11 +194,12 @@ def test_the_errors_page_escapes_its_content(monkeypatch: pytest.MonkeyPatch) ->
 
 @pytest.mark.server
 async def test_every_example_works_on_a_new_wallet(wallet: HttpWallet) -> None:
-    """Try them in the order of the API reference, except for WebSocket."""
+    """Try them in the order of the API reference, except for streams."""
     for section in DOCUMENT["tags"]:
         for path, methods in DOCUMENT["paths"].items():
             for method, operation in methods.items():
-                if path.endswith("/subscribe") or operation["tags"] != [section["name"]]:
+                is_stream = path.endswith(("/subscribe", "/coalesced"))
+                if is_stream or operation["tags"] != [section["name"]]:
                     continue
                 for address, body in _examples(path, operation):
                     async with wallet.client.request(method, address, json=body) as response:

@@ -30,6 +30,7 @@ from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, journal_stream, queue_stream
 from proxy.http.app import App
+from proxy.http.coalesced import SUFFIX
 from proxy.http.endpoints.table import ENDPOINTS
 from proxy.http.server import HttpServer
 from proxy.http.whole_response import ARROW, JSON
@@ -421,7 +422,8 @@ def test_the_attacks_use_every_field_of_every_request() -> None:
     for endpoint in ENDPOINTS:
         if endpoint.body in {None, SignInRequest}:  # signing in reaches no writer or reader
             continue
-        route = re.sub(r"{\w+}", "[^/]+", f"{endpoint.method} {endpoint.path}")
+        path = endpoint.path.removesuffix(SUFFIX)  # each line is handled as a request to this path
+        route = re.sub(r"{\w+}", "[^/]+", f"{endpoint.method} {path}")
         sent = [each.body for each in requests if re.fullmatch(route, f"{each.method} {each.path}")]
         missing = {*fields_of(inspect.type_info(endpoint.body))} - {*fields_in(sent)}
         assert not missing, f"add these fields of {route} to an attack, at their largest"

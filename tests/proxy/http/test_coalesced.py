@@ -1,0 +1,265 @@
+"""Each line of a coalesced request is treated like a request of its own."""
+
+import json
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+import aiohttp
+import pytest
+
+from contracts.limits import BODY_BYTES_MAX, COALESCED_BYTES_MAX, COALESCED_PAYMENTS_MAX
+from contracts.slot_map import SlotMap
+from proxy.access.authentication import Authenticator
+from proxy.access.callers import Callers
+from proxy.access.identity import Scope
+from proxy.access.quota import Limits
+from proxy.http.whole_response import JSON, JSON_LINES
+from tests.proxy.access.issuer import key_for
+from tests.proxy.conftest import HttpWallet, run_wallet
+from tests.proxy.gateway.batch_lines import ids_in
+
+pytestmark = pytest.mark.server
+
+TRANSFER: Final = "/wallet/transfer"
+TRANSACTION: Final = "/wallet/transactions"
+OWN_HEADERS: Final = ("Location", "Idempotent-Replayed", "Wallet-Coordination", "Retry-After")
+NEAR, FAR = (next(ids_in(partition, SlotMap(2))) for partition in (0, 1))
+
+
+class Response(NamedTuple):
+    status: int
+    headers: dict[str, str]
+    body: dict[str, Any]
+
+
+def payment(transaction_id: str, **other: Any) -> bytes:
+    accounts = {"from_account_id": "issuer", "to_account_id": "ann"}
+    fields = {"amount": "1.00", "currency": "USD", "transaction_id": transaction_id}
+    return json.dumps(accounts | fields | other).encode()
+
+
+def transaction(transaction_id: str, *amounts: str) -> bytes:
+    leg = {"from_account_id": "issuer", "to_account_id": "ann", "currency": "USD"}
+    legs = [leg | {"amount": amount} for amount in amounts]
+    return json.dumps({"transaction_id": transaction_id, "transfers": legs}).encode()
+
+
+def payments(count: int) -> list[bytes]:
+    return [payment(f"t{number}") for number in range(count)]
+
+
+async def alone(wallet: HttpWallet, body: bytes, path: str = TRANSFER, **headers: str) -> Response:
+    headers["Content-Type"] = JSON
+    async with wallet.client.post(path, data=body, headers=headers) as response:
+        own = {name: response.headers[name] for name in OWN_HEADERS if name in response.headers}
+        return Response(response.status, own, await response.json(content_type=None))
+
+
+async def start(
+    wallet: HttpWallet, lines: Sequence[bytes], path: str = TRANSFER, **headers: str
+) -> aiohttp.ClientResponse:
+    headers["Content-Type"] = JSON_LINES
+    body = b"".join(line + b"\n" for line in lines)
+    return await wallet.client.post(f"{path}/coalesced", data=body, headers=headers)
+
+
+async def together(
+    wallet: HttpWallet, lines: Sequence[bytes], path: str = TRANSFER, **headers: str
+) -> list[Response]:
+    async with await start(wallet, lines, path, **headers) as response:
+        assert (response.status, response.content_type) == (200, JSON_LINES)
+        found = [json.loads(line) async for line in response.content]
+    found.sort(key=lambda each: each["index"])
+    assert [each.pop("index") for each in found] == list(range(len(lines)))
+    return [Response(**each) for each in found]
+
+
+def authenticated(*scopes: Scope) -> tuple[Authenticator, str, str]:
+    """Return an authenticator, and the credentials of Ann with these scopes and of a bank."""
+    ann, stored = key_for("ann", *scopes)
+    bank, other = key_for("bank", *Scope)
+    authenticator = Authenticator()
+    authenticator.use_keys([stored, other])
+    return authenticator, f"Bearer {ann}", f"Bearer {bank}"
+
+
+REFUND: Final = {"from_account_id": "issuer", "transaction_id": "paid"}
+BACK: Final = {"from_account_id": "ann", "to_account_id": "issuer"}
+TRANSFERS: Final = (
+    payment("paid"),
+    payment("paid"),
+    payment("paid", amount="2.00"),
+    payment("labelled", reference="💶\n", metadata={"order": "1"}),
+    payment("large", amount="5000.00"),
+    payment("large", amount="5000.00"),
+    payment("lost", to_account_id="nobody"),
+    payment("back", **BACK, amount="0.10"),
+    payment("refund", **BACK, amount="0.10", refund_of=REFUND),
+    payment("forced", **BACK, amount="0.10", force=True),
+    payment("rest", **BACK, amount="9.00", up_to=True),
+    payment("capture", hold_id="none"),
+    payment("asset", currency="PTS"),
+    payment("not an id", amount=1),
+    payment("surrogate", reference="\ud800"),
+    payment("long", reference="x" * BODY_BYTES_MAX),
+    payment("twice")[:-1] + b', "amount": "2.00"}',
+    b"[]",
+    b"\xff",
+    b"",
+)
+TRANSACTIONS: Final = (
+    transaction("paid", "1.00", "2.00"),
+    transaction("paid", "1.00", "2.00"),
+    transaction("large", "1.00", "5000.00"),
+    transaction("invalid", "1.00", "-1"),
+)
+
+
+@pytest.mark.parametrize(
+    ("scopes", "headers", "statuses"),
+    [
+        (tuple(Scope), {}, {201, 400, 404, 413, 422}),
+        ((Scope.TRANSFER,), {}, {400, 403, 413, 422}),
+        ((Scope.REFUND,), {}, {400, 403, 413}),
+        (tuple(Scope), {"Wallet-Coordination": "tcc"}, {201, 422}),
+        (tuple(Scope), {"Wallet-Coordination": "unknown"}, {400}),
+    ],
+    ids=["all scopes", "transfer", "refund", "tcc", "unknown protocol"],
+)
+async def test_each_line_gets_the_response_that_it_gets_alone(
+    scopes: tuple[Scope, ...], headers: dict[str, str], statuses: set[int]
+) -> None:
+    """Two wallets with stopped clocks get the same requests, so even the timestamps agree."""
+    authenticator, ann, bank = authenticated(*scopes)
+    headers = headers | {"Authorization": ann}
+    async with (
+        run_wallet(authenticator=authenticator) as first,
+        run_wallet(authenticator=authenticator) as second,
+    ):
+        for wallet in (first, second):
+            wallet.client.headers["Authorization"] = bank
+            await wallet.open("issuer", overdraft="1000.00")
+            opening = {"currency": "USD", "owner": "ann"}
+            async with wallet.client.put("/wallet/accounts/ann", json=opening) as response:
+                assert response.status == 201
+        seen = set()
+        for path, bodies in ((TRANSFER, TRANSFERS), (TRANSACTION, TRANSACTIONS)):
+            for body in bodies:
+                expected = await alone(first, body, path, **headers)
+                found = await together(second, [b"{}", body, b"{}"], path, **headers)
+                assert found[1] == expected
+                seen.add(expected.status)
+        assert seen >= statuses
+
+
+async def test_a_stalled_partition_delays_no_other_line_and_its_own_gets_202(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with run_wallet(2, absent=[1]) as wallet:
+        lines = [payment("t", from_account_id=payer, to_account_id=payer) for payer in (FAR, NEAR)]
+        async with await start(wallet, lines, Prefer="wait=60") as response:
+            first = json.loads(await response.content.readline())
+            assert (first["index"], first["body"]["code"]) == (1, "same_account")
+        stalled, _ = await together(wallet, lines, Prefer="wait=0")
+        assert [getattr(each, "fields", {}).get("route") for each in caplog.records].count(TRANSFER)
+        assert stalled.status == 202
+        assert stalled == await alone(wallet, lines[0], Prefer="wait=0")
+
+
+async def test_each_line_counts_against_the_rate_limit() -> None:
+    """The bucket holds five requests, and gains one for each second that the test takes."""
+    callers = Callers(Limits(requests_per_s=1))
+    async with run_wallet(callers=callers) as wallet:
+        responses = await together(wallet, payments(200))
+        throttled = [each for each in responses if each.status == 429]
+        assert 429 not in {each.status for each in responses[:5]}
+        assert wallet.gateway.submitted == 200 - len(throttled) < 60
+        while (expected := await alone(wallet, payment("t"))).status != 429:
+            pass
+        assert throttled[-1] == expected
+
+
+async def test_each_transfer_of_a_coalesced_transaction_counts_against_the_rate_limit() -> None:
+    async with run_wallet(callers=Callers(Limits(requests_per_s=1))) as wallet:
+        lines = [transaction(f"t{number}", *["1.00"] * 16) for number in range(5)]
+        await together(wallet, lines, TRANSACTION)
+        assert int((await alone(wallet, payment("t"))).headers["Retry-After"]) > 16
+
+
+async def test_each_line_counts_as_a_request_in_flight_even_after_its_client_has_left() -> None:
+    authenticator, ann, bank = authenticated(Scope.TRANSFER)
+    callers = Callers(Limits(requests=3))
+    async with run_wallet(authenticator=authenticator, callers=callers) as wallet:
+        wallet.gateway.pause()
+        async with await start(wallet, payments(5), Authorization=ann, Prefer="wait=60") as sent:
+            throttled = [json.loads(await sent.content.readline()) for _ in range(2)]
+        assert [each.pop("index") for each in throttled] == [3, 4]
+        assert wallet.gateway.submitted == 3
+        assert Response(**throttled[0]) == await alone(wallet, payment("t"), Authorization=ann)
+        assert (await alone(wallet, b"{}", Authorization=bank)).status == 400
+        wallet.gateway.resume()
+        assert (await alone(wallet, b"{}", Authorization=ann)).status == 400
+
+
+async def test_lines_beyond_the_quota_take_turns() -> None:
+    authenticator, ann, _ = authenticated(Scope.TRANSFER)
+    callers = Callers(Limits(requests=1))
+    async with run_wallet(authenticator=authenticator, callers=callers) as wallet:
+        responses = await together(wallet, [b"{}"] * 3, Authorization=ann)
+        assert [each.status for each in responses] == [400] * 3
+
+
+async def test_a_request_with_too_many_lines_or_bytes_makes_no_payment(wallet: HttpWallet) -> None:
+    for lines in (payments(COALESCED_PAYMENTS_MAX + 1), [payment("t"), b" " * COALESCED_BYTES_MAX]):
+        async with await start(wallet, lines) as response:
+            assert response.status == 413
+    assert (await wallet.get("/wallet/accounts/ann"))["body"]["balance"] == "0.00"
+    responses = await together(wallet, payments(COALESCED_PAYMENTS_MAX))
+    assert {each.status for each in responses} == {201}
+
+
+async def test_a_bug_fails_only_its_own_line(
+    wallet: HttpWallet, caplog: pytest.LogCaptureFixture
+) -> None:
+    wallet.gateway.raises = ZeroDivisionError()
+    responses = await together(wallet, [payment("t"), b"{}"])
+    assert [each.status for each in responses] == [500, 400]
+    assert "ZeroDivisionError" in caplog.text
+
+
+async def test_metrics_count_each_line_under_the_route_that_it_would_take_alone(
+    wallet: HttpWallet,
+) -> None:
+    counted = Counter(wallet.app.exporter.responses)
+    await together(wallet, [*payments(2), b"{}"])
+    assert Counter(wallet.app.exporter.responses) - counted == {
+        (TRANSFER, 201): 2,
+        (TRANSFER, 400): 1,
+        (f"{TRANSFER}/coalesced", 200): 1,
+    }
+
+
+async def test_each_line_has_its_own_server_timing(wallet: HttpWallet) -> None:
+    responses = await together(wallet, payments(2), Prefer="server-timing")
+    assert all("total;dur=" in each.headers["Server-Timing"] for each in responses)
+
+
+async def test_the_connection_stays_open_except_in_http_1_0(wallet: HttpWallet) -> None:
+    def request(version: bytes) -> bytes:
+        return (
+            b"POST /wallet/transfer/coalesced HTTP/%b\r\nHost: localhost\r\nContent-Length: 2\r\n"
+            b"Connection: keep-alive\r\nContent-Type: application/x-ndjson\r\n\r\n{}" % version
+        )
+
+    _, chunked, plain = (await wallet.exchange(request(b"1.1") + request(b"1.0"))).split(b"200 OK")
+    assert b"}\n\r\n0\r\n\r\n" in chunked
+    assert json.loads(plain.partition(b"\r\n\r\n")[2])["status"] == 400
+
+
+async def test_a_proxy_that_stops_responds_to_every_line(wallet: HttpWallet) -> None:
+    wallet.gateway.pause()
+    async with await start(wallet, [*payments(3), b"{}"], Prefer="wait=60") as response:
+        await response.content.readline()  # the last line's, so all have started
+        await wallet.open_port.close()
+        assert [json.loads(line)["status"] async for line in response.content] == [202] * 3
