@@ -14,6 +14,8 @@ class Relay:
         self.accepted = 0
         self.cut_after = -1
         """Cut the next connection when it has brought so many bytes to its client; -1: don't."""
+        self.cut_in = -1
+        """Cut all connections once they have together brought so many more bytes; -1: don't."""
         self.is_silent = False
         """While set, data from the server does not reach clients."""
         self._writers: set[asyncio.StreamWriter] = set()
@@ -61,6 +63,12 @@ class Relay:
                 writer.write(data[:cut_after])
                 await writer.drain()
                 return
+            if 0 <= self.cut_in <= len(data):
+                writer.write(data[: self.cut_in])
+                self.cut_in = -1
+                self.cut()
+                return
+            self.cut_in -= len(data) if self.cut_in > 0 else 0
             cut_after -= len(data) if cut_after > 0 else 0
             if not self.is_silent:
                 writer.write(data)

@@ -13,10 +13,13 @@ from click.testing import CliRunner
 from yarl import URL
 
 from contracts.limits import ARROW_BYTES_MAX
+from contracts.slot_map import SlotMap
 from ewallet.cli.main import main
-from ewallet_client import RejectedError, WalletClient
+from ewallet_client import AsyncWalletClient, RejectedError, WalletClient
 from proxy.access.identity import Scope
 from tests.nginx.server import Nginx, run_nginx
+from tests.proxy.conftest import run_wallet
+from tests.proxy.gateway.batch_lines import ids_in
 from tests.system.commands import COMMAND_S_MAX, ewallet
 from tests.system.embedded_stack import Stack
 
@@ -101,6 +104,38 @@ def test_batches_shrink_until_they_fit_and_keep_their_order(
     assert [each["transaction_id"] for each in outcomes if each["status"] == "completed"] == ids
     assert [each["transaction_id"] for each in client.iter_entries(f"{form}-left")] == ids[::-1]
     assert nginx.too_large_count() == 3, "the size that fits is remembered"
+
+
+@pytest.mark.parametrize("route", ["url", "defaults_url"])
+async def test_coalesced_calls_dont_wait_for_a_stalled_one(tmp_path: Path, route: str) -> None:
+    """A response that nginx buffered would arrive only after the stalled call's 202."""
+    near, far = (next(ids_in(partition, SlotMap(2))) for partition in (0, 1))
+    async with run_wallet(2, absent=[1]) as wallet:
+        with run_nginx(tmp_path, wallet.url) as nginx:
+            url, authority = getattr(nginx, route), str(nginx.pair.certificate)
+            async with AsyncWalletClient(url, ca_file=authority) as client:
+                *stalled, healthy = (
+                    asyncio.create_task(client.transfer(each, each, "1.00", "USD", "t"))
+                    for each in (far, far, near)
+                )
+                with pytest.raises(RejectedError, match="same_account"):
+                    await healthy
+                assert wallet.app.exporter.responses["/wallet/transfer/coalesced", 200] == 1
+                assert wallet.app.exporter.responses["/wallet/transfer", 202] == 0
+            await asyncio.gather(*stalled, return_exceptions=True)
+
+
+async def test_concurrent_calls_go_alone_if_together_they_are_too_large(
+    nginx: Nginx, client: WalletClient, key: str
+) -> None:
+    client.open_account("crowd-left", "USD", "100.00")
+    client.open_account("crowd-right", "USD")
+    async with AsyncWalletClient(nginx.small_url, key=key, timeout_s=COMMAND_S_MAX) as crowd:
+        await asyncio.gather(
+            *(crowd.transfer("crowd-left", "crowd-right", "1", "USD", f"t{n}") for n in range(50))
+        )
+    assert client.account("crowd-right")["balance"] == "50.00"
+    assert nginx.too_large_count() == 1
 
 
 def test_batches_of_accounts_shrink_too(client: WalletClient) -> None:

@@ -13,6 +13,7 @@ import msgspec
 
 from ewallet_client._batch_sender import BatchSeries
 from ewallet_client._batch_split import Transfers
+from ewallet_client._coalescer import Coalescer
 from ewallet_client._columns import METADATA_PREFIX
 from ewallet_client._feed import PAGE_EVENTS, Feed, read_events
 from ewallet_client._openings import NewAccounts, OpeningSeries
@@ -68,6 +69,8 @@ CONNECTIONS: Final = 100
 
 _LAST_LINE_BYTES_MAX: Final = 256
 
+_PAYMENT: Final = document_with("transaction_id", "completed")
+
 
 class AsyncWalletClient:
     """An asyncio client for one wallet. Use it in `async with`, or keep one for the process.
@@ -82,6 +85,9 @@ class AsyncWalletClient:
 
     During a failover the wallet holds requests for seconds. At most `connections` requests are in
     flight; further ones wait, and the wait counts towards their deadline.
+
+    Concurrent calls of `transfer` or `transaction` share requests, unless `coalesce` is False. Each
+    keeps its own result, deadline and retries. A call that finds the client idle is sent at once.
 
     `metadata` is a dict of up to 16 strings. It is stored for ever, like a `reference`, so put your
     own ids into both, and no personal data. Listings return one page, which may be short or empty
@@ -100,10 +106,13 @@ class AsyncWalletClient:
         connections: int = CONNECTIONS,
         key: str | None = None,
         ca_file: str | None = None,
+        coalesce: bool = True,
     ) -> None:
         self._transport = Transport(
             url, timeout_s=timeout_s, connections=connections, key=key, ca_file=ca_file
         )
+        self._coalescer = Coalescer(self._transport, connections)
+        self._first_attempt = self._coalescer.attempt if coalesce else None
 
     async def __aenter__(self) -> Self:
         return self
@@ -113,6 +122,7 @@ class AsyncWalletClient:
 
     async def close(self) -> None:
         """Close all connections. The client can't be used afterwards."""
+        self._coalescer.abort()
         await self._transport.close()
 
     async def open_account(
@@ -238,7 +248,7 @@ class AsyncWalletClient:
             hold_id=hold_id,
         )
         request = Write("POST", "/wallet/transfer", body, coordination=coordination)
-        return await self._transport.write(request, document_with("transaction_id", "completed"))
+        return await self._transport.write(request, _PAYMENT, first_attempt=self._first_attempt)
 
     async def transaction(
         self,
@@ -265,7 +275,7 @@ class AsyncWalletClient:
             hold_id=hold_id,
         )
         request = Write("POST", "/wallet/transactions", body)
-        return await self._transport.write(request, document_with("transaction_id", "completed"))
+        return await self._transport.write(request, _PAYMENT, first_attempt=self._first_attempt)
 
     async def place_hold(
         self,

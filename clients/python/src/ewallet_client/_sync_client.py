@@ -60,6 +60,7 @@ class WalletClient:
         connections: int = CONNECTIONS,
         key: str | None = None,
         ca_file: str | None = None,
+        coalesce: bool = True,
     ) -> None:
         self._new_client = partial(
             AsyncWalletClient,
@@ -68,6 +69,7 @@ class WalletClient:
             connections=connections,
             key=key,
             ca_file=ca_file,
+            coalesce=coalesce,
         )
         self._new_client()  # validates the arguments, without connecting
         self._token = object()

@@ -1,7 +1,15 @@
 """HTTP requests to one wallet: the connection pool, retries, and errors for failed responses."""
 
 import ssl
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterable,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Mapping,
+)
+from contextlib import asynccontextmanager
 from functools import partial
 from http import HTTPStatus
 from io import BytesIO
@@ -32,6 +40,9 @@ _CONNECT_S_MAX: Final = 3.0
 """A write retries a connection that takes longer, TLS included. A load balancer may have sent it to
 a dead machine, which would otherwise use up the whole deadline.
 """
+
+_PLAIN_BYTES_MAX: Final = 64 * 1_024
+"""aiohttp warns about large bodies of plain bytes, but a file costs it more."""
 
 CLOSED: Final = "This client is closed. Create a new one."
 
@@ -101,9 +112,12 @@ class Response(Struct, frozen=True):
         """Return the body's JSON document, or None if it has none."""
         try:
             return msgspec.json.decode(self.body)
-        except ValueError:
+        except (ValueError, msgspec.DecodeError):  # unrelated classes in msgspec 0.19
             return None
 
+
+Attempt = Callable[[Write, float], Awaitable[Response]]
+"""Sends a write once, within a timeout in seconds. Raises UnavailableError without a response."""
 
 Parser = Callable[[Response], Any]
 """Returns the document in a successful response, or None if a wallet would not have sent it."""
@@ -201,15 +215,22 @@ class Transport:
         session = await self._session()
         return await session.ws_connect(url, headers=self._headers, timeout=timeout)
 
-    async def write(self, request: Write, parse: Parser, backoff: Backoff | None = None) -> Any:
+    async def write(
+        self,
+        request: Write,
+        parse: Parser,
+        backoff: Backoff | None = None,
+        first_attempt: Attempt | None = None,
+    ) -> Any:
         """Retry a write until its outcome is known. Raise RejectedError or UnknownOutcomeError."""
+        attempt = first_attempt or self.attempt
         backoff = backoff or Backoff(self.timeout_s)
         failure: UnavailableError | None = None
         is_in_doubt = False
         while remaining_s := backoff.remaining_s:
             retry_after_s = None
             try:
-                response = await self._attempt(request, remaining_s)
+                response = await attempt(request, remaining_s)
                 retry_after_s = response.retry_after_s
                 return _result(response, parse)
             except RejectedError as error:
@@ -226,21 +247,51 @@ class Transport:
                 # A timeout at the deadline says less than the failure before it.
                 if backoff.remaining_s or failure is None:
                     failure = error
+            attempt = self.attempt
             await backoff.wait(retry_after_s)
             if self.is_closed:
                 raise unknown_outcome(", and the client was closed", failure) from failure
         failure = failure or UnavailableError("no response arrived")
         raise unknown_outcome(f" after {self.timeout_s:g} s", failure) from failure
 
-    async def _attempt(self, request: Write, timeout_s: float) -> Response:
+    async def attempt(self, request: Write, timeout_s: float) -> Response:
+        """Send a write once. Raise UnavailableError if no response arrives."""
+        options: dict[str, Any] = {
+            "data": request.body,
+            "headers": self._write_headers(request, timeout_s),
+        }
+        if len(request.body) > _PLAIN_BYTES_MAX:
+            options["data"] = BytesIO(request.body)
+        if request.method != "POST":
+            options["middlewares"] = (_no_redirects, _send_once)
+        return await self._send(request.method, request.path, timeout_s, **options)
+
+    @asynccontextmanager
+    async def stream(
+        self, request: Write, body: AsyncIterable[bytes], timeout_s: float
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Send a POST once, and yield its unread response. Raise UnavailableError.
+
+        `body` replaces that of `request`, and is read only once there is a connection.
+        """
+        timeout = aiohttp.ClientTimeout(total=self.timeout_s, sock_connect=_CONNECT_S_MAX)
+        headers = self._write_headers(request, timeout_s)
+        session = await self._session()
+        try:
+            async with session.post(
+                self._base_url + request.path, data=body, headers=headers, timeout=timeout
+            ) as response:
+                yield response
+        except (aiohttp.ClientError, TimeoutError, ValueError, msgspec.DecodeError) as error:
+            raise self.unreachable(error) from error
+
+    def _write_headers(self, request: Write, timeout_s: float) -> dict[str, str]:
         headers = {"Content-Type": request.content_type, "Prefer": f"wait={wait_s(timeout_s)}"}
         if request.coordination is not None:
             if not is_header_value(request.coordination):
                 raise invalid_request(f"{request.coordination!r} is not a commit protocol.")
             headers["Wallet-Coordination"] = request.coordination
-        body = BytesIO(request.body)  # aiohttp warns about large bodies of plain bytes
-        options = {"data": body, "headers": self._headers | headers, "middlewares": _WRITE_RULES}
-        return await self._send(request.method, request.path, timeout_s, **options)
+        return self._headers | headers
 
     async def _send(self, method: str, path: str, timeout_s: float, **options: Any) -> Response:
         connect_s = None if method == "GET" else _CONNECT_S_MAX  # queries are not retried
@@ -250,14 +301,7 @@ class Transport:
             async with session.request(
                 method, self._base_url + path, timeout=timeout, **options
             ) as response:
-                retry_after = response.headers.get("Retry-After", "")
-                return Response(
-                    status=response.status,
-                    content_type=response.content_type,
-                    body=await response.read(),
-                    retry_after_s=float(retry_after) if retry_after.isdecimal() else None,
-                    request_id=response.headers.get(REQUEST_ID),
-                )
+                return await read_response(response)
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             raise self.unreachable(error) from error
 
@@ -282,6 +326,23 @@ class Transport:
                 f" ({why}). Check https_proxy, http_proxy and no_proxy"
             )
         return UnavailableError(f"No wallet responds at {self.url} ({cause})")
+
+
+async def read_response(response: aiohttp.ClientResponse) -> Response:
+    """Read the rest of a response."""
+    return Response(
+        status=response.status,
+        content_type=response.content_type,
+        body=await response.read(),
+        retry_after_s=retry_after_in(response.headers),
+        request_id=response.headers.get(REQUEST_ID),
+    )
+
+
+def retry_after_in(headers: Mapping[str, str]) -> float | None:
+    """Return the seconds of a `Retry-After` header, if there is one."""
+    text = headers.get("Retry-After", "")
+    return float(text) if text.isdecimal() else None
 
 
 def _new_session(
@@ -316,9 +377,6 @@ async def _send_once(
         raise
     except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
         raise aiohttp.ClientConnectionError(str(error)) from error
-
-
-_WRITE_RULES: Final = (_no_redirects, _send_once)
 
 
 def wait_s(timeout_s: float) -> int:

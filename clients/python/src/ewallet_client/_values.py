@@ -79,7 +79,11 @@ def text_of(name: str, value: object) -> str:
 
 def given(fields: Mapping[str, object]) -> dict[str, str]:
     """Return the fields that are not None, as text. Raise TypeError like `text_of`."""
-    return {name: text_of(name, value) for name, value in fields.items() if value is not None}
+    return {
+        name: value if type(value) is str else text_of(name, value)
+        for name, value in fields.items()
+        if value is not None
+    }
 
 
 def filters(**values: object) -> dict[str, str]:

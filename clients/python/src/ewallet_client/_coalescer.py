@@ -1,0 +1,269 @@
+"""Request coalescing: concurrent payments share an HTTP request.
+
+As in Nagle's algorithm, a call that finds the client idle is sent at once. Others gather while
+requests are in flight, and share the next one. The wallet streams back the response that each would
+have got alone. Only first attempts are coalesced, so every call keeps its own retries.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from copy import copy
+from http import HTTPStatus
+from time import monotonic
+from typing import Final
+
+import aiohttp
+import msgspec
+from msgspec import Raw, Struct
+
+from ewallet_client._retries import is_retryable
+from ewallet_client._transport import (
+    CLOSED,
+    REQUEST_ID,
+    Response,
+    Transport,
+    Write,
+    read_response,
+    retry_after_in,
+)
+from ewallet_client.errors import UnavailableError
+
+LINES_MAX: Final = 256
+BYTES_MAX: Final = 64 * 1_024
+"""The API's limits for a coalesced request."""
+
+_REQUESTS_IN_FLIGHT: Final = 2
+"""With this many in flight, calls gather until one of them ends, or for `_GATHER_S_MAX`."""
+
+_GATHER_S_MAX: Final = 0.01
+"""Bounds the delay that a stalled partition or a distant wallet adds to other calls."""
+
+_CALLS_IN_FLIGHT: Final = 512
+"""Further calls wait in the client. A wallet allows each client twice as many."""
+
+_PAUSE_S: Final = 60.0
+"""How long calls go alone after a coalesced request was rejected, as it is by a 1.x wallet."""
+
+_JSON_LINES: Final = "application/x-ndjson"
+
+
+class _Line(Struct):
+    """The response to one call."""
+
+    index: int
+    status: int
+    headers: dict[str, str]
+    body: Raw
+
+
+_LINES: Final = msgspec.json.Decoder(_Line)
+
+
+class _Call(Struct):
+    request: Write
+    timeout_s: float
+    response: asyncio.Future[Response | None]
+    """None tells the call to send a request of its own."""
+    shared: "_SharedRequest | None" = None
+
+
+class Coalescer:
+    """Makes the first attempts of one client's payments, on any event loop."""
+
+    def __init__(self, transport: Transport, connections: int) -> None:
+        self.transport: Final = transport
+        self.calls_max: Final = max(connections, _CALLS_IN_FLIGHT)
+        self.tasks: Final = set[asyncio.Task[None]]()
+        """Kept here, because a loop refers to its tasks only weakly."""
+        self._paused_until_s = 0.0
+        self._queues: dict[object, _Queue] = {}
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether calls may share requests now."""
+        return not self.transport.is_closed and monotonic() >= self._paused_until_s
+
+    def pause(self) -> None:
+        """Send calls alone for a while."""
+        self._paused_until_s = monotonic() + _PAUSE_S
+
+    def abort(self) -> None:
+        """End all shared requests. Closing its connection doesn't wake the reader of a body."""
+        for task in self.tasks.copy():
+            with suppress(RuntimeError):  # its loop is closed
+                task.get_loop().call_soon_threadsafe(task.cancel)
+
+    async def attempt(self, request: Write, timeout_s: float) -> Response:
+        """Send a payment once, like `Transport.attempt`."""
+        if not self.is_usable or len(request.body) >= BYTES_MAX:
+            return await self.transport.attempt(request, timeout_s)
+        key = (asyncio.get_running_loop(), request.path, request.coordination)
+        queue = self._queues.get(key)
+        if queue is None:
+            queue = self._queues[key] = _Queue(self)
+        queue.calls += 1
+        try:
+            return await queue.attempt(request, timeout_s)
+        finally:
+            queue.calls -= 1
+            if not queue.calls:
+                del self._queues[key]
+
+
+class _Queue:
+    """The calls in progress that can share a request: those of one loop, path and protocol."""
+
+    def __init__(self, coalescer: Coalescer) -> None:
+        self.calls = 0
+        self._coalescer = coalescer
+        self._loop = asyncio.get_running_loop()
+        self._capacity = asyncio.Semaphore(coalescer.calls_max)
+        self._gathered = deque[_Call]()
+        self._requests = 0
+        self._flush_handle: asyncio.Handle | None = None
+
+    async def attempt(self, request: Write, timeout_s: float) -> Response:
+        transport = self._coalescer.transport
+        if self.calls > 1:
+            deadline_s = self._loop.time() + timeout_s
+            try:
+                async with asyncio.timeout_at(deadline_s), self._capacity:
+                    response = await self._share(request, timeout_s)
+                if response is not None:
+                    return response
+                timeout_s = deadline_s - self._loop.time()
+                if timeout_s <= 0:  # aiohttp would take that for no timeout
+                    raise TimeoutError  # noqa: TRY301
+            except TimeoutError as error:
+                raise transport.unreachable(error) from error
+            if transport.is_closed:
+                raise UnavailableError(CLOSED)
+        self._requests += 1
+        try:
+            return await transport.attempt(request, timeout_s)
+        finally:
+            self._end_request()
+
+    async def _share(self, request: Write, timeout_s: float) -> Response | None:
+        call = _Call(request, timeout_s, self._loop.create_future())
+        self._gathered.append(call)
+        if self._flush_handle is None:
+            if self._requests < _REQUESTS_IN_FLIGHT:
+                self._flush_handle = self._loop.call_soon(self._flush)
+            else:
+                self._flush_handle = self._loop.call_later(_GATHER_S_MAX, self._flush)
+        try:
+            return await call.response
+        except asyncio.CancelledError:
+            if call.shared is not None:
+                call.shared.cancel_if_abandoned()
+            raise
+
+    def _end_request(self, _: object = None) -> None:
+        self._requests -= 1
+        if self._flush_handle is not None and self._requests < _REQUESTS_IN_FLIGHT:
+            self._flush_handle.cancel()
+            self._flush_handle = self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        """Send all calls that have gathered."""
+        self._flush_handle = None
+        while calls := self._next_calls():
+            if len(calls) == 1:
+                calls[0].response.set_result(None)
+            else:
+                self._requests += 1
+                _SharedRequest(self._coalescer, calls).task.add_done_callback(self._end_request)
+
+    def _next_calls(self) -> list[_Call]:
+        """Take as many calls as fit into a request."""
+        calls: list[_Call] = []
+        size = 0
+        while self._gathered and len(calls) < LINES_MAX:
+            if self._gathered[0].response.cancelled():
+                self._gathered.popleft()
+                continue
+            size += len(self._gathered[0].request.body) + len(b"\n")
+            if size > BYTES_MAX:
+                break
+            calls.append(self._gathered.popleft())
+        return calls
+
+
+class _SharedRequest:
+    """A coalesced request. It runs in a task of its own, so it outlives any one of its calls."""
+
+    def __init__(self, coalescer: Coalescer, calls: list[_Call]) -> None:
+        self._coalescer = coalescer
+        self._unanswered = dict(enumerate(calls))
+        """By the index of their line."""
+        for call in calls:
+            call.shared = self
+        self.task: Final = asyncio.create_task(self._run(calls[0]))
+        coalescer.tasks.add(self.task)
+        self.task.add_done_callback(self._end)
+
+    def cancel_if_abandoned(self) -> None:
+        """Free the connection if only cancelled calls still lack a response."""
+        calls = self._unanswered.values()
+        if calls and all(call.response.cancelled() for call in calls):
+            self.task.cancel()
+
+    async def _run(self, first: _Call) -> None:
+        if not self._coalescer.is_usable:
+            self._answer_all(None)
+            return
+        path = f"{first.request.path}/coalesced"
+        request = Write("POST", path, b"", _JSON_LINES, first.request.coordination)
+        transport = self._coalescer.transport
+        async with transport.stream(request, self._body(), first.timeout_s) as response:
+            status = response.status
+            if status == HTTPStatus.OK and response.content_type == _JSON_LINES:
+                await self._read_lines(response)
+            elif is_retryable(status):
+                self._answer_all(await read_response(response))
+            elif status >= HTTPStatus.BAD_REQUEST:  # nothing was done, and alone they may pass
+                self._coalescer.pause()
+                self._answer_all(None)
+
+    async def _body(self) -> AsyncIterator[bytes]:
+        """Yield the body, without the calls that were cancelled while it waited to be sent."""
+        calls = [call for call in self._unanswered.values() if not call.response.cancelled()]
+        self._unanswered = dict(enumerate(calls))
+        yield b"\n".join([call.request.body for call in calls])
+
+    async def _read_lines(self, response: aiohttp.ClientResponse) -> None:
+        request_id = response.headers.get(REQUEST_ID)
+        incomplete = b""
+        async for chunk in response.content.iter_any():
+            complete, _, incomplete = (incomplete + chunk).rpartition(b"\n")
+            for line in _LINES.decode_lines(complete):
+                call = self._unanswered.pop(line.index, None)
+                if call is None or call.response.cancelled():
+                    continue
+                body = bytes(line.body)
+                retry_after_s = retry_after_in(line.headers)
+                call.response.set_result(
+                    Response(line.status, "application/json", body, retry_after_s, request_id)
+                )
+            self.cancel_if_abandoned()
+
+    def _answer_all(self, response: Response | None) -> None:
+        for call in self._unanswered.values():
+            if not call.response.cancelled():
+                call.response.set_result(response)
+        self._unanswered.clear()
+
+    def _end(self, task: asyncio.Task[None]) -> None:
+        """Fail the attempts of the calls that got no response."""
+        self._coalescer.tasks.discard(task)
+        failure = None if task.cancelled() else task.exception()
+        failure = failure or UnavailableError("The response is incomplete. Request it again")
+        for call in self._unanswered.values():
+            if not call.response.cancelled():
+                own = copy(failure)  # each call gives it a traceback
+                own.__cause__ = failure.__cause__
+                call.response.set_exception(own)
+        self._unanswered.clear()
