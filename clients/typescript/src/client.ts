@@ -293,7 +293,8 @@ function checkSelectors(values: QueryValues): void {
 }
 
 function payment(path: string, body: { transaction_id: string }, options: T.CallOptions): Write {
-  return { options, method: "POST", path, body, transactionId: body.transaction_id };
+  const transactionId = body.transaction_id;
+  return { options, method: "POST", path, body, transactionId, isPayment: true };
 }
 
 function accountPath(accountId: string): string {

@@ -61,6 +61,12 @@ export class UnknownOutcomeError extends WalletError {
   }
 }
 
+/** Return whether Next.js threw this to leave static rendering, which a retry would prevent. */
+export function isNextSignal(error: unknown): boolean {
+  const { digest, $$typeof } = Object(error);
+  return typeof digest === "string" || $$typeof === Symbol.for("react.postpone");
+}
+
 /** Return a problem as one line of text. */
 export function describeProblem({ code, detail, errors, leg }: Problem): string {
   const fields = errors?.map((each) => `${each.field} ${each.detail}`).join("; ");

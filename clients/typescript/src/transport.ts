@@ -1,5 +1,7 @@
 /** HTTP requests to one wallet: retries, and errors for failed responses. */
 
+import { Coalescer, readResponse } from "./coalescer.js";
+import type { HttpRequest, HttpResponse } from "./coalescer.js";
 import {
   RejectedError,
   UnavailableError,
@@ -7,6 +9,7 @@ import {
   checkNoOthers,
   describeProblem,
   invalidRequest,
+  isNextSignal,
 } from "./errors.js";
 import type { WalletError } from "./errors.js";
 import { Backoff, isDecision, isRetryable, within } from "./retries.js";
@@ -34,6 +37,8 @@ export interface Write {
   path: string;
   body?: unknown;
   transactionId?: string;
+  /** Whether its first attempt may share a request with others. */
+  isPayment?: boolean;
 }
 
 export type QueryValues = CallOptions & Record<string, unknown>;
@@ -47,8 +52,10 @@ export class Transport {
   readonly #key: ClientOptions["key"];
   readonly #fetch: ClientOptions["fetch"];
   readonly #cache: RequestInit;
+  readonly #coalescer: Coalescer | undefined;
 
-  constructor(url: string | URL, { key, timeoutMs = TIMEOUT_MS, fetch, webSocket }: ClientOptions) {
+  constructor(url: string | URL, options: ClientOptions) {
+    const { key, timeoutMs = TIMEOUT_MS, fetch, webSocket } = options;
     const { href, protocol, username, password } = new URL(url);
     // fetch rejects such a URL, and every error would quote it.
     if (username || password) throw new TypeError("The URL must not hold credentials. Use `key`.");
@@ -61,6 +68,12 @@ export class Transport {
     this.#key = key;
     this.#fetch = fetch;
     this.#cache = withoutCache(href);
+    // A custom `fetch` may add the credentials of its caller. Cloudflare Workers cancel a request
+    // when the invocation that sent it ends.
+    const isSafeToShare = !fetch && !("WebSocketPair" in globalThis);
+    if (options.coalesce ?? isSafeToShare) {
+      this.#coalescer = new Coalescer((request) => this.#send(request));
+    }
   }
 
   /** Return the key. Throw RejectedError if it is malformed, or UnavailableError. */
@@ -131,7 +144,8 @@ export class Transport {
         ...(coordination && { "Wallet-Coordination": coordination }),
       };
       const request = { method, headers, body };
-      const sent = this.attempt(path, request, parse, backoff.remainingMs, signal);
+      const coalescer = write.isPayment && !failure ? this.#coalescer : undefined;
+      const sent = this.attempt(path, request, parse, backoff.remainingMs, signal, coalescer);
       const attempt = await sent.catch((cause) => {
         throw isInDoubt ? unknownOutcome(write, this.unreachable(cause)) : cause;
       });
@@ -154,28 +168,34 @@ export class Transport {
   /** Send a request once. Failures are returned, and only a signal of Next.js is thrown. */
   async attempt<T>(
     path: string,
-    request: RequestInit,
+    { method = "GET", headers = {}, body = null }: Partial<HttpRequest>,
     parse: Parser<T>,
     timeoutMs: number,
     signal: AbortSignal | undefined,
+    coalescer?: Coalescer,
   ): Promise<Attempt<T>> {
     try {
       return await within(timeoutMs, signal, async (signal) => {
-        const headers = new Headers(request.headers);
         const key = await this.key();
-        if (key) headers.set("Authorization", `Bearer ${key}`);
-        // Following a redirect could turn a write into a GET.
-        const init = { ...request, ...this.#cache, headers, signal, redirect: "manual" } as const;
-        // Frameworks replace the global late, and platforms reject a call on another object.
-        const send = this.#fetch ?? fetch;
-        const response = await send(this.url + path, init);
-        return resultOf(response, await response.text(), parse);
+        const request = { method, path, headers, body, signal };
+        if (key) request.headers = { ...headers, Authorization: `Bearer ${key}` };
+        if (coalescer) return resultOf(await coalescer.attempt(request), parse);
+        return resultOf(await readResponse(await this.#send(request)), parse);
       });
     } catch (cause) {
       if (isNextSignal(cause)) throw cause;
       const isOwn = cause instanceof RejectedError || cause instanceof UnavailableError;
       return { error: isOwn ? cause : this.unreachable(cause), retryAfterMs: 0 };
     }
+  }
+
+  #send({ path, ...request }: HttpRequest): Promise<Response> {
+    const headers = new Headers(request.headers);
+    // Following a redirect could turn a write into a GET.
+    const init = { ...request, ...this.#cache, headers, redirect: "manual" } as const;
+    // Frameworks replace the global late, and platforms reject a call on another object.
+    const send = this.#fetch ?? fetch;
+    return send(this.url + path, init);
   }
 
   /** Return the error for a connection that failed. */
@@ -198,12 +218,6 @@ function withoutCache(url: string): RequestInit {
   } catch {
     return {};
   }
-}
-
-/** Return whether Next.js threw this to leave static rendering, which a retry would prevent. */
-function isNextSignal(error: unknown): boolean {
-  const { digest, $$typeof } = Object(error);
-  return typeof digest === "string" || $$typeof === Symbol.for("react.postpone");
 }
 
 /**
@@ -233,10 +247,9 @@ export function invalidKey(place: string): RejectedError {
   return new RejectedError(detail, { problem: { code: "unauthenticated", detail } });
 }
 
-function resultOf<T>(response: Response, text: string, parse: Parser<T>): Attempt<T> {
-  const { status, headers, type, redirected } = response;
-  // Browsers hide a redirect's status, and a custom `fetch` may have followed it.
-  if ((status >= 300 && status < 400) || type === "opaqueredirect" || redirected) {
+function resultOf<T>(response: HttpResponse, parse: Parser<T>): Attempt<T> {
+  const { status, text, requestId } = response;
+  if (response.isRedirect) {
     const message = "The response is a redirect, which the client does not follow. Check the URL";
     return { error: new UnavailableError(message, { status }), retryAfterMs: 0 };
   }
@@ -249,8 +262,7 @@ function resultOf<T>(response: Response, text: string, parse: Parser<T>): Attemp
   else if (status === 413) message = TOO_LARGE;
   else if (status >= 400) message = `HTTP status ${status}, without a problem document`;
   const Kind = status >= 400 && !isRetryable(status) ? RejectedError : UnavailableError;
-  const requestId = headers.get("X-Request-Id") ?? undefined;
-  const retryAfterMs = Math.max(0, Number(headers.get("Retry-After")) * 1_000 || 0);
+  const retryAfterMs = Math.max(0, Number(response.retryAfter) * 1_000 || 0);
   return { error: new Kind(message, { status, problem, requestId }), retryAfterMs };
 }
 

@@ -50,6 +50,11 @@ export interface ClientOptions {
   timeoutMs?: number | undefined;
   /** Sends HTTP requests instead of the global `fetch`. It must pass on all of `init`. */
   fetch?: ((url: string, init: RequestInit) => Promise<Response>) | undefined;
+  /**
+   * Whether concurrent calls of `transfer` or `transaction` share requests. They do by default,
+   * except with a custom `fetch` and in Cloudflare Workers.
+   */
+  coalesce?: boolean | undefined;
   /** Returns a new WebSocket, of the platform or of the package `ws`, for a subscription. */
   webSocket?: ((url: string, protocols: string[]) => object) | undefined;
 }

@@ -1,0 +1,194 @@
+/** Concurrent calls share requests, and each gets what it would have got alone. */
+
+import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
+import { test } from "node:test";
+
+import type { ClientOptions, WalletError } from "ewallet-client";
+
+import { Relay } from "./relay.js";
+import {
+  KEY,
+  MONITOR_KEY,
+  NGINX_URL,
+  WALLET_URL,
+  balanceOf,
+  clientOf,
+  twoAccounts,
+  wallet,
+} from "./wallet.js";
+
+const ids = (count: number) => Array.from({ length: count }, (_, number) => `t${number}`);
+const lineCounts = (relay: Relay) => relay.bodies.map((body) => body.split("\n").length).sort();
+
+/** Return a call's record, or all that its error tells apart from the request id. */
+function outcomeOf(call: Promise<object>): Promise<object> {
+  return call.catch(({ name, message, status, problem }: WalletError) => {
+    return { name, message, status, problem };
+  });
+}
+
+/** A `fetch` that passes on only those lines of a shared response for which `isShown` holds. */
+function hiding(isShown: (line: string) => boolean, signals: AbortSignal[]): ClientOptions {
+  const hide = async (url: string, init: RequestInit) => {
+    const response = await fetch(url, init);
+    if (!url.endsWith("/coalesced")) return response;
+    signals.push(init.signal!);
+    const shown = (await response.text()).split(/(?<=\n)/).filter(isShown);
+    const bytes = new TextEncoder().encode(shown.join(""));
+    const body = new ReadableStream({
+      start(controller) {
+        for (const byte of bytes) controller.enqueue(Uint8Array.of(byte));
+        init.signal!.onabort = () => controller.error(init.signal!.reason);
+      },
+    });
+    return new Response(body, response);
+  };
+  return { fetch: hide, coalesce: true };
+}
+
+test("concurrent calls share a request, and each gets what it gets alone", async (t) => {
+  const { route, payment } = await twoAccounts();
+  const relay = await Relay.start(t);
+  const bodies = [
+    payment("first"),
+    payment("twice"),
+    payment("twice"),
+    payment("large", "5000.00"),
+    payment("not an id"),
+    { ...payment("labelled"), reference: "💶", metadata: { order: "1" } },
+    { ...payment("surrogate"), reference: "\ud800" },
+    { ...payment("lost"), to_account_id: "nobody" },
+  ];
+  const transactions = ["1.00", "2.00", "5000.00"].map((amount, index) => {
+    return { transaction_id: `x${index}`, transfers: [{ ...route, amount }] };
+  });
+  const client = clientOf(relay.url);
+  const together = await Promise.all([
+    ...bodies.map((body) => outcomeOf(client.transfer(body))),
+    ...transactions.map((body) => outcomeOf(client.transaction(body))),
+  ]);
+  assert.deepEqual(lineCounts(relay), [1, 1, 2, 7]);
+  const alone = [];
+  for (const body of bodies) alone.push(await outcomeOf(wallet.transfer(body)));
+  for (const body of transactions) alone.push(await outcomeOf(wallet.transaction(body)));
+  assert.deepEqual(together, alone);
+});
+
+test("calls go alone if coalescing is off, which is the default with a custom fetch", async (t) => {
+  const { payment } = await twoAccounts();
+  for (const options of [{ coalesce: false }, { fetch }]) {
+    const relay = await Relay.start(t);
+    const client = clientOf(relay.url, options);
+    await Promise.all(ids(3).map((id) => client.transfer(payment(id))));
+    assert.deepEqual(lineCounts(relay), [1, 1, 1]);
+  }
+});
+
+test("a burst of any size stays within the limits of the wallet", async (t) => {
+  const { payee, payment } = await twoAccounts();
+  const relay = await Relay.start(t);
+  const client = clientOf(relay.url);
+  const reference = (index: number) => (index < 600 ? "" : "💶".repeat(140));
+  await Promise.all(
+    ids(800).map((id, index) => client.transfer({ ...payment(id), reference: reference(index) })),
+  );
+  assert.equal(await balanceOf(payee), "800.00");
+  assert.ok(relay.bodies.every((body) => Buffer.byteLength(body) <= 65_536));
+  assert.equal(Math.max(...lineCounts(relay)), 256);
+});
+
+test("each call is sent with its own key and commit protocol", async () => {
+  const { payee, payment } = await twoAccounts();
+  const keys = new AsyncLocalStorage<string>();
+  const client = clientOf(WALLET_URL, { key: () => keys.getStore()! });
+  const cases = [
+    [KEY, "tcc", "tcc"],
+    [KEY, "orchestration", "orchestration"],
+    [MONITOR_KEY, "tcc", "insufficient_scope"],
+    ["wrong", "tcc", "unauthenticated"],
+  ] as const;
+  const checks = ids(16).map(async (id, index) => {
+    const [key, coordination, expected] = cases[index % cases.length]!;
+    const call = keys.run(key, () => client.transfer(payment(id), { coordination }));
+    const outcome = await call.then((paid) => paid.coordination).catch((error) => error.code);
+    assert.equal(outcome, expected);
+  });
+  await Promise.all(checks);
+  assert.equal(await balanceOf(payee), "8.00");
+});
+
+test("a stalled call holds up no other, and aborting it frees its request", async () => {
+  const { payment } = await twoAccounts();
+  const signals: AbortSignal[] = [];
+  const client = clientOf(
+    WALLET_URL,
+    hiding((line) => !line.includes("stalled"), signals),
+  );
+  const controller = new AbortController();
+  const stalled = [];
+  await Promise.all(ids(2).map((id) => client.transfer(payment(id))));
+  for (const id of ids(4)) {
+    const first = client.transfer(payment(id));
+    const call = client.transfer(payment(`stalled-${id}`), { signal: controller.signal });
+    stalled.push(assert.rejects(call, { name: "UnknownOutcomeError" }));
+    const healthy = await client.transfer({ ...payment(`healthy-${id}`), reference: "💶" });
+    assert.equal(healthy.reference, "💶");
+    await first;
+  }
+  assert.deepEqual(
+    signals.map((each) => each.aborted),
+    [false, false, false, false],
+  );
+  controller.abort();
+  await Promise.all(stalled);
+  assert.ok(signals.every((each) => each.aborted));
+});
+
+test("calls without a response end at their deadline", async () => {
+  const { payment } = await twoAccounts();
+  const client = clientOf(WALLET_URL, { ...hiding(() => false, []), timeoutMs: 300 });
+  const [first, ...shared] = ids(3).map((id) => client.transfer(payment(id)));
+  const expected = { name: "UnknownOutcomeError", message: /no response in time/ };
+  await Promise.all([outcomeOf(first!), ...shared.map((call) => assert.rejects(call, expected))]);
+});
+
+test("an abort ends only its own call, which is not sent if it was still gathering", async (t) => {
+  const { payment } = await twoAccounts();
+  const relay = await Relay.start(t);
+  const client = clientOf(relay.url);
+  const [early, late] = [new AbortController(), new AbortController()];
+  relay.onRequest = () => late.abort();
+  const signals = [undefined, early.signal, late.signal, undefined];
+  const calls = ids(4).map((id, index) => client.transfer(payment(id), { signal: signals[index] }));
+  early.abort();
+  const outcomes = (await Promise.allSettled(calls)).map((each) => each.status);
+  assert.deepEqual(outcomes, ["fulfilled", "rejected", "rejected", "fulfilled"]);
+  assert.ok(!relay.bodies.join().includes('"t1"'));
+});
+
+test("calls whose shared request fails are retried alone, and pay once", async (t) => {
+  const statuses = [200, 302, 404, 413, 429, 502].map((status) => ({ status }));
+  for (const fault of ["lose" as const, ...statuses]) {
+    const { payee, payment } = await twoAccounts();
+    const failing = await Relay.start(t, fault);
+    const route = (url: string) => (url.endsWith("/coalesced") ? failing.url : WALLET_URL);
+    const client = clientOf(WALLET_URL, {
+      fetch: (url, init) => fetch(route(url) + new URL(url).pathname, init),
+      coalesce: true,
+    });
+    for (const _ of [1, 2]) await Promise.all(ids(4).map((id) => client.transfer(payment(id))));
+    assert.equal(await balanceOf(payee), "4.00");
+    const isRejection = fault !== "lose" && [404, 413].includes(fault.status);
+    assert.equal(failing.bodies.length, isRejection ? 1 : 2, "a rejection pauses coalescing");
+  }
+});
+
+test("concurrent calls work behind nginx, whether or not they fit into one request", async () => {
+  const { payee, payment } = await twoAccounts();
+  const client = clientOf(NGINX_URL);
+  for (const count of [5, 50]) {
+    await Promise.all(ids(count).map((id) => client.transfer(payment(id))));
+  }
+  assert.equal(await balanceOf(payee), "50.00");
+});
