@@ -58,6 +58,7 @@ from writer.core.rules import (
     Blocked,
     Message,
     Outgoing,
+    RefundRequest,
     Wait,
 )
 from writer.core.waits import Envelope, Waits
@@ -389,7 +390,9 @@ class Machine:
         event = rules.decide(message)
         if isinstance(event, Wait):
             if isinstance(event, Blocked):
-                self.waits.await_unlock(event.account, envelope)
+                is_queued = self.waits.await_unlock(event.account, envelope)
+                if not is_queued and isinstance(message, RefundRequest):
+                    self.partition.transactions.refund_queues.pass_turn(message)
                 return None
             self.waits.await_settlement(event, envelope)
             return event

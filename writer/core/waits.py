@@ -63,14 +63,16 @@ class Waits:
         """The messages that an unlock may add to a commit group."""
         return (message for queue in self._blocked.values() for _, message in queue)
 
-    def await_unlock(self, account: int, envelope: Envelope) -> None:
-        """Queue a message until an account is unlocked. Drop it if its caller has no room."""
+    def await_unlock(self, account: int, envelope: Envelope) -> bool:
+        """Queue a message until an account is unlocked. Return False if its caller has no room."""
         message = envelope.message
         key = envelope.sender_id, message
-        if self._blocked_occupancy.try_add(
+        has_room = self._blocked_occupancy.try_add(
             (account, key), caller_name(message), weight_of(message)
-        ):
+        )
+        if has_room:
             self._blocked.setdefault(account, {})[key] = envelope
+        return has_room
 
     def unlocked(self, account: int, now_ms: int) -> list[Envelope]:
         """Take the messages that waited for an account."""

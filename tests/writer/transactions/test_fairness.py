@@ -187,6 +187,20 @@ def test_a_refund_keeps_its_place_while_it_waits_for_a_lock(
     assert market.posted("cat") == [150]
 
 
+def test_a_refund_without_room_to_wait_for_a_lock_does_not_hold_up_a_chargeback(
+    market: Market, refund: MakeRefund
+) -> None:
+    """With a stream of votes, the payee could otherwise repeat this at every resend."""
+    lock(market, "ann dan 1", Step.PREPARE_DEBIT)
+    numbers = range(CALLER_WAITING_COMMANDS_MAX)
+    send(market, (replace(market.transfer("ann amy 500", f"t{at}"), caller=ANN) for at in numbers))
+    dropped = refund("ann cat 1", "dropped", ANN)
+    whole = chargeback(refund("ann cat 50", "chargeback", PLATFORM))
+    assert market.command(dropped, whole, dropped) == []
+    market.deliver_all()
+    assert market.posted("cat") == [150]
+
+
 @pytest.mark.parametrize("is_abandoned", [False, True])
 def test_a_refund_that_no_longer_waits_holds_up_no_other(*, is_abandoned: bool) -> None:
     market = Market(4)

@@ -70,6 +70,20 @@ class RefundQueues:
         if was_first:
             self.wake_first(original)
 
+    def pass_turn(self, request: RefundRequest) -> None:
+        """Let the next caller go first, if this is a refund whose turn it is.
+
+        That is for one that found no room to wait for a lock, and so may never get the lock.
+        """
+        if not isinstance(request.terms, Refund):
+            return
+        original = _original_of(request)
+        queue = self._queues.get(original, {})
+        if len(queue) > 1 and _first(queue) == request:
+            caller = caller_name(request)
+            queue[caller] = queue.pop(caller)
+            self.wake_first(original)
+
     def wake_first(self, original: IdempotencyKey) -> None:
         """Have the first waiting refund of a payment decided again."""
         if queue := self._queues.get(original):
