@@ -101,8 +101,10 @@ COALESCED_BYTES_MAX: Final = TRANSACTION_BYTES_MAX
 ACCOUNT_HOLDS_MAX: Final = 10_000
 """Open holds on one account."""
 
-PARTITION_HOLDS_MAX: Final = 1_000_000
-"""Open holds in one partition. Writers keep them in memory."""
+OWNER_HOLDS_MAX: Final = 1_000_000
+"""Open holds on one owner's accounts in a partition. Writers keep them in memory. All owners
+together may have half as many more: see `writer.core.occupancy`.
+"""
 
 COMMAND_FRAME_COMMANDS_MAX: Final = 512
 """Commands in one frame from a proxy. A transaction counts as several: see `commands.weight_of`."""

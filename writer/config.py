@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec import structs
 
-from contracts.limits import PARTITION_HOLDS_MAX
+from contracts.limits import OWNER_HOLDS_MAX
 from infra.runtime.settings import JournalSettings, matching, number, read_settings, setting
 
 REPLICAS_MAX: Final = 5
@@ -61,8 +61,8 @@ class WriterSettings(JournalSettings):
     )
     owner_holds_max: int = setting(
         "EWALLET_OWNER_HOLDS",
-        "Open holds that one owner's accounts may have in each partition (no limit if unset).",
-        number(1, PARTITION_HOLDS_MAX),
+        "Open holds that one owner's accounts may have in each partition (a million if unset).",
+        number(1, OWNER_HOLDS_MAX),
         default=0,
     )
 

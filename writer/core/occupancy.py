@@ -10,12 +10,20 @@ from collections import Counter
 from collections.abc import Hashable
 
 
+def has_room(caller_max: int, total: int, own: int, weight: int = 1) -> bool:
+    """Return whether a caller may add a weight, given what all hold and what it holds itself.
+
+    `caller_max` is the weight that a single caller gets: two thirds of the table.
+    """
+    free = caller_max + caller_max // 2 - total - weight
+    return own + weight <= 2 * free
+
+
 class Occupancy:
     """Which caller holds each entry of a table. Callers go by name, and "" is an unknown one."""
 
     def __init__(self, caller_max: int) -> None:
-        """`caller_max` is the weight that a single caller gets: two thirds of the table."""
-        self._capacity = caller_max + caller_max // 2
+        self._caller_max = caller_max
         self._entries: dict[Hashable, tuple[str, int]] = {}
         """The caller and the weight of each entry."""
         self._by_caller = Counter[str]()
@@ -24,13 +32,12 @@ class Occupancy:
 
     def has_room(self, caller: str, weight: int = 1) -> bool:
         """Return whether a caller may add an entry."""
-        free = self._capacity - self.weight - weight
-        return self._by_caller[caller] + weight <= 2 * free
+        return has_room(self._caller_max, self.weight, self._by_caller[caller], weight)
 
     @property
     def is_full(self) -> bool:
         """Whether even a caller without entries may add none."""
-        return self.weight + 1 >= self._capacity
+        return not has_room(self._caller_max, self.weight, 0)
 
     @property
     def heaviest_caller(self) -> str:

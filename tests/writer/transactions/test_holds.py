@@ -110,19 +110,21 @@ def test_an_account_has_a_limited_number_of_open_holds() -> None:
     assert [*map(outcome_of, events)] == [R.TOO_MANY_HOLDS, None, None]
 
 
-def test_a_partition_has_a_limited_number_of_open_holds(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("writer.core.accounts.open_holds.PARTITION_HOLDS_MAX", 2)
+def test_an_owner_gets_only_a_share_of_a_partitions_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("writer.core.accounts.open_holds.OWNER_HOLDS_MAX", 20)
     market = Market(1)
-    events = market.command(
-        market.hold(1, name="ann"),
-        market.hold(1, name="bob"),
-        market.hold(1, name="cat"),
-        market.hold(1, name="bob"),
-        market.void(name="ann"),
-        market.hold(1, name="dan"),
-    )
-    assert [*map(outcome_of, events)] == [None, None, R.TOO_MANY_HOLDS, None, None, None]
-    assert [*map(market.held, ("ann", "bob", "cat", "dan"))] == [0, 1, 0, 1]
+    market.run(market.transfer("bank amy 100"))
+
+    def placed(name: str) -> int:
+        events = market.command(*(market.hold(1, f"h{at}", name=name) for at in range(25)))
+        assert outcome_of(events[-1]) is R.TOO_MANY_HOLDS
+        return market.held(name)
+
+    assert placed("ann") == 20
+    market.restart(0)
+    assert [*map(placed, ("amy", "bob", "cat", "dan", "bank"))] == [0, 6, 2, 1, 0]
+    assert market.run(market.void("h0")) is None
+    assert market.run(market.hold(1, "fits", name="bank")) is None
 
 
 def test_hold_ids_belong_to_one_account_and_are_not_transaction_ids(market: Market) -> None:

@@ -13,10 +13,10 @@ from typing import Final
 from msgspec import Struct, msgpack
 
 from contracts.accounts import Accounts
-from contracts.limits import ACCOUNT_HOLDS_MAX, PARTITION_HOLDS_MAX
+from contracts.limits import ACCOUNT_HOLDS_MAX, OWNER_HOLDS_MAX
 from contracts.messages.events import HoldPlaced, HoldReplaced
-from writer.core.accounts.ownership import OwnerCount
 from writer.core.accounts.reservations import ReservationKind, Reservations
+from writer.core.occupancy import has_room
 from writer.core.rules import Awaits, AwaitsExpiries, AwaitsHold
 
 HoldKey = tuple[str, str]
@@ -50,7 +50,9 @@ class OpenHolds:
         """Number of open holds that have an expiry time. Ticks run while there are any."""
         self._counts = Counter[str]()
         """Open holds by account id."""
-        self._owner_counts = OwnerCount(owner_holds_max)
+        self._owner_counts = Counter[str]()
+        self._owner_holds_max = owner_holds_max
+        """The operator's limit, or 0. Unowned accounts are exempt."""
         self.capturing: set[HoldKey] = set()
         """The holds whose capture is undecided."""
         self._expiries: list[tuple[int, HoldKey]] = []
@@ -91,14 +93,14 @@ class OpenHolds:
         return AwaitsHold(account_id, next(iter(hold_ids))) if hold_ids else None
 
     def is_full(self, account_id: str) -> bool:
-        """Return whether an account, its owner or the partition may have no more holds."""
-        return (
-            self._counts[account_id] >= ACCOUNT_HOLDS_MAX
-            or len(self.open) >= PARTITION_HOLDS_MAX
-            or self._owner_counts.is_full(
-                self._accounts.current_owner(self._accounts.numbers[account_id])
-            )
-        )
+        """Return whether an account or its owner may have no more holds."""
+        if self._counts[account_id] >= ACCOUNT_HOLDS_MAX:
+            return True
+        owner = self._accounts.current_owner(self._accounts.numbers[account_id])
+        owner_count = self._owner_counts[owner]
+        if owner and 0 < self._owner_holds_max <= owner_count:
+            return True
+        return not has_room(OWNER_HOLDS_MAX, len(self.open), owner_count)
 
     # --- evolve: the caller applies the event's postings ---
 
@@ -140,8 +142,8 @@ class OpenHolds:
 
     def change_owner(self, account_id: str, old: str, new: str) -> None:
         """Count an account's open holds towards its new owner's limit."""
-        self._owner_counts.add(old, -self._counts[account_id])
-        self._owner_counts.add(new, +self._counts[account_id])
+        self._count_owner(old, -self._counts[account_id])
+        self._count_owner(new, +self._counts[account_id])
 
     def _end_capture(self, key: HoldKey) -> None:
         self.capturing.remove(key)
@@ -153,13 +155,18 @@ class OpenHolds:
     def _count(self, placed: HoldPlaced, sign: int) -> int:
         """Count a hold that opens (+1) or closes (-1), and return its account's number."""
         number = self._accounts.numbers[placed.account_id]
-        self._owner_counts.add(self._accounts.current_owner(number), sign)
+        self._count_owner(self._accounts.current_owner(number), sign)
         self.expiring_count += sign * bool(placed.expires_at_ms)
         self._counts[placed.account_id] += sign
         if not self._counts[placed.account_id]:
             del self._counts[placed.account_id]
             self._earliest_ms.pop(placed.account_id, None)
         return number
+
+    def _count_owner(self, owner: str, change: int) -> None:
+        self._owner_counts[owner] += change
+        if not self._owner_counts[owner]:
+            del self._owner_counts[owner]
 
     def _schedule(self, key: HoldKey) -> None:
         if expires_at_ms := self.open[key].placed.expires_at_ms:

@@ -33,7 +33,7 @@ NO_OWNER_LIMITS: Final = OwnerLimits()
 
 
 class OwnerCount:
-    """Counts accounts or holds by owner, if they are limited. Unowned accounts have no limit."""
+    """Counts accounts by owner, if they are limited. Unowned accounts have no limit."""
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
