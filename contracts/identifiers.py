@@ -17,8 +17,12 @@ IdempotencyKey = tuple[str, str]
 ID_PATTERN: Final = r"^\.*[A-Za-z0-9_:-][A-Za-z0-9_:.-]*$"
 """An id of any length. It is not only dots, because `.` and `..` would change a URL's path."""
 
-ID_SYNTAX: Final = f"1 to {ID_LENGTH_MAX} characters from A-Z a-z 0-9 _ - : . (not only dots)"
-"""The rule, for error messages and documents."""
+PREFIX_PATTERN: Final = r"^[A-Za-z0-9_:.-]+$"
+"""The beginning of an id, which may be only dots."""
+
+PREFIX_SYNTAX: Final = f"1 to {ID_LENGTH_MAX} characters from A-Z a-z 0-9 _ - : ."
+ID_SYNTAX: Final = f"{PREFIX_SYNTAX} (not only dots)"
+"""The rules, for error messages and documents."""
 
 _IDENTIFIER: Final = re.compile(ID_PATTERN)
 _LENGTHS: Final = frozenset(range(1, ID_LENGTH_MAX + 1))
@@ -29,6 +33,11 @@ _ONLY_DOTS: Final = frozenset("." * length for length in _LENGTHS)
 def is_identifier(text: str) -> bool:
     """Return whether a string is a valid id of an account, a transaction or a hold."""
     return len(text) <= ID_LENGTH_MAX and _IDENTIFIER.fullmatch(text) is not None
+
+
+def is_id_prefix(text: str) -> bool:
+    """Return whether a string is valid as the prefix by which a listing selects ids."""
+    return len(text) in _LENGTHS and has_id_characters(text)
 
 
 def are_identifiers(texts: Collection[str]) -> bool:

@@ -89,7 +89,7 @@ def opened_text(opened: AccountOpened) -> str:
 
 @accounts.command("list")
 @click.option("--owner", help="List only the accounts of this owner.")
-@click.option("--prefix", type=IDENTIFIER, help="List only the ids that start with this prefix.")
+@click.option("--prefix", help="List only the ids that start with this prefix.")
 @click.option("--at", help="List the accounts at this time, such as 2026-01-31T12:00:00Z.")
 @click.option("--limit", type=click.IntRange(min=1), help="Accounts per page.")
 @click.option("--page-token", help="Page token, as printed below the previous page.")

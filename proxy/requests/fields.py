@@ -10,7 +10,14 @@ from typing import Annotated, Final, Literal, get_args
 from msgspec import Meta, Struct
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
-from contracts.identifiers import ID_PATTERN, ID_SYNTAX, is_identifier
+from contracts.identifiers import (
+    ID_PATTERN,
+    ID_SYNTAX,
+    PREFIX_PATTERN,
+    PREFIX_SYNTAX,
+    is_id_prefix,
+    is_identifier,
+)
 from contracts.limits import (
     AMOUNT_MINOR_MAX,
     AMOUNT_TEXT_LENGTH_MAX,
@@ -61,6 +68,9 @@ Identifier = Annotated[
         description=f"{ID_SYNTAX}.",
         extra_json_schema={"pattern": ID_PATTERN, "maxLength": ID_LENGTH_MAX},
     ),
+]
+IdPrefix = Annotated[
+    str, Meta(extra_json_schema={"pattern": PREFIX_PATTERN, "maxLength": ID_LENGTH_MAX})
 ]
 Currency = Annotated[
     str,
@@ -316,6 +326,12 @@ def _period(text: str) -> Period | InvalidValue:
     return PERIODS.get(text, invalid("unknown_period"))
 
 
+def _prefix(text: str) -> str | InvalidValue:
+    if is_id_prefix(text):
+        return text
+    return InvalidValue("invalid_identifier", f"must be {PREFIX_SYNTAX}")
+
+
 def _text_or_null(value: object) -> object:
     return value if value is None or isinstance(value, str) else invalid("invalid_type")
 
@@ -437,7 +453,7 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "overdraft_limit": _validated_later,
     "reference": _reference,
     "owner": _text(OWNER.fullmatch, "invalid_owner"),
-    "prefix": _IDENTIFIER,
+    "prefix": _prefix,
     "status": _status,
     "hold_status": _hold_status,
     "direction": _text(get_args(EntryDirection).__contains__, "unknown_direction"),

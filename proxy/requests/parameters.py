@@ -28,6 +28,7 @@ from proxy.requests.fields import (
     AssetCode,
     DateOrTimestamp,
     Identifier,
+    IdPrefix,
     InvalidValue,
     ListedHolds,
     MinSequence,
@@ -183,7 +184,7 @@ class AccountsParameters(Struct, frozen=True, forbid_unknown_fields=True):
         | UnsetType
     ) = UNSET
     prefix: (
-        Annotated[Identifier, Meta(description="List only ids that start with this prefix.")]
+        Annotated[IdPrefix, Meta(description="List only ids that start with this prefix.")]
         | UnsetType
     ) = UNSET
     at_ms: (

@@ -79,9 +79,12 @@ async def test_pages_of_accounts_skip_and_repeat_nothing(client: AsyncWalletClie
     for at in (None, (await client.totals())["at"]):
         listed = [each["account_id"] async for each in client.iter_accounts(limit=1, at=at)]
         assert listed == [*IDS, BANK]
-    for prefix in ("a.", "a:", ":", ".a"):
+    for prefix in ("a.", "a:", ":", ".a", ".", ".."):
         listed = [each["account_id"] async for each in client.iter_accounts(limit=1, prefix=prefix)]
         assert listed == [each for each in IDS if each.startswith(prefix)]
+    for prefix in ("", "a~", "." * 65):
+        with pytest.raises(RejectedError, match="prefix"):
+            await client.accounts(prefix=prefix)
 
 
 async def test_pages_of_holds_skip_and_repeat_nothing(client: AsyncWalletClient) -> None:
