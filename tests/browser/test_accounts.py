@@ -164,7 +164,7 @@ def test_a_balance_changes_without_a_reload(visit: Visit, wallet: BrowsedWallet)
 
 @pytest.mark.parametrize(
     ("account_id", "expected"),
-    [("nobody", "The account does not exist"), ("100%", "must be 1 to 64 of")],
+    [("nobody", "The account does not exist"), ("100%", "must be 1 to 64 characters")],
 )
 def test_an_unknown_account_shows_an_error(visit: Visit, account_id: str, expected: str) -> None:
     page = visit.go(f"accounts/{account_id}")
