@@ -116,13 +116,17 @@ BATCH_FRAME_BYTES_MAX: Final = 775 * 1_024
 """Size of a batch frame. A proxy packs fewer transfers if ids or references are long."""
 
 OUTBOX_TRANSFERS_MAX: Final = 65_536
-"""Unsettled transfers from one partition to another. This is a bulkhead: transfers stuck on a
-leaderless partition don't use up the capacity for other destinations. The receiver remembers the
-rejections among this many offsets, so lowering it would lose returns.
+"""Unsettled transfers that one caller may have from a partition to another. This is a bulkhead:
+transfers stuck on a leaderless partition don't use up the capacity for other destinations.
+"""
+
+INBOX_OFFSETS_MAX: Final = OUTBOX_TRANSFERS_MAX * 3 // 2
+"""The same for all callers together. The receiver remembers the rejections among this many offsets,
+so lowering it would lose returns.
 """
 
 OUTBOX_BYTES_MAX: Final = 8 * 1_024 * 1_024
-"""Size at which an outbox accepts no more transfers. The last batch may exceed it."""
+"""Size at which an outbox accepts no more from a single caller. The last batch may exceed it."""
 
 DESTINATION_TRANSFERS_MAX: Final = 4_096
 """Unfinished coordinated transfers, or transactions, that one caller may have from a partition to a

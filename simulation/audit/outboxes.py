@@ -71,6 +71,7 @@ class Outboxes:
         self.by_route = defaultdict[tuple[int, int], Outbox](Outbox)
         """By sender and receiver."""
         self.capacity = OUTBOX_TRANSFERS_MAX
+        """For a single caller. All together may have half as many more."""
 
     # --- the payer's journal ---
 
@@ -86,7 +87,7 @@ class Outboxes:
         transfer = self._branches.start(content_of(event), Coordination.CHOREOGRAPHY, position)
         outbox.sent.append(Sent(transfer, self._books.balance_minor(event.from_account_id)))
         unsettled_count = len(outbox.sent) - outbox.settled_count
-        check(unsettled_count <= self.capacity, "the outbox is over its capacity")
+        check(unsettled_count <= self.capacity * 3 // 2, "the outbox is over its capacity")
         self._cases[OUTBOX_FULL] += unsettled_count == self.capacity
 
     def returned(self, event: TransferReturned, position: Position) -> None:

@@ -25,7 +25,7 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
         "shortfalls",
         "refund_queues",
         "queues",
-        "_occupancy",  # only a leader knows the callers of coordinated transfers
+        "_occupancy",  # the callers of coordinated transfers and of outboxes' ranges
         "outbox_debits",
         "_sequences",  # an index, which a snapshot restores without its sequences
         "_oldest",  # an index built on demand

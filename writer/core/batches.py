@@ -50,6 +50,7 @@ from writer.core.accounts.reservations import ReservationKind
 from writer.core.accounts.shortfalls import debit_of
 from writer.core.outbox.outbox import Range
 from writer.core.partition import Partition
+from writer.core.rules import caller_name
 
 Codes = NDArray[np.uint8]
 
@@ -151,7 +152,9 @@ def decide(
     codes[is_unfinished] = DEFERRED
     leaves = is_remote[payees]
     receivers = batch.homes[payees]
-    is_full = _exceed_capacity(partition, receivers, leaves & ~is_used)
+    is_full = _exceed_capacity(
+        partition, caller_name(batch.transfers), receivers, leaves & ~is_used
+    )
     is_sufficient = _are_sufficient(partition, batch) | is_remote
     is_independent = is_sufficient[payers] & is_sufficient[payees] & (payers != payees)
     is_independent &= _are_unique(batch.records) & ~is_used
@@ -311,11 +314,11 @@ def replay(partition: Partition, decided: DecidedBatch) -> None:
     _record(partition, batch, codes, decided.outcomes)
 
 
-def _exceed_capacity(partition: Partition, receivers: Numbers, leaves: Mask) -> Mask:
+def _exceed_capacity(partition: Partition, caller: str, receivers: Numbers, leaves: Mask) -> Mask:
     """Return which of the transfers that leave the partition may not fit into their outboxes."""
     exceeds, counts = np.zeros(len(leaves), np.bool_), np.bincount(receivers[leaves])
     for receiver in np.flatnonzero(counts).tolist():
-        capacity = max(partition.outboxes.capacity(receiver), 0)
+        capacity = max(partition.outboxes.capacity(receiver, caller), 0)
         if counts[receiver] > capacity:
             exceeds[np.flatnonzero(leaves & (receivers == receiver))[capacity:]] = True
     return exceeds
@@ -395,7 +398,7 @@ def _record(partition: Partition, batch: Batch, codes: Codes, outcomes: Outcomes
         for receiver, first_offset, rows in sent_ranges(outcomes)
     ]
     for sent in ranges:
-        partition.outboxes.append(sent)
+        partition.outboxes.append(sent, caller_name(batch.transfers))
     return ranges
 
 

@@ -44,6 +44,10 @@ class Occupancy:
         """The caller that holds most, and so is the first to run out of room."""
         return max(self._by_caller, key=self._by_caller.__getitem__, default="")
 
+    def weight_of_others(self, caller: str) -> int:
+        """Return what all other callers hold."""
+        return self.weight - self._by_caller[caller]
+
     def caller_of(self, key: Hashable) -> str:
         """Return the caller that holds an entry."""
         caller, _ = self._entries[key]

@@ -3,6 +3,7 @@
 from msgspec import Struct
 
 from contracts.messages import commands, steps
+from contracts.messages.batches import TransferBatch
 from contracts.messages.commands import Command, Transaction
 from contracts.messages.steps import Coordinate, ReserveShare, StepMessage, TakeStep
 
@@ -12,7 +13,7 @@ RefundRequest = Transaction | ReserveShare
 """The messages that may ask for the debits of a refund."""
 
 
-def caller_name(message: Message) -> str:
+def caller_name(message: Message | TransferBatch) -> str:
     """Return the name of the caller on whose behalf a message is sent; "" if there is none."""
     if isinstance(message, Coordinate | TakeStep):
         return message.caller_name

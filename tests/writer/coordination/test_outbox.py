@@ -12,7 +12,7 @@ from contracts.coordination import Coordination, Step
 from contracts.limits import (
     AMOUNT_MINOR_MAX,
     BATCH_FRAME_TRANSFERS_MAX,
-    OUTBOX_TRANSFERS_MAX,
+    INBOX_OFFSETS_MAX,
     RESEND_TICKS,
     RESEND_TICKS_MAX,
     WAIT_MS_DEFAULT,
@@ -231,14 +231,17 @@ def test_a_lost_acknowledgement_is_covered_by_the_next_unless_it_had_a_rejection
 @pytest.mark.slow
 def test_a_full_outbox_returns_its_oldest_credit_although_all_acknowledgements_are_lost() -> None:
     """If the inbox forgot the rejection, the payer would lose an amount that nobody received."""
-    world, count = Cores(2), OUTBOX_TRANSFERS_MAX - 1
+    world = Cores(2)
     alice, bob = world.account("alice", 0), opened(world, bob=1)["bob"]
-    world.command(OpenAccount(alice, "USD", 2 * count))
+    world.command(OpenAccount(alice, "USD", 2 * INBOX_OFFSETS_MAX))
     world.command(transfer(alice, world.account("nobody", 1), 500, "rejected"))
-    transfers = payments(alice, bob, count + 1)
-    for at in range(0, len(transfers), BATCH_FRAME_TRANSFERS_MAX):
-        events = world.transfer_batch(*transfers[at : at + BATCH_FRAME_TRANSFERS_MAX])
-    assert [*map(outcome, events[-2:])] == ["sent", "deferred"], "the outbox is full"
+    count = 0
+    while size := min(world.partitions()[0].outboxes.capacity(1, "new"), BATCH_FRAME_TRANSFERS_MAX):
+        caller = Caller(f"from-{count}", may_debit_any=True)
+        batch = payments(alice, bob, size, f"{count}-")
+        world.transfer_batch(*(replace(each, caller=caller) for each in batch))
+        count += size
+    assert count == INBOX_OFFSETS_MAX - 1, "many callers have filled the outbox"
     for _ in range(len(world.bag)):
         world.deliver()
     world.lose_all()

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Step
 from contracts.limits import (
+    BATCH_FRAME_TRANSFERS_MAX,
     CALLER_WAITING_COMMANDS_MAX,
     DESTINATION_TRANSFERS_MAX,
     IDLE_TICKS_MAX,
@@ -29,6 +30,7 @@ from contracts.messages.events import (
     TransactionCompleted,
     TransactionFinished,
     TransferCompleted,
+    TransferSent,
     TransferStarted,
 )
 from contracts.messages.steps import Coordinate, TakeStep
@@ -105,6 +107,27 @@ def test_a_caller_at_its_limit_of_coordinated_transfers_holds_up_no_other(market
     assert isinstance(event, TransferStarted)
     assert isinstance(market.deliver_all()[0], CoordinationBegun)
     assert market.posted("bob") == [107]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("memo", ["", "m" * 500], ids=["by count", "by size"])
+def test_a_caller_that_fills_an_outbox_leaves_room_for_another(market: Market, memo: str) -> None:
+    names = (f"t{number}" for number in count())
+
+    def sent_count(size: int, caller: Caller) -> int:
+        one = replace(market.transfer("bank bob 1"), memo=memo, caller=caller)
+        events = market.transfer_batch(
+            *(replace(one, transaction_id=n) for n in islice(names, size))
+        )
+        return sum(isinstance(each, TransferSent) for each in events)
+
+    while sent_count(1_000 if memo else BATCH_FRAME_TRANSFERS_MAX, GREEDY):
+        pass
+    market.restart(3)
+    assert market.command(replace(market.transfer("bank bob 1", "more"), caller=GREEDY)) == []
+    assert sent_count(1_000, PLATFORM) == 1_000
+    (event,) = market.command(replace(market.transfer("bank bob 1", "single"), caller=PLATFORM))
+    assert isinstance(event, TransferSent)
 
 
 def test_a_caller_at_its_limit_of_blocked_commands_leaves_room_for_another(market: Market) -> None:

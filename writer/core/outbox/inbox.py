@@ -2,7 +2,7 @@
 
 Only the next offset of a sender is applied. Anything earlier is a duplicate and is acknowledged
 again; anything later follows a lost message and is dropped, until the sender's probe finds the gap.
-An outbox never holds more than OUTBOX_TRANSFERS_MAX transfers, so rejections older than that have
+An outbox never holds more than INBOX_OFFSETS_MAX transfers, so rejections older than that have
 been settled and are forgotten.
 """
 
@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 
 from msgspec import Struct, msgpack
 
-from contracts.limits import ACKNOWLEDGEMENT_REJECTIONS_MAX, OUTBOX_TRANSFERS_MAX
+from contracts.limits import ACKNOWLEDGEMENT_REJECTIONS_MAX, INBOX_OFFSETS_MAX
 from contracts.messages.events import CreditApplied, CreditRejected
 from contracts.messages.steps import Acknowledgement, Credit, Probe, Resend
 from contracts.postings import OUTBOX_MOVES
@@ -72,7 +72,7 @@ class Inboxes:
         assert offset == inbox.end, "each credit is applied once, in order"
         inbox.end += count
         inbox.rejected += rejected
-        oldest = inbox.end - OUTBOX_TRANSFERS_MAX
+        oldest = inbox.end - INBOX_OFFSETS_MAX
         if inbox.rejected and inbox.rejected[0][0] < oldest:
             del inbox.rejected[: bisect_left(inbox.rejected, (oldest,))]
 
@@ -101,7 +101,7 @@ class Inboxes:
     def _acknowledge(self, inbox: _Inbox, first: int, sequence: int) -> Iterator[Acknowledgement]:
         # Reach back to the previous rejection, so that most lost acknowledgements cost nothing.
         at = bisect_left(inbox.rejected, (first,))
-        first = inbox.rejected[at - 1][0] + 1 if at else max(inbox.end - OUTBOX_TRANSFERS_MAX, 0)
+        first = inbox.rejected[at - 1][0] + 1 if at else max(inbox.end - INBOX_OFFSETS_MAX, 0)
         while first < inbox.end:
             after = at + ACKNOWLEDGEMENT_REJECTIONS_MAX
             end = inbox.rejected[after][0] if after < len(inbox.rejected) else inbox.end

@@ -7,6 +7,10 @@ There is one outbox per receiving partition, derived from the journal. Each tran
 when its debit is durable. If nothing settles for a while, or a new epoch begins, a small `Probe`
 asks the receiver what it is missing, so a leaderless partition's queue doesn't fill with copies.
 
+Callers share an outbox by the rule of `occupancy`, which comes to this: a caller may exceed the
+capacity by a third of what the others hold. Only batches can outrun the receiver, so only they are
+attributed to a caller. Single transfers count against everyone.
+
 A transfer's key is in flight until it settles.
 Source: Richardson, "Microservices Patterns" (2018), section 3.3.7.
 """
@@ -32,8 +36,9 @@ from writer.core.accounts.keys import InFlight, content_of, key_of
 from writer.core.accounts.layer import AccountLayer
 from writer.core.accounts.reservations import ReservationKind
 from writer.core.accounts.shortfalls import debit_of
+from writer.core.occupancy import Occupancy
 from writer.core.resends import count_tick
-from writer.core.rules import Awaits, AwaitsCapacity, AwaitsOutcome, Blocked, Outgoing
+from writer.core.rules import Awaits, AwaitsCapacity, AwaitsOutcome, Blocked, Outgoing, caller_name
 
 _COLUMNS_MIN: Final = 16
 """Smaller ranges are sent as single credits, which share a journal frame with other messages."""
@@ -149,11 +154,26 @@ class _Outbox:
         self._oldest: dict[int, int] = {}
         """Payer → sequence of its oldest debit in the first `_indexed` entries. Built on demand."""
         self._indexed = 0
+        self._occupancy = Occupancy(OUTBOX_TRANSFERS_MAX)
+        """The ranges by first offset, weighted in transfers, or in rows' worth of bytes if more."""
 
-    def append(self, entry: _Entry) -> None:
+    def append(self, entry: _Entry, caller: str) -> None:
         self.entries.append(entry)
         self.end = entry.end_offset
-        self.size += entry.size
+        size = entry.size
+        self.size += size
+        if isinstance(entry, Range):
+            weight = max(entry.transfers.count, size // _ROW_BYTES)
+            self._occupancy.add(entry.first_offset, caller, weight)
+
+    def remove_first(self) -> None:
+        entry = self.entries.popleft()
+        self.size -= entry.size
+        if isinstance(entry, Range):
+            self._occupancy.remove(entry.first_offset)
+
+    def extra_capacity(self, caller: str) -> int:
+        return self._occupancy.weight_of_others(caller) // 3
 
     def advance(self, settled: int) -> None:
         self.settled, self.ticks, self.returned = settled, 0, []
@@ -177,7 +197,7 @@ class Outboxes:
     """A partition's outboxes. They post to its accounts and end in its idempotency store."""
 
     def __init__(self, layer: AccountLayer, transfers_max: int) -> None:
-        """`transfers_max` is the capacity of each outbox."""
+        """`transfers_max` is the capacity of each outbox for a single caller."""
         assert transfers_max <= OUTBOX_TRANSFERS_MAX, "inboxes remember no more rejections"
         self._transfers_max = transfers_max
         self._number = layer.owners.partition
@@ -198,23 +218,25 @@ class Outboxes:
     def stalled(self) -> list[int]:
         """The receivers whose outboxes are full, and don't drain.
 
-        One caller's batches can keep a draining outbox full. Nobody is turned away for that: the
-        transfers that wait for capacity get it before the next batch.
+        Nobody is turned away because one caller's batches keep a draining outbox full.
         """
         return [
             receiver
             for receiver, outbox in self._outboxes.items()
-            if self.capacity(receiver) <= 0 and outbox.ticks >= RESEND_TICKS
+            if self._room(outbox, 0) <= 0 and outbox.ticks >= RESEND_TICKS
         ]
 
-    def capacity(self, receiver: int) -> int:
-        """Return how many more transfers an outbox accepts."""
+    def capacity(self, receiver: int, caller: str) -> int:
+        """Return how many more transfers an outbox accepts from the caller with this name."""
         outbox = self._outboxes.get(receiver)
         if outbox is None:
             return self._transfers_max
-        if outbox.size >= OUTBOX_BYTES_MAX:
+        return self._room(outbox, min(outbox.extra_capacity(caller), self._transfers_max // 2))
+
+    def _room(self, outbox: _Outbox, extra_count: int) -> int:
+        if outbox.size >= OUTBOX_BYTES_MAX + extra_count * _ROW_BYTES:
             return 0
-        return self._transfers_max - (outbox.end - outbox.settled)
+        return self._transfers_max + extra_count - (outbox.end - outbox.settled)
 
     def next_offset(self, receiver: int) -> int:
         """Return the offset of the next transfer to a partition."""
@@ -241,7 +263,7 @@ class Outboxes:
         self, command: Transfer, receiver: int
     ) -> TransferSent | Rejection | Blocked | Awaits:
         """Decide a new transfer to a payee in another partition."""
-        if self.capacity(receiver) <= 0:
+        if self.capacity(receiver, caller_name(command)) <= 0:
             return AwaitsCapacity(receiver)
         if verdict := self._layer.checks.debit(debit_of(command), ReservationKind.POSTED_DEBIT):
             return verdict
@@ -272,13 +294,13 @@ class Outboxes:
         key = self._outcomes.fingerprint(event.from_account_id, event.transaction_id)
         self.append(_Row(event, payer, key, self._outcomes.content(event), sequence, at_ms))
 
-    def append(self, entry: _Entry) -> None:
-        """Append transfers whose payers were debited."""
+    def append(self, entry: _Entry, caller: str = "") -> None:
+        """Append transfers whose payers were debited. `caller` names the sender of a range."""
         outbox = self._outboxes.get(entry.receiver)
         if outbox is None:
             outbox = self._add(entry.receiver, 0)
         assert entry.first_offset == outbox.end, "offsets have no gaps"
-        self._index(outbox, entry)
+        self._index(outbox, entry, caller)
 
     def _add(self, receiver: int, settled: int) -> _Outbox:
         outbox = _Outbox(settled)
@@ -286,8 +308,8 @@ class Outboxes:
         self._reservations.outbox_debits.append(outbox)
         return outbox
 
-    def _index(self, outbox: _Outbox, entry: _Entry) -> None:
-        outbox.append(entry)
+    def _index(self, outbox: _Outbox, entry: _Entry, caller: str) -> None:
+        outbox.append(entry, caller)
         if isinstance(entry, _Row):
             self._claims[entry.key] = entry
         else:
@@ -330,7 +352,7 @@ class Outboxes:
                     move = OUTBOX_MOVES[OutboxSettled]
                     self._reservations.post_sent(move, entry.payer, entry.event.amount_minor)
                     self._outcomes.put(entry.key, sequence, entry.content, None)
-            outbox.size -= entries.popleft().size
+            outbox.remove_first()
         outbox.advance(end)
 
     def _settle_range(self, outbox: _Outbox, entry: Range, end: int, sequence: int) -> None:
@@ -403,7 +425,7 @@ class Outboxes:
             outbox = self._add(receiver, settled)
             while outbox.end < end:
                 for entry in msgpack.decode(next(chunks), type=list[_Entry]):
-                    self._index(outbox, entry)
+                    self._index(outbox, entry, "")
 
     def restore_reservations(self) -> None:
         """Record what the transfers of a snapshot have set aside."""
