@@ -1,13 +1,15 @@
 """Deliver the frames of batches to the writers, and resend them until their outcomes are known.
 
 Backpressure keeps batches from starving single requests. Concurrent batches share the in-flight
-capacity in FIFO order.
+capacity in FIFO order. A batch frame keeps its capacity until the writer has taken it, even if its
+request ends first. Otherwise requests with a short wait could fill the queue that all share.
 """
 
 import asyncio
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import numpy as np
@@ -107,8 +109,10 @@ class _Part(Struct):
     """The first request number of each copy that was sent."""
     deferred: Numbers | None = None
     """The transfers of the newest copy that the writer did not decide, and those held back."""
+    abandoned_until: asyncio.TimerHandle | None = None
+    """If its request ended before any result, when it counts as lost."""
 
-    def release(self, _task: object = None) -> None:
+    def release(self) -> None:
         """Give back the part's capacity, unless that has been done."""
         if self.semaphore is not None:
             self.semaphore.release(len(self.rows))
@@ -169,25 +173,37 @@ class Delivery:
             if isinstance(result, BatchResult):
                 if (part := self._receive_batch(result)) and part.round_trip:
                     timed[part.round_trip] = part, result.first_number
-            elif at := bisect_right(self._first_numbers, result.request_number):
-                first = self._first_numbers[at - 1]
-                part, rows, _ = self._copies[first]
-                if result.rejection in PROVISIONAL and first != part.numbers[-1]:
-                    continue  # the newer copy may succeed
-                if result.request_number - first < len(rows):
-                    part.outcomes.record(int(rows[result.request_number - first]), result)
-                    part.has_result.set()
-                    if part.round_trip:
-                        timed[part.round_trip] = part, result.request_number
+            elif (part := self._receive_single(result)) and part.round_trip:
+                timed[part.round_trip] = part, result.request_number
         for round_trip, (part, number) in timed.items():
             if not round_trip.result_us and not len(part.pending()):
                 round_trip.result_received(number, self._commands.stage_times)
+
+    def _receive_single(self, result: Result) -> _Part | None:
+        at = bisect_right(self._first_numbers, result.request_number)
+        if not at:
+            return None
+        first = self._first_numbers[at - 1]
+        part, rows, _ = self._copies[first]
+        if result.request_number - first >= len(rows):
+            return None
+        if part.abandoned_until is not None:
+            self._forget(part)
+            return None
+        if result.rejection in PROVISIONAL and first != part.numbers[-1]:
+            return None  # the newer copy may succeed
+        part.outcomes.record(int(rows[result.request_number - first]), result)
+        part.has_result.set()
+        return part
 
     def _receive_batch(self, result: BatchResult) -> _Part | None:
         if result.first_number not in self._copies:
             return None
         part, rows, sent_at_s = self._copies[result.first_number]
         self._timeout.observe(self._loop.time() - sent_at_s)
+        if part.abandoned_until is not None:
+            self._forget(part)
+            return None
         deferred = part.outcomes.record_batch(rows, result)
         deferred = np.concatenate([deferred, part.held_back])
         if len(deferred) and result.first_number == part.numbers[-1]:
@@ -209,7 +225,24 @@ class Delivery:
                 await semaphore.acquire(len(rows))
                 round_trip = timing.begin(lane.partition, len(rows)) if timing else None
                 part = _Part(rows, outcomes, semaphore, asyncio.Event(), round_trip, rows[:0])
-                tasks.create_task(self._deliver(lane, part, frame)).add_done_callback(part.release)
+                task = tasks.create_task(self._deliver(lane, part, frame))
+                task.add_done_callback(partial(self._end, lane, part))
+
+    def _end(self, lane: Lane, part: _Part, _task: object) -> None:
+        """Forget a part whose delivery has ended, unless its batch frame may still be queued."""
+        is_sent = lane.remote_partition is None and bool(part.numbers)
+        if is_sent and part.semaphore is not None and len(part.pending()) == len(part.rows):
+            part.abandoned_until = self._loop.call_later(_RESEND_AFTER_S_MAX, self._forget, part)
+        else:
+            self._forget(part)
+
+    def _forget(self, part: _Part) -> None:
+        part.release()
+        if part.abandoned_until is not None:
+            part.abandoned_until.cancel()
+        for first in part.numbers:
+            del self._copies[first]
+            del self._first_numbers[bisect_right(self._first_numbers, first) - 1]
 
     async def _deliver(self, lane: Lane, part: _Part, frame: Frame) -> None:
         """Send a frame, and resend its transfers until all of their outcomes are known.
@@ -220,38 +253,31 @@ class Delivery:
         """
         rows, timeouts, backoff_s = part.rows, 0, _DEFERRED_BACKOFF_S
         pending_count, overdue_at_s, window = len(rows), 0.0, 2 * len(rows)
-        try:
-            while True:
-                is_overdue = self._loop.time() >= overdue_at_s
-                await self._send_copy(
-                    lane, part, rows, frame, is_resend=is_overdue and timeouts > 0
-                )
-                if is_overdue:
-                    # Linear backoff: resends would slow down a writer that is already busy.
-                    timeouts += 1
-                    overdue_at_s = self._loop.time() + timeouts * self._timeout.seconds
-                await part.wait(overdue_at_s, part.needs_action)
-                if part.deferred is not None:
-                    has_progress = len(part.pending()) < pending_count
-                    backoff_s = _DEFERRED_BACKOFF_S if has_progress else 2 * backoff_s
-                    await self._back_off(part, min(backoff_s, _RESEND_AFTER_S), pending_count)
-                rows, part.held_back = part.pending(), rows[:0]
-                progress, pending_count = pending_count - len(rows), len(rows)
-                if not pending_count:
-                    return
-                if lane.remote_partition is None and pending_count < len(part.rows):
-                    part.release()  # the writer has taken it; the rest may need another partition
-                if part.deferred is None:
-                    overdue_at_s = 0.0
-                elif self._loop.time() < overdue_at_s:
-                    window = max(window // 2, _WINDOW_PER_OUTCOME * progress, _WINDOW_MIN)
-                    if len(deferred := part.outcomes.pending(part.deferred)):
-                        rows, part.held_back = deferred[:window], deferred[window:]
-                frame = lane.frame_of(rows)
-        finally:
-            for first in part.numbers:
-                del self._copies[first]
-                del self._first_numbers[bisect_right(self._first_numbers, first) - 1]
+        while True:
+            is_overdue = self._loop.time() >= overdue_at_s
+            await self._send_copy(lane, part, rows, frame, is_resend=is_overdue and timeouts > 0)
+            if is_overdue:
+                # Linear backoff: resends would slow down a writer that is already busy.
+                timeouts += 1
+                overdue_at_s = self._loop.time() + timeouts * self._timeout.seconds
+            await part.wait(overdue_at_s, part.needs_action)
+            if part.deferred is not None:
+                has_progress = len(part.pending()) < pending_count
+                backoff_s = _DEFERRED_BACKOFF_S if has_progress else 2 * backoff_s
+                await self._back_off(part, min(backoff_s, _RESEND_AFTER_S), pending_count)
+            rows, part.held_back = part.pending(), rows[:0]
+            progress, pending_count = pending_count - len(rows), len(rows)
+            if not pending_count:
+                return
+            if lane.remote_partition is None and pending_count < len(part.rows):
+                part.release()  # the writer has taken it; the rest may need another partition
+            if part.deferred is None:
+                overdue_at_s = 0.0
+            elif self._loop.time() < overdue_at_s:
+                window = max(window // 2, _WINDOW_PER_OUTCOME * progress, _WINDOW_MIN)
+                if len(deferred := part.outcomes.pending(part.deferred)):
+                    rows, part.held_back = deferred[:window], deferred[window:]
+            frame = lane.frame_of(rows)
 
     async def _back_off(self, part: _Part, backoff_s: float, pending_before: int) -> None:
         """Wait before deferred transfers are resent, unless all that they can wait for is over."""

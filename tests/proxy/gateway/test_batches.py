@@ -197,6 +197,26 @@ async def test_a_batch_frame_without_a_result_is_resent(world: Services) -> None
 
 
 @pytest.mark.virtual_time
+@pytest.mark.parametrize("are_taken", [True, False], ids=["taken by a writer", "never answered"])
+async def test_batches_whose_requests_have_ended_do_not_pile_up_in_the_queue(
+    world: Services, *, are_taken: bool
+) -> None:
+    count = BATCH_FRAME_TRANSFERS_MAX - BATCH_FRAME_TRANSFERS_MIN
+    flood = [transfer(f"t{number}") for number in range(count)]
+    async with world.gateway() as gateway:
+        for _ in range(5):
+            await make(gateway, *flood, wait_ms=100)
+        assert len(sent_batches(world)) == 2
+        if are_taken:
+            async with world.reader(), world.writer():
+                outcomes = await make(gateway, transfer("next"), wait_ms=2_000)
+            assert outcomes == [Rejection.FROM_ACCOUNT_NOT_FOUND]
+        else:
+            await make(gateway, transfer("next"))
+            assert transfers_of(sent_batches(world)[2])[0].transaction_id == "next"
+
+
+@pytest.mark.virtual_time
 async def test_a_duplicate_gets_its_original_outcome(world: Services) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
         await submit(gateway, opening("a"), opening("b"))
