@@ -71,7 +71,7 @@ class Rejection(IntEnum):
     EXPIRY_IN_PAST = 144
     """A new hold's expiry time has already passed."""
     TOO_MANY_HOLDS = 145
-    """The account has ACCOUNT_HOLDS_MAX open holds, or its owner has its share of the partition's
+    """The account has ACCOUNT_HOLDS_MAX open holds, or its owner has its quota of the partition's
     (OWNER_HOLDS_MAX at most), or as many as the operator allows.
     """
     ORIGINAL_NOT_FOUND = 150

@@ -110,7 +110,7 @@ def test_an_account_has_a_limited_number_of_open_holds() -> None:
     assert [*map(outcome_of, events)] == [R.TOO_MANY_HOLDS, None, None]
 
 
-def test_an_owner_gets_only_a_share_of_a_partitions_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_owner_has_a_quota_of_a_partitions_holds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("writer.core.accounts.open_holds.OWNER_HOLDS_MAX", 20)
     market = Market(1)
     market.run(market.transfer("bank amy 100"))
