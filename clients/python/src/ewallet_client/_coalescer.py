@@ -245,9 +245,7 @@ class _SharedRequest:
                     continue
                 body = bytes(line.body)
                 retry_after_s = retry_after_in(line.headers)
-                call.response.set_result(
-                    Response(line.status, "application/json", body, retry_after_s, request_id)
-                )
+                call.response.set_result(Response(line.status, body, retry_after_s, request_id))
             self.cancel_if_abandoned()
 
     def _answer_all(self, response: Response | None) -> None:

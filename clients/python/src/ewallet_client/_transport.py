@@ -44,6 +44,9 @@ a dead machine, which would otherwise use up the whole deadline.
 _PLAIN_BYTES_MAX: Final = 64 * 1_024
 """aiohttp warns about large bodies of plain bytes, but a file costs it more."""
 
+_SUCCESSES: Final = frozenset({HTTPStatus.OK, HTTPStatus.CREATED})
+_REDIRECTS: Final = range(HTTPStatus.MULTIPLE_CHOICES, HTTPStatus.BAD_REQUEST)
+
 CLOSED: Final = "This client is closed. Create a new one."
 
 _TOO_LARGE: Final = (
@@ -103,7 +106,6 @@ class Response(Struct, frozen=True):
     """An HTTP response, read in full."""
 
     status: int
-    content_type: str
     body: bytes
     retry_after_s: float | None
     request_id: str | None = None
@@ -201,7 +203,7 @@ class Transport:
             ) as response:
                 if (response.status, response.content_type) != (HTTPStatus.OK, content_type):
                     body, request_id = await response.read(), response.headers.get(REQUEST_ID)
-                    failed = Response(response.status, "", body, None, request_id)
+                    failed = Response(response.status, body, None, request_id)
                     _result(failed, lambda _: None)  # raises the matching error
                 async for chunk in response.content.iter_any():
                     yield chunk
@@ -262,9 +264,8 @@ class Transport:
         }
         if len(request.body) > _PLAIN_BYTES_MAX:
             options["data"] = BytesIO(request.body)
-        if request.method != "POST":
-            options["middlewares"] = (_no_redirects, _send_once)
-        return await self._send(request.method, request.path, timeout_s, **options)
+        middlewares = () if request.method == "POST" else (_send_once,)
+        return await self._send(request.method, request.path, timeout_s, middlewares, **options)
 
     @asynccontextmanager
     async def stream(
@@ -293,14 +294,28 @@ class Transport:
             headers["Wallet-Coordination"] = request.coordination
         return self._headers | headers
 
-    async def _send(self, method: str, path: str, timeout_s: float, **options: Any) -> Response:
+    async def _send(
+        self,
+        method: str,
+        path: str,
+        timeout_s: float,
+        middlewares: tuple[aiohttp.ClientMiddlewareType, ...] = (),
+        /,
+        **options: Any,
+    ) -> Response:
         connect_s = None if method == "GET" else _CONNECT_S_MAX  # queries are not retried
         timeout = aiohttp.ClientTimeout(total=timeout_s, sock_connect=connect_s)
         session = await self._session()
         try:
             async with session.request(
-                method, self._base_url + path, timeout=timeout, **options
+                method,
+                self._base_url + path,
+                timeout=timeout,
+                allow_redirects=False,  # cheaper than the session's middleware
+                middlewares=middlewares,
+                **options,
             ) as response:
+                _check_not_redirect(response)
                 return await read_response(response)
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             raise self.unreachable(error) from error
@@ -332,7 +347,6 @@ async def read_response(response: aiohttp.ClientResponse) -> Response:
     """Read the rest of a response."""
     return Response(
         status=response.status,
-        content_type=response.content_type,
         body=await response.read(),
         retry_after_s=retry_after_in(response.headers),
         request_id=response.headers.get(REQUEST_ID),
@@ -357,14 +371,18 @@ async def _no_redirects(
 ) -> aiohttp.ClientResponse:
     """Fail on a redirect, which could turn a write into a GET. `ws_connect` has no such option."""
     response = await send(request)
-    if HTTPStatus.MULTIPLE_CHOICES <= response.status < HTTPStatus.BAD_REQUEST:
+    _check_not_redirect(response)
+    return response
+
+
+def _check_not_redirect(response: aiohttp.ClientResponse) -> None:
+    if response.status in _REDIRECTS:
         response.close()
         raise UnavailableError(
             f"The response is a redirect (HTTP status {response.status}), which the client does not"
             " follow. Check the URL",
             status=response.status,
         )
-    return response
 
 
 async def _send_once(
@@ -396,6 +414,8 @@ def _ssl_context(ca_file: str) -> ssl.SSLContext | bool:
 def _result(response: Response, parse: Parser) -> Any:
     """Return the document of a successful response. Raise RejectedError or UnavailableError."""
     status = response.status
+    if status in _SUCCESSES and (document := parse(response)) is not None:
+        return document
     origin: dict[str, Any] = {"status": status, "request_id": response.request_id}
     if status == HTTPStatus.ACCEPTED:
         raise UnavailableError("the wallet does not know the outcome yet", **origin)
@@ -406,9 +426,7 @@ def _result(response: Response, parse: Parser) -> Any:
         if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
             raise kind(_TOO_LARGE, **origin)
         raise kind(f"HTTP status {status}, without a problem document", **origin)
-    if status not in {HTTPStatus.OK, HTTPStatus.CREATED} or (document := parse(response)) is None:
-        raise UnavailableError("The response does not come from a wallet. Check the URL", **origin)
-    return document
+    raise UnavailableError("The response does not come from a wallet. Check the URL", **origin)
 
 
 def unknown_outcome(when: str, last: RejectedError | UnavailableError) -> UnknownOutcomeError:
