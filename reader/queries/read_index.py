@@ -45,28 +45,43 @@ class ReadIndex:
 
     async def run(self, journal_end: Callable[[], Awaitable[int]]) -> None:
         """Request the journal's end whenever queries wait for it, until cancelled."""
-        async with asyncio.TaskGroup() as requests:
+        async with asyncio.TaskGroup() as tasks:
             while True:
-                await self._is_wanted.wait()
-                await yield_for_group_commit()
-                self._is_wanted.clear()
-                self._sent += 1
-                requests.create_task(self._request(self._sent, journal_end))
-                try:
-                    async with asyncio.timeout(_HEDGE_S):
-                        await self._responded.reach(self._sent)
-                except TimeoutError:
-                    if self._waiting:
-                        self._is_wanted.set()
+                is_overdue = asyncio.Event()
+                tasks.create_task(self._send_requests(journal_end, is_overdue))
+                await is_overdue.wait()
+                if self._waiting:
+                    self._is_wanted.set()
 
-    async def _request(self, number: int, journal_end: Callable[[], Awaitable[int]]) -> None:
+    async def _send_requests(
+        self, journal_end: Callable[[], Awaitable[int]], is_overdue: asyncio.Event
+    ) -> None:
+        """Send one request at a time, until one hasn't succeeded within _HEDGE_S.
+
+        Another task then takes over, and this one ends with that request, which may yet succeed.
+        """
+        loop = asyncio.get_running_loop()
+        while not is_overdue.is_set():
+            await self._is_wanted.wait()
+            await yield_for_group_commit()
+            self._is_wanted.clear()
+            self._sent += 1
+            timer = loop.call_later(_HEDGE_S, is_overdue.set)
+            if not await self._request(self._sent, journal_end):
+                return
+            timer.cancel()
+
+    async def _request(self, number: int, journal_end: Callable[[], Awaitable[int]]) -> bool:
+        """Update the journal's end, and return whether that succeeded."""
         applied = self._position.reached
         try:
             end = await journal_end()
         except BrokerError as error:
             _log.debug("The journal's end is unknown: %s", error)
-            return
-        # Whoever reports less than this reader has seen is out of date.
-        if end >= applied and number > self._responded.reached:
+            return False
+        if end < applied:  # the source is out of date, so other readers may be further ahead still
+            return False
+        if number > self._responded.reached:
             self._end = end
             self._responded.advance(number)
+        return True
