@@ -37,7 +37,7 @@ FROM unprivileged AS wallet
 # start of a service would compile its part of the standard library again.
 RUN python -m compileall -qq -j 0 -x '/(test|tests|idlelib|lib2to3|turtledemo|site-packages)/' \
         "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
-RUN install -d -o ewallet -g ewallet -m 0700 /stores/1 /stores/2 /stores/3 \
+RUN install -d -o ewallet -g ewallet -m 0700 /stores/1 /stores/2 /stores/3 /backup \
         /secrets/nats /secrets/writer /secrets/reader /secrets/proxy
 COPY --from=build /opt/ewallet /opt/ewallet
 ENV PATH=/opt/ewallet/bin:$PATH PYTHONDONTWRITEBYTECODE=1 EWALLET_DATA_DIR=/data

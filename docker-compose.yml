@@ -35,13 +35,22 @@ x-ready: &ready
   start_period: 60s
 
 x-settings: &settings
-  # Set 1 for a new wallet: it is the cheapest. Later, only a split changes it (docs/operate/split.md).
-  EWALLET_PARTITIONS: ${EWALLET_PARTITIONS:-4}
+  # After the first start, only a split changes it (docs/operate/split.md).
+  EWALLET_PARTITIONS: ${EWALLET_PARTITIONS:-1}
   EWALLET_NATS_URL: nats://nats-1:4222,nats://nats-2:4222,nats://nats-3:4222
   EWALLET_NATS_PASSWORD_FILE: /run/secrets/nats-password
   EWALLET_READY_FILE: /run/ewallet/ready
   EWALLET_AUTH: ${EWALLET_AUTH:-0}
   EWALLET_LOG_FORMAT: ${EWALLET_LOG_FORMAT:-text}
+
+# The volume `backup` survives no loss of this machine. Name a folder of user 10001 on another disk in
+# EWALLET_BACKUP_FOLDER, or use a bucket with deploy/backup.yml.
+x-backup: &backup
+  EWALLET_BACKUP: ${EWALLET_BACKUP:-/backup}
+  EWALLET_BACKUP_SECRET_FILE: /run/secrets/backup-secret
+  EWALLET_ARCHIVE: ${EWALLET_ARCHIVE:-${ARCHIVE_1:-}} # of 1.x; services then say what replaces it
+x-backup-volume: &backup_volume "${EWALLET_BACKUP_FOLDER:-backup}:/backup"
+x-backup-volume-to-read: &backup_volume_to_read "${EWALLET_BACKUP_FOLDER:-backup}:/backup:ro"
 
 x-nats: &nats
   <<: *limits
@@ -73,7 +82,8 @@ x-writer: &writer
   mem_limit: 1g
   healthcheck: *ready
   environment:
-    <<: *settings
+    <<: [*settings, *backup]
+    EWALLET_JOURNAL_KEEP: ${EWALLET_JOURNAL_KEEP:-}
     EWALLET_NATS_MONITOR_URL: http://nats-1:8222,http://nats-2:8222,http://nats-3:8222
     EWALLET_REPLICAS: "3"
     EWALLET_OWNER_ACCOUNTS: ${EWALLET_OWNER_ACCOUNTS:-} # per owner and partition
@@ -85,7 +95,7 @@ x-reader: &reader
   mem_limit: 1g
   healthcheck: *ready
   environment:
-    <<: *settings
+    <<: [*settings, *backup]
 
 x-proxy: &proxy
   <<: *service
@@ -137,7 +147,7 @@ services:
       args: &base {BASE: "${EWALLET_PYTHON_IMAGE:-python:3.14-slim}"}
     image: ewallet:${EWALLET_TAG:-local}
     command: [cluster-config, /secrets, --servers, "nats-1,nats-2,nats-3"]
-    environment: {EWALLET_PARTITIONS: "${EWALLET_PARTITIONS:-4}"}
+    environment: {EWALLET_PARTITIONS: "${EWALLET_PARTITIONS:-1}"}
     restart: "no"
     network_mode: none
     mem_limit: 256m
@@ -150,6 +160,7 @@ services:
       - nats-1:/stores/1
       - nats-2:/stores/2
       - nats-3:/stores/3
+      - *backup_volume
 
   nats-1:
     <<: *nats
@@ -170,28 +181,28 @@ services:
 
   writer-1:
     <<: *writer
-    volumes: ["secrets-writer:/run/secrets:ro", "writer-1:/data"]
+    volumes: ["secrets-writer:/run/secrets:ro", "writer-1:/data", *backup_volume]
   writer-2:
     <<: *writer
-    volumes: ["secrets-writer:/run/secrets:ro", "writer-2:/data"]
+    volumes: ["secrets-writer:/run/secrets:ro", "writer-2:/data", *backup_volume]
 
   reader-1:
     <<: *reader
-    volumes: ["secrets-reader:/run/secrets:ro", "reader-1:/data"]
+    volumes: ["secrets-reader:/run/secrets:ro", "reader-1:/data", *backup_volume_to_read]
   reader-2:
     <<: *reader
-    volumes: ["secrets-reader:/run/secrets:ro", "reader-2:/data"]
+    volumes: ["secrets-reader:/run/secrets:ro", "reader-2:/data", *backup_volume_to_read]
 
-  # The continuous backup. No other service depends on it.
-  follower:
+  # The backup service. No payment waits for it.
+  backup:
     <<: *service
-    profiles: [backup] # deploy/backup.yml configures it and turns it on
     command: [backup, run, --metrics-port=9465, --metrics-host=0.0.0.0]
     mem_limit: 1536m
+    networks: [core, scrape]
     healthcheck: *ready
     environment:
-      <<: *settings
-    volumes: ["secrets-writer:/run/secrets:ro", "follower:/data"]
+      <<: [*settings, *backup]
+    volumes: ["secrets-writer:/run/secrets:ro", "backup-service:/data", *backup_volume]
 
   proxy-1: *proxy
   proxy-2: *proxy
@@ -220,7 +231,7 @@ services:
     image: ${EWALLET_PROMETHEUS_IMAGE:-prom/prometheus:v3.5.0}
     user: "65534:65534"
     mem_limit: 512m
-    networks: [edge, monitoring]
+    networks: [edge, monitoring, scrape]
     ports: ["127.0.0.1:${EWALLET_PROMETHEUS_PORT:-9090}:9090"]
     volumes:
       - ./deploy/prometheus.yml:/etc/prometheus/prometheus.yml:ro
@@ -255,6 +266,7 @@ services:
 networks:
   core: {internal: true} # NATS and the wallet's services
   edge: {internal: true} # the proxies, the load balancer and Prometheus
+  scrape: {internal: true} # the backup service and Prometheus
   front: {} # the load balancer's published port
   monitoring: {} # Prometheus, Grafana and their published ports
 
@@ -270,5 +282,6 @@ volumes:
   writer-2:
   reader-1: # statements; rebuilt from the journals
   reader-2:
-  follower: # the snapshots and segments that it uploads; fetched again if lost
+  backup: # also the only copy of the frames that NATS has truncated
+  backup-service: # the snapshots and segments that it uploads; fetched again if lost
   prometheus: # 15 days of metrics

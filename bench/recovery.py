@@ -88,7 +88,6 @@ class Drill:
         for lost in ("history", "high-water-marks"):
             shutil.rmtree(self._data / lost)
         with self._serving("empty disk", 1, perf_counter(), ""):
-            run_ewallet("split", "--partitions=4", "--prepare", **self._settings)
             began_s = perf_counter()  # the pause includes the stop
 
         output = run_ewallet("split", "--partitions=4", **self._settings)

@@ -299,13 +299,13 @@ groups:
           runbook_url: docs/operate/runbook.md#ewalletbackupsnapshotsfailing
 
       - alert: EwalletBackupOverdue
-        # The chart's CronJob `<name>-backup`, as kube-state-metrics reports it, belongs to the job
+        # The chart's CronJob `<name>-export`, as kube-state-metrics reports it, belongs to the job
         # `ewallet-<name>`. The last series is for any other scheduler. The chart replaces the limit.
         expr: |
           time() - max by (job, namespace) (
             label_replace(
               kube_cronjob_status_last_successful_time or kube_cronjob_created,
-              "job", "ewallet-$1", "cronjob", "(.+)-backup"
+              "job", "ewallet-$1", "cronjob", "(.+)-export"
             )
             and on (job, namespace) ewallet_nats_connected
             or ewallet_last_backup_timestamp_seconds

@@ -13,5 +13,5 @@ scrape_configs:
       - targets: ["proxy-1:8080", "proxy-2:8080"]
 
   - job_name: wallet-backup
-    file_sd_configs:
-      - files: [follower-target.yml]
+    static_configs:
+      - targets: ["backup:9465"]

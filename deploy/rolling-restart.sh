@@ -2,7 +2,7 @@
 # Replace the containers one at a time, without downtime: deploy/rolling-restart.sh [SERVICE...]
 #
 # Run it in the folder of the docker-compose.yml that you want, after building its images. It applies
-# new settings, upgrades and rolls back: see docs/operate/backup-and-upgrade.md. It is safe to
+# new settings, upgrades and rolls back: see docs/operate/upgrade.md. It is safe to
 # interrupt, and to run again.
 set -eu
 ALL="nats-1 nats-2 nats-3 reader-1 reader-2 writer-1 writer-2 proxy-1 proxy-2 entry"
@@ -75,18 +75,18 @@ check_release() {
     next=${active%.*}.$((${active#*.} + 1))
     [ "$wanted" = "$active" ] || [ "$wanted" = "$next" ] ||
         fail "The cluster version is $active, so only $active and $next can roll, but the image is" \
-            "$wanted. Nothing was replaced. See \"Upgrade with a stop\" in docs/operate/backup-and-upgrade.md."
+            "$wanted. Nothing was replaced. See \"Upgrade with a stop\" in docs/operate/upgrade.md."
 }
 
 # Broken services come first, because their peers would wait for them, such as in a rollback. The
-# follower comes last, so that a broken one holds nothing up.
+# backup service comes last, so that a broken one holds nothing up.
 all_in_order() {
     healthy=
     for each in $ALL; do
         if is_healthy "$each"; then healthy="$healthy $each"; else echo "$each"; fi
     done
     echo "$healthy"
-    echo "$services" | grep -x follower || true
+    echo "$services" | grep -x backup || true
 }
 
 # Compose would replace all outdated services on which `entry` depends at once. Otherwise --no-deps

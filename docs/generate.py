@@ -41,7 +41,7 @@ SETTINGS: Final = """\
 
 Services are configured only through environment variables. Other commands also accept each setting
 as an option: `EWALLET_HTTP_PORT` is `--http-port`. This page is generated from the code
-by `make docs`. Buckets use the standard [`AWS_*` variables](../operate/object-storage.md#settings).
+by `make docs`. Buckets use the standard [`AWS_*` variables](../operate/backup.md#use-a-bucket).
 
 """
 METRICS: Final = """\
@@ -115,8 +115,8 @@ negative time counts as 0.
 
 ## Disks
 
-Writers and readers report the file system of their data folder as `data`, and those of the
-archive's folders as `archive-1` and `archive-2`. With `ewallet up`, NATS's store is on `data` too.
+Writers and readers report the file system of their data folder as `data`, and that of the
+backup's folder as `backup`. With `ewallet up`, NATS's store is on `data` too.
 A bucket, or a folder that doesn't exist, has no series.
 
 NATS doesn't report its disk. `jetstream` is a server's storage limit (`max_file_store`) and what is

@@ -8,7 +8,7 @@ a prefix of the messages it had already sent is delivered.
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from contextvars import Context, ContextVar
 from functools import partial
 from pathlib import Path
@@ -16,7 +16,10 @@ from random import Random
 from typing import Any, Final, TypeVar
 
 from contracts.slot_map import SlotMap
+from contracts.subjects import journal_stream
+from ewallet.backup.service.refill import store_part
 from infra.backup.archive import Archive
+from infra.broker.port import BrokerError
 from infra.broker.slot_map import ensure_slot_map, read_slot_map
 from infra.runtime.process import retry_until_success, run_until, until_closed
 from infra.runtime.quarantine import Quarantine
@@ -32,6 +35,8 @@ from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.service.clock import Clock
 from writer.service.leader import Leader
 from writer.service.partition_writer import PartitionWriter
+
+_STORING_PAUSE_S: Final = 4.0
 
 _T = TypeVar("_T")
 
@@ -199,7 +204,24 @@ class WriterProcess(Process):
             )
             self.led = writers.all_partitions
             writers.quarantine.needed = frozenset()  # report any quarantine to the auditor
-            await run_until(asyncio.Event(), until_closed(connection), *writers.works())
+            storing = self._store_parts(connection, slots)
+            await run_until(asyncio.Event(), until_closed(connection), storing, *writers.works())
+
+    async def _store_parts(self, connection: MemoryBroker, slots: SlotMap) -> None:
+        """Stand in for a backup service on the writer's machine, with which it crashes."""
+        archive = self.settings.archive
+        assert archive is not None
+        while True:
+            await asyncio.sleep(_STORING_PAUSE_S)
+            for partition in [each.partition for each in self.leaders]:
+                with suppress(BrokerError):
+                    journal = (await connection.extent(journal_stream(partition))).archived_as
+                    newest = max(archive.parts(journal), default=0)
+                    first: int | None = 1
+                    if newest:
+                        first = (await archive.read(journal, newest))[-1].sequence + 1
+                    while first:
+                        first = await store_part(connection, archive, slots, partition, first)
 
     def _monotonic_ns(self) -> int:
         return int(asyncio.get_running_loop().time() * self.clock_rate * 1e9)

@@ -13,8 +13,9 @@ from typing import Final
 from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
-from ewallet.backup.continuation import Origin, continuing
-from ewallet.backup.split import PaymentsInFlightError, Split
+from ewallet.backup.restore import Origin, continuing
+from ewallet.backup.restore_point import origin_at
+from ewallet.backup.split import PaymentsInFlightError, Split, WriterRunningError
 from infra.storage.partition_store import history_folder
 from simulation.audit.books import Books
 from simulation.cases import HISTORY_COPIED, SPLIT_REJECTED
@@ -28,6 +29,7 @@ LINEAGES: Final = {UNSPLIT: 35, (1, 4): 14, (2, 4): 28, (1, 2, 4): 15, (1, 3): 5
 _ABRUPT_SHARE: Final = 0.3
 """The share of splits that are first tried without stopping the traffic."""
 _COPIED_SHARE: Final = 0.6
+_SECRET: Final = "simulated"  # noqa: S105
 
 
 class Splitter:
@@ -82,7 +84,10 @@ class Splitter:
         data_dir = self._rng.choice(world.writers).settings.data_dir
         split = Split(broker, slots, world.folder / "scratch", data_dir, now_ms=world.now_ms)
         try:
-            origin = await split.origin(world.archive)
+            cut = await split.store(world.archive, _SECRET)
+            origin = await origin_at(world.archive.location, cut, None)
+        except WriterRunningError:  # the last appends of a crashed writer were delayed
+            return None
         except PaymentsInFlightError:
             world.trace.record("no split: payments are in flight")
             world.cases[SPLIT_REJECTED] += 1

@@ -344,21 +344,19 @@ class World:
 
     def _make_archive(self, folder: Path, rng: Random) -> Archive:
         """Return an archive with tiny parts, so that archiving happens often."""
-        folders = folder / "archive-1", folder / "archive-2"
-        for copy in folders:
-            copy.mkdir()
-        self._archive_folder = folders[0]
+        self._archive_folder = folder / "backup"
+        self._archive_folder.mkdir()
         part_bytes = rng.choice((300, 1_000))
         return _WatchedArchive(
-            tuple(map(Folder, folders)),
+            Folder(self._archive_folder),
             keep_bytes=2 * part_bytes,
             part_bytes=part_bytes,
             cases=self.cases,
         )
 
     def _damage_archive(self, folder: Path, rng: Random) -> None:
-        """Corrupt a file in one copy of the archive."""
-        damaged = damage(folder, rng)
+        """Flip a bit in an archived part, which its parity repairs."""
+        damaged = damage(folder, rng, ["flipped"])
         if damaged is not None:
             how, file = damaged
             self.faults[f"archived part {how}"] += 1

@@ -56,6 +56,7 @@ from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.leadership.election import Election
 from writer.leadership.skew import SkewMonitor
 from writer.service.archiver import Archiver
+from writer.service.backup_watch import BackupWatch
 from writer.service.clock import Clock
 from writer.service.group_commit import GroupCommit
 from writer.service.leader import Leader
@@ -75,7 +76,7 @@ class Writers(Struct, frozen=True):
     quarantine: Quarantine
     all_partitions: list[PartitionWriter]
     nats_errors: dict[str, str] = {}
-    """Problems with the NATS servers and the archive, as messages for the status report."""
+    """Problems with the NATS servers and the backup, as messages for the status report."""
     archive: Archive | None = None
     nats_servers: dict[str, NatsServer] = {}
 
@@ -119,6 +120,8 @@ async def serve(stop: asyncio.Event) -> None:
     name_process(writer_id)
     broker, silent = await unless_stopped(stop, _connect(settings, writer_id))
     try:
+        backup = BackupWatch(broker, *settings.required_backup())
+        await unless_stopped(stop, retry_until_success(broker, backup.check_start, "the streams"))
         slots = await unless_stopped(stop, provide(broker, settings.partition_count))
         upgrade = partial(upgrade_stopped_wallet, broker, settings.nats_monitor_url, writer_id)
         await unless_stopped(stop, retry_until_success(broker, upgrade, "the upgrade"))
@@ -139,6 +142,7 @@ async def serve(stop: asyncio.Event) -> None:
             works = (
                 until_closed(broker),
                 cluster_version.follow(broker),
+                backup.run(slots.partition_count, writers.nats_errors),
                 watch_health(
                     settings.nats_monitor_url, writers.nats_errors, writers.nats_servers, silent
                 ),
@@ -221,7 +225,7 @@ def make_writers(
             PartitionStore(history_folder(settings.data_dir, partition, name)),
             due_events=settings.snapshot_events,
             restore_lock=restore_lock,
-            fetch=fetch if settings.backup else None,
+            fetch=fetch if settings.backup_secret else None,
         )
         context = PartitionContext(shared, partition, leadership, high_water_mark, snapshots)
         writers.all_partitions.append(PartitionWriter(context))

@@ -48,8 +48,7 @@ class WriterSettings(JournalSettings):
     )
     journal_keep: dict[str, int] | None = setting(
         "EWALLET_JOURNAL_KEEP",
-        "What stays in NATS of each journal if there is an archive: 10GB, 90d, … Else the"
-        " newest 16 MB.",
+        "What stays in NATS of each journal: 10GB, 90d, … The newest 16 MB if unset.",
         _parse_retention,
         default=None,
     )
@@ -70,6 +69,5 @@ class WriterSettings(JournalSettings):
 def read_writer_settings(environment: Mapping[str, str]) -> WriterSettings:
     """Read the settings. Raise FatalError, naming the variable, if one is invalid."""
     settings = read_settings(WriterSettings, environment)
-    if settings.archive is None or settings.journal_keep is None:
-        return settings
-    return replace(settings, archive=structs.replace(settings.archive, **settings.journal_keep))
+    archive, _ = settings.required_backup()
+    return replace(settings, archive=structs.replace(archive, **(settings.journal_keep or {})))

@@ -111,7 +111,7 @@ class _Partition:
         self.machine = Machine(number, SlotMap(aged.partitions))
         self._files = PartitionStore(history_folder(aged.folder, number, "writer"))
         self._files.clear()
-        self._archive = Archive((Folder(aged.backup),))
+        self._archive = Archive(Folder(aged.backup))
         self._name = f"{journal_stream(number)}-{now_ms * 10**6}"
         self._subject = journal_subject(number)
         self._frames = 0
@@ -129,7 +129,7 @@ class _Partition:
         self._part.append(StoredMessage(self._frames, at_ns, self._subject, decision.data))
         self._part_bytes += len(decision.data)
         if self._archive.is_full(len(self._part), self._part_bytes):
-            self._archive.store(self._archive.locations[0], self._name, self._part)
+            self._archive.store(self._name, self._part)
             self._last_archived = self._part[-1:]
             self._part = []
             self._part_bytes = 0

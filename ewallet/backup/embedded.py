@@ -1,7 +1,6 @@
 """Run a standalone nats-server on a data folder, to restore it or to read a stopped wallet."""
 
 import asyncio
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -10,7 +9,6 @@ from ewallet.host.child import Child
 from ewallet.host.data_folder import DataFolder, lock_folder, open_data_folder
 from ewallet.nats.binary import find_nats_server
 from ewallet.nats.server import nats_program
-from infra.runtime.settings import ServerSettings, read_settings
 
 
 @asynccontextmanager
@@ -30,10 +28,7 @@ async def locked_server(
     binary: Path, folder: DataFolder, lock: int, partitions: int, *, is_durable: bool = True
 ) -> AsyncIterator[None]:
     """Like `server_on`, for a caller that holds the `lock`. See `NatsSettings.is_durable`."""
-    may_truncate = bool(read_settings(ServerSettings, folder.with_archive(os.environ)).archive)
-    program, _ = nats_program(
-        binary, folder, lock, partitions, may_truncate=may_truncate, is_durable=is_durable
-    )
+    program, _ = nats_program(binary, folder, lock, partitions, is_durable=is_durable)
     server = Child(program)
     running = asyncio.create_task(server.run())
     ready = asyncio.create_task(server.ready.wait())

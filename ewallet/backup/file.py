@@ -64,11 +64,9 @@ class Header(Struct, frozen=True, omit_defaults=True):
     """RFC 3339, by the clock of the machine that took the backup."""
     partitions: Annotated[int, Meta(ge=1, le=PARTITION_COUNT_MAX)]
     api_keys: str = ""
-    """The stored list of API keys, which has only their hashes. Only `ewallet split` includes it:
-    restoring an ordinary backup must not revive the keys that were revoked since.
-    """
+    """The stored list of API keys, which has only their hashes. Only a split of 1.x included it."""
     cluster_version: Version = UNRECORDED
-    """The version that was turned on when the backup began. A restore keeps it."""
+    """The version that was turned on when the backup began."""
 
 
 class JournalEnd(Struct, frozen=True):

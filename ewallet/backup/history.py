@@ -72,6 +72,14 @@ class IncompleteHistoryError(FatalError):
         )
 
 
+def check_begun(until_ms: int, first_ms: int) -> None:
+    """Raise FatalError if a timestamp precedes the first one of a history. Both are Unix ms."""
+    if until_ms < first_ms:
+        raise FatalError(
+            f"The wallet's history begins at {format_timestamp(first_ms)}. Name a later time."
+        )
+
+
 def proven_ms(tips: Mapping[int, Tip]) -> int:
     """Return the latest time at which no frame can be appended to journals that end at these tips.
 

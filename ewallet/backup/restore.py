@@ -1,43 +1,54 @@
-"""The steps of every restore, and the restore that appends each frame to NATS.
+"""New journals that continue old ones: the one operation behind a restore and a split (ADR 54).
 
-The slot map is stored last, and no service starts without it. To resume an interrupted restore, run
-it again.
+    old journal   │ part │ part │ tail ·······x│
+    new journal     inherited   │ tail ·······x│      in the archive
+                                              x ···   in NATS, at its old stream sequence
 
-Only a backup file, which lacks the stream sequences, and a cluster without an archive need every
-frame appended. All others take `ewallet.backup.continuation`.
+Stream sequences stay the same, so snapshots of the old journals stay valid. Every step is
+idempotent, and none changes the old journals. The slot map is stored last, and no service starts
+without it.
 """
 
 import asyncio
 import logging
-from collections import Counter, deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
 from hashlib import sha256
-from typing import Final, TypeVar
+from typing import Final
 
-from contracts.chain import Tip, split_in
+import msgspec
+from msgspec import Struct
+
+from contracts.messages.frames import frame_hash
 from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, SLOT_MAP_SUBJECT, journal_stream, journal_subject
-from contracts.timestamps import format_timestamp
-from contracts.versions import RELEASE, Version
-from ewallet.backup.cut import WalletHistory
-from ewallet.backup.file import Backup
-from ewallet.backup.history import Frame, History, Progress, no_progress
-from ewallet.backup.stored_history import StoredHistory
-from infra.broker.port import AppendRejectedError, AppendTimeoutError, Broker, DisconnectedError
-from infra.broker.slot_map import RESTORING, ObsoleteReleaseError, encode_slot_map
+from contracts.versions import RELEASE
+from ewallet.backup.stored_cuts import JournalCut
+from infra.backup.archive import Archive, copy_past, in_archive_thread
+from infra.backup.lineage import Parent
+from infra.backup.locations import Location
+from infra.backup.succession import claim
+from infra.backup.timeline import timeline_of
+from infra.broker.port import (
+    AppendRejectedError,
+    AppendTimeoutError,
+    Broker,
+    DisconnectedError,
+    StoredMessage,
+)
+from infra.broker.slot_map import RESTORING, encode_slot_map
 from infra.runtime.process import FatalError
+from reader.core.lineage import Cursor
 
 _log = logging.getLogger(__name__)
 
 APPEND_TIMEOUT_S: Final = 30.0
-"""Enough for _IN_FLIGHT_MAX appends in a row on a slow disk."""
-_IN_FLIGHT_MAX: Final = 16
+"""A server that has just created all streams may be slow."""
 _RETRY_S: Final = 0.5
 _STALL_S_MAX: Final = 30.0
-"""How long appends may keep failing without any progress. It outlasts an election."""
-
-_T = TypeVar("_T")
+"""How long appends may keep failing. It outlasts an election."""
 
 
 class OccupiedError(FatalError):
@@ -50,15 +61,192 @@ class OccupiedError(FatalError):
         )
 
 
-def check_begun(until_ms: int, first_ms: int) -> None:
-    """Raise FatalError if a timestamp precedes the first one of a history. Both are Unix ms."""
-    if until_ms < first_ms:
+class Tail(Struct, frozen=True):
+    """The end of an old journal. The archive has everything before it."""
+
+    journal: str
+    """The journal's `Extent.archived_as`."""
+    messages: Sequence[StoredMessage]
+    """From the beginning of a part through a chained frame. Empty only if the journal is."""
+
+    @property
+    def first(self) -> int:
+        """The stream sequence at which it begins."""
+        return self.messages[0].sequence if self.messages else 1
+
+    @property
+    def last(self) -> int:
+        """The stream sequence of its last frame, or 0."""
+        return self.messages[-1].sequence if self.messages else 0
+
+
+class Origin(Struct, frozen=True):
+    """The consistent cut at which a new wallet begins."""
+
+    slots: SlotMap
+    """The new wallet's slot map."""
+    tails: dict[int, Tail]
+    """By partition of the old wallet, including the coordinator."""
+    split_frames: dict[int, bytes] = {}
+    """For a split, the frame that each new account partition adds to its parent's tail."""
+    api_keys: str = ""
+    """Only for a split. See `SplitPlan`."""
+
+    @property
+    def partitions(self) -> Sequence[int]:
+        """The new wallet's partitions, including the coordinator."""
+        return all_partitions(self.slots.partition_count)
+
+    def parent_of(self, partition: int) -> int:
+        """Return the partition of the old wallet that a new one continues."""
+        if partition == COORDINATOR or not self.split_frames:
+            return partition
+        return partition % self.slots.former_counts[-1]
+
+    def tail_of(self, partition: int) -> Tail:
+        """Return the tail that a new partition continues."""
+        return self.tails[self.parent_of(partition)]
+
+    def first_in_nats(self, partition: int) -> tuple[int, bytes | None]:
+        """Return the stream sequence at which a new stream begins, and its frame if it has one."""
+        tail = self.tail_of(partition)
+        if partition in self.split_frames:
+            return tail.last + 1, self.split_frames[partition]
+        return (tail.last, tail.messages[-1].data) if tail.messages else (1, None)
+
+
+def tail_at(archive: Archive, journal: JournalCut, end: Cursor) -> Tail:
+    """Return a journal's tail through a trusted frame, which is at or before its cut. Blocks.
+
+    Raise FatalError if the archive lacks that frame, and the errors of `Archive.messages`.
+    """
+    last = end.stream_sequence
+    if not last:
+        return Tail(journal.name, [])
+    if last > journal.archived:
+        first = journal.archived + 1
+        stored = journal.messages
+    else:
+        first = max((each for each in archive.parts(journal.name) if each <= last), default=1)
+        stored = archive.messages(journal.name, first)
+    messages = [each for each in stored if first <= each.sequence <= last]
+    is_whole = [each.sequence for each in messages] == [*range(first, last + 1)]
+    if not is_whole or frame_hash(messages[-1].data) != end.tip.hash:
+        raise _lacking_error(archive, journal.name, last)
+    return Tail(journal.name, messages)
+
+
+def _lacking_error(archive: Archive, journal: str, sequence: int) -> FatalError:
+    return FatalError(
+        f"{archive.location}: the part of {journal} with stream sequence"
+        f" {sequence} is missing or was changed. Check that this is the old wallet's location, and"
+        " restore that file from a copy or an earlier version."
+    )
+
+
+async def check_past(source: Archive, origin: Origin) -> None:
+    """Raise FatalError or BrokerError unless an archive has both ends of each journal's past.
+
+    The parts in between are left to the scrub and to `ewallet verify`.
+    """
+    for tail in origin.tails.values():
+        for sequence in (1, tail.first - 1) if tail.first > 1 else ():
+            if not await in_archive_thread(source.messages, tail.journal, sequence):
+                raise _lacking_error(source, tail.journal, sequence)
+
+
+async def check_vacant(broker: Broker) -> None:
+    """Raise OccupiedError if a broker has a wallet. `continuing` makes the exact check."""
+    found = await broker.value(SLOT_MAP_SUBJECT)
+    if found is not None and not found.data.startswith(RESTORING):
+        raise OccupiedError
+
+
+@asynccontextmanager
+async def continuing(
+    broker: Broker, origin: Origin, source: Archive, archive: Archive, *, has_holes: bool = False
+) -> AsyncIterator[None]:
+    """Create a wallet in an empty broker. Services may start once the block has ended.
+
+    `source` has the old journals' parts, and `archive` is the new wallet's. Parts are copied only
+    where the two differ. Raise FatalError if the broker holds other data. After a BrokerError,
+    OSError or crash, calling again with the same origin resumes. Unless the operator accepts that
+    the source `has_holes`, raise FatalError if it lacks an end of a journal's past.
+    """
+    if not has_holes:
+        await check_past(source, origin)
+    firsts = {each: origin.first_in_nats(each)[0] for each in origin.partitions}
+    identity = sha256(msgspec.msgpack.encode(origin)).hexdigest()
+    revision = await _mark_restoring(broker, identity, firsts)
+    await _copy_parts(origin, source, archive)
+    for partition in origin.partitions:
+        await _append_first_frame(broker, origin, partition)
+        await _begin_archive(broker, origin, archive, partition)
+    yield
+    if origin.api_keys:
+        await broker.put(API_KEYS_SUBJECT, origin.api_keys.encode())
+    # This release has written the new journals, whatever version the old wallet had turned on.
+    slot_map = encode_slot_map(origin.slots, RELEASE)
+    await broker.put(SLOT_MAP_SUBJECT, slot_map, expected_revision=revision)
+
+
+async def claim_location(broker: Broker, location: Location, secret: str) -> None:
+    """Make a new wallet the successor of those in its location. Call it within `continuing`."""
+    timeline = timeline_of((await broker.extent(journal_stream(0))).archived_as)
+    await in_archive_thread(claim, location, timeline, secret)
+
+
+async def _copy_parts(origin: Origin, source: Archive, archive: Archive) -> None:
+    clock = asyncio.get_running_loop().time
+    began_s = clock()
+    byte_count = 0
+    for tail in origin.tails.values():
+        copy = partial(copy_past, source, archive.location, tail.journal, before=tail.first)
+        byte_count += await in_archive_thread(copy)
+    _log.info("journal parts: copied %s bytes in %.2f s", byte_count, clock() - began_s)
+
+
+async def _append_first_frame(broker: Broker, origin: Origin, partition: int) -> None:
+    """Retry through an election. The append is conditional, so a late one does no harm."""
+    sequence, data = origin.first_in_nats(partition)
+    clock = asyncio.get_running_loop().time
+    deadline_s = clock() + _STALL_S_MAX
+    while data is not None and await broker.last_sequence(journal_stream(partition)) < sequence:
+        subject = journal_subject(partition)
+        try:
+            await (await broker.append(subject, data, expected_last_sequence=sequence - 1))
+        except (AppendRejectedError, AppendTimeoutError, DisconnectedError) as error:
+            if clock() >= deadline_s:
+                raise
+            _log.warning("Retrying a failed append: %s", error)
+            await asyncio.sleep(_RETRY_S)
+
+
+async def _begin_archive(broker: Broker, origin: Origin, archive: Archive, partition: int) -> None:
+    """Read a new journal back, and store its lineage and its first part."""
+    stream = journal_stream(partition)
+    sequence, data = origin.first_in_nats(partition)
+    if data is None:
+        return
+    extent = await broker.extent(stream)
+    stored = await broker.stored_message(stream, sequence)
+    if stored is None or stored.data != data or extent.last > sequence:
         raise FatalError(
-            f"The wallet's history begins at {format_timestamp(first_ms)}. Name a later time."
+            f"{partition_title(partition)}: the stored journal differs from the backup. No service"
+            " will start on it. Delete the data of the NATS servers, and restore again."
         )
+    if sequence == 1:  # NATS has the whole journal
+        return
+    tail = origin.tail_of(partition)
+    parent = Parent(tail.journal, last_shared=tail.last, first_own=tail.first)
+    ancestors = await in_archive_thread(archive.lineage, tail.journal)
+    parents = [parent, *(each.before(parent) for each in ancestors)]
+    # Consumers cross from the archive to NATS at this message, so it needs its new timestamp.
+    part = [*tail.messages[: sequence - tail.first], stored.without_note()]
+    await in_archive_thread(archive.begin, extent.archived_as, parents, part)
 
 
-async def mark_restoring(broker: Broker, identity: str, firsts: Mapping[int, int]) -> int:
+async def _mark_restoring(broker: Broker, identity: str, firsts: Mapping[int, int]) -> int:
     """Create the streams, store a restore marker as the slot map, and return its revision.
 
     `firsts` has the stream sequence at which each journal begins, with the coordinator's. Only a
@@ -76,134 +264,3 @@ async def mark_restoring(broker: Broker, identity: str, firsts: Mapping[int, int
         if extent.byte_count or extent.last != first - 1:
             raise OccupiedError
     return await broker.put(SLOT_MAP_SUBJECT, marker, expected_revision=0)
-
-
-async def with_resumed_appends(
-    broker: Broker, partitions: Sequence[int], append: Callable[[Mapping[int, int]], Awaitable[_T]]
-) -> _T:
-    """Call `append` with each journal's last stream sequence, and again after an election.
-
-    Each frame is accepted only at its own stream sequence, so a late append does no harm.
-    """
-    clock = asyncio.get_running_loop().time
-    before, deadline = None, 0.0
-    while True:
-        stored = {each: await broker.last_sequence(journal_stream(each)) for each in partitions}
-        try:
-            return await append(stored)
-        except (AppendRejectedError, AppendTimeoutError, DisconnectedError) as error:
-            if stored != before:
-                before, deadline = stored, clock() + _STALL_S_MAX
-                _log.warning("Resuming the restore after a failed append: %s", error)
-            elif clock() >= deadline:
-                raise
-        await asyncio.sleep(_RETRY_S)
-
-
-async def open_wallet(
-    broker: Broker, revision: int, slots: SlotMap, cluster_version: Version, api_keys: str
-) -> None:
-    """Replace the restore marker, which has this revision, so that services may start."""
-    if api_keys:
-        await broker.put(API_KEYS_SUBJECT, api_keys.encode())
-    value = encode_slot_map(slots, cluster_version)
-    await broker.put(SLOT_MAP_SUBJECT, value, expected_revision=revision)
-
-
-# --- frame by frame ---
-
-
-async def check_restorable(
-    backup: History, until_ms: int, progress: Progress = no_progress
-) -> None:
-    """Raise FatalError unless the backup has a consistent state at a timestamp."""
-    backup.check_covers(until_ms)
-    first_ms = backup.complete_ms
-    async for frame in backup.frames(progress=progress):
-        first_ms = min(first_ms, frame.tip.at_ms)
-    check_begun(until_ms, first_ms)
-
-
-async def restore_into(
-    broker: Broker,
-    backup: Backup | StoredHistory,
-    until_ms: int | None = None,
-    progress: Progress = no_progress,
-) -> None:
-    """Store a backup's journals up to a timestamp, verify them, and then allow services to start.
-
-    Call `check_restorable` for the timestamp first. Raise FatalError or FatalBrokerError if the
-    broker holds other data. After a BrokerError, calling again resumes.
-    """
-    if isinstance(backup, Backup):
-        cluster_version = backup.header.cluster_version
-        identity = backup.checksum.hex()
-        api_keys = backup.header.api_keys
-    else:
-        cluster_version = backup.cut.cluster_version
-        identity = sha256(b"".join(tip.hash for tip in backup.tips.values())).hexdigest()
-        api_keys = ""
-    if cluster_version > RELEASE:
-        raise ObsoleteReleaseError(cluster_version)
-    slots = backup.slots_at(until_ms)
-    partitions = all_partitions(slots.partition_count)
-    firsts = dict.fromkeys(partitions, 1)
-    revision = await mark_restoring(broker, f"{identity} until {until_ms}", firsts)
-
-    async def append(stored: Mapping[int, int]) -> tuple[dict[int, Tip], Counter[int]]:
-        frames = _with_copies(backup.frames(until_ms, progress), slots)
-        return await _append_missing(broker, frames, stored)
-
-    tips, lengths = await with_resumed_appends(broker, partitions, append)
-    await _check_stored(broker, slots.partition_count, tips, lengths)
-    await open_wallet(broker, revision, slots, cluster_version, api_keys)
-
-
-async def _with_copies(frames: AsyncIterator[Frame], slots: SlotMap) -> AsyncIterator[Frame]:
-    """Yield each frame for its own partition, and for those that are forked from it later."""
-    count = slots.partition_counts[0]
-    async for frame in frames:
-        if split := split_in(frame.content):
-            count = split.partition_counts[-1]
-        yield frame
-        if frame.partition != COORDINATOR:
-            for fork in range(frame.partition + count, slots.partition_count, count):
-                yield frame._replace(partition=fork)
-
-
-async def _append_missing(
-    broker: Broker, frames: AsyncIterator[Frame], stored: Mapping[int, int]
-) -> tuple[dict[int, Tip], Counter[int]]:
-    """Append, pipelined, the frames after the `stored` number of each journal."""
-    tips, lengths = dict[int, Tip](), Counter[int]()
-    in_flight = deque[asyncio.Future[int]]()
-    try:
-        async for partition, tip, _, data in frames:
-            before = lengths[partition]
-            tips[partition], lengths[partition] = tip, before + 1
-            if before >= stored[partition]:
-                subject = journal_subject(partition)
-                in_flight.append(await broker.append(subject, data, expected_last_sequence=before))
-            if len(in_flight) > _IN_FLIGHT_MAX:
-                await in_flight.popleft()
-        await asyncio.gather(*in_flight)
-    finally:
-        for each in in_flight:
-            each.cancel()  # or asyncio would log the error of each
-    return tips, lengths
-
-
-async def _check_stored(
-    broker: Broker, partition_count: int, tips: dict[int, Tip], lengths: Counter[int]
-) -> None:
-    """Read the journals back. Raise FatalError if one differs from what was appended."""
-    stored = WalletHistory(broker, partition_count, close_timeout_s=None)
-    found = {frame.partition: frame.tip async for frame in stored.frames()}
-    for partition in all_partitions(partition_count):
-        length = await broker.last_sequence(journal_stream(partition))
-        if found.get(partition) != tips.get(partition) or length != lengths[partition]:
-            raise FatalError(
-                f"{partition_title(partition)}: the stored journal, which has {length} messages,"
-                f" differs from the backup's {lengths[partition]} frames. No service will start on"
-                " it. Delete the data of the NATS servers, and restore again."
-            )

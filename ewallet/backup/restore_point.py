@@ -16,9 +16,8 @@ from contracts.messages.frames import frame_hash
 from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
-from ewallet.backup.continuation import Origin, Tail, tail_at
-from ewallet.backup.history import IncompleteHistoryError
-from ewallet.backup.restore import check_begun
+from ewallet.backup.history import IncompleteHistoryError, check_begun
+from ewallet.backup.restore import Origin, Tail, tail_at
 from ewallet.backup.snapshots import links_between, roles_of, stored_messages
 from ewallet.backup.stored_cuts import Cut, JournalCut
 from infra.backup.archive import Archive, in_archive_thread
@@ -32,10 +31,10 @@ from reader.core.lineage import Cursor
 async def origin_at(
     location: Location, cut: Cut, snapshots: SnapshotStore | None, until_ms: int | None = None
 ) -> Origin:
-    """Return the wallet as it was at a stored cut, or at an earlier timestamp. This only reads.
+    """Return the wallet as it was at a stored cut with its split, or at an earlier timestamp.
 
-    Without `snapshots`, finding a timestamp reads all journals. Raise FatalError if the backup has
-    no consistent state at that time, BrokerError or OSError.
+    This only reads: without `snapshots`, all journals to find a timestamp. Raise FatalError if the
+    backup has no consistent state at that time, BrokerError or OSError.
     """
     slots = cut.slots
     ends = {number: Cursor(each.tip, each.stream_sequence) for number, each in cut.journals.items()}
@@ -45,9 +44,11 @@ async def origin_at(
         while slots.former_counts and ends[slots.former_counts[-1]].tip == ends[0].tip:
             slots = SlotMap.of(slots.former_counts)
     tails = {
-        each: await in_archive_thread(tail_at, Archive((location,)), cut.journals[each], ends[each])
+        each: await in_archive_thread(tail_at, Archive(location), cut.journals[each], ends[each])
         for each in all_partitions(slots.partition_count)
     }
+    if cut.split and until_ms is None:
+        return Origin(cut.split.slots, tails, cut.split.frames, cut.split.api_keys)
     return Origin(slots, tails)
 
 

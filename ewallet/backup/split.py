@@ -1,4 +1,4 @@
-"""A split: the history of a stopped wallet, followed by one `PartitionSplit` per partition.
+"""A split: the last cut of a stopped wallet, followed by one `PartitionSplit` per partition.
 
     before   partition 0   ─────────────────┬─ split ──▶
     after    partition 1   (inherited)      └─ split ──▶
@@ -9,33 +9,25 @@ numbers the forks.
 """
 
 import shutil
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from itertools import permutations
 from pathlib import Path
-from typing import BinaryIO
 
 from contracts.chain import Tip, advance_tip
-from contracts.limits import TIMESTAMP_MS_MAX
 from contracts.messages.events import PartitionSplit
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
 from contracts.partitions import COORDINATOR, partition_name, partition_title
 from contracts.slot_map import SlotMap
-from contracts.subjects import API_KEYS_SUBJECT, journal_stream
-from ewallet.backup.continuation import Origin, tail_at
-from ewallet.backup.cut import WalletHistory
-from ewallet.backup.file import BackupWriter, Header
-from ewallet.backup.file_export import take_backup
-from ewallet.backup.history import Frame, History, Progress
-from ewallet.backup.service.copier import journal_copier
+from contracts.subjects import journal_stream
+from ewallet.backup.history import Frame
+from ewallet.backup.service.cut_writer import CutWriter, Limits
 from ewallet.backup.snapshots import advance_writer, journal_messages
-from ewallet.backup.stored_cuts import JournalCut
+from ewallet.backup.stored_cuts import Cut, SplitPlan, read_cut
 from ewallet.host.split_draft import link_files
 from infra.backup.archive import Archive, in_archive_thread
 from infra.backup.snapshot_store import SnapshotStore, in_snapshot_thread
 from infra.broker.port import Broker
-from infra.broker.slot_map import read_cluster_version
 from infra.broker.verifier import foreign_journal_error
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
@@ -55,16 +47,26 @@ class PaymentsInFlightError(FatalError):
         )
 
 
+class WriterRunningError(FatalError):
+    """A wallet can't be split, because it has not been stopped."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "A writer is running, and the new wallet would lack its payments. Stop the proxies,"
+            " then all writers, and run the command again."
+        )
+
+
 @dataclass(frozen=True)
 class Split:
-    """The split of the wallet in a broker, which it only reads.
+    """The split of the wallet in a broker. It only reads that, and adds to the backup.
 
     Its methods raise FatalError, such as PaymentsInFlightError, BrokerError or OSError.
     """
 
     broker: Broker
     slots: SlotMap
-    """The slot map after the split."""
+    """The slot map after the split. The present one only renews the journals."""
     scratch: Path
     """A folder for one writer's files, which the split creates and deletes."""
     data_dir: Path | None = None
@@ -78,35 +80,24 @@ class Split:
         """The slot map before the split."""
         return SlotMap.of(self.slots.former_counts)
 
-    async def prepare(self, archive: Archive) -> dict[int, JournalCut]:
-        """Store the full parts that an archive lacks, and return the rest. The wallet may run."""
-        copying = journal_copier(self.broker, archive, self.former_slots, archive, self.data_dir)
-        async with copying as copier:
-            return await copier.advance()
-
-    async def origin(self, archive: Archive) -> Origin:
-        """Return the stopped wallet as it is after the split. Its past is then in the archive."""
-        journals = await self.prepare(archive)
-        ends = {number: Cursor(each.tip, each.stream_sequence) for number, each in journals.items()}
-        frames = {frame.partition: frame.data for frame in await self.frames(ends)}
-        tails = {
-            each: await in_archive_thread(tail_at, archive, journals[each], ends[each])
-            for each in journals
-        }
-        return Origin(self.slots, tails, frames, await self._api_keys())
-
-    async def write_backup(self, file: BinaryIO, progress: Progress) -> None:
-        """Like `origin`, as a backup file with the whole past. If this raises, discard the file."""
-        api_keys = await self._api_keys()
-        begun_at = datetime.now(UTC).isoformat(timespec="seconds")
-        cluster_version = await read_cluster_version(self.broker)
-        header = Header(begun_at, self.slots.partition_count, api_keys, cluster_version)
-        await take_backup(SplitHistory(self), BackupWriter(file, header), progress)
-        if await self._api_keys() != api_keys:  # `ewallet keys` needs no writer
-            raise FatalError(
-                "An API key was created or revoked during the split, and the new wallet would lack"
-                " that change. The wallet was not split. Run the command again."
-            )
+    async def store(self, archive: Archive, secret: str) -> Cut:
+        """Bring the stopped wallet's backup up to date, and return its last cut, with the split."""
+        location = archive.location
+        limits = Limits(part_bytes=archive.part_bytes)
+        cuts = CutWriter(
+            self.broker, location, secret, archive=archive, data_dir=self.data_dir, limits=limits
+        )
+        async with cuts:
+            last = await _last_cut(cuts)
+            ends = {n: Cursor(each.tip, each.stream_sequence) for n, each in last.journals.items()}
+            is_renewal = self.slots == last.slots
+            frames = [] if is_renewal else await self.frames(ends)
+            cuts.plan(SplitPlan(self.slots, {each.partition: each.data for each in frames}))
+            await _last_cut(cuts)
+        cut = await in_archive_thread(read_cut, location, last.timeline, secret)
+        if cut.split is None:
+            raise WriterRunningError
+        return cut
 
     async def frames(self, ends: Mapping[int, Cursor]) -> list[Frame]:
         """Return the frames that follow the journals' ends, in the order of `History.frames`."""
@@ -181,33 +172,12 @@ class Split:
         writers = [path for path in found if path.parent.name != f"{name}-reader"]
         return max(writers, key=lambda path: path.stat().st_mtime).parent if writers else None
 
-    async def _api_keys(self) -> str:
-        keys = await self.broker.value(API_KEYS_SUBJECT)
-        return keys.data.decode() if keys else ""
 
-
-class SplitHistory(History):
-    """The history of a stopped wallet, extended by a split."""
-
-    def __init__(self, split: Split) -> None:
-        self.partition_count = split.slots.partition_count
-        self.complete_ms = TIMESTAMP_MS_MAX
-        self._split = split
-
-    async def first_slots(self) -> SlotMap:
-        """See History."""
-        return SlotMap(self._split.slots.partition_counts[0])
-
-    async def _read(self, progress: Progress) -> AsyncIterator[Frame]:
-        split = self._split
-        former_count = split.former_slots.partition_count
-        stopped = WalletHistory(split.broker, former_count, split.data_dir, close_timeout_s=None)
-        async for frame in stopped.frames(progress=progress):
-            yield frame
-        ends = {each: Cursor(at.tip, at.message.sequence) for each, at in stopped.last.items()}
-        for frame in await split.frames(ends):
-            self.complete_ms = frame.tip.at_ms - 1
-            yield frame
+async def _last_cut(cuts: CutWriter) -> Cut:
+    while not await cuts.advance():
+        pass  # the backup service was faster
+    assert cuts.cut is not None  # noqa: S101 - `advance` has stored or adopted one
+    return cuts.cut
 
 
 def split_frame(event: PartitionSplit, parent_tip: Tip, at_ms: int) -> Frame:

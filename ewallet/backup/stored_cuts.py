@@ -8,7 +8,6 @@ chains. All calls block.
 """
 
 from collections.abc import Iterator, Sequence
-from typing import Final
 
 import msgspec
 from msgspec import Struct
@@ -16,17 +15,23 @@ from msgspec.structs import replace
 
 from contracts.chain import Tip
 from contracts.slot_map import SlotMap
-from contracts.timestamps import format_timestamp
 from contracts.versions import RELEASE, Version
 from ewallet.backup.history import DamagedHistoryError
 from infra.backup.archive import Archive
 from infra.backup.locations import Location
-from infra.backup.timeline import BrokenSealError, recent, seal, timeline_of, timelines, unseal
+from infra.backup.succession import superseded_by
+from infra.backup.timeline import (
+    BrokenSealError,
+    cut_name,
+    cut_numbers,
+    seal,
+    timeline_of,
+    timelines_with_cuts,
+    unseal,
+)
 from infra.broker.port import StoredMessage
 from infra.broker.slot_map import ObsoleteReleaseError
 from infra.runtime.process import FatalError
-
-_DIGITS: Final = 12
 
 
 class JournalCut(Struct, frozen=True):
@@ -47,6 +52,19 @@ class JournalCut(Struct, frozen=True):
     """
 
 
+class SplitPlan(Struct, frozen=True):
+    """What `ewallet split` adds to the last cut of a stopped wallet, for a restore to carry out."""
+
+    slots: SlotMap
+    """The new wallet's slot map."""
+    frames: dict[int, bytes]
+    """The frame that each new account partition adds to its parent's. Empty for a renewal."""
+    api_keys: str = ""
+    """The stored list of API keys, which has only their hashes. No other cut has them, so that a
+    restore after a disaster revives no key that was revoked meanwhile.
+    """
+
+
 class Cut(Struct, frozen=True):
     """A consistent cut of a wallet's journals. See `ewallet.backup.cut`."""
 
@@ -61,6 +79,13 @@ class Cut(Struct, frozen=True):
     """See `History.complete_ms`."""
     journals: dict[int, JournalCut]
     """By partition, including the coordinator."""
+    split: SplitPlan | None = None
+    """Later cuts keep it until the journals grow, which abandons the split."""
+
+    @property
+    def tips(self) -> dict[int, Tip]:
+        """Where the journals end."""
+        return {partition: journal.tip for partition, journal in self.journals.items()}
 
     @property
     def timeline(self) -> str:
@@ -84,18 +109,6 @@ class Cut(Struct, frozen=True):
             messages = [*_from(archived, before.messages), *journal.messages]
             journals[partition] = replace(journal, archived=archived, messages=messages)
         return replace(increment, journals=journals)
-
-
-def cut_name(timeline: str, number: int) -> str:
-    """Return the name of a cut's object. Names sort like numbers."""
-    return f"{recent(timeline)}/cuts/{number:0{_DIGITS}}"
-
-
-def cut_numbers(location: Location, timeline: str, after: int = 0) -> list[int]:
-    """Return the numbers of the stored cuts, in ascending order. Raise OSError."""
-    prefix, _, last = cut_name(timeline, after).rpartition("/")
-    names = location.names(prefix, after=last)
-    return [int(name) for name in names if name.isdecimal() and len(name) == _DIGITS]
 
 
 def store_cut(location: Location, cut: Cut, secret: str) -> None:
@@ -151,22 +164,26 @@ def read_cut(location: Location, timeline: str, secret: str | None) -> Cut:
             return cut
 
 
-def choose_timeline(location: Location, wanted: str | None) -> str:
-    """Return the wanted timeline, or the only one with a cut. Raise FatalError or OSError.
+def choose_timeline(location: Location, wanted: str | None, secret: str | None = None) -> str:
+    """Return the wanted timeline, or the only one that no other has succeeded.
 
-    The newest of several may be a rehearsal's, so this never guesses.
+    Raise FatalError or OSError. 1.2 stored no claims, and its newest timeline may be a rehearsal's,
+    so this never guesses.
     """
-    numbers = {each: cut_numbers(location, each) for each in timelines(location)}
-    found = [each for each in numbers if numbers[each]]
+    found = timelines_with_cuts(location)
     if not found:
         raise _no_cut_error(location)
-    if wanted is None and len(found) == 1:
-        return found[0]
     if wanted is not None and wanted in found:
         return wanted
+    superseded = {old for each in found for old in superseded_by(location, each, secret)}
+    current = [each for each in found if each not in superseded]
+    if wanted is None and len(current) == 1:
+        return current[0]
     problem = f"no timeline {wanted}" if wanted else "several timelines"
-    lines = [f"  {each}  {_describe(location, each, numbers[each][-1])}" for each in found]
-    raise FatalError("\n".join([f"{location} has {problem}. Name one with --timeline:", *lines]))
+    raise FatalError(
+        f"{location} has {problem}. Name one of {', '.join(found)} with --timeline. To compare"
+        f" them, run `ewallet backup status {location}`."
+    )
 
 
 def journal_messages(
@@ -177,7 +194,7 @@ def journal_messages(
     The caller must verify that their chain leads to `journal.tip`. Raise FatalError if a part is
     missing, and the errors of `Archive.messages`.
     """
-    archive = Archive((location,))
+    archive = Archive(location)
     while first < journal.archived:
         messages = archive.messages(journal.name, first)[: journal.archived - first]
         if not messages:
@@ -194,17 +211,6 @@ def journal_messages(
 def _from(first: int, messages: Sequence[StoredMessage]) -> Sequence[StoredMessage]:
     """Return the consecutive messages from stream sequence `first` on."""
     return messages[max(first - messages[0].sequence, 0) :] if messages else messages
-
-
-def _describe(location: Location, timeline: str, newest: int) -> str:
-    try:
-        cut = load_cut(location, timeline, newest, None)
-    except (BrokenSealError, ObsoleteReleaseError) as error:
-        return str(error)
-    return (
-        f"began {format_timestamp(int(timeline) // 1_000_000)}, last cut"
-        f" {format_timestamp(cut.taken_ms)}, partitions: {cut.slots.partition_count}"
-    )
 
 
 def _no_cut_error(location: Location) -> FatalError:

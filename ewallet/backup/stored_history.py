@@ -32,7 +32,7 @@ class StoredHistory(History):
         self.cut = cut
         self.partition_count = cut.slots.partition_count
         self.complete_ms = cut.complete_ms
-        self.tips = {partition: journal.tip for partition, journal in cut.journals.items()}
+        self.tips = cut.tips
 
     async def check(self, progress: Progress = no_progress) -> None:
         """Read everything once. Raise the errors of `History.frames`."""
@@ -42,10 +42,6 @@ class StoredHistory(History):
     async def first_slots(self) -> SlotMap:
         """See History."""
         return SlotMap(self.cut.slots.partition_counts[0])
-
-    def slots_at(self, at_ms: int | None) -> SlotMap:
-        """Return the slot map at the end, or after a complete reading that at a timestamp."""
-        return self.cut.slots if at_ms is None else self._checker.slots_at(at_ms)
 
     async def _read(self, progress: Progress) -> AsyncIterator[Frame]:
         ends = self.cut.journals
@@ -64,7 +60,6 @@ class StoredHistory(History):
             if journal.tip != ends[partition].tip:
                 evidence = "the hash chain does not lead to the end that the cut records"
                 raise self._damaged(partition, journal.tip.sequence, evidence)
-        self._checker = checker
 
     async def _messages(self, partition: int) -> AsyncIterator[Sequence[StoredMessage]]:
         journal = self.cut.journals[partition]

@@ -69,13 +69,3 @@ def setting(flag: str, **attributes: Any) -> Callable[[Function], Function]:
     """Return an option whose value may also come from the variable EWALLET_<FLAG>."""
     variable = "EWALLET_" + flag.removeprefix("--").upper().replace("-", "_")
     return click.option(flag, envvar=variable, show_envvar=True, show_default=True, **attributes)
-
-
-ARCHIVE: Final = setting(
-    "--archive",
-    help="The journal archive: s3://bucket/prefix, or folders on two disks: /mnt/a,/mnt/b.",
-)
-
-BACKUP: Final = setting(
-    "--backup", help="The continuous backup: s3://bucket/prefix, or a folder on another disk."
-)

@@ -7,7 +7,6 @@ started before the data folder is locked.
 import asyncio
 import logging
 import os
-import secrets
 import signal
 import sys
 from collections.abc import Mapping
@@ -21,16 +20,16 @@ import click
 import uvloop
 
 from contracts.partitions import divide_into_groups, format_ranges
-from contracts.subjects import SLOT_MAP_SUBJECT
+from contracts.subjects import SLOT_MAP_SUBJECT, journal_stream
 from ewallet.embedded.supervisor import Children, supervise
 from ewallet.host.child import Child, Program
-from ewallet.host.data_folder import DataFolder, lock_folder, open_data_folder, write_private
+from ewallet.host.data_folder import DataFolder, lock_folder, open_data_folder
 from ewallet.host.ports import http_url, reserve_http_port
 from ewallet.nats.binary import find_nats_server, version_of
 from ewallet.nats.configuration import NatsSettings
 from ewallet.nats.permissions import Role
 from ewallet.nats.server import nats_program
-from infra.backup.archive import Archive, in_archive_thread
+from infra.backup.archive import UNTRUNCATABLE, Archive, in_archive_thread
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import BrokerError, FatalBrokerError
 from infra.broker.slot_map import raise_cluster_version
@@ -42,7 +41,6 @@ from proxy.http.certificate import read_certificate
 _LOG = logging.getLogger("ewallet")
 
 _RETRY_S: Final = 1.0
-_SECRET_BYTES: Final = 32
 
 _OVERRIDDEN: Final = {
     "EWALLET_NATS_URL": "",
@@ -82,8 +80,11 @@ class Plan:
     nats_version: str
     server: Program
     nats: NatsSettings
-    backup_secret_file: str
-    """Empty if there is none."""
+
+    @property
+    def has_own_backup(self) -> bool:
+        """Whether the backup is in the data folder."""
+        return self.settings.services["EWALLET_BACKUP"] == str(self.folder.backup)
 
 
 def run_up(settings: UpSettings) -> int:
@@ -125,8 +126,8 @@ async def _run(settings: UpSettings) -> bool:
 
 
 async def _probe_archive(archive: Archive | None) -> None:
-    """Show on the terminal what the writers only log. A slow bucket must not delay the start."""
-    if archive and archive.has_bucket and (fault := await in_archive_thread(archive.probe)):
+    """Show at once what the backup service only logs. A slow bucket must not delay the start."""
+    if archive and (fault := await in_archive_thread(archive.probe)):
         _LOG.warning("%s", fault)
 
 
@@ -143,9 +144,10 @@ async def _preflight(settings: UpSettings) -> Plan:
     folder = open_data_folder(settings.data_dir)
     lock = await lock_folder(folder)  # held until this process ends
     http_port = reserve_http_port(proxy.host, settings.http_port)
-    settings = replace(settings, services=folder.with_archive(settings.services))
-    may_truncate = bool(settings.services.get("EWALLET_ARCHIVE"))
-    server, nats = nats_program(binary, folder, lock, partitions, may_truncate=may_truncate)
+    settings = replace(settings, services=folder.provide_backup(settings.services))
+    if folder.is_copy:
+        _LOG.warning("%s", folder.copy_warning)
+    server, nats = nats_program(binary, folder, lock, partitions)
     return Plan(
         settings=settings,
         proxy=proxy,
@@ -156,23 +158,7 @@ async def _preflight(settings: UpSettings) -> Plan:
         nats_version=str(version_of(binary)),
         server=server,
         nats=nats,
-        backup_secret_file=_provide_backup_secret(settings, folder),
     )
-
-
-def _provide_backup_secret(settings: UpSettings, folder: DataFolder) -> str:
-    """Return the path of the given secret, or for a backup without one, of a generated secret."""
-    given = settings.services.get("EWALLET_BACKUP_SECRET_FILE", "")
-    if given or not settings.services.get("EWALLET_BACKUP"):
-        return given
-    if not folder.backup_secret.exists():
-        write_private(folder.backup_secret, secrets.token_hex(_SECRET_BYTES))
-        _LOG.warning(
-            "generated the backup's secret. Keep a copy of %s outside this machine and its backup:"
-            " without it, a restore replays the whole history",
-            folder.backup_secret,
-        )
-    return str(folder.backup_secret)
 
 
 def _check_groups(settings: UpSettings, partitions: int) -> None:
@@ -202,9 +188,9 @@ def _children(plan: Plan) -> Children:
         Child(_service(plan, Role.PROXY, f"proxy-{number}"))
         for number in range(1, settings.proxies + 1)
     ]
-    backups = [Child(_backup_service(plan))] if plan.proxy.backup else []
+    backups = [] if plan.folder.is_copy else [Child(_backup_service(plan))]
     return Children(
-        start_order=[[server], [*writers, *readers, *proxies, *backups]],
+        start_order=[[server], [*writers, *readers, *proxies], backups],
         # Senders stop before receivers, so that in-flight requests drain.
         stop_order=[proxies, writers, [*readers, *backups], [server]],
     )
@@ -231,6 +217,8 @@ async def _finalize_upgrade(nats: NatsSettings) -> None:
     try:
         if await broker.value(SLOT_MAP_SUBJECT) is not None:
             await raise_cluster_version(broker)
+            if not (await broker.extent(journal_stream(0))).may_truncate:
+                _LOG.warning("%s", UNTRUNCATABLE)
     finally:
         await broker.close()
 
@@ -255,7 +243,7 @@ def _service(plan: Plan, role: Role, name: str, serves: str = "") -> Program:
             "EWALLET_DATA_DIR": str(plan.folder.root),
             "EWALLET_HTTP_PORT": str(plan.http_port),
             "EWALLET_WRITER_NAME": name,
-            "EWALLET_BACKUP_SECRET_FILE": "" if role is Role.PROXY else plan.backup_secret_file,
+            **({"EWALLET_BACKUP_SECRET_FILE": ""} if role is Role.PROXY else {}),
         },
         log=plan.folder.log(title),
         await_ready=await_ready_line,
@@ -266,7 +254,11 @@ def _backup_service(plan: Plan) -> Program:
     arguments = [sys.executable, "-P", "-m", "ewallet", "backup", "run"]
     if port := plan.settings.backup_metrics_port:
         arguments.append(f"--metrics-port={port}")
-    return replace(_service(plan, Role.WRITER, "backup"), arguments=arguments, optional=True)
+    service = _service(plan, Role.WRITER, "backup")
+    # Beside the writers' and readers' own snapshots, more of them would only cost CPU time.
+    defaults = {"EWALLET_BACKUP_SNAPSHOTS": "0"} if plan.has_own_backup else {}
+    environment = {**defaults, **service.environment}
+    return replace(service, arguments=arguments, environment=environment, optional=True)
 
 
 async def await_ready_line(process: asyncio.subprocess.Process) -> bool:
@@ -292,14 +284,27 @@ def _announce(plan: Plan, children: Children) -> None:
         ("NATS", f"127.0.0.1:{plan.nats.port}, monitoring {plan.nats.monitor_url}"),
         ("NATS server", f"{plan.nats_binary} {plan.nats_version}"),
         *((child.program.name, _process_and_log(child)) for child in children.tasks),
+        *_backup_rows(plan),
     ]
-    if plan.proxy.backup:
-        rows.append(("location", f"{plan.proxy.backup}, secret in {plan.backup_secret_file}"))
     with suppress(OSError):
         for title, text in rows:
             click.echo(f"{title:<12} {text}")
         click.echo(f"ready: {url}  (docs at /docs)")
 
 
+def _backup_rows(plan: Plan) -> list[tuple[str, str]]:
+    location = plan.settings.services["EWALLET_BACKUP"]
+    secret = plan.settings.services["EWALLET_BACKUP_SECRET_FILE"]
+    if plan.folder.is_copy:
+        return []
+    if plan.has_own_backup:
+        return [("backed up to", f"{location}  (survives no loss of this disk: see --backup)")]
+    return [
+        ("backed up to", location),
+        ("its secret", f"{secret}  (keep a copy outside this machine and its backup)"),
+    ]
+
+
 def _process_and_log(child: Child) -> str:
-    return f"process {child.process_id or '-'}, log {child.program.log}"
+    log = f"log {child.program.log}"
+    return f"process {child.process_id}, {log}" if child.process_id else log

@@ -4,14 +4,15 @@
 - nats/: nats-server's store with the journals and the slot map
 - nats/version: the newest minor version of nats-server that has run on the store
 - nats-server.conf: written at every start, with new passwords
-- journal-parts/: the archive of a wallet that was split or restored without EWALLET_ARCHIVE
-- backup-secret: authenticates the continuous backup, unless another file is named
+- backup/: the backup, unless EWALLET_BACKUP names another location; 1.2 named it journal-parts/
+- backup-location: the address of that other location
+- backup-owner: the inode of the data folder that may write there, which a copy doesn't share
+- backup-secret: authenticates the backup, unless another file is named
 - history/: files of the writers and readers, by partition; rebuilt from the journals if missing
 - backup-service/: the files that the backup service publishes; fetched or rebuilt if missing
 - high-water-marks/: each journal's high-water mark (its newest durable frame), to detect data loss
 - sql.duckdb, sql.duckdb.parquet/: the tables that `ewallet sql` queries; rebuilt if missing
 - logs/: one file for each child process
-- split.parts/: the journals' past as `ewallet split --prepare` has copied it; may be deleted
 - split.draft/, split.committed/: the new wallet of `ewallet split`, until it is in place
 - before-split-<partitions>/: the data folder as it was before a split, for a rollback
 """
@@ -19,6 +20,7 @@
 import asyncio
 import fcntl
 import os
+import secrets
 import shutil
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -28,7 +30,6 @@ from typing import BinaryIO
 from contracts.subjects import JOURNAL_STREAM_PREFIX
 from infra.runtime.ownership import SERVICE_FOLDERS, check_owner
 from infra.runtime.process import FatalError
-from infra.runtime.settings import EMBEDDED_ARCHIVE
 from infra.storage.checked_file import make_folder, new_file, sync_folder
 
 LOG_BYTES_MAX = 10 * 1024 * 1024
@@ -36,6 +37,7 @@ PREDECESSOR_GRACE_S = 5.0
 """How long a nats-server may take to exit after its supervisor was killed."""
 PRIVATE_FILE = 0o600
 PRIVATE_FOLDER = 0o700
+_SECRET_BYTES = 32
 
 
 class DataFolder:
@@ -48,11 +50,14 @@ class DataFolder:
         self.store = root / "nats"
         self.nats_version = self.store / "version"
         self.nats_configuration = root / "nats-server.conf"
-        self.archive = root / EMBEDDED_ARCHIVE
+        self.backup = root / "journal-parts"
+        if not self.backup.exists():
+            self.backup = root / "backup"
+        self.backup_location = root / "backup-location"
+        self.backup_owner = root / "backup-owner"
         self.backup_secret = root / "backup-secret"
         self.history = root / "history"
         self.high_water_marks = root / "high-water-marks"
-        self.split_parts = root / "split.parts"
         self.split_draft = root / "split.draft"
         self.committed_split = root / "split.committed"
 
@@ -61,20 +66,63 @@ class DataFolder:
         """The number of partitions of the wallet in this folder, 0 if there is none yet."""
         return _journal_count(DataFolder(self.committed_split).store) or _journal_count(self.store)
 
-    def with_archive(self, environment: Mapping[str, str]) -> dict[str, str]:
-        """Return a service's environment, with the folder's own archive if it has one.
+    @property
+    def is_copy(self) -> bool:
+        """Whether the backup's location belongs to the data folder from which this was copied."""
+        return self.backup_owner.exists() and self.backup_owner.read_text() != self._identity
 
-        Raise FatalError if the environment names another archive.
+    @property
+    def copy_warning(self) -> str:
+        """What to tell the operator if `is_copy`."""
+        return (
+            f"{self.root} is a copy of another data folder, so it is NOT backed up to"
+            f" {self.backup_location.read_text()}. If the original will never run again, delete"
+            f" {self.backup_owner}, and start again. Otherwise give the copy a backup of its own."
+        )
+
+    @property
+    def _identity(self) -> str:
+        return str(self.root.stat().st_ino)
+
+    def with_backup(self, environment: Mapping[str, str]) -> dict[str, str]:
+        """Return an environment with this wallet's backup and secret, unless it names others."""
+        own = {"EWALLET_BACKUP": str(self.backup)}
+        if self.backup_location.exists():
+            own["EWALLET_BACKUP"] = self.backup_location.read_text()
+        if self.backup_secret.exists():
+            own["EWALLET_BACKUP_SECRET_FILE"] = str(self.backup_secret)
+        unset = {name: value for name, value in own.items() if not environment.get(name)}
+        return {**environment, **unset}
+
+    def provide_backup(self, environment: Mapping[str, str]) -> dict[str, str]:
+        """Like `with_backup`, but create what is missing, and record another location.
+
+        The folder must be locked. Raise FatalError if the past would be left behind, or OSError.
         """
-        if not self.archive.exists():
-            return dict(environment)
-        if environment.get("EWALLET_ARCHIVE", "") not in {"", str(self.archive)}:
+        address = environment.get("EWALLET_BACKUP", "")
+        if not address and self.backup_location.exists():
+            # It is no default, or a copy of this folder would write there unasked.
             raise FatalError(
-                f"The past of this wallet's journals is in {self.archive}, so unset"
-                " EWALLET_ARCHIVE. To move the past, stop the wallet, copy the folders in there to"
-                " each location of EWALLET_ARCHIVE, and then move that folder away."
+                f"This wallet is backed up to {self.backup_location.read_text()}. Set"
+                " EWALLET_BACKUP to that, or to the location to which you have moved its files."
             )
-        return {**environment, "EWALLET_ARCHIVE": str(self.archive)}
+        if "://" not in address:
+            address = str(Path(address or self.backup).absolute())
+        if Path(address).resolve() == self.backup.resolve():
+            make_folder(self.backup, PRIVATE_FOLDER)
+            self.backup_owner.unlink(missing_ok=True)
+            self.backup_location.unlink(missing_ok=True)
+        elif any(self.backup.glob(f"{JOURNAL_STREAM_PREFIX}*/*")):
+            raise FatalError(
+                f"The past of this wallet's journals is in {self.backup}. To use {address} instead,"
+                " copy everything in that folder there, and then move the folder away."
+            )
+        elif address != self.with_backup({})["EWALLET_BACKUP"] or not self.backup_owner.exists():
+            write_private(self.backup_owner, self._identity)
+            write_private(self.backup_location, address)
+        if not (environment.get("EWALLET_BACKUP_SECRET_FILE") or self.backup_secret.exists()):
+            write_private(self.backup_secret, secrets.token_hex(_SECRET_BYTES))
+        return self.with_backup({**environment, "EWALLET_BACKUP": ""})
 
     def before_split(self, partitions: int) -> Path:
         """The folder that keeps the wallet as it was with this number of partitions."""
@@ -142,13 +190,11 @@ def finish_split(folder: DataFolder) -> None:
         if folder.store.exists():
             rollback = folder.before_split(_journal_count(folder.store))
             make_folder(rollback, PRIVATE_FOLDER)
-            if folder.backup_secret.exists():
-                write_private(DataFolder(rollback).backup_secret, folder.backup_secret.read_text())
+            for shared in filter(Path.exists, [folder.backup_secret, folder.backup_location]):
+                write_private(rollback / shared.name, shared.read_text())
             derived = [folder.high_water_marks, *folder.root.glob("sql.duckdb*")]
-            _move([*derived, folder.archive, folder.history, folder.store], rollback)
-        if folder.split_parts.exists():
-            shutil.rmtree(folder.split_parts)
-        _move([new.archive, new.history, new.store], folder.root)
+            _move([*derived, folder.backup, folder.history, folder.store], rollback)
+        _move([new.backup, new.history, new.store], folder.root)
     for leftover in filter(Path.exists, [folder.committed_split, folder.split_draft]):
         shutil.rmtree(leftover)
 

@@ -30,7 +30,7 @@ def new_draft(folder: DataFolder) -> Iterator[DataFolder]:
             f"{rollback} exists already, and a split keeps the old wallet there. Move it away or"
             " delete it."
         )
-    for path in (folder.store, folder.history, folder.archive, folder.high_water_marks):
+    for path in (folder.store, folder.history, folder.backup, folder.high_water_marks):
         if path.is_symlink() or path.is_mount():  # `finish_split` must be able to move it
             raise FatalError(
                 f"{path} is a symbolic link or a mount point, and a split replaces it. Nothing was"
@@ -52,7 +52,7 @@ def share_history(old: DataFolder, new: DataFolder, parent: int, partition: int)
 
 
 def link_files(source: Path, target: Path) -> None:
-    """Share the finished files of a history folder or an archive, at any depth.
+    """Share the finished files of a history folder or a backup, at any depth.
 
     Hard links are safe, because a finished file is only ever unlinked, or repaired to what it was.
     An unfinished one (`*.new`) is overwritten in place, so it is left out.

@@ -53,28 +53,22 @@ class Permissions:
         }
 
 
-def permissions_of_roles(
-    partition_count: int, *, may_truncate: bool = False
-) -> Mapping[Role, Permissions]:
-    """Return the permissions of each role in a wallet with this number of partitions.
-
-    With `may_truncate`, writers may delete the old messages of journals.
-    """
+def permissions_of_roles(partition_count: int) -> Mapping[Role, Permissions]:
+    """Return the permissions of each role in a wallet with this number of partitions."""
     partitions = range(partition_count)
     return {
-        Role.WRITER: _writer(partitions, may_truncate=may_truncate),
+        Role.WRITER: _writer(partitions),
         Role.READER: _reader(partitions),
         Role.PROXY: _proxy(partitions),
     }
 
 
-def _writer(partitions: Sequence[int], *, may_truncate: bool) -> Permissions:
+def _writer(partitions: Sequence[int]) -> Permissions:
     """Return the permissions of a writer, which may lead any partition.
 
     Only writers may send steps, because a forged credit would create money.
     """
     led = all_partitions(len(partitions))
-    truncated = led if may_truncate else ()
     streams = [
         stream
         for partition in led
@@ -91,10 +85,7 @@ def _writer(partitions: Sequence[int], *, may_truncate: bool) -> Permissions:
             *(subjects.query_subject(partition) for partition in partitions),
             *(f"$JS.API.STREAM.CREATE.{stream}" for stream in (*streams, *buckets)),
             *_consumer((*streams, subjects.LEASES_STREAM)),
-            *(
-                f"$JS.API.STREAM.PURGE.{subjects.journal_stream(partition)}"
-                for partition in truncated
-            ),
+            *(f"$JS.API.STREAM.PURGE.{subjects.journal_stream(partition)}" for partition in led),
             f"$JS.API.{_READ_WALLET}",
             subjects.SLOT_MAP_SUBJECT,
             subjects.API_KEYS_SUBJECT,  # `ewallet keys` has the writers' password

@@ -36,7 +36,6 @@ def nats_program(
     lock: int,
     partitions: int,
     *,
-    may_truncate: bool,
     is_durable: bool = True,
 ) -> tuple[Program, NatsSettings]:
     """Write a new configuration, and return the program with its settings.
@@ -45,8 +44,7 @@ def nats_program(
     """
     record_version(binary, folder)
     settings = replace(new_nats_settings(folder), is_durable=is_durable)
-    permissions = permissions_of_roles(partitions, may_truncate=may_truncate)
-    write_private(folder.nats_configuration, render(settings, permissions))
+    write_private(folder.nats_configuration, render(settings, permissions_of_roles(partitions)))
 
     async def await_ready(_: asyncio.subprocess.Process) -> bool:
         await await_server(settings.port, settings.server_name)

@@ -6,17 +6,12 @@
 The long number is the journal's creation time, so wallets that share a location never collide. A
 journal that a restore or split has created inherits its older parts (`infra.backup.lineage`).
 
-Each part is in a bucket, or mirrored in two locations (`infra.backup.locations`). Its
-content depends only on the journal, so every writer would store the same bytes. It names its
-journal, so a misplaced file counts as corrupt. Minor corruption is repaired on read
-(`infra.storage.checked_file`); beyond that, the part is read from the other location and rewritten.
-Every read compares the copies, and writers scrub all parts in rotation, verifying their hash chain,
-so that damage is found before it reaches both copies.
+A part's content depends only on the journal, so every process would store the same bytes. It names
+its journal, so a misplaced file counts as corrupt. Minor corruption is repaired on read
+(`infra.storage.checked_file`), and writers scrub all parts in rotation, verifying their hash chain.
 """
 
 import asyncio
-import logging
-from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from contextvars import copy_context
@@ -33,25 +28,28 @@ from contracts.slot_map import NEVER_SPLIT, SlotMap
 from contracts.subjects import JOURNAL_STREAM_PREFIX
 from infra.backup.lineage import Parent, lineage, store_lineage
 from infra.backup.locations import Bucket, Location
-from infra.broker.port import ArchiveUnavailableError, BrokerError, FatalBrokerError, StoredMessage
+from infra.broker.port import FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier
 from infra.storage.checked_file import CheckedContent, CorruptFileError, MissingFileError
 from infra.storage.daemon_threads import DaemonThreads
 from infra.storage.integrity import Fault, count_fault
 from infra.storage.s3 import S3Error
 
-_log = logging.getLogger(__name__)
-
 PART_BYTES: Final = 8 * 1_024 * 1_024
-"""Size at which a part is full. It must never change, because several writers may store the same
+"""Size at which a part is full. It must never change, because several services may store the same
 part concurrently.
 """
+
+UNTRUNCATABLE: Final = (
+    "This wallet was created without an archive, so NATS keeps its whole history. To let NATS"
+    " truncate what the backup has, stop the wallet and run `ewallet split --renew`."
+)
 
 _MONTH_MINUTES: Final = 30 * 24 * 60
 """Length of the scrub cycle: each part is checked in one minute of each month."""
 
 _LISTING_MINUTES: Final = 60
-"""How often a scrub lists a bucket again, to learn of the parts that other writers stored."""
+"""How often a scrub lists a bucket again, to learn of the parts that others stored."""
 
 _SIZE_BYTES: Final = 8
 
@@ -78,8 +76,7 @@ _PART: Final = msgspec.msgpack.Decoder(_Part)
 class Archive(Struct, frozen=True):
     """The archived parts of journals. A journal is identified by its `Extent.archived_as`."""
 
-    locations: tuple[Location, ...]
-    """A bucket, or two locations that don't fail together. Readers may lack one of two."""
+    location: Location
     keep_bytes: int = 2 * PART_BYTES
     """Minimum number of bytes of each journal that stay in NATS."""
     keep_days: int = 0
@@ -89,24 +86,25 @@ class Archive(Struct, frozen=True):
     def messages(self, journal: str, first: int) -> Sequence[StoredMessage]:
         """Return the messages from stream sequence `first` to the end of their part.
 
-        The result is empty if the archive ends before `first`. Raise FatalBrokerError if all copies
-        are corrupt or the copies differ, and ArchiveUnavailableError instead of either outcome if a
-        location that may have the messages can't be asked.
+        The result is empty if the archive ends before `first`. Raise FatalBrokerError if that part
+        is corrupt, or ArchiveUnavailableError.
         """
-        tried, failure = None, None
+        tried = None
+        failure = None
         for refresh in (False, True):  # a cached listing usually suffices, but proves no loss
-            owners, outage = self._parts(journal, first, refresh=refresh)
-            parts = sorted(owners)
-            at = bisect_right(parts, first) - 1
-            if at >= 0 and parts[at] != tried:
-                tried, failure = parts[at], None
-                try:
-                    if messages := self._read(owners[tried], tried)[first - tried :]:
-                        return messages
-                except FatalBrokerError as error:
-                    failure = error
-        if reason := outage or failure:
-            raise reason
+            owners = self._parts(journal, first, refresh=refresh)
+            start = max((each for each in owners if each <= first), default=None)
+            if start is None or start == tried:
+                continue
+            tried = start
+            failure = None
+            try:
+                if messages := self._read(owners[start], start)[first - start :]:
+                    return messages
+            except FatalBrokerError as error:
+                failure = error
+        if failure:
+            raise failure
         return ()
 
     async def read(self, journal: str, first: int) -> Sequence[StoredMessage]:
@@ -117,90 +115,63 @@ class Archive(Struct, frozen=True):
         """Return whether a part ends with the chained frame that brings it to this size."""
         return byte_count >= self.part_bytes and message_count > 1
 
-    def store(self, location: Location, journal: str, messages: Sequence[StoredMessage]) -> None:
-        """Store a part in one location and read it back. Never overwrite an intact part.
+    def store(self, journal: str, messages: Sequence[StoredMessage]) -> None:
+        """Store a part and read it back. Never overwrite an intact part.
 
         Raise OSError, CorruptFileError or ArchiveUnavailableError, or FatalBrokerError if the
         location lacks the journal's older parts or holds a different part under this name.
         """
-        location.prepare(journal, messages[0].sequence)
-        _store(location, journal, messages)
+        self.location.prepare(journal, messages[0].sequence)
+        _store(self.location, journal, messages)
 
     def begin(self, journal: str, parents: Sequence[Parent], part: Sequence[StoredMessage]) -> None:
         """Store the lineage and the first part of a journal that continues others. See `store`."""
-        for location in self.locations:
-            store_lineage(location, journal, parents)
-            _store(location, journal, part)
+        store_lineage(self.location, journal, parents)
+        _store(self.location, journal, part)
 
     def parts(self, journal: str) -> dict[int, str]:
         """Return each part's first stream sequence → the journal or ancestor that stores it.
 
-        Raise ArchiveUnavailableError.
+        Raise the errors of `lineage`.
         """
-        owners, outage = self._parts(journal, refresh=True)
-        if outage:
-            raise outage
-        return owners
+        return self._parts(journal, refresh=True)
 
     def lineage(self, journal: str) -> Sequence[Parent]:
-        """Return a journal's ancestors, nearest first, and rewrite lost copies of their record.
+        """Return a journal's ancestors, nearest first.
 
-        Raise ArchiveUnavailableError, or FatalBrokerError if all copies are corrupt.
+        Raise ArchiveUnavailableError, or FatalBrokerError if their record is corrupt.
         """
-        found = dict[str, Sequence[Parent]]()
-        failure: BrokerError | None = None
-        for location in self.locations:
-            try:
-                found[str(location)] = lineage(location, journal)
-            except ArchiveUnavailableError as outage:
-                failure = outage
-            except (CorruptFileError, OSError) as error:
-                count_fault(Fault.CORRUPT_ARCHIVE_COPY)
-                failure = failure or FatalBrokerError(f"{error}. Restore that file from a copy.")
-        parents = next(filter(None, found.values()), ())
-        if failure and not parents:
-            raise failure
-        for location in self.locations:
-            with suppress(OSError, ArchiveUnavailableError):
-                if parents and not found.get(str(location)) and location.has_journal(journal):
-                    store_lineage(location, journal, parents)
-        return parents
+        try:
+            return lineage(self.location, journal)
+        except (CorruptFileError, OSError) as error:
+            count_fault(Fault.CORRUPT_ARCHIVE_COPY)
+            raise FatalBrokerError(f"{error}. Restore that file from a copy.") from error
 
     def probe(self) -> str:
-        """Return why a bucket would not accept a new part, or "" if all would."""
+        """Return why a bucket would not accept a new part, or "" if it would."""
         try:
-            for location in self.locations:
-                if isinstance(location, Bucket):
-                    location.probe()
+            if isinstance(self.location, Bucket):
+                self.location.probe()
         except S3Error as error:
-            return f"Journals can't be archived: {error}."
+            return f"The backup can't be stored: {error}."
         return ""
-
-    @property
-    def has_bucket(self) -> bool:
-        """Whether any location is in object storage."""
-        return any(isinstance(location, Bucket) for location in self.locations)
 
     def check(
         self, journal: str, minute: int, slots: SlotMap = NEVER_SPLIT
     ) -> StoredMessage | None:
-        """Scrub the parts due in this minute: read all copies, repair them, verify the chain.
+        """Scrub the parts due in this minute: read them, repair them, verify the chain.
 
         If the newest part was due, return its last message. No later part vouches for that message,
         so the caller compares it with NATS. Raise UnsupportedFormatError, ArchiveUnavailableError,
-        or FatalBrokerError if all copies of a part are corrupt or missing, the copies differ, or
-        the chain is broken.
+        or FatalBrokerError if a part is corrupt or missing, or the chain is broken.
         """
-        owners, outage = self._parts(journal, refresh=minute % _LISTING_MINUTES == 0)
-        if outage and min(owners, default=1) > 1:  # the earlier parts are not known to be lost
-            raise outage
+        owners = self._parts(journal, refresh=minute % _LISTING_MINUTES == 0)
         parts = sorted(owners)
         newest = None
         for at in range(minute % _MONTH_MINUTES, len(parts), _MONTH_MINUTES):
             first = parts[at]
-            for location in self.locations:
-                with suppress(OSError):
-                    location.drop_cache(owners[first], first)
+            with suppress(OSError):
+                self.location.drop_cache(owners[first], first)
             before = self._read(owners[parts[at - 1]], parts[at - 1])[-1] if at else None
             expected = 1 if before is None else before.sequence + 1
             owner = owners.get(expected) or self._owner_of(journal, expected)
@@ -215,69 +186,25 @@ class Archive(Struct, frozen=True):
         ancestors = [each.journal for each in self.lineage(journal) if first < each.first_own]
         return ancestors[-1] if ancestors else journal
 
-    def _parts(
-        self, journal: str, needed: int = 1, *, refresh: bool
-    ) -> tuple[dict[int, str], ArchiveUnavailableError | None]:
-        """Return the `parts` from stream sequence `needed` on, and why there may be more."""
-        own, outage = self._own_parts(journal, refresh=refresh)
-        owners = dict.fromkeys(own, journal)
-        if not own or own[0] <= needed:
-            return owners, outage
-        try:
-            parents = self.lineage(journal)
-        except ArchiveUnavailableError as error:
-            return owners, error
-        for parent in parents:
-            parts, failure = self._own_parts(parent.journal, refresh=refresh)
-            owners |= {first: parent.journal for first in parts if first < parent.first_own}
-            outage = outage or failure
-        return owners, outage
-
-    def _own_parts(
-        self, journal: str, *, refresh: bool
-    ) -> tuple[list[int], ArchiveUnavailableError | None]:
-        """Return the first sequences of a journal's parts, and the reason if there may be more."""
-        found, outage = set[int](), None
-        for location in self.locations:
-            try:
-                found |= location.parts(journal, refresh=refresh)
-            except ArchiveUnavailableError as error:
-                outage = error
-        return sorted(found), outage
+    def _parts(self, journal: str, needed: int = 1, *, refresh: bool) -> dict[int, str]:
+        """Return the `parts`, at least from stream sequence `needed` on."""
+        owners = dict.fromkeys(self.location.parts(journal, refresh=refresh), journal)
+        if owners and min(owners) > needed:
+            for parent in self.lineage(journal):
+                parts = self.location.parts(parent.journal, refresh=refresh)
+                owners |= {first: parent.journal for first in parts if first < parent.first_own}
+        return owners
 
     def _read(self, journal: str, first: int) -> list[StoredMessage]:
-        """Read and compare all copies of a part, rewrite the corrupt ones, and return it."""
-        found, lost = dict[str, list[StoredMessage]](), list[tuple[Location, Exception]]()
-        outage = None
-        for location in self.locations:
-            try:
-                try:
-                    found[f"{location}/{journal}/{first}"] = _read(location, journal, first)
-                except (CorruptFileError, OSError) as error:
-                    if location.has_journal(journal):  # otherwise its disk may not be mounted here
-                        _log.warning("%s. Looking for another copy. Check this disk.", error)
-                        count_fault(Fault.CORRUPT_ARCHIVE_COPY)
-                        lost.append((location, error))
-            except ArchiveUnavailableError as error:
-                outage = error
-        if not found:
-            raise outage or FatalBrokerError(
-                f"{partition_title(_partition_of(journal))}: its journal is unreadable from stream"
-                f" sequence {first} on. {journal}/{first}"
-                " can't be read from any location of EWALLET_ARCHIVE"
-                f" ({', '.join(map(str, self.locations))}). Mount its disks, or restore that file"
-                " from a copy or an earlier version."
-            )
-        messages, *others = found.values()
-        if any(other != messages for other in others):
+        try:
+            return _read(self.location, journal, first)
+        except (CorruptFileError, OSError) as error:
+            count_fault(Fault.CORRUPT_ARCHIVE_COPY)
             raise FatalBrokerError(
-                f"{' and '.join(found)} have different events, so one of them was"
-                " changed. Move that one away. It will be rewritten from the other one"
-            )
-        for location, loss in lost:
-            with suppress(OSError, ArchiveUnavailableError):
-                _write(location, journal, messages, loss)
-        return messages
+                f"{partition_title(_partition_of(journal))}: its journal is unreadable from stream"
+                f" sequence {first} on. {self.location}/{journal}/{first} can't be read: {error}."
+                " Mount its disk, or restore that file from a copy or an earlier version."
+            ) from error
 
 
 def copy_past(source: Archive, target: Location, journal: str, before: int | None = None) -> int:
@@ -334,7 +261,7 @@ def _verify(
 def _store(location: Location, journal: str, messages: Sequence[StoredMessage]) -> None:
     first = messages[0].sequence
     try:
-        # A writer may have stored it and died before truncating.
+        # Another service may have stored it.
         stored = _read(location, journal, first)
     except CorruptFileError as loss:
         _write(location, journal, messages, loss)
@@ -343,9 +270,9 @@ def _store(location: Location, journal: str, messages: Sequence[StoredMessage]) 
     if stored != list(messages):
         raise FatalBrokerError(
             f"{location}/{journal}/{first} has other messages than NATS, whose store seems to"
-            " be an older copy. Take a backup, and restore it"
+            " be an older copy. Keep both, and compare them with `ewallet verify`"
         )
-    location.sync(journal)  # another writer may have died right after renaming the part
+    location.sync(journal)  # another service may have died right after renaming the part
 
 
 def _write(

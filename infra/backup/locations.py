@@ -41,7 +41,7 @@ _ABANDONED_S: Final = 3_600
 _CHUNK_BYTES: Final = 4 * 1_024 * 1_024
 
 _PROBE: Final = "write-probe"
-_PROBE_CONTENT: Final = b"Writers store this at startup, to test the bucket. It may be deleted.\n"
+_PROBE_CONTENT: Final = b"`ewallet up` stores this to test the bucket. It may be deleted.\n"
 
 _T = TypeVar("_T")
 _Name = int | str
@@ -49,7 +49,7 @@ _Name = int | str
 
 
 class Location(Protocol):
-    """One copy of the archive. A part is named by its journal and its first stream sequence.
+    """Where a backup is. A part is named by its journal and its first stream sequence.
 
     Methods for parts may raise ArchiveUnavailableError, which says nothing about what is stored.
     Those for other objects raise only OSError, and take names such as "recent/1/cuts/2".
@@ -127,7 +127,7 @@ class Folder:
         if first > 1 and not self.has_journal(journal):
             raise FatalBrokerError(
                 f"{self.path / journal} is missing. Mount its disk. If that disk is new, first copy"
-                " all files of the other location to it"
+                " all files of the backup to it"
             )
         (self.path / journal).mkdir(exist_ok=True)
         sync_folder(self.path)
@@ -225,8 +225,8 @@ class Bucket:
         """See Location."""
         if first > 1 and not self.has_journal(journal):
             raise FatalBrokerError(
-                f"{self.prefix / journal} is missing. Correct EWALLET_ARCHIVE. If that prefix is"
-                " new, first copy all files of the archive to it"
+                f"{self.prefix / journal} is missing. Correct EWALLET_BACKUP. If that prefix is"
+                " new, first copy all files of the backup to it"
             )
 
     def read(self, journal: str, first: _Name, decode: Callable[[CheckedContent], _T]) -> _T:
@@ -239,12 +239,12 @@ class Bucket:
             raise MissingFileError(f"{path} is missing") from error
         decoded = decode(content)
         if content.is_repaired:
-            with suppress(S3Error):  # only writers need the permission
+            with suppress(S3Error):  # only the backup service needs the permission
                 path.write_bytes(bytes(content.data), replace=True)
         return decoded
 
     def write(self, journal: str, first: _Name, content: Sequence[bytes], *, replace: bool) -> None:
-        """See Location. Of several writers that find a part missing, only the first stores it."""
+        """See Location. Of several services that find a part missing, only the first stores it."""
         path, data = self.prefix / journal / str(first), b"".join(map(bytes, stripes(content)))
         try:
             with suppress(FileExistsError):

@@ -14,21 +14,23 @@ import asyncio
 import logging
 import math
 import re
+from _thread import LockType
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from contextvars import copy_context
 from functools import lru_cache, partial
 from hashlib import file_digest, sha256
 from pathlib import Path
+from threading import Lock
 from time import perf_counter  # measures durations for the log; decides nothing
 from typing import BinaryIO, Final, Literal, TypeVar, TypeVarTuple
+from weakref import WeakValueDictionary
 
 import msgspec
 from msgspec import Struct
 
 from contracts.chain import Tip
 from contracts.versions import RELEASE, Version
-from infra.backup.archive import Archive
 from infra.backup.lineage import Parent, lineage
 from infra.backup.locations import RECENT, Location
 from infra.backup.timeline import BrokenSealError, seal, unseal
@@ -62,6 +64,8 @@ _CHUNK_BYTES: Final = 8 * 1_024 * 1_024
 
 _THREADS: Final = DaemonThreads(4, "snapshots")
 """A transfer may take minutes. It must delay neither the archive's threads nor an exit."""
+_DOWNLOADS: Final = WeakValueDictionary[str, LockType]()
+"""A file's SHA-256 → the lock of the thread that is fetching it."""
 
 _T = TypeVar("_T")
 _Ts = TypeVarTuple("_Ts")
@@ -117,16 +121,11 @@ class SnapshotStore:
         self,
         location: Location,
         secret: str,
-        archive: Archive | None = None,
         on_rejected: Callable[[str], None] = log_rejection,
     ) -> None:
-        """`on_rejected` gets a phrase that names a forged, truncated or foreign object.
-
-        The wallet's `archive` knows a new journal's ancestors before the backup does.
-        """
+        """`on_rejected` gets a phrase that names a forged, truncated or foreign object."""
         self.location = location
         self._secret = secret
-        self._archive_locations = archive.locations if archive else ()
         self._on_rejected = on_rejected
         self._rejected: set[str] = set()
         """Many manifests share a large file, which is not worth a second download."""
@@ -170,8 +169,7 @@ class SnapshotStore:
         verified = {file: folder / f"{file.sha256}.verified" for file in manifest.files}
         # Small files first, because they are the first to be superseded and pruned.
         for file in sorted(manifest.files, key=lambda each: each.size_bytes):
-            path = verified[file]
-            if not (path.exists() or self._download(manifest.name_of(file), file, path)):
+            if not self._provide(manifest.name_of(file), file, verified[file]):
                 return False
         (folder / SNAPSHOT).unlink(missing_ok=True)
         for file, path in verified.items():
@@ -186,6 +184,17 @@ class SnapshotStore:
             manifest.tip.sequence,
         )
         return True
+
+    def _provide(self, name: str, file: StoredFile, path: Path) -> bool:
+        """Download a file, unless another history folder has it: forks share their parent's."""
+        history = path.parent.parent
+        with _DOWNLOADS.setdefault(file.sha256, Lock()):
+            if path.exists():
+                return True
+            twins = [*history.glob(f"*/{path.name}"), *history.glob(f"*/{file.name}")]
+            if any(_link_if_equal(twin, file, path) for twin in twins):
+                return True
+            return self._download(name, file, path)
 
     def _download(self, name: str, file: StoredFile, path: Path) -> bool:
         if name in self._rejected:
@@ -287,13 +296,11 @@ class SnapshotStore:
     # --- listings ---
 
     def _ancestors(self, journal: str) -> Sequence[Parent]:
-        for location in (self.location, *self._archive_locations):
-            try:
-                if parents := lineage(location, journal):
-                    return parents
-            except (ArchiveUnavailableError, CorruptFileError) as error:
-                _log.warning("The ancestors of %s are not known: %s", journal, error)
-        return ()
+        try:
+            return lineage(self.location, journal)
+        except (ArchiveUnavailableError, CorruptFileError) as error:
+            _log.warning("The ancestors of %s are not known: %s", journal, error)
+            return ()
 
     def _stored(self, journal: str, role: Role) -> set[str]:
         prefix = _prefix(journal, role)
@@ -348,6 +355,22 @@ def _retained(manifests: Sequence[Manifest]) -> Iterator[Manifest]:
         for manifest in manifests:
             firsts.setdefault(manifest.tip.at_ms // period_ms, manifest)
         yield from (first for period, first in firsts.items() if period > max(firsts) - count)
+
+
+def _link_if_equal(twin: Path, file: StoredFile, path: Path) -> bool:
+    """Give `path` the content of a local file, if that is the stored one."""
+    linked = path.with_suffix(".linked")
+    with suppress(OSError):  # its owner has deleted it, or there are no hard links
+        if twin.stat().st_size == file.size_bytes:
+            linked.unlink(missing_ok=True)
+            linked.hardlink_to(twin)  # before the check, because its owner may replace it
+            with linked.open("rb") as content:
+                is_equal = file_digest(content, "sha256").hexdigest() == file.sha256
+            if is_equal:
+                linked.replace(path)
+                return True
+            linked.unlink()
+    return False
 
 
 def _describe(path: Path) -> StoredFile:

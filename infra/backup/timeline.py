@@ -2,6 +2,8 @@
 
     <location>/EVT_0-1766520000123456789/1          journal parts, as in the archive; kept for ever
     <location>/recent/1766520000123456789/cuts/…    the journals' ends
+    <location>/recent/1766520000123456789/claim     see `infra.backup.succession`
+    <location>/recent/1766520000123456789/parts/…   see `infra.backup.inventory`
     <location>/recent/snapshots/…                   see `infra.backup.snapshot_store`
 
 A timeline is one generation of a wallet's journals, as in PostgreSQL. Each restore or split begins
@@ -15,6 +17,7 @@ from typing import Final
 from infra.backup.locations import RECENT, Location
 
 _DIGEST_BYTES: Final = 32
+_DIGITS: Final = 12
 
 
 class BrokenSealError(Exception):
@@ -34,6 +37,23 @@ def recent(timeline: str) -> str:
 def timelines(location: Location) -> list[str]:
     """Return the timelines in a location, oldest first. Raise OSError."""
     return sorted(filter(str.isdecimal, location.folders(RECENT)), key=int)
+
+
+def timelines_with_cuts(location: Location) -> list[str]:
+    """Return the `timelines` that can be restored. Raise OSError."""
+    return [each for each in timelines(location) if cut_numbers(location, each)]
+
+
+def cut_name(timeline: str, number: int) -> str:
+    """Return the name of a cut's object. Names sort like numbers."""
+    return f"{recent(timeline)}/cuts/{number:0{_DIGITS}}"
+
+
+def cut_numbers(location: Location, timeline: str, after: int = 0) -> list[int]:
+    """Return the numbers of the stored cuts, in ascending order. Raise OSError."""
+    prefix, _, last = cut_name(timeline, after).rpartition("/")
+    names = location.names(prefix, after=last)
+    return [int(name) for name in names if name.isdecimal() and len(name) == _DIGITS]
 
 
 def seal(secret: str, name: str, content: bytes) -> bytes:

@@ -96,8 +96,8 @@ class JournalTruncatedError(FatalBrokerError):
 
     def __init__(self, stream: str) -> None:
         super().__init__(
-            f"NATS no longer has the beginning of the journal {stream}, and no archive that can be"
-            " read here has it. Set EWALLET_ARCHIVE to its bucket or folders, and mount any disks."
+            f"NATS no longer has the beginning of the journal {stream}, and no backup that can be"
+            " read here has it. Set EWALLET_BACKUP to its bucket or folder, and mount its disk."
         )
 
 

@@ -57,18 +57,15 @@ class Monitor:
                 )
 
     async def watch_disks(self, settings: JournalSettings) -> None:
-        """Measure the disks of the data folder and the archive, until cancelled.
+        """Measure the disks of the data folder and the backup, until cancelled.
 
         This uses a thread, because a network file system may hang.
         """
-        archive = settings.archive.locations if settings.archive else ()
-        folders = {
-            f"archive-{number}": each.path
-            for number, each in enumerate(archive, 1)
-            if isinstance(each, Folder)
-        }
+        folders = {"data": settings.data_dir}
+        if isinstance(settings.backup, Folder):
+            folders["backup"] = settings.backup.path
         while True:
-            self._disks = await asyncio.to_thread(_disks, {"data": settings.data_dir} | folders)
+            self._disks = await asyncio.to_thread(_disks, folders)
             await asyncio.sleep(_DISKS_EVERY_S)
 
 

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from contracts.limits import PARTITION_COUNT_MAX
 from contracts.partitions import format_ranges, parse_ranges
 from infra.backup.archive import Archive
-from infra.backup.locations import Bucket, Folder, Location
+from infra.backup.locations import Location, location_at
 from infra.runtime.logs import LOG_FORMATS
 from infra.runtime.process import FatalError
 from infra.storage.s3 import S3Path
@@ -29,10 +29,12 @@ _ADDRESS: Final = re.compile(
 )
 """The address of a NATS server, optionally with a user and a password."""
 
-EMBEDDED_ARCHIVE: Final = "journal-parts"
-"""The name of the archive in an embedded wallet's data folder."""
+_REMOVED: Final = {
+    "EWALLET_ARCHIVE": "The backup holds the archive now. Unset it, and set EWALLET_BACKUP to one"
+    ' of its locations. See "Coming from 1.x" in docs/operate/upgrade.md.',
+}
+"""The variables of earlier releases, and what to do instead."""
 
-_COPIES: Final = 2
 _BACKUP_SECRET_LENGTH_MIN: Final = 32
 
 
@@ -64,6 +66,9 @@ S = TypeVar("S")
 
 def read_settings(kind: type[S], environment: Mapping[str, str]) -> S:
     """Read settings from the environment. Raise FatalError for an invalid or missing one."""
+    for variable, advice in _REMOVED.items():
+        if environment.get(variable):
+            raise FatalError(f"{variable} was removed. {advice}")
     found = {}
     for each, (variable, description, read) in settings_of(kind):
         text = environment.get(variable)
@@ -162,37 +167,12 @@ def _backup_secret(path: str) -> str:
     return secret
 
 
-def _backup(address: str) -> Location:
+def _archive(address: str) -> Archive:
     if "://" in address and "@" in address:  # don't echo the value
         raise FatalError("EWALLET_BACKUP must not hold credentials. Use AWS_* variables.")
     if "," in address:
         raise ValueError("name one folder or bucket")
-    return Bucket(S3Path.parse(address)) if "://" in address else Folder(Path(address))
-
-
-def _archive(text: str) -> Archive:
-    if Path(text).name == EMBEDDED_ARCHIVE and Path(text).with_name("nats").is_dir():
-        return Archive((Folder(Path(text)),))  # beside the only NATS store, one copy risks no more
-    locations, disks = list[Location](), set[object]()
-    for address in map(str.strip, text.split(",")):
-        if "://" in address:
-            if "@" in address:  # don't echo the value
-                raise FatalError("EWALLET_ARCHIVE must not hold credentials. Use AWS_* variables.")
-            prefix = S3Path.parse(address)
-            locations.append(Bucket(prefix))
-            disks.add(prefix.bucket)
-        elif address:
-            folder = Path(address)
-            locations.append(Folder(folder))
-            disks.add(folder.stat().st_dev if folder.is_dir() else folder)
-    is_bucket = len(locations) == 1 and isinstance(locations[0], Bucket)
-    has_colon = re.search(":/(?!/)", text)  # as a separator, it would silently leave one copy
-    if has_colon or not (is_bucket or len(locations) == len(disks) == _COPIES):
-        raise ValueError(
-            "name a bucket (s3://bucket/prefix), or two different disks or buckets, separated by a"
-            " comma (/mnt/a,/mnt/b)"
-        )
-    return Archive(tuple(locations))
+    return Archive(location_at(S3Path.parse(address) if "://" in address else Path(address)))
 
 
 # --- the settings that all services share ---
@@ -200,7 +180,7 @@ def _archive(text: str) -> Archive:
 
 @dataclass(frozen=True, kw_only=True)
 class ServerSettings:
-    """How to reach the NATS servers, and the archive and backup of their journals."""
+    """How to reach the NATS servers, and the backup of their journals."""
 
     nats_url: str = setting(
         "EWALLET_NATS_URL",
@@ -218,25 +198,37 @@ class ServerSettings:
         default=None,
     )
     archive: Archive | None = setting(
-        "EWALLET_ARCHIVE",
-        "Where old parts of the journals are archived: s3://bucket/prefix, or two folders on"
-        " different disks (/mnt/a,/mnt/b), or a folder and a bucket, or two buckets.",
-        _archive,
-        default=None,
-    )
-    backup: Location | None = setting(
         "EWALLET_BACKUP",
-        "Where the continuous backup is: s3://bucket/prefix, or a folder. It may be a location of"
-        " EWALLET_ARCHIVE.",
-        _backup,
+        "The wallet's backup, which also holds the old frames that NATS has truncated:"
+        " s3://bucket/prefix, or a folder. `up` defaults to `backup/` in its data folder.",
+        _archive,
         default=None,
     )
     backup_secret: str | None = setting(
         "EWALLET_BACKUP_SECRET_FILE",
-        "File with the secret that authenticates the continuous backup: 32 characters or more.",
+        "File with the secret that authenticates the backup: 32 characters or more.",
         _backup_secret,
         default=None,
     )
+
+    @property
+    def backup(self) -> Location | None:
+        """The location that EWALLET_BACKUP names."""
+        return self.archive.location if self.archive else None
+
+    def required_backup(self) -> tuple[Archive, str]:
+        """Return the backup's archive and its secret. Raise FatalError if either is not set."""
+        if self.archive is None:
+            raise FatalError(
+                "EWALLET_BACKUP must name the wallet's backup: s3://bucket/prefix, or a folder that"
+                " all writers and readers share. See docs/operate/backup.md."
+            )
+        if self.backup_secret is None:
+            raise FatalError(
+                "EWALLET_BACKUP_SECRET_FILE must name a file with the backup's secret, such as the"
+                " one that `ewallet cluster-config` wrote."
+            )
+        return self.archive, self.backup_secret
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -27,21 +27,14 @@ async def fetch_snapshot(
 
     Raise BrokerError.
     """
-    if settings.backup is None:
+    if settings.backup is None or settings.backup_secret is None:
         return
     title = partition_title(partition)
     stream = journal_stream(partition)
     extent = await broker.extent(stream)
     if extent.first <= 1 and extent.byte_count < settings.snapshot_events * _EVENT_BYTES:
         return  # too short for a snapshot of its own, so every failover would wait for this
-    if settings.backup_secret is None:
-        _log.warning(
-            "%s: replaying its whole journal. To start from a snapshot in the backup instead, set"
-            " EWALLET_BACKUP_SECRET_FILE.",
-            title,
-        )
-        return
-    store = SnapshotStore(settings.backup, settings.backup_secret, settings.archive)
+    store = SnapshotStore(settings.backup, settings.backup_secret)
     for _ in range(_ATTEMPTS):
         try:
             if await _fetch(broker, store, stream, extent, role=role, folder=folder):

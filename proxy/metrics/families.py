@@ -194,7 +194,7 @@ _PROCESSES: Final = (
         ("process", "disk"),
         samples.disks_free,
         "Free space on a disk.",
-        "`disk` is `data`, `archive-1`, `archive-2` or `jetstream`; see [disks](#disks).",
+        "`disk` is `data`, `backup` or `jetstream`; see [disks](#disks).",
     ),
     Family(
         "ewallet_disk_size_bytes",
@@ -288,7 +288,7 @@ FAULTS: Final = {
         " unreadable."
     ),
     Fault.LOST_MESSAGES: "A writer found that a NATS server has lost messages of a journal.",
-    Fault.CORRUPT_ARCHIVE_COPY: "One copy of an archived part was corrupt or missing.",
+    Fault.CORRUPT_ARCHIVE_COPY: "An archived part was corrupt or missing.",
     Fault.CORRUPT_STORE: (
         "A snapshot or another file of a writer or reader was corrupt, and is rebuilt from the"
         " journal."

@@ -1,6 +1,7 @@
 """Corrupts storage files during a run, and verifies the intact ones afterwards."""
 
 import shutil
+from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 
@@ -15,12 +16,14 @@ from writer.core.machine import Machine
 from writer.core.snapshot import load_state
 
 
-def damage(folder: Path, rng: Random) -> tuple[str, Path] | None:
+def damage(
+    folder: Path, rng: Random, kinds: Sequence[str] = ("flipped", "truncated", "deleted")
+) -> tuple[str, Path] | None:
     """Flip a bit in, truncate or delete a random file. Return how and which; None if no files."""
-    files = sorted(file for file in folder.glob("*/*") if file.stat().st_size)
+    files = sorted(file for file in folder.glob("*/*") if file.is_file() and file.stat().st_size)
     if not files:
         return None
-    file, how = rng.choice(files), rng.choice(("flipped", "truncated", "deleted"))
+    file, how = rng.choice(files), rng.choice(kinds)
     content = bytearray(file.read_bytes())
     at = rng.randrange(len(content))
     if how == "deleted":

@@ -181,7 +181,7 @@ def _subjects() -> Iterator[str]:
 
 
 def _permissions() -> Iterator[str]:
-    for role, permissions in permissions_of_roles(1, may_truncate=True).items():
+    for role, permissions in permissions_of_roles(1).items():
         yield from (f"{role.value} may publish to {each}" for each in permissions.publish)
         yield from (f"{role.value} may subscribe to {each}" for each in permissions.subscribe)
 

@@ -87,7 +87,7 @@ else:
 """Runs in a proxy's container, which reaches all others."""
 
 
-_BACKUP_METRICS: Final = ("wget", "-Y", "off", "-q", "-O", "-", "http://follower:9465/metrics")
+_BACKUP_METRICS: Final = ("wget", "-Y", "off", "-q", "-O", "-", "http://backup:9465/metrics")
 
 
 class Checkout(NamedTuple):
@@ -383,43 +383,46 @@ class Cluster:
         )
 
     def await_snapshots(self) -> None:
-        """Wait until the follower has published a snapshot of every partition and role."""
+        """Wait until the backup service has published a snapshot of every partition and role."""
         published = re.compile(r"(\S+): snapshot at sequence \d+ published")
         until(
-            lambda: self.logs("follower", lines=1_000),
+            lambda: self.logs("backup", lines=1_000),
             lambda log: len(set(published.findall(log))) == 2 * self.partition_count + 1,
         )
 
     def backup_lag_s(self) -> float:
-        """Scrape the follower from another container."""
+        """Scrape the backup service from another container."""
         metrics = self.run_in("nats-1", *_BACKUP_METRICS)
         (lag_s,) = re.findall(r"^ewallet_backup_lag_seconds (.+)$", metrics, re.MULTILINE)
         return float(lag_s)
 
-    def restore_location(self, location: str) -> None:
+    def restore_location(self, location: str, *options: str) -> None:
         """Restore a continuous backup into empty NATS servers."""
-        self._compose("run", "--rm", "-T", "writer-1", "restore", location, timeout_s=START_S_MAX)
+        command = ("run", "--rm", "-T", *options, "writer-1", "restore", location)
+        self._compose(*command, timeout_s=START_S_MAX)
 
     def backup(self, file: Path) -> None:
         """Take a backup while it runs."""
         self._compose_into(file, "exec", "-T", "writer-1", "ewallet", "backup", "export", "-")
 
-    def split(self, partition_count: int, file: Path) -> None:
+    def split(self, partition_count: int) -> None:
         """Continue as a new project with more partitions, as docs/operate/split.md describes."""
-        secret = self.backup_secret() if "EWALLET_BACKUP" in self.variables else None
+        secret = self.backup_secret()
         self._compose("stop", "entry", "proxy-1", "proxy-2")
         self._compose("stop", "writer-1", "writer-2", "reader-1", "reader-2")
-        command = ("split", "--partitions", str(partition_count), "--output", "-")
-        self._compose_into(file, "run", "--rm", "-T", "writer-1", *command)
+        command = ("split", "--partitions", str(partition_count))
+        self._compose("run", "--rm", "-T", "writer-1", *command, timeout_s=START_S_MAX)
         self.down()
         old = copy(self)
         self.project, self._helper = f"{old.project}-{partition_count}", ""
         self.partition_count = partition_count
         try:
-            if secret:
-                self.set_backup_secret(secret)
+            self.set_backup_secret(secret)
             self.up(*NATS)
-            self.restore(file)
+            if bucket := self.variables.get("EWALLET_BACKUP"):
+                self.restore_location(bucket)
+            else:
+                self.restore_location("/old", f"--volume={old.project}_backup:/old:ro")
             self.up()
         finally:
             old.down(forget=True)
@@ -445,10 +448,10 @@ class Cluster:
     def restore(self, file: Path, *options: str) -> None:
         """Restore a backup into empty NATS servers, or only check it."""
         file.chmod(0o644)  # another user reads it there
-        mounted = ("--volume", f"{file}:/backup:ro")
+        mounted = ("--volume", f"{file}:/wallet.backup:ro")
         self._compose(
             *("run", "--rm", "-T", *mounted),
-            *("writer-1", "restore", *options, "/backup"),
+            *("writer-1", "restore", *options, "/wallet.backup"),
             timeout_s=START_S_MAX,
         )
 

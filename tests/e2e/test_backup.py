@@ -1,6 +1,6 @@
-"""A cluster adopts a continuous backup, is destroyed and restored from its bucket, and is split.
+"""A cluster moves its backup to a bucket, is destroyed and restored from there, and is split.
 
-Without a `faults` mark, these tests run after those that expect four partitions and no archive.
+Without a `faults` mark, these tests run after those that expect four partitions.
 """
 
 import asyncio
@@ -50,20 +50,19 @@ async def test_the_bucket_and_the_secret_restore_a_destroyed_cluster_to_within_s
     location = str(new_prefix())
     await fill_a_part(cluster)
     async with paying(cluster, session) as payments:
-        async with loaded(books, session, "a follower is added") as load:
+        async with loaded(books, session, "the backup moves to a bucket") as load:
             cluster.files = (*FILES, "deploy/backup.yml")
             cluster.variables |= bucket_access | {"EWALLET_BACKUP": location}
-            await asyncio.to_thread(cluster.replace, "follower")
+            await asyncio.to_thread(cluster.replace, "backup")
             await asyncio.to_thread(cluster.await_snapshots)
             await load.settle()
         assert not books.errors
         checkpoint = await asyncio.to_thread(cluster.run_in, "writer-1", "ewallet", "checkpoint")
         secret = await asyncio.to_thread(cluster.backup_secret)
         covered_s = await asyncio.to_thread(await_backup, cluster)
-        await asyncio.to_thread(cluster.stop_hard, "follower", *SERVICES)
+        await asyncio.to_thread(cluster.stop_hard, "backup", *SERVICES)
     cluster.down(forget=True)
 
-    cluster.variables["EWALLET_ARCHIVE"] = location
     cluster.set_backup_secret(secret)
     cluster.up(*NATS)
     cluster.restore_location(location)
@@ -147,7 +146,7 @@ async def find_lost(
 
 
 def await_backup(cluster: Cluster) -> float:
-    """Wait until the follower reports a small lag, and has all that happened before this call.
+    """Wait until the service reports a small lag, and has all that happened before this call.
 
     Return the monotonic time through which it claims that the backup is complete.
     """
@@ -179,10 +178,10 @@ async def test_a_cluster_restored_from_a_split_backup_has_every_acknowledged_out
     cluster.restore(file, "--check")
     assert cluster.containers() == running, "a command that only reads touches no service"
     slots = SlotMap(2 * cluster.partition_count, (cluster.partition_count,))
-    cluster.split(slots.partition_count, tmp_path / "split.backup")
-    if "EWALLET_ARCHIVE" in cluster.variables:  # after the test above
+    cluster.split(slots.partition_count)
+    if "EWALLET_BACKUP" in cluster.variables:  # after the test above
         check_started_from_snapshots(cluster)
-        cluster.await_snapshots()
+    cluster.await_snapshots()
     books.follow_split(slots)
     assert "survivor" in cluster.run_in("writer-1", "ewallet", "keys", "list")
     async with connected() as clients:

@@ -24,19 +24,19 @@ def back_up(root: Path) -> None:
         file.write(b"frames")
 
 
-def archive_a_part_that_a_dead_writer_renamed(root: Path) -> None:
-    archive = Archive((Folder(root),))
+def archive_a_part_that_a_dead_service_renamed(root: Path) -> None:
+    archive = Archive(Folder(root))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "fsync", lambda _: None)
-        archive.store(Folder(root), JOURNAL, MESSAGES)
-    archive.store(Folder(root), JOURNAL, MESSAGES)
+        archive.store(JOURNAL, MESSAGES)
+    archive.store(JOURNAL, MESSAGES)
 
 
 @pytest.mark.parametrize(
     "work",
     [
         back_up,
-        archive_a_part_that_a_dead_writer_renamed,
+        archive_a_part_that_a_dead_service_renamed,
         pytest.param(lambda root: open_data_folder(root / "new" / "wallet"), id="data folder"),
         pytest.param(lambda root: write_files(root / "new", ["a"], root, 1), id="cluster-config"),
         pytest.param(lambda root: StoredCursor(root / "cursor", None).advance("a"), id="cursor"),

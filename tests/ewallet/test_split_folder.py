@@ -1,4 +1,4 @@
-"""A split leaves a data folder with the old wallet or the new one, and knows what it will cost."""
+"""A split leaves a data folder with the old wallet or the new one."""
 
 import asyncio
 import os
@@ -10,13 +10,11 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from contracts.partitions import COORDINATOR, all_partitions
+from contracts.partitions import all_partitions
 from contracts.subjects import journal_stream
-from ewallet.backup.split_cost import estimate
 from ewallet.cli.main import main
 from ewallet.host.data_folder import DataFolder, finish_split, lock_folder, open_data_folder
 from ewallet.host.split_draft import new_draft, share_history
-from infra.broker.port import Extent
 from infra.runtime.process import FatalError
 
 
@@ -34,7 +32,7 @@ def fill(folder: DataFolder, partition_count: int, *others: str) -> DataFolder:
     streams = map(journal_stream, all_partitions(partition_count))
     journals = (f"nats/jetstream/wallet/streams/{each}/1.blk" for each in streams)
     write(folder, f"of {partition_count}", *journals, "history/0-writer/snapshot", *others)
-    write(folder, f"of {partition_count}", "journal-parts/EVT_0-1/1")
+    write(folder, f"of {partition_count}", "backup/EVT_0-1/1")
     return folder
 
 
@@ -118,7 +116,7 @@ def test_a_split_never_replaces_an_earlier_rollback(tmp_path: Path) -> None:
         split(folder)
 
 
-@pytest.mark.parametrize("name", ["nats", "history", "journal-parts", "high-water-marks"])
+@pytest.mark.parametrize("name", ["nats", "history", "backup", "high-water-marks"])
 def test_a_wallet_with_a_part_on_another_disk_is_not_split(tmp_path: Path, name: str) -> None:
     folder = old_wallet(tmp_path / "wallet")
     (folder.root / name).symlink_to((folder.root / name).rename(tmp_path / name))
@@ -146,24 +144,13 @@ def test_forks_get_the_finished_history_files_of_their_parent(
     assert (new.history / "13-reader/snapshot").stat().st_nlink == (3 if has_links else 1)
 
 
-def test_the_estimate_counts_only_what_the_new_journals_do_not_inherit() -> None:
-    def extent(first: int, last: int) -> Extent:
-        return Extent(first, last, 100 * (last - first + 1), 0, may_truncate=True, archived_as="")
-
-    extents = {0: extent(91, 100), 1: extent(1, 0), COORDINATOR: extent(1, 5)}
-    assert estimate(extents, 6, None)[:2] == (10_500, 30_500)
-    assert estimate(extents, 6, {0: 98, 1: 0, COORDINATOR: 0})[:2] == (700, 1_100)
-
-
 @pytest.mark.parametrize(
     ("options", "exit_code", "message"),
     [
         ("--partitions 2", 0, "has 2 partitions already"),
         ("--partitions 1", os.EX_CONFIG, "Choose one of 4, 6, 8, 10, … 1024."),
         ("--partitions 5", os.EX_CONFIG, "Choose one of 4, 6, 8, 10, … 1024."),
-        ("", 2, "Missing option '--partitions'"),
-        ("--partitions 4 --output file", 2, "--output needs --nats-url"),
-        ("--partitions 4 --nats-url nats://a", 2, "name the backup to write with --output"),
+        ("", 2, "Name either --partitions or --renew"),
         ("--partitions 4 --data-dir /nowhere", os.EX_CONFIG, "There is no wallet in /nowhere"),
     ],
 )

@@ -19,6 +19,7 @@ import pytest
 
 from tests.certificates import make_certificate
 from tests.polling import until
+from tests.s3.seaweed import BUCKETS, running_seaweed
 
 REPOSITORY: Final = Path(__file__).parents[2]
 CHART: Final = REPOSITORY / "deploy" / "helm" / "ewallet"
@@ -26,6 +27,8 @@ VARIABLES: Final = ("K8S_HOST", "K8S_LOAD_IMAGE", "K8S_CUT_OFF", "K8S_RECONNECT"
 HANG_S: Final = 900
 """Hang guard."""
 
+LOCATION: Final = f"s3://{BUCKETS[0]}/ledger"
+"""The wallet's backup, in a bucket on this machine."""
 SMALL: Final = {"resources": {"requests": {"cpu": "50m", "memory": "128Mi"}}}
 _VALUES: Final[dict[str, Any]] = {
     "service": {"type": "NodePort"},
@@ -208,11 +211,17 @@ def new_cluster(folder: Path, **values: object) -> Iterator[Cluster]:
     if missing := [each for each in VARIABLES if not os.environ.get(each)]:
         pytest.fail(f'Set {", ".join(missing)}: see "Test the chart" in docs/operate/kubernetes.md')
     cluster = Cluster(folder, **values)
-    try:
-        yield cluster
-    finally:
-        if not os.environ.get("K8S_KEEP"):
-            cluster.remove()
+    (folder / "s3").mkdir()
+    with running_seaweed(folder / "s3", os.environ["K8S_HOST"]) as s3:
+        credentials = dict(s3.variables)
+        endpoint = credentials.pop("AWS_ENDPOINT_URL")
+        cluster.secrets["s3"] = credentials
+        cluster.values["s3"] = {"existingSecret": "s3", "endpoint": endpoint}
+        try:
+            yield cluster
+        finally:
+            if not os.environ.get("K8S_KEEP"):
+                cluster.remove()
 
 
 def _new_namespace() -> str:

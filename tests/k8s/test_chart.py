@@ -43,9 +43,8 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
             "endpoint": "https://s3.example",
             "region": "eu",
         },
-        "archive": {"url": "s3://bucket/archive", "keep": "90d"},
-        "follower": {"url": "s3://bucket/archive"},
-        "backup": {"url": "s3://bucket/backups"},
+        "backup": {"location": "s3://bucket/archive", "keep": "90d"},
+        "export": {"url": "s3://bucket/backups"},
         "traces": {"endpoint": "http://collector:4318"},
         "monitoring": {
             "serviceMonitor": {"enabled": True, "keySecret": "monitor"},
@@ -65,20 +64,21 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
             "caSecret": "ca",
         },
         "passwords": {"existingSecret": "mine"},
+        "backup": {"existingSecret": "mine"},
     },
     "trial": {"auth": {"enabled": False}, "spread": {"nodes": "preferred"}},
     "restore": {
         "run": "nats",
         "restoreFrom": "s3://bucket/ledger",
         "restoreOptions": ["--timeline=7"],
-        "follower": {"url": "s3://bucket/ledger", "existingSecret": "kept"},
+        "backup": {"existingSecret": "kept"},
         "podLabels": {"team": "payments"},
     },
-    "split": {"run": "nats", "split": {"partitions": 8, "url": "s3://bucket/split.backup"}},
-    "the values of 1.1": {"follower": None, "restoreOptions": None},
+    "split": {"run": "nats", "split": {"partitions": 8}},
+    "renewal": {"run": "nats", "split": {"renew": True}},
     "one S3 secret": {
         "s3": {"existingSecret": "s3"},
-        "backup": {"overdueHours": 180},
+        "export": {"overdueHours": 180},
         "monitoring": {"prometheusRule": {"enabled": True}},
     },
 }
@@ -88,6 +88,7 @@ Object = dict[str, Any]
 
 def helm(*arguments: object, values: Object) -> subprocess.CompletedProcess[str]:
     command = ["helm", *map(str, arguments), "--values", "-"]
+    values = values | {"backup": {"location": "s3://bucket/ledger"} | values.get("backup", {})}
     return subprocess.run(
         command, input=json.dumps(values), capture_output=True, text=True, timeout=60, check=False
     )
@@ -150,9 +151,15 @@ def test_every_object_matches_the_schema_of_kubernetes(tmp_path: Path) -> None:
         ({"partition": 8}, "'partition' not allowed"),
         ({"writer": {"replica": 3}}, "'replica' not allowed"),
         ({"partitions": 0}, "partitions"),
-        ({"groups": [{"name": "a", "serves": "0,2"}]}, "No group serves the partitions 1,3"),
-        ({"groups": [{"name": "a", "serves": "0-4"}]}, "ranges of the partitions 0-3"),
-        ({"groups": [{"name": "a", "serves": "3-0"}]}, "ascending ranges"),
+        (
+            {"partitions": 4, "groups": [{"name": "a", "serves": "0,2"}]},
+            "No group serves the partitions 1,3",
+        ),
+        (
+            {"partitions": 4, "groups": [{"name": "a", "serves": "0-4"}]},
+            "ranges of the partitions 0-3",
+        ),
+        ({"partitions": 4, "groups": [{"name": "a", "serves": "3-0"}]}, "ascending ranges"),
         ({"groups": [{"name": "a"}, {"name": "a"}]}, 'Two groups are named "a"'),
         ({"externalNats": {"url": "nats://a"}}, "needs passwords.existingSecret"),
         (
@@ -161,16 +168,18 @@ def test_every_object_matches_the_schema_of_kubernetes(tmp_path: Path) -> None:
         ),
         ({"auth": {"enabled": False}, "service": {"type": "LoadBalancer"}}, "anyone could move"),
         ({"ingress": {"enabled": True}}, "needs ingress.host"),
-        ({"archive": {"keep": "90d"}}, "needs archive.url"),
-        ({"archive": {"url": "/mnt/a"}}, "archive"),
+        ({"archive": {"url": "s3://bucket"}}, "set backup.location to archive.url"),
+        ({"follower": {"url": "s3://bucket"}}, "set backup.location to archive.url"),
+        ({"backup": {"url": "s3://bucket/files/"}}, "backup.url is now export.url"),
+        ({"backup": {"location": ""}}, "backup.location is required"),
+        ({"backup": {"location": "/mnt/a"}}, "location"),
         ({"restoreFrom": "s3://bucket/one"}, "needs run=nats"),
-        ({"split": {"partitions": 8, "url": "s3://bucket/one"}}, "A split needs"),
+        ({"split": {"partitions": 8}}, "A split needs"),
         ({"restoreOptions": ["--without-secret"]}, "needs restoreFrom"),
         (
-            {"follower": {"url": "s3://bucket"}, "passwords": {"existingSecret": "mine"}},
-            "set follower.existingSecret too",
+            {"passwords": {"existingSecret": "mine"}},
+            "set backup.existingSecret too",
         ),
-        ({"split": {"partitions": 8}, "run": "nats"}, "A split needs"),
         ({"monitoring": {"serviceMonitor": {"enabled": True}}}, "needs keySecret"),
         ({"extraEnv": [{"name": "EWALLET_AUTH", "value": "0"}]}, "which the chart sets itself"),
         ({"podLabels": {"app.kubernetes.io/component": "x"}}, "selects its pods"),
@@ -214,7 +223,7 @@ def test_the_values_in_the_documentation_work() -> None:
 
 def test_authentication_is_on_by_default() -> None:
     services = [pod for name, pod in pods("default").items() if name != "wallet-nats"]
-    assert [environment(pod)["EWALLET_AUTH"] for pod in services] == ["1", "1", "1"]
+    assert [environment(pod)["EWALLET_AUTH"] for pod in services] == ["1", "1", "1", "1"]
 
 
 def test_without_authentication_proxies_accept_the_name_of_their_service() -> None:
@@ -241,8 +250,8 @@ def test_every_variable_is_a_setting() -> None:
         ("proxy", "proxy"),
         ("writer-a", "writer"),
         ("reader-b", "reader"),
+        ("export", "writer"),
         ("backup", "writer"),
-        ("follower", "writer"),
     ],
 )
 def test_a_pod_gets_only_its_own_password_and_no_key_of_nats(name: str, role: str) -> None:
@@ -254,18 +263,17 @@ def test_a_pod_gets_only_its_own_password_and_no_key_of_nats(name: str, role: st
     assert ("envFrom" in pod["containers"][0]) == (role != "proxy"), "the credentials for S3"
 
 
-def test_one_value_runs_the_follower_with_a_secret_that_outlives_the_release() -> None:
+def test_the_backup_has_a_secret_that_outlives_the_release() -> None:
     secrets = {each["metadata"]["name"]: each for each in of_kind("everything", "Secret")}
     assert secrets["wallet-backup"]["data"]["backup-secret"]
     assert secrets["wallet-backup"]["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
-    for name in ("follower", "writer-a", "reader-b"):
+    for name in ("backup", "writer-a", "reader-b"):
         settings = environment(pods("everything")[f"wallet-{name}"])
         assert settings["EWALLET_BACKUP"] == "s3://bucket/archive"
         assert settings["EWALLET_BACKUP_SECRET_FILE"] == "/secrets/nats/backup-secret"  # noqa: S105
-    assert "BACKUP" not in json.dumps(rendered("default"))
 
 
-def test_a_restore_gets_the_old_secret_and_runs_before_the_follower() -> None:
+def test_a_restore_gets_the_old_secret_and_runs_before_the_backup_service() -> None:
     job = pods("restore")["wallet-restore"]
     assert job["containers"][0]["args"][-2:] == ["s3://bucket/ledger", "--timeline=7"]
     assert '"name": "kept"' in json.dumps(job["volumes"])
@@ -313,7 +321,7 @@ def test_every_pod_gets_the_pod_labels_and_no_selector_does() -> None:
     [
         ("everything", "reader-a", "s3-read", {"role": "read"}),
         ("everything", "writer-a", "s3", {"role": "write"}),
-        ("everything", "backup", "s3", {"role": "write"}),
+        ("everything", "export", "s3", {"role": "write"}),
         ("one S3 secret", "reader-a", "s3", {}),
     ],
 )

@@ -4,8 +4,6 @@ The tests run in this order on one wallet, whose bucket is on this machine. `Cli
 the balances and statements of all earlier loads too.
 """
 
-import asyncio
-import os
 import re
 import time
 from collections.abc import Iterator
@@ -16,15 +14,12 @@ import pytest
 from contracts.slot_map import SlotMap
 from contracts.versions import RELEASE
 from tests.k8s.clients import Clients
-from tests.k8s.cluster import SMALL, Cluster, new_cluster
+from tests.k8s.cluster import LOCATION, SMALL, Cluster, new_cluster
 from tests.polling import until
 from tests.previous_release import extract_previous_release
-from tests.s3.seaweed import BUCKETS, running_seaweed
 
 pytestmark = pytest.mark.external
 
-ARCHIVE: Final = f"s3://{BUCKETS[0]}/archive"
-SPLIT_FILE: Final = f"s3://{BUCKETS[0]}/backups/split.backup"
 SCRAPE: Final = (
     "from urllib.request import urlopen;"
     " print(urlopen('http://localhost:9465/metrics').read().decode())"
@@ -34,14 +29,7 @@ SCRAPE: Final = (
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     folder = tmp_path_factory.mktemp
-    with (
-        new_cluster(folder("tls"), partitions=1, archive={"url": ARCHIVE}) as cluster,
-        running_seaweed(folder("s3"), os.environ["K8S_HOST"]) as s3,
-    ):
-        credentials = dict(s3.variables)
-        endpoint = credentials.pop("AWS_ENDPOINT_URL")
-        cluster.secrets["s3"] = credentials
-        cluster.values["s3"] = {"existingSecret": "s3", "endpoint": endpoint}
+    with new_cluster(folder("tls"), partitions=1, archive={"url": LOCATION}) as cluster:
         cluster.build(extract_previous_release(folder("previous")), "-previous")
         cluster.install()
         yield cluster
@@ -52,7 +40,7 @@ def await_backup(cluster: Cluster) -> None:
 
     def complete_until_s() -> float:
         asked_s = time.monotonic()
-        metrics = cluster.kubectl("exec", "wallet-follower-0", "--", "python", "-c", SCRAPE)
+        metrics = cluster.kubectl("exec", "wallet-backup-0", "--", "python", "-c", SCRAPE)
         (lag_s,) = re.findall(r"^ewallet_backup_lag_seconds (.+)$", metrics, re.MULTILINE)
         return asked_s - float(lag_s)
 
@@ -71,6 +59,7 @@ async def test_the_previous_release_is_upgraded_with_one_stop(
     async with clients.at_work():
         pass
     cluster.build()
+    cluster.values["backup"] = {**SMALL, "location": cluster.values.pop("archive")["url"]}
     with pytest.raises(AssertionError, match="only adjacent minor releases roll"):
         cluster.upgrade()
     cluster.upgrade("run=nats")
@@ -80,24 +69,13 @@ async def test_the_previous_release_is_upgraded_with_one_stop(
         pass
 
 
-async def test_a_running_wallet_adopts_a_continuous_backup(
-    cluster: Cluster, clients: Clients
-) -> None:
-    cluster.values["follower"] = {**SMALL, "url": ARCHIVE}
-    async with clients.at_work() as work:
-        _, retried = clients.count("a follower is added")
-        await asyncio.to_thread(cluster.upgrade)
-        await work.settle()
-    assert not retried.errors
-
-
 async def test_the_bucket_and_its_secret_restore_a_deleted_namespace(
     cluster: Cluster, clients: Clients
 ) -> None:
     cluster.secrets["wallet-backup"] = cluster.secret("wallet-backup")
-    cluster.values["follower"]["existingSecret"] = "wallet-backup"
+    cluster.values["backup"]["existingSecret"] = "wallet-backup"
     await_backup(cluster)
-    cluster.restore(ARCHIVE)
+    cluster.restore(LOCATION)
     check_started_from_snapshots(cluster)
     cluster.create_key()
     async with clients.at_work():
@@ -109,9 +87,9 @@ async def test_a_split_keeps_all_outcomes_and_the_api_keys(
 ) -> None:
     slots = SlotMap(2, (1,))
     cluster.upgrade("proxy.replicas=0")
-    cluster.upgrade("run=nats", "split.partitions=2", f"split.url={SPLIT_FILE}")
+    cluster.upgrade("run=nats", "split.partitions=2")
     cluster.values["partitions"] = slots.partition_count
-    cluster.restore(SPLIT_FILE)
+    cluster.restore(LOCATION)
     check_started_from_snapshots(cluster)
     clients.bank.follow_split(slots)
     async with clients.at_work():

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.k8s.clients import Clients
-from tests.k8s.cluster import Cluster, new_cluster
+from tests.k8s.cluster import LOCATION, SMALL, Cluster, new_cluster
 
 pytestmark = pytest.mark.external
 
@@ -18,7 +18,8 @@ pytestmark = pytest.mark.external
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     groups = [{"name": "a", "serves": "0-1"}, {"name": "b", "serves": "2-3"}]
-    with new_cluster(tmp_path_factory.mktemp("tls"), partitions=4, groups=groups) as cluster:
+    values = {"partitions": 4, "groups": groups, "backup": {**SMALL, "location": LOCATION}}
+    with new_cluster(tmp_path_factory.mktemp("tls"), **values) as cluster:
         cluster.build()
         cluster.install()
         yield cluster
@@ -34,7 +35,7 @@ def test_an_upgrade_without_changes_replaces_no_pod(cluster: Cluster) -> None:
     ("settings", "message"),
     [
         (["partitions=5", "groups[1].serves=2-4"], 'partitions is fixed at "4"'),
-        (["archive.url=s3://bucket/archive"], "archive.url is fixed"),
+        (["backup.location=s3://bucket/another"], "backup.location is fixed"),
         (["nats.tls.existingSecret="], "run=nothing"),
     ],
 )

@@ -121,7 +121,7 @@ CLOCK: Final = Alert(
 )
 
 IN_CHART: Final = {"job": "ewallet-shop", "namespace": "prod"}
-CRON_JOB: Final = '{job="kube-state-metrics",namespace="prod",cronjob="shop-backup"}'
+CRON_JOB: Final = '{job="kube-state-metrics",namespace="prod",cronjob="shop-export"}'
 CREATED: Final = f"kube_cronjob_created{CRON_JOB}"
 SUCCEEDED: Final = f"kube_cronjob_status_last_successful_time{CRON_JOB}"
 DAY_AGO, TWO_DAYS_AGO, LONG_AGO = (f"{720 - days * 86_400}x24" for days in (1, 2, 90))
@@ -129,8 +129,8 @@ OVERDUE: Final = Alert("EwalletBackupOverdue", "No backup has succeeded for 2d 0
 RELAY: Final = {"job": "webhooks", "instance": "r"}
 RELAY_UP: Final = 'up{job="webhooks",instance="r"}'
 RELAY_LAG: Final = 'ewallet_webhook_lag_seconds{job="webhooks",instance="r"}'
-FOLLOWER_UP: Final = 'up{job="wallet-backup",instance="f"}'
-FOLLOWER_LAG: Final = 'ewallet_backup_lag_seconds{job="wallet-backup",instance="f"}'
+BACKUP_UP: Final = 'up{job="wallet-backup",instance="f"}'
+BACKUP_LAG: Final = 'ewallet_backup_lag_seconds{job="wallet-backup",instance="f"}'
 SNAPSHOT_FAILURES: Final = 'ewallet_backup_failures_total{job="wallet-backup",operation="snapshot"}'
 BACKUP_LAGGING: Final = Alert(
     "EwalletBackupLagging",
@@ -139,20 +139,20 @@ BACKUP_LAGGING: Final = Alert(
 )
 
 QUIET: Final = [
-    Case("one snapshot fails", {}, others={FOLLOWER_LAG: "1x24", SNAPSHOT_FAILURES: "0x9 1x14"}),
+    Case("one snapshot fails", {}, others={BACKUP_LAG: "1x24", SNAPSHOT_FAILURES: "0x9 1x14"}),
     Case(
         "the backup service restarts and catches up",
         {},
-        others={FOLLOWER_UP: "1x17 0 0 1x4", FOLLOWER_LAG: "1x17 stale _ 20 1x3"},
+        others={BACKUP_UP: "1x17 0 0 1x4", BACKUP_LAG: "1x17 stale _ 20 1x3"},
     ),
     Case(
-        "one of three followers works",
+        "one of three services works",
         {},
         others={
-            FOLLOWER_UP: "1x24",
-            FOLLOWER_LAG: "1x24",
-            FOLLOWER_UP.replace('"f"', '"down"'): "0x24",
-            FOLLOWER_LAG.replace('"f"', '"behind"'): "0+30x24",
+            BACKUP_UP: "1x24",
+            BACKUP_LAG: "1x24",
+            BACKUP_UP.replace('"f"', '"down"'): "0x24",
+            BACKUP_LAG.replace('"f"', '"behind"'): "0+30x24",
         },
     ),
     Case(
@@ -199,14 +199,14 @@ FIRING: Final = [
             "The backup service keeps failing to store snapshots, so a restore takes ever longer.",
             BACKUP_LAGGING.labels,
         ),
-        others={FOLLOWER_LAG: "1x24", SNAPSHOT_FAILURES: "0+0.5x24"},
+        others={BACKUP_LAG: "1x24", SNAPSHOT_FAILURES: "0+0.5x24"},
     ),
     *(
         Case(
             f"the service {what}",
             {},
             BACKUP_LAGGING,
-            others={FOLLOWER_UP: up, FOLLOWER_LAG: lag},
+            others={BACKUP_UP: up, BACKUP_LAG: lag},
         )
         for what, up, lag in [
             ("can't reach its bucket", "1x24", "1x9 30+30x14"),

@@ -17,8 +17,8 @@ from infra.storage.s3 import S3Path
 from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect
 from tests.infra.broker.sample_journal import read
 from tests.s3.relay import Reply, error, relay
-from tests.s3.seaweed import SECRET, WAIT_S_MAX, Seaweed, delete, new_prefix, wait_until
-from tests.writer.archived_journal import JOURNAL, MESSAGES, changed, fill, wallet
+from tests.s3.seaweed import SECRET, WAIT_S_MAX, Seaweed, delete, new_prefix
+from tests.writer.archived_journal import JOURNAL, MESSAGES, changed, fill, store_parts, wallet
 from writer.service.archiver import Archiver
 
 pytestmark = pytest.mark.external
@@ -26,21 +26,16 @@ pytestmark = pytest.mark.external
 SetAws = Callable[..., None]
 
 PARTS: Final = [MESSAGES[first : first + 3] for first in range(0, 12, 3)]
-PAIRS: Final = ["folder folder", "folder one", "one folder", "one two"]
-"""Each word is a folder or a bucket."""
 
-every_archive = pytest.mark.parametrize("archive", ["folder", "one", *PAIRS], indirect=True)
-every_pair = pytest.mark.parametrize("archive", PAIRS, indirect=True)
+every_archive = pytest.mark.parametrize("archive", ["folder", "bucket"], indirect=True)
 
 
 @pytest.fixture
 def archive(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Archive:
-    """An empty archive for tiny parts, by default in one bucket."""
-    locations = tuple(
-        Folder(tmp_path_factory.mktemp("archive")) if word == "folder" else Bucket(new_prefix(word))
-        for word in getattr(request, "param", "one").split()
-    )
-    return Archive(locations, keep_bytes=1_400, part_bytes=700)
+    """An empty archive for tiny parts, by default in a bucket."""
+    is_folder = getattr(request, "param", "bucket") == "folder"
+    location = Folder(tmp_path_factory.mktemp("archive")) if is_folder else Bucket(new_prefix())
+    return Archive(location, keep_bytes=1_400, part_bytes=700)
 
 
 @pytest.fixture
@@ -51,16 +46,14 @@ async def connect(tmp_path: Path) -> AsyncIterator[Connect]:
 
 def in_another_process(archive: Archive) -> Archive:
     """Return the same archive without its cached listings."""
-    fresh = (
-        Bucket(each.prefix) if isinstance(each, Bucket) else each for each in archive.locations
-    )
-    return Archive(tuple(fresh), archive.keep_bytes, part_bytes=archive.part_bytes)
+    location = archive.location
+    fresh = Bucket(location.prefix) if isinstance(location, Bucket) else location
+    return Archive(fresh, archive.keep_bytes, part_bytes=archive.part_bytes)
 
 
 def store(archive: Archive, parts: slice = slice(None)) -> None:
     for part in PARTS[parts]:
-        for location in archive.locations:
-            archive.store(location, JOURNAL, part)
+        archive.store(JOURNAL, part)
 
 
 def file_of(location: Location, first: int) -> Path | S3Path:
@@ -86,6 +79,7 @@ async def test_two_writers_truncate_a_journal_and_it_is_still_read_whole(
     archives = [in_another_process(archive) for _ in range(2)]
     brokers = [await wallet(connect, each) for each in archives]
     length = await fill(brokers[0])
+    await store_parts(brokers[0], archive)
     before = await read(brokers[0], length)
     writers = [Archiver(*each, {}) for each in zip(brokers, archives, strict=True)]
     for turn in range(length):
@@ -102,8 +96,7 @@ def test_a_part_that_another_process_stored_later_is_found(archive: Archive) -> 
     store(in_another_process(archive), slice(1))
     assert archive.messages(JOURNAL, 2) == MESSAGES[1:3]
     store(in_another_process(archive))
-    for location in archive.locations:
-        overwrite(file_of(location, 1), b"")  # the last part that this process knows
+    overwrite(file_of(archive.location, 1), b"")  # the last part that this process knows
     assert archive.messages(JOURNAL, 11) == MESSAGES[10:]
     assert not archive.messages(JOURNAL, 13)
 
@@ -111,71 +104,55 @@ def test_a_part_that_another_process_stored_later_is_found(archive: Archive) -> 
 @every_archive
 def test_an_intact_part_is_never_replaced(archive: Archive) -> None:
     store(archive, slice(1))
-    for location in archive.locations:
-        with pytest.raises(FatalBrokerError, match="has other messages than NATS"):
-            archive.store(location, JOURNAL, [changed(each) for each in PARTS[0]])
+    with pytest.raises(FatalBrokerError, match="has other messages than NATS"):
+        archive.store(JOURNAL, [changed(each) for each in PARTS[0]])
     assert archive.messages(JOURNAL, 1) == PARTS[0]
 
 
 @every_archive
 def test_a_damaged_part_that_nats_still_has_is_stored_again(archive: Archive) -> None:
     store(archive, slice(1))
-    for location in archive.locations:
-        overwrite(file_of(location, 1), b"rubbish")
+    overwrite(file_of(archive.location, 1), b"rubbish")
     store(archive, slice(1))
     assert archive.messages(JOURNAL, 1) == PARTS[0]
 
 
 @every_archive
 def test_a_location_without_the_older_parts_takes_no_new_one(archive: Archive) -> None:
-    for location in archive.locations:
-        with pytest.raises(FatalBrokerError, match=f"{location}/{JOURNAL} is missing"):
-            archive.store(location, JOURNAL, PARTS[1])
+    with pytest.raises(FatalBrokerError, match=f"{archive.location}/{JOURNAL} is missing"):
+        archive.store(JOURNAL, PARTS[1])
 
 
 @every_archive
 def test_the_scrub_repairs_a_flipped_bit_from_parity(archive: Archive) -> None:
     store(archive, slice(1))
-    files = [file_of(location, 1) for location in archive.locations]
-    content = files[0].read_bytes()
-    for file in files:
-        overwrite(file, content[:50] + bytes([content[50] ^ 1]) + content[51:])
-    assert archive.check(JOURNAL, 0) == PARTS[0][-1]
-    assert {file.read_bytes() for file in files} == {content}
-
-
-@every_pair
-def test_a_damaged_or_deleted_copy_is_rewritten_from_the_other(archive: Archive) -> None:
-    store(archive, slice(2))
-    file = file_of(archive.locations[0], 1)
+    file = file_of(archive.location, 1)
     content = file.read_bytes()
-    for damaged in (content[:5_000], b"", file_of(archive.locations[0], 4).read_bytes(), None):
-        overwrite(file, damaged)
-        assert in_another_process(archive).messages(JOURNAL, 1) == PARTS[0]
-        assert file.read_bytes() == content
+    overwrite(file, content[:50] + bytes([content[50] ^ 1]) + content[51:])
+    assert archive.check(JOURNAL, 0) == PARTS[0][-1]
+    assert file.read_bytes() == content
 
 
 @every_archive
 @pytest.mark.parametrize("damaged", [b"rubbish", None])
-def test_a_part_that_is_lost_everywhere_is_named(archive: Archive, damaged: bytes | None) -> None:
+def test_a_part_that_is_lost_is_named(archive: Archive, damaged: bytes | None) -> None:
     store(archive, slice(3))
-    for location in archive.locations:
-        overwrite(file_of(location, 4), damaged)
+    overwrite(file_of(archive.location, 4), damaged)
     for reader in (archive, in_another_process(archive)):
-        with pytest.raises(FatalBrokerError, match=f"{JOURNAL}/4 can't be read from any location"):
+        with pytest.raises(FatalBrokerError, match=f"{JOURNAL}/4 can't be read"):
             reader.check(JOURNAL, 1)
 
 
 # --- buckets ---
 
 
-def test_of_writers_that_find_a_part_missing_only_the_first_stores_it(archive: Archive) -> None:
+def test_of_services_that_find_a_part_missing_only_the_first_stores_it(archive: Archive) -> None:
     store(archive, slice(1))
-    archive.locations[0].write(JOURNAL, 1, [b"too late"], replace=False)
+    archive.location.write(JOURNAL, 1, [b"too late"], replace=False)
     assert archive.messages(JOURNAL, 1) == PARTS[0]
 
 
-def test_writers_may_store_the_same_part_at_once(archive: Archive) -> None:
+def test_services_may_store_the_same_part_at_once(archive: Archive) -> None:
     with ThreadPoolExecutor() as threads:
         list(threads.map(store, [in_another_process(archive), in_another_process(archive)]))
     assert [archive.messages(JOURNAL, part[0].sequence) for part in PARTS] == PARTS
@@ -189,13 +166,14 @@ def test_a_scrub_makes_no_request_between_its_hourly_listings(
     for minute in range(len(PARTS), 60):
         archive.check(JOURNAL, minute)
     assert not caplog.text
-    archive.check(JOURNAL, 60)
+    with pytest.raises(ArchiveUnavailableError):
+        archive.check(JOURNAL, 60)
     assert "InvalidAccessKeyId" in caplog.text
 
 
 def test_a_reader_needs_no_permission_to_write(archive: Archive, set_aws: SetAws) -> None:
     store(archive, slice(1))
-    file = file_of(archive.locations[0], 1)
+    file = file_of(archive.location, 1)
     overwrite(file, b"x" + file.read_bytes()[1:])
     set_aws(AWS_ACCESS_KEY_ID="reader")
     assert archive.messages(JOURNAL, 1) == PARTS[0]
@@ -225,6 +203,7 @@ async def test_with_wrong_settings_nothing_is_truncated_or_taken_for_lost(
 ) -> None:
     broker, faults = await wallet(connect, archive), dict[str, str]()
     await fill(broker)
+    await store_parts(broker, archive)
     archiver = Archiver(broker, archive, faults)
     assert await archiver.truncate_if_due(0)
     first = (await broker.extent(JOURNAL)).first
@@ -260,34 +239,29 @@ async def test_a_faulty_response_is_an_outage_and_not_a_loss(
 ) -> None:
     broker = await wallet(connect, archive)
     await fill(broker)
+    await store_parts(broker, archive)
     assert await Archiver(broker, archive, {}).truncate_if_due(0)
     first = (await broker.extent(JOURNAL)).first
     with relay(s3, lambda request: reply if request in requests else None) as endpoint:
         set_aws(AWS_ENDPOINT_URL=endpoint)
-        for each in (archive, in_another_process(archive)):
-            assert not await Archiver(broker, each, {}).truncate_if_due(0)
+        assert not await Archiver(broker, in_another_process(archive), {}).truncate_if_due(0)
+        if "get" in requests:  # otherwise the cached listing leads to an intact part
+            assert not await Archiver(broker, archive, {}).truncate_if_due(0)
         with pytest.raises(ArchiveUnavailableError):
             await read(await wallet(connect, in_another_process(archive)), 1)
     assert (await broker.extent(JOURNAL)).first == first
 
 
 @pytest.mark.parametrize("reply", [Reply(501), error(501, "NotImplemented")], ids=["bare", "XML"])
-async def test_a_bucket_without_conditional_writes_is_named_before_any_part_is_due(
-    connect: Connect, archive: Archive, s3: Seaweed, set_aws: SetAws, reply: Reply
+def test_a_bucket_without_conditional_writes_is_named(
+    archive: Archive, s3: Seaweed, set_aws: SetAws, reply: Reply
 ) -> None:
-    faults = dict[str, str]()
-    archiver = Archiver(await wallet(connect, archive), archive, faults)
     with relay(s3, lambda request: reply if request == "put" else None) as endpoint:
         set_aws(AWS_ENDPOINT_URL=endpoint)
-        running = asyncio.create_task(archiver.run(list))
-        await asyncio.to_thread(wait_until, lambda: bool(faults), lambda: "no fault")
-        running.cancel()
-    (fault,) = faults.values()
-    assert "s3://one can't be used: it responds to a conditional write" in fault
+        assert "s3://one can't be used: it responds to a conditional write" in archive.probe()
     set_aws()
     for _ in range(2):  # the second one finds the first one's object
-        await archiver.probe()
-        assert not faults
+        assert not archive.probe()
 
 
 def test_a_listing_from_just_before_the_end_of_an_outage_is_not_believed(
@@ -297,7 +271,7 @@ def test_a_listing_from_just_before_the_end_of_an_outage_is_not_believed(
     replies = iter([PAGE])
     with relay(s3, lambda _: next(replies, None)) as endpoint:
         set_aws(AWS_ENDPOINT_URL=endpoint)
-        assert archive.locations[0].parts(JOURNAL, refresh=True) == {1}
+        assert archive.location.parts(JOURNAL, refresh=True) == {1}
 
 
 def test_a_process_exits_while_its_bucket_hangs(s3: Seaweed, set_aws: SetAws) -> None:
@@ -318,25 +292,10 @@ asyncio.run(main())
 
 
 def test_a_missing_bucket_is_not_an_empty_archive() -> None:
-    archive = Archive((Bucket(S3Path("misspelt", "")),))
+    archive = Archive(Bucket(S3Path("misspelt", "")))
     for use in (lambda: store(archive), lambda: archive.messages(JOURNAL, 1)):
         with pytest.raises(ArchiveUnavailableError, match=r"NoSuchBucket\. Create the bucket"):
             use()
-
-
-@pytest.mark.parametrize("archive", ["one folder"], indirect=True)
-def test_the_folder_serves_during_an_outage_and_its_own_loss_is_not_final(
-    archive: Archive, set_aws: SetAws
-) -> None:
-    store(archive, slice(2))
-    set_aws(AWS_ACCESS_KEY_ID="unknown")
-    overwrite(file_of(archive.locations[1], 4), None)
-    for reader in (archive, in_another_process(archive)):
-        assert reader.messages(JOURNAL, 1) == PARTS[0]
-        with pytest.raises(ArchiveUnavailableError):
-            reader.messages(JOURNAL, 4)
-    set_aws()
-    assert archive.messages(JOURNAL, 4) == PARTS[1]
 
 
 async def test_a_bucket_that_hangs_times_out_and_blocks_no_other_work(
@@ -344,6 +303,7 @@ async def test_a_bucket_that_hangs_times_out_and_blocks_no_other_work(
 ) -> None:
     broker = await wallet(connect, archive)
     await fill(broker)
+    await store_parts(broker, archive)
     assert await Archiver(broker, archive, {}).truncate_if_due(0)
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
     with s3.paused():

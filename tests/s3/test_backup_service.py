@@ -13,9 +13,10 @@ import aiohttp
 import pytest
 
 from ewallet.backup.service.metrics import FAILURES_METRIC, LAG_METRIC
-from ewallet.backup.stored_cuts import choose_timeline, cut_numbers
+from ewallet.backup.stored_cuts import choose_timeline
 from ewallet.host.ports import free_loopback_ports
 from infra.backup.locations import Bucket, Folder
+from infra.backup.timeline import cut_numbers
 from infra.broker.port import ArchiveUnavailableError
 from infra.runtime.wall_clock import unix_ms
 from infra.storage.s3 import S3Error
@@ -170,7 +171,6 @@ async def test_a_busy_wallet_is_backed_up_through_crashes_and_outages(
     s3: Seaweed, stack: Stack, bank: Bank, bucket: Bucket, tmp_path: Path
 ) -> None:
     service = Process(stack, bucket, tmp_path)
-    assert "EWALLET_BACKUP_SECRET_FILE must" in run(*service.words).stderr
     faults = {"delete": error(403, "AccessDenied"), "put": error(403, "AccessDenied")}
     with relay(s3, faults.get) as endpoint:
         with service.running(AWS_ENDPOINT_URL=endpoint):

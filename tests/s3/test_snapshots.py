@@ -63,8 +63,8 @@ def test_services_start_from_the_bucket_unless_its_files_were_changed(
     stack.configure(**secret, EWALLET_BACKUP=str(prefix), EWALLET_SNAPSHOT_EVENTS="60")
     pay(stack.start())
     published = re.compile(r"0-reader: snapshot at sequence (9\d|1\d\d) published")
-    wait_until(lambda: published.search(log(stack, "service")), lambda: log(stack, "service"))
-    wait_until(lambda: "c0-writer: snapshot" in log(stack, "service"), lambda: log(stack, ""))
+    wait_until(lambda: published.search(log(stack, "backup")), lambda: log(stack, "backup"))
+    wait_until(lambda: "c0-writer: snapshot" in log(stack, "backup"), lambda: log(stack, ""))
     stack.kill_everything()
 
     shutil.rmtree(stack.data / "history")

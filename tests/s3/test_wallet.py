@@ -34,7 +34,7 @@ async def test_a_wallet_survives_outages_of_its_bucket_and_is_restored_from_it(
     s3: Seaweed, stacks: tuple[Stack, Stack], tmp_path: Path
 ) -> None:
     (stack, restored), archive, backups = stacks, new_prefix("one"), new_prefix("two")
-    settings = {"EWALLET_ARCHIVE": str(archive), "EWALLET_JOURNAL_KEEP": "1MB"}
+    settings = {"EWALLET_BACKUP": str(archive), "EWALLET_JOURNAL_KEEP": "1MB"}
     with s3.paused():
         stack.configure(**settings).start()
         async with AsyncWalletClient(stack.url, timeout_s=STALL_S_MAX) as client:

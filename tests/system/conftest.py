@@ -1,12 +1,10 @@
 """Fixtures of the system tests."""
 
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.platforms import IS_LINUX
 from tests.system.bank import PROTOCOLS
 from tests.system.embedded_stack import Stack
 
@@ -17,16 +15,6 @@ def stack(tmp_path: Path) -> Iterator[Stack]:
     stack = Stack(tmp_path / "wallet")
     yield stack
     stack.end()
-
-
-@pytest.fixture
-def disks(tmp_path: Path) -> Iterator[tuple[Path, Path]]:
-    """Return two folders on different disks."""
-    if not IS_LINUX:
-        pytest.skip("only Linux has /dev/shm")
-    with tempfile.TemporaryDirectory(dir="/dev/shm") as other:
-        (tmp_path / "archive").mkdir()
-        yield tmp_path / "archive", Path(other)
 
 
 @pytest.fixture(scope="session")

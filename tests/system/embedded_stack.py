@@ -18,6 +18,8 @@ from contracts.messages.events import Event
 from contracts.subjects import journal_stream
 from ewallet.nats.configuration import read_urls
 from ewallet.nats.permissions import Role
+from infra.backup.archive import Archive
+from infra.backup.locations import Folder
 from tests.journal_files import Record, block_paths, records_of, stream_folders
 from tests.platforms import children_of, command_of
 from tests.system.commands import environment, run
@@ -29,6 +31,12 @@ def read_stream(folder: Path) -> Iterator[Record]:
     """Yield the messages of a stopped server's stream in order."""
     for path in block_paths(folder):
         yield from records_of(path.read_bytes())
+
+
+def _archived(journal: Path) -> Iterator[bytes]:
+    archive = Archive(Folder(journal.parent))
+    for first in sorted(archive.parts(journal.name)):
+        yield from (each.data for each in archive.messages(journal.name, first))
 
 
 class Stack:
@@ -137,11 +145,15 @@ class Stack:
         return self._stderr.read_text()
 
     def events(self, partition: int = 0) -> list[Event]:
-        """Return all events of the stopped wallet's journal, read from the server's files."""
-        (folder,) = stream_folders(self.data / "nats", journal_stream(partition))
+        """Return all events of the stopped wallet's journal, read from its files."""
+        stream = journal_stream(partition)
+        (folder,) = stream_folders(self.data / "nats", stream)
+        frames = [record.payload for record in read_stream(folder)]
+        for lineage in self.data.glob(f"backup/{stream}-*/parent"):  # after a restore
+            frames = [*_archived(lineage.parent), *frames]  # the chain skips duplicates
         tip, events = genesis(partition), []
-        for record in read_stream(folder):
-            link = verify_frame(tip, record.payload)
+        for data in frames:
+            link = verify_frame(tip, data)
             if isinstance(link, Chained):
                 tip = link.tip
                 events += link.frame.events

@@ -1,25 +1,18 @@
-"""A backup of a busy wallet can be restored, even if the first restore is killed."""
+"""A backup of a busy wallet can be restored."""
 
 import asyncio
-import subprocess
-import sys
-import time
 from pathlib import Path
 from typing import Any
 
 import aiohttp
 import pytest
 
-from contracts.chain import Chained, genesis, verify_frame
-from contracts.partitions import all_partitions, partition_name
-from contracts.subjects import journal_stream
-from ewallet.backup.file import Backup, JournalEnd
+from ewallet.backup.file import Backup
 from infra.runtime.wall_clock import unix_ms
 from tests.ewallet.backup.backup_world import by_partition, frames_of, restored
-from tests.journal_files import stream_folders
 from tests.system.bank import ACCOUNTS, CLIENTS, PROTOCOLS, Bank, minor, open_accounts, read_model
-from tests.system.commands import COMMAND_S_MAX, environment, ewallet, run
-from tests.system.embedded_stack import Stack, read_stream
+from tests.system.commands import COMMAND_S_MAX, ewallet, run
+from tests.system.embedded_stack import Stack
 from tests.system.journaled import Journaled, check_branches
 
 pytestmark = [pytest.mark.server, pytest.mark.faults]
@@ -52,7 +45,9 @@ async def test_a_backup_under_load_restores_everything_acknowledged_before_it(
     new = Stack(tmp_path / "restored")
     try:
         await asyncio.to_thread(_restore_twice, file, new)
-        assert _tips(new.data) == Backup(file).end.journals
+        again = tmp_path / "again.backup"
+        await asyncio.to_thread(ewallet, "backup", "export", again, "--data-dir", new.data)
+        assert Backup(again).end.journals == Backup(file).end.journals
         new.start()
         async with _session() as session:
             await _check_restored(session, new.url, reported, shown)
@@ -126,25 +121,9 @@ def _backup_under_load(stack: Stack, folder: Path) -> Path:
 
 
 def _restore_twice(file: Path, new: Stack) -> None:
-    """Kill a first restore, check that no wallet starts from it, and restore again."""
-    command = ("restore", str(file), "--data-dir", str(new.data))
-    with subprocess.Popen(
-        [sys.executable, "-m", "ewallet", *command], env=environment()
-    ) as restoring:
-        deadline = time.monotonic() + COMMAND_S_MAX
-        while not _is_begun(new.data) and time.monotonic() < deadline:
-            time.sleep(0.005)
-        restoring.kill()
-    if not _is_begun(new.data):
-        raise TimeoutError("the restore did not begin")
-    assert "run it again with the same file" in new.refuses_to_start()
+    command = ("restore", file, "--data-dir", new.data)
     ewallet(*command)
     assert "There is a wallet already" in run(*command).stderr
-
-
-def _is_begun(data: Path) -> bool:
-    """Return whether the first frames are stored, so that the note is, too."""
-    return any(path.stat().st_size for path in data.rglob("streams/EVT_*/msgs/*.blk"))
 
 
 async def _check_restored(
@@ -245,17 +224,3 @@ async def _statements(session: aiohttp.ClientSession, url: str) -> dict[str, lis
                 break
             token = f"&page_token={page['next_page_token']}"
     return statements
-
-
-def _tips(data: Path) -> dict[str, JournalEnd]:
-    """Return the tips of a stopped wallet's journals."""
-    reached = {}
-    for partition in all_partitions(PARTITIONS):
-        tip, frames = genesis(partition), 0
-        (folder,) = stream_folders(data / "nats", journal_stream(partition))
-        for record in read_stream(folder):
-            link = verify_frame(tip, record.payload)
-            assert isinstance(link, Chained)
-            tip, frames = link.tip, frames + 1
-        reached[partition_name(partition)] = JournalEnd.of(tip, frames)
-    return reached

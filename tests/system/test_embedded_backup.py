@@ -1,7 +1,10 @@
-"""`ewallet up` runs the backup service with one setting."""
+"""`ewallet up` runs the backup service."""
 
+import re
 import shutil
 import stat
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psutil
@@ -10,9 +13,10 @@ import pytest
 from ewallet.host.data_folder import DataFolder
 from ewallet.host.ports import free_loopback_ports
 from ewallet_client import WalletClient
+from tests.backup_settings import backup_in
 from tests.monitoring.prometheus import get
 from tests.polling import until
-from tests.system.commands import COMMAND_S_MAX, ewallet
+from tests.system.commands import COMMAND_S_MAX, ewallet, run
 from tests.system.embedded_stack import Stack
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
@@ -25,7 +29,6 @@ def test_a_wallet_serves_without_its_backup_folder_and_a_clean_stop_loses_nothin
     location = tmp_path / "unmounted"
     (port,) = free_loopback_ports(1)
     stack.configure(EWALLET_BACKUP=str(location), EWALLET_BACKUP_METRICS_PORT=str(port)).start()
-    assert f"Keep a copy of {folder.backup_secret}" in stack.errors()
     assert stat.S_IMODE(folder.backup_secret.stat().st_mode) == 0o600
     assert not psutil.Process(stack.pids("proxy")[0]).environ().get("EWALLET_BACKUP_SECRET_FILE")
     secret = str(shutil.copy(folder.backup_secret, tmp_path))
@@ -46,3 +49,48 @@ def test_a_wallet_serves_without_its_backup_folder_and_a_clean_stop_loses_nothin
     stack.stop()
     balances = ewallet("replay", "--csv", "--backup", location, EWALLET_BACKUP_SECRET_FILE=secret)
     assert "-7.25" in balances
+
+
+def test_a_copy_an_empty_wallet_and_a_replaced_one_never_take_the_backup_over(
+    stack: Stack, tmp_path: Path
+) -> None:
+    settings = backup_in(tmp_path)
+    location = Path(settings["EWALLET_BACKUP"])
+    copy = Stack(tmp_path / "copy", **settings)
+    new = Stack(tmp_path / "new", EWALLET_BACKUP=str(location))
+
+    def await_cut(wallet: Stack) -> None:
+        until(DataFolder(wallet.data).log("backup").read_text, lambda log: "up to date" in log)
+
+    with WalletClient(stack.configure(**settings).start().url, timeout_s=COMMAND_S_MAX) as client:
+        client.open_account("bank", "USD", "1000.00")
+        client.open_account("ann", "USD")
+        await_cut(stack)
+        client.transfer("bank", "ann", "7.25", "USD", "last")
+        with ThreadPoolExecutor() as threads:
+            early = threads.submit(run, "restore", location, "--data-dir", new.data, **settings)
+            while not early.done():
+                client.open_account(f"a{time.monotonic_ns()}", "USD")
+                time.sleep(0.05)
+        assert "is still running" in early.result().stderr
+    stack.stop()
+    try:
+        shutil.copytree(stack.data, copy.data, ignore=shutil.ignore_patterns("logs"))
+        copy.start()
+        assert "is NOT backed up" in copy.errors()
+        assert not copy.pids("backup")
+        copy.stop()
+
+        assert "has the backup of a wallet" in new.refuses_to_start()
+        ewallet("restore", location, "--data-dir", new.data, **settings)
+        with WalletClient(new.start().url, timeout_s=COMMAND_S_MAX) as client:
+            assert client.account("ann")["balance"] == "7.25"
+        await_cut(new)
+        assert "has been replaced" in stack.refuses_to_start()
+        status = ewallet("backup", "status", "--data-dir", new.data)
+        old, current = re.findall(r"^timeline (\d+): (.*)", status, re.MULTILINE)
+        assert (old[1], current[1]) == (f"succeeded by {current[0]}", "current")
+        assert f"parent      {old[0]}" in status
+    finally:
+        copy.end()
+        new.end()

@@ -87,7 +87,7 @@ async def test_a_healthy_wallet_reports_its_partitions_disks_and_nats(wallet: St
         return (
             delays.keys() == seen.by("process", "build_info").keys()
             and all(delays.values())
-            and len(seen.by("disk", "disk_size_bytes")) == 2
+            and len(seen.by("disk", "disk_size_bytes")) == 3
         )
 
     payer, payee = await open_in_each_partition(wallet)
@@ -99,7 +99,7 @@ async def test_a_healthy_wallet_reports_its_partitions_disks_and_nats(wallet: St
     assert found.by("partition", "partition_readers") == {"0": 1, "1": 1}
     assert list(found.by("server", "nats_server_healthy").values()) == [1]
     assert "USD" in found.by("currency", "in_transit")
-    for disk in ("data", "jetstream"):
+    for disk in ("data", "backup", "jetstream"):
         assert (
             0 < found.sum("disk_free_bytes", disk=disk) <= found.sum("disk_size_bytes", disk=disk)
         )

@@ -2,65 +2,44 @@
 
 import os
 import shutil
-import subprocess
-import sys
-import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from ewallet.host.data_folder import DataFolder
 from ewallet_client import WalletClient
+from tests.backup_settings import backup_in
 from tests.nats_cluster import clustered
-from tests.system.commands import COMMAND_S_MAX, environment, ewallet, run
+from tests.polling import until
+from tests.system.commands import COMMAND_S_MAX, ewallet, run
 from tests.system.embedded_stack import Stack
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
-@contextmanager
-def follower(stack: Stack, location: Path, secret: dict[str, str]) -> Iterator[None]:
-    """Publish snapshots before the block, and store a last cut after it."""
-    command = [sys.executable, "-m", "ewallet", "backup", "run", str(location)]
-    settings = environment(EWALLET_DATA_DIR=str(stack.data), **secret)
-    with subprocess.Popen(command, env=settings) as process:
-        try:
-            while not any(location.glob("recent/snapshots/EVT_c*/writer/manifests/*")):
-                assert process.poll() is None
-                time.sleep(0.05)
-            yield
-        finally:
-            process.terminate()
-    assert process.returncode == 0
-
-
-def test_a_continuous_backup_is_rehearsed_restored_into_a_cluster_and_split_there(
-    stack: Stack, tmp_path: Path, disks: tuple[Path, Path]
+def test_a_backup_is_rehearsed_restored_into_a_cluster_and_split_there(
+    stack: Stack, tmp_path: Path
 ) -> None:
-    location = tmp_path / "backup"
-    location.mkdir()
-    (tmp_path / "secret").write_text("s" * 32)
-    secret = {"EWALLET_BACKUP_SECRET_FILE": str(tmp_path / "secret")}
+    settings = backup_in(tmp_path)
+    location = Path(settings["EWALLET_BACKUP"])
+    secret = settings | {"EWALLET_BACKUP": ""}
+    stack.configure(**settings)
     checkpoint = tmp_path / "checkpoint"
     with WalletClient(stack.start().url, timeout_s=COMMAND_S_MAX) as client:
         client.open_account("bank", "USD", "1000.00")
         client.open_account("ann", "USD")
         paid = client.transfer("bank", "ann", "5.00", "USD", "in-the-snapshot")
-        with follower(stack, location, secret):
-            client.transfer("bank", "ann", "2.00", "USD", "in-a-cut")
-            checkpoint.write_text(ewallet("checkpoint", "--data-dir", stack.data))
+        manifests = "recent/snapshots/EVT_c*/writer/manifests/*"
+        until(lambda: list(location.glob(manifests)), bool)
+        client.transfer("bank", "ann", "2.00", "USD", "in-a-cut")
+    checkpoint.write_text(ewallet("checkpoint", "--data-dir", stack.data))
+    stack.stop()
 
     rehearsal = Stack(tmp_path / "rehearsal")
     ewallet("restore", location, "--data-dir", rehearsal.data, **secret)
-    stack.stop()
-    occupied = run("restore", location, "--data-dir", stack.data, **secret)
+    occupied = run("restore", location, "--data-dir", stack.data, **settings)
     assert (occupied.returncode, "a wallet already" in occupied.stderr) == (os.EX_CONFIG, True)
-    assert not DataFolder(stack.data).archive.exists()
-    _restore_and_split_a_cluster(
-        location, checkpoint, secret | {"EWALLET_ARCHIVE": ",".join(map(str, disks))}
-    )
+    _restore_and_split_a_cluster(location, checkpoint, backup_in(tmp_path / "of the cluster"))
     shutil.rmtree(location)
     try:
         with WalletClient(rehearsal.start().url, timeout_s=COMMAND_S_MAX) as client:
@@ -76,14 +55,15 @@ def test_a_continuous_backup_is_rehearsed_restored_into_a_cluster_and_split_ther
 
 
 def _restore_and_split_a_cluster(location: Path, checkpoint: Path, env: dict[str, str]) -> None:
-    file = location.with_name("split")
+    own = env["EWALLET_BACKUP"]
     with clustered(location.with_name("cluster"), 1) as cluster:
         servers = "--nats-url", ",".join(cluster.nats_urls("writer"))
+        mismatch = run("restore", location, *servers, **env, EWALLET_PARTITIONS="2")
+        assert "The backup has 1 partition, and EWALLET_PARTITIONS is 2" in mismatch.stderr
         ewallet("restore", location, "--replicas", 3, *servers, **env)
-        split = run("split", "--partitions", 2, "--output", file, *servers, **env)
-        assert (split.returncode, "never delete the old" in split.stderr) == (0, True), split.stderr
+        ewallet("split", "--partitions", 2, *servers, **env)
     folder = DataFolder(location.with_name("of two"))
-    assert "Set EWALLET_ARCHIVE" in run("restore", file, "--data-dir", folder.root).stderr
-    ewallet("restore", file, "--data-dir", folder.root, **env)
-    ewallet("verify", "--checkpoint", checkpoint, "--data-dir", folder.root, **env)
+    ewallet("restore", own, "--data-dir", folder.root, **env)
+    ewallet("verify", "--checkpoint", checkpoint, "--data-dir", folder.root)
     assert folder.partitions == 2
+    assert folder.backup_secret.read_text() == Path(env["EWALLET_BACKUP_SECRET_FILE"]).read_text()

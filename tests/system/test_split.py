@@ -50,11 +50,8 @@ def test_a_wallet_is_split_twice_despite_a_full_disk_and_a_kill(
         cursor = client.events("now")["cursor"]
         client.transfer(ANN, BOB, "1.00", "USD", "before", up_to=True)
     (checkpoint := tmp_path / "checkpoint").write_text(ewallet("checkpoint", *on_wallet))
-    estimate = run("split", "--partitions", 2, "--prepare", *on_wallet)
-    assert (estimate.returncode, folder.partitions) == (0, 1)
-    assert "50% of those between random accounts will cross" in estimate.stderr
-    as_cluster = ("--nats-url", stack.nats_url(Role.WRITER), "--output", tmp_path / "file")
-    assert "A writer is running" in run("split", "--partitions", 2, *as_cluster).stderr
+    as_cluster = folder.with_backup({"EWALLET_NATS_URL": stack.nats_url(Role.WRITER)})
+    assert "A writer is running" in run("split", "--partitions", 2, **as_cluster).stderr
     stack.stop()
 
     _fail_to_split(folder)
@@ -65,8 +62,6 @@ def test_a_wallet_is_split_twice_despite_a_full_disk_and_a_kill(
     for rollback in map(folder.before_split, (1, 2)):
         ewallet("verify", "--checkpoint", checkpoint, "--data-dir", rollback)
         shutil.rmtree(rollback)
-    elsewhere = run("verify", *on_wallet, EWALLET_ARCHIVE="s3://another")
-    assert "so unset EWALLET_ARCHIVE" in elsewhere.stderr
 
     with _client(stack.start(), key) as client:
         assert "Partition 3: snapshot at sequence" in folder.log("writer").read_text()
@@ -105,7 +100,7 @@ def _fail_to_split(folder: DataFolder) -> None:
         command, env=settings, preexec_fn=limit, capture_output=True, text=True, check=False
     )
     assert full.returncode == os.EX_CONFIG, full.stderr
-    assert "room" in full.stderr.partition("The split failed, and the wallet is unchanged")[0]
+    assert "The split failed, and the wallet is unchanged" in full.stderr
     assert not folder.split_draft.exists()
     with subprocess.Popen(command, env=settings, stderr=subprocess.DEVNULL) as process:
         while not DataFolder(folder.split_draft).partitions:

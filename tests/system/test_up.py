@@ -17,6 +17,7 @@ from ewallet.nats.binary import find_nats_server
 from ewallet_client import AsyncWalletClient
 from tests.certificates import Pair, make_certificate
 from tests.platforms import LIKE_MACOS, is_alive
+from tests.polling import until
 from tests.system.embedded_stack import Stack
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
@@ -67,8 +68,8 @@ def test_a_wallet_survives_kill_9_without_what_only_linux_has(stack: Stack) -> N
     stack.configure(**LIKE_MACOS).start()
     open_two_accounts(stack)
     done = pay(stack)
-    children = stack.children()
-    assert len(children) == 8, "four programs, each with a helper that kills it if orphaned"
+    # Five programs, each with a helper that kills it if orphaned. The backup service starts last.
+    children = until(stack.children, lambda found: len(found) == 10)
     stack.stop(signal.SIGKILL)
 
     stack.start()

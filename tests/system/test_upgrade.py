@@ -11,8 +11,10 @@ import pytest
 
 from contracts.versions import RELEASE
 from ewallet.backup.file import Backup
+from ewallet.host.data_folder import DataFolder
 from ewallet_client import RejectedError, WalletClient
 from ewallet_client.types import RefundOf
+from tests.polling import until
 from tests.system.bank import STALL_S_MAX
 from tests.system.commands import ewallet
 from tests.system.embedded_stack import Stack
@@ -149,3 +151,18 @@ def test_an_old_backup_is_restored_and_verified(release: Path, stack: Stack) -> 
     ewallet("restore", release / "backup", "--data-dir", stack.data)
     verified = stack.verify("--checkpoint", release / "checkpoint")
     assert verified.returncode == 0, verified.stdout
+
+
+@pytest.mark.parametrize("release", ["1.2.0"], indirect=True)
+def test_a_wallet_without_an_archive_is_backed_up_and_one_command_lets_nats_truncate_it(
+    old_wallet: Stack, release: Path
+) -> None:
+    folder = DataFolder(old_wallet.data)
+    old_wallet.start()
+    until(lambda: list(folder.backup.glob("recent/*/cuts/*1")), bool)
+    old_wallet.stop()
+    ewallet("verify", "--backup", folder.backup, "--checkpoint", release / "checkpoint")
+    assert old_wallet.errors().count("`ewallet split --renew`") == 1
+    ewallet("split", "--renew", "--data-dir", folder.root)
+    check_wallet(old_wallet, release, partitions=2, ignored=())
+    assert old_wallet.errors().count("`ewallet split --renew`") == 1

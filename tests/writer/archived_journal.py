@@ -7,7 +7,9 @@ from msgspec import structs
 from contracts.chain import Chained, genesis, verify_frame
 from contracts.messages.events import JOURNAL_FORMAT, AccountOpened, EpochOpened, Event
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
+from contracts.slot_map import NEVER_SPLIT, SlotMap
 from contracts.subjects import journal_stream, journal_subject
+from ewallet.backup.service.refill import store_part
 from infra.backup.archive import Archive
 from infra.broker.archived import ArchivedJournals
 from infra.broker.port import Broker, StoredMessage
@@ -60,3 +62,14 @@ async def fill(broker: Broker) -> int:
 
 def changed(message: StoredMessage) -> StoredMessage:
     return structs.replace(message, data=message.data.replace(b"EUR", b"USD"))
+
+
+async def store_parts(
+    broker: Broker, archive: Archive, slots: SlotMap = NEVER_SPLIT, partition: int = 0
+) -> None:
+    """Store all full parts that the archive lacks at its end, as the backup service would."""
+    journal = (await broker.extent(journal_stream(partition))).archived_as
+    newest = max(archive.parts(journal), default=0)
+    first: int | None = archive.messages(journal, newest)[-1].sequence + 1 if newest else 1
+    while first:
+        first = await store_part(broker, archive, slots, partition, first)

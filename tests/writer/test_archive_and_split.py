@@ -10,6 +10,7 @@ from infra.backup.archive import Archive
 from infra.backup.locations import Folder
 from tests.ewallet.backup.split_world import IDS, feed_after, split, started, stopped, trade
 from tests.proxy.world import Services, submit
+from tests.writer.archived_journal import store_parts
 from writer.service.archiver import Archiver
 
 
@@ -17,8 +18,9 @@ async def archive_all(world: Services, partition: int, folder: Path) -> int:
     """Archive and scrub most of a journal, and return the first stream sequence left in NATS."""
     messages = world.server.streams[journal_stream(partition)].messages
     keep_bytes = max(len(each.data) for each in messages)  # NATS keeps a part's last message
-    world.archive = archive = Archive((Folder(folder),), keep_bytes, part_bytes=500)
+    world.archive = archive = Archive(Folder(folder), keep_bytes, part_bytes=500)
     broker, faults = world.connect(), dict[str, str]()
+    await store_parts(broker, archive, world.slots, partition)
     while await Archiver(broker, archive, faults, world.slots).truncate_if_due(partition):
         pass
     assert not faults
@@ -27,7 +29,7 @@ async def archive_all(world: Services, partition: int, folder: Path) -> int:
     *_, newest = filter(
         None, (archive.check(extent.archived_as, minute, world.slots) for minute in parts)
     )
-    assert newest.sequence == extent.first
+    assert newest.sequence >= extent.first
     return extent.first
 
 

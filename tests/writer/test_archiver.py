@@ -1,6 +1,7 @@
 """Old parts of a journal move from NATS to the archive, transparently to its consumers."""
 
 import asyncio
+import shutil
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from itertools import count
@@ -10,11 +11,12 @@ import pytest
 from msgspec import structs
 
 from contracts.chain import tip_after
+from contracts.slot_map import NEVER_SPLIT
+from ewallet.backup.service.refill import store_part
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
-from infra.broker.port import FatalBrokerError, JournalTruncatedError, StoredMessage
+from infra.broker.port import Broker, FatalBrokerError, JournalTruncatedError, StoredMessage
 from infra.broker.verifier import BrokenChainError
-from tests.full_disk import full_disk
 from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect
 from tests.infra.broker.sample_journal import append, read, take
 from tests.writer.archived_journal import (
@@ -24,6 +26,7 @@ from tests.writer.archived_journal import (
     changed,
     fill,
     journal_of,
+    store_parts,
     wallet,
 )
 from writer.service.archiver import Archiver
@@ -31,11 +34,9 @@ from writer.service.archiver import Archiver
 
 @pytest.fixture
 def archive(tmp_path: Path) -> Archive:
-    """Two folders for parts of a few frames each. All but the newest frames leave NATS."""
-    folders = tmp_path / "a", tmp_path / "b"
-    for folder in folders:
-        folder.mkdir()
-    return Archive(tuple(map(Folder, folders)), keep_bytes=1_400, part_bytes=700)
+    """A folder for parts of a few frames each. All but the newest frames leave NATS."""
+    (tmp_path / "a").mkdir()
+    return Archive(Folder(tmp_path / "a"), keep_bytes=1_400, part_bytes=700)
 
 
 @pytest.fixture(
@@ -50,15 +51,22 @@ async def connect(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
         yield connect
 
 
-def folders_of(archive: Archive) -> list[Path]:
-    return [Path(str(location)) for location in archive.locations]
+def folder_of(archive: Archive) -> Path:
+    return Path(str(archive.location))
+
+
+async def backed_up(broker: Broker, archive: Archive) -> int:
+    """Fill the journal, store its parts, and return its length."""
+    length = await fill(broker)
+    await store_parts(broker, archive)
+    return length
 
 
 async def test_a_truncated_journal_is_read_whole_by_those_who_have_the_archive(
     connect: Connect, archive: Archive
 ) -> None:
     broker = await wallet(connect, archive)
-    length = await fill(broker)
+    length = await backed_up(broker, archive)
     before = await read(broker, length)
     behind = await broker.consume(JOURNAL, after=before[2])
     faults = dict[str, str]()
@@ -75,7 +83,7 @@ async def test_a_truncated_journal_is_read_whole_by_those_who_have_the_archive(
     for message in before:
         assert await broker.stored_message(JOURNAL, message.sequence) == message
     other = await connect()
-    with pytest.raises(JournalTruncatedError, match="Set EWALLET_ARCHIVE to its bucket or folders"):
+    with pytest.raises(JournalTruncatedError, match="Set EWALLET_BACKUP to its bucket or folder"):
         await other.consume(JOURNAL, after=None)
     assert await other.stored_message(JOURNAL, length) == before[-1]
     await other.close()
@@ -84,13 +92,14 @@ async def test_a_truncated_journal_is_read_whole_by_those_who_have_the_archive(
 
 @pytest.mark.parametrize("connect", [pytest.param("nats", marks=pytest.mark.server)], indirect=True)
 async def test_a_journal_that_was_made_to_be_kept_whole_stays_whole(
-    connect: Connect, archive: Archive
+    connect: Connect, archive: Archive, caplog: pytest.LogCaptureFixture
 ) -> None:
     broker = await wallet(connect, None)
-    await fill(broker)
+    await backed_up(broker, archive)
     faults = dict[str, str]()
     assert not await Archiver(broker, archive, faults).truncate_if_due(0)
-    assert "created without EWALLET_ARCHIVE" in faults[JOURNAL]
+    assert not faults
+    assert "run `ewallet split --renew`" in caplog.text
     assert (await broker.extent(JOURNAL)).first == 1
     await broker.close()
 
@@ -102,7 +111,7 @@ async def test_messages_stay_in_nats_for_as_many_days_as_wanted(
     connect: Connect, archive: Archive
 ) -> None:
     broker = await wallet(connect, archive)
-    await fill(broker)
+    await backed_up(broker, archive)
     kept = structs.replace(archive, keep_days=1)
     assert not await Archiver(broker, kept, {}).truncate_if_due(0)
     assert await Archiver(broker, archive, {}).truncate_if_due(0)
@@ -114,7 +123,7 @@ async def test_two_writers_that_both_think_they_lead_truncate_a_journal_as_one_w
     connect: Connect, archive: Archive
 ) -> None:
     broker, other = await wallet(connect, archive), await wallet(connect, archive)
-    length = await fill(broker)
+    length = await backed_up(broker, archive)
     before = await read(broker, length)
     writers = [Archiver(each, archive, {}) for each in (broker, other)]
     while (await broker.extent(JOURNAL)).byte_count > 2_100:
@@ -129,97 +138,83 @@ async def test_a_deletion_that_a_nats_crash_interrupted_is_completed(
     connect: Connect, archive: Archive
 ) -> None:
     broker = await wallet(connect, archive)
-    length = await fill(broker)
+    length = await backed_up(broker, archive)
     before = await read(broker, length)
-    for folder in folders_of(archive):
-        archive.store(Folder(folder), JOURNAL, before[:7])
-    await broker.truncate(JOURNAL, 3)
+    await broker.truncate(JOURNAL, 2)
     assert await Archiver(broker, archive, {}).truncate_if_due(0)
-    assert (await broker.extent(JOURNAL)).first > 7
+    assert (await broker.extent(JOURNAL)).first == archive.messages(JOURNAL, 1)[-1].sequence > 2
     assert await read(broker, length) == before
     await broker.close()
 
 
 @pytest.mark.parametrize("connect", ["memory"], indirect=True)
-async def test_nothing_is_deleted_while_a_folder_is_missing_or_full(
+async def test_nothing_is_truncated_until_the_backup_service_has_stored_it(
     connect: Connect, archive: Archive
 ) -> None:
-    broker, (folder, other) = await wallet(connect, archive), folders_of(archive)
+    broker = await wallet(connect, archive)
     await fill(broker)
+    archiver = Archiver(broker, archive, {})
+    assert not await archiver.truncate_if_due(0)
+    assert list(folder_of(archive).iterdir()) == []
+    second = await store_part(broker, archive, NEVER_SPLIT, 0, 1)
+    assert [await archiver.truncate_if_due(0) for _ in range(2)] == [True, False]
+    assert (await broker.extent(JOURNAL)).first + 1 == second
+    await broker.close()
+
+
+@pytest.mark.parametrize("connect", ["memory"], indirect=True)
+@pytest.mark.parametrize("damage", ["unmounted", "cut off", "emptied", "first", "middle", "last"])
+async def test_nothing_is_truncated_unless_the_backup_has_exactly_what_nats_has(
+    connect: Connect, archive: Archive, damage: str
+) -> None:
+    broker = await wallet(connect, archive)
+    await backed_up(broker, archive)
     faults = dict[str, str]()
     archiver = Archiver(broker, archive, faults)
-    away = folder.rename(folder.with_name("away"))
-    assert not await archiver.truncate_if_due(0)
-    assert "No such file" in faults[JOURNAL]
-    away.rename(folder)
-    with full_disk():
-        assert not await archiver.truncate_if_due(0)
-    assert f"{folder} can't be used (File too large" in faults[JOURNAL]
     assert await archiver.truncate_if_due(0)
-    assert not faults
     first = (await broker.extent(JOURNAL)).first
-
-    away = folder.rename(folder.with_name("away"))
-    folder.mkdir()  # as a disk that is not mounted
+    part = list(archive.messages(JOURNAL, first + 1))
+    file = folder_of(archive) / JOURNAL / str(first + 1)
+    if damage == "unmounted":
+        shutil.rmtree(file.parent)
+    elif damage in {"cut off", "emptied"}:
+        file.write_bytes(file.read_bytes()[: 100 if damage == "cut off" else 0])
+    else:
+        assert len(part) > 2
+        at = {"first": 0, "middle": 1, "last": -1}[damage]
+        part[at] = changed(part[at])
+        file.unlink()
+        archive.store(JOURNAL, part)
     assert not await archiver.truncate_if_due(0)
-    assert "is missing. Mount its disk" in faults[JOURNAL]
-    folder.rmdir()
-    away.rename(folder)
-    (folder / JOURNAL / "1").write_bytes((other / JOURNAL / "1").read_bytes()[:100])
-    (other / JOURNAL / "1").unlink()
-    assert not await archiver.truncate_if_due(0)
-    assert "can't be read from any location" in faults[JOURNAL]
+    assert "NATS keeps the old part" in faults[JOURNAL]
     assert (await broker.extent(JOURNAL)).first == first
     await broker.close()
 
 
 @pytest.mark.parametrize("connect", ["memory"], indirect=True)
-async def test_a_journal_whose_hash_chain_is_broken_is_not_truncated(
+async def test_a_journal_whose_hash_chain_is_broken_gets_no_part(
     connect: Connect, archive: Archive
 ) -> None:
     broker = await wallet(connect, archive)
     length = 0
     for frame in (*FRAMES[:3], *FRAMES[4:] * 40):
         length = await append(broker, frame, length)
-    faults = dict[str, str]()
-    assert not await Archiver(broker, archive, faults).truncate_if_due(0)
-    assert (
-        "Partition 0: the hash chain of the journal EVT_0 is broken at sequence 6"
-        in faults[JOURNAL]
-    )
+    with pytest.raises(BrokenChainError, match="EVT_0 is broken at sequence 6"):
+        await store_parts(broker, archive)
+    assert not await Archiver(broker, archive, {}).truncate_if_due(0)
     await broker.close()
-
-
-@pytest.mark.parametrize("connect", ["memory"], indirect=True)
-async def test_a_damaged_part_is_read_from_the_other_folder_and_written_again(
-    connect: Connect, archive: Archive
-) -> None:
-    broker = await wallet(connect, archive)
-    length = await fill(broker)
-    before = await read(broker, length)
-    while await Archiver(broker, archive, {}).truncate_if_due(0):
-        pass
-    part, other, *_ = sorted((folders_of(archive)[0] / JOURNAL).iterdir())
-    content = part.read_bytes()
-    for damaged in (content[:5_000], b"", bytes(len(content)), other.read_bytes()):
-        part.write_bytes(damaged)
-        assert await read(broker, length) == before
-        assert part.read_bytes() == content
-    part.unlink()
-    assert await read(broker, length) == before
-    assert part.read_bytes() == content
 
 
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("connect", ["memory"], indirect=True)
-async def test_damage_to_one_copy_is_repaired_before_anything_reads_it(
+async def test_the_scrub_repairs_minor_damage_and_reports_the_rest(
     connect: Connect,
     archive: Archive,
     caplog: pytest.LogCaptureFixture,
     new_faults: Callable[[], Counter[str]],
 ) -> None:
     broker = await wallet(connect, archive)
-    await fill(broker)
+    await backed_up(broker, archive)
     faults, months = dict[str, str](), count(0, 30 * 86_400_000)
     archiver = Archiver(broker, archive, faults)
     while await archiver.truncate_if_due(0):
@@ -229,22 +224,17 @@ async def test_damage_to_one_copy_is_repaired_before_anything_reads_it(
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(archiver.check(lambda: next(months)), timeout=61)
 
-    copies = [folder / JOURNAL / "1" for folder in folders_of(archive)]
-    content = copies[0].read_bytes()
-    flipped = content[:500] + bytes([content[500] ^ 1]) + content[501:]
-    for copy in copies:
-        for damaged in (flipped, content[:5_000], b""):
-            copy.write_bytes(damaged)
-            caplog.clear()
-            await pass_a_month()
-            assert copy.read_bytes() == content
-            assert str(copy) in caplog.text
+    part = folder_of(archive) / JOURNAL / "1"
+    content = part.read_bytes()
+    part.write_bytes(content[:500] + bytes([content[500] ^ 1]) + content[501:])
+    await pass_a_month()
+    assert part.read_bytes() == content
+    assert str(part) in caplog.text
     assert not faults
 
-    for copy in copies:
-        copy.write_bytes(b"")
+    part.write_bytes(b"")
     await pass_a_month()
-    assert f"{JOURNAL}/1 can't be read from any location" in "".join(faults)
+    assert f"{JOURNAL}/1 can't be read" in "".join(faults)
     assert new_faults().keys() >= {"repaired_block", "corrupt_archive_copy"}
     await broker.close()
 
@@ -255,26 +245,21 @@ def check_all(archive: Archive) -> None:
 
 
 @pytest.mark.parametrize("lost", [0, 1, 2])
-def test_a_part_that_is_missing_in_both_folders_is_named(archive: Archive, lost: int) -> None:
+def test_a_part_that_is_missing_is_named(archive: Archive, lost: int) -> None:
     messages = MESSAGES
-    for folder in folders_of(archive):
-        for first in range(0, 12, 3):
-            archive.store(Folder(folder), JOURNAL, messages[first : first + 3])
+    for first in range(0, 12, 3):
+        archive.store(JOURNAL, messages[first : first + 3])
     check_all(archive)
-    for folder in folders_of(archive):
-        (folder / JOURNAL / str(3 * lost + 1)).unlink()
+    (folder_of(archive) / JOURNAL / str(3 * lost + 1)).unlink()
     with pytest.raises(FatalBrokerError, match=f"{JOURNAL}/{3 * lost + 1} can't be read"):
         check_all(archive)
 
 
 @pytest.mark.parametrize("at", range(1, 11))
-def test_the_periodic_check_finds_a_frame_that_was_changed_in_both_copies(
-    archive: Archive, at: int
-) -> None:
+def test_the_periodic_check_finds_a_frame_that_was_changed(archive: Archive, at: int) -> None:
     messages = [*MESSAGES[:at], changed(MESSAGES[at]), *MESSAGES[at + 1 :]]
-    for folder in folders_of(archive):
-        for first in range(0, 12, 3):
-            archive.store(Folder(folder), JOURNAL, messages[first : first + 3])
+    for first in range(0, 12, 3):
+        archive.store(JOURNAL, messages[first : first + 3])
     sequence = tip_after(MESSAGES[at].data).sequence
     with pytest.raises(BrokenChainError, match=f"Partition 0: .* broken at sequence {sequence}:"):
         check_all(archive)
@@ -287,12 +272,12 @@ async def test_the_periodic_check_compares_the_last_archived_frame_with_nats(
 ) -> None:
     broker, faults = await wallet(connect, archive), dict[str, str]()
     await fill(broker)
+    await store_part(broker, archive, NEVER_SPLIT, 0, 1)
     archiver = Archiver(broker, archive, faults)
     assert await archiver.truncate_if_due(0)
     *part, last = archive.messages(JOURNAL, 1)
-    for folder in folders_of(archive):
-        (folder / JOURNAL / "1").unlink()
-        archive.store(Folder(folder), JOURNAL, [*part, changed(last)])
+    (folder_of(archive) / JOURNAL / "1").unlink()
+    archive.store(JOURNAL, [*part, changed(last)])
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(archiver.check(lambda: 0), timeout=61)
     assert f"message {last.sequence} differs between the archive and NATS" in "".join(faults)
@@ -302,30 +287,19 @@ async def test_the_periodic_check_compares_the_last_archived_frame_with_nats(
 
 @pytest.mark.parametrize("other", ["EVT_1-100", "EVT_0-200"], ids=["partition", "wallet"])
 def test_a_part_of_another_journal_counts_as_damaged(archive: Archive, other: str) -> None:
-    first, second = (folder / "EVT_0-100" / "1" for folder in folders_of(archive))
-    for folder in folders_of(archive):
-        archive.store(Folder(folder), "EVT_0-100", MESSAGES[:3])
-    archive.store(archive.locations[0], other, MESSAGES[:4])
-    foreign = (folders_of(archive)[0] / other / "1").read_bytes()
-    first.write_bytes(foreign)
-    assert archive.messages("EVT_0-100", 1) == MESSAGES[:3]
-    assert first.read_bytes() == second.read_bytes()
-    first.write_bytes(foreign)
-    second.unlink()
+    archive.store("EVT_0-100", MESSAGES[:3])
+    archive.store(other, MESSAGES[:4])
+    shutil.copy(folder_of(archive) / other / "1", folder_of(archive) / "EVT_0-100")
     with pytest.raises(FatalBrokerError, match=r"Partition 0: .* from stream sequence 1 on"):
         archive.messages("EVT_0-100", 1)
 
 
 def test_a_part_that_differs_from_nats_is_never_replaced(archive: Archive) -> None:
     ours, theirs = ([StoredMessage(1, 5, "", frame)] for frame in FRAMES[:2])
-    folder = folders_of(archive)[0]
-    archive.store(Folder(folder), JOURNAL, theirs)
+    archive.store(JOURNAL, theirs)
     with pytest.raises(FatalBrokerError, match="has other messages than NATS"):
-        archive.store(Folder(folder), JOURNAL, ours)
+        archive.store(JOURNAL, ours)
     assert archive.messages(JOURNAL, 1) == theirs
-    archive.store(archive.locations[1], JOURNAL, ours)
-    with pytest.raises(FatalBrokerError, match="have different events"):
-        archive.messages(JOURNAL, 1)
 
 
 @pytest.mark.server
@@ -337,6 +311,7 @@ async def test_wallets_with_the_same_folders_never_mix(tmp_path: Path, archive: 
             broker = await wallet(connect, archive)
             for index, frame in enumerate(frames):
                 await append(broker, frame, index)
+            await store_parts(broker, archive)
             while await Archiver(broker, archive, {}).truncate_if_due(0):
                 pass
             assert (await broker.extent(JOURNAL)).first > 1

@@ -7,7 +7,17 @@ from infra.runtime.process import FatalError
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT
 from writer.config import read_writer_settings
 
-LEAST = {"EWALLET_PARTITIONS": "1"}
+LEAST = {
+    "EWALLET_PARTITIONS": "1",
+    "EWALLET_BACKUP": "/not/mounted",
+    "EWALLET_BACKUP_SECRET_FILE": __file__,
+}
+
+
+@pytest.mark.parametrize("variable", LEAST)
+def test_a_writer_needs_the_partitions_a_backup_and_its_secret(variable: str) -> None:
+    with pytest.raises(FatalError, match=f"^{variable} must"):
+        read_writer_settings(LEAST | {variable: ""})
 
 
 def test_when_snapshots_are_due_can_be_set() -> None:
@@ -42,7 +52,7 @@ def test_one_copy_is_kept_unless_more_are_requested() -> None:
 
 
 def test_what_nats_keeps_of_a_journal_can_be_chosen_by_size_or_by_days() -> None:
-    chosen = LEAST | {"EWALLET_ARCHIVE": "/not/mounted,/dev/shm", "EWALLET_JOURNAL_KEEP": "10GB"}
+    chosen = LEAST | {"EWALLET_JOURNAL_KEEP": "10GB"}
     archive = read_writer_settings(chosen).archive
     assert archive is not None
     assert (archive.keep_bytes, archive.keep_days) == (10 * 10**9, 0)
@@ -55,7 +65,7 @@ def test_what_nats_keeps_of_a_journal_can_be_chosen_by_size_or_by_days() -> None
 
 
 def test_a_writer_serves_all_partitions_unless_some_are_named() -> None:
-    four = {"EWALLET_PARTITIONS": "4"}
+    four = LEAST | {"EWALLET_PARTITIONS": "4"}
     assert read_writer_settings(four).served == [0, 1, 2, 3]
     assert read_writer_settings(four | {"EWALLET_SERVES": "3,0-1"}).served == [0, 1, 3]
 
@@ -71,4 +81,4 @@ def test_a_writer_serves_all_partitions_unless_some_are_named() -> None:
 )
 def test_invalid_served_partitions_are_rejected_with_advice(value: str, message: str) -> None:
     with pytest.raises(FatalError, match=f"EWALLET_SERVES must .*{message}"):
-        read_writer_settings({"EWALLET_PARTITIONS": "4", "EWALLET_SERVES": value})
+        read_writer_settings(LEAST | {"EWALLET_PARTITIONS": "4", "EWALLET_SERVES": value})

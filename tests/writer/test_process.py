@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.backup_settings import backup_in
 from tests.nats_cluster import SERVERS, NatsCluster
 from tests.single_server import single_server
 
@@ -27,6 +28,7 @@ def test_a_server_that_does_not_sync_always_is_rejected(tmp_path: Path) -> None:
                 "EWALLET_NATS_MONITOR_URL": server.monitor_url,
                 "EWALLET_PARTITIONS": "1",
                 "EWALLET_DATA_DIR": str(tmp_path / "data"),
+                **backup_in(tmp_path),
             },
             capture_output=True,
             text=True,
@@ -75,6 +77,7 @@ def started_writer(servers: NatsCluster, folder: Path) -> Iterator[subprocess.Po
         "EWALLET_PARTITIONS": "1",
         "EWALLET_REPLICAS": str(SERVERS),
         "EWALLET_DATA_DIR": str(folder / "data"),
+        **backup_in(folder),
     }
     writer = subprocess.Popen(
         [sys.executable, "-m", "writer"],

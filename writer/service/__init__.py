@@ -3,6 +3,6 @@
 Invariants:
 
 - A step, a credit or an acknowledgement is sent only after the event that caused it is durable.
-- A journal is truncated in NATS only after its messages are archived and read back: in a bucket, in
-  two locations, or in `journal-parts/` beside an embedded wallet's only NATS store.
+- A journal is truncated in NATS only after its messages were read back from the backup, and
+  compared with NATS.
 """

@@ -13,9 +13,8 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Set 1 for a new wallet: it is the cheapest. After the installation, only a split changes the number
-# (docs/operate/split.md). Each group needs a partition.
-partitions: 4
+# After the installation, only a split changes the number (docs/operate/split.md). Each group needs one.
+partitions: 1
 
 # Each group has its own writers and readers. `serves` lists its partitions, such as "0-3" or
 # "0,2,5-7", and defaults to all. Every partition must be served, and groups may overlap.
@@ -25,16 +24,16 @@ groups:
 # What runs: `all`; `nats`, without the wallet's own processes; or `nothing`. Volumes are kept.
 run: all
 
-# A backup to restore into a new, empty wallet: the old wallet's `follower.url`, or a file
+# A backup to restore into a new, empty wallet: the old wallet's `backup.location`, or a file
 # (s3://bucket/prefix/file). It needs `run: nats`.
 restoreFrom: ""
 restoreOptions: [] # of `ewallet restore`, such as --timeline=ID, --until=TIME or --without-secret
 
-# Writes a backup of this wallet with more partitions to `url` (s3://bucket/prefix/file), from which
-# you restore a new release. It needs `run: nats`. See docs/operate/split.md.
+# Stores a split of this wallet in its backup, from which you restore a new release. It needs
+# `run: nats`. See docs/operate/split.md.
 split:
   partitions: 0
-  url: ""
+  renew: false # instead, keep the number, and replace journals of 1.x that NATS can't truncate
 
 auth:
   # Require an API key or a token. Without it, every pod in the cluster can move money.
@@ -129,22 +128,18 @@ spread:
   nodes: required
   zones: preferred
 
-# Access to object storage, for the archive and backups. Proxies don't get it.
+# Access to object storage, for the backup and exports. Proxies don't get it.
 s3:
   existingSecret: "" # with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; or see `serviceAccount`
   readerSecret: "" # the same for readers, which only read; `existingSecret` by default
   endpoint: "" # for providers other than AWS
   region: ""
 
-archive:
-  # s3://bucket/prefix. Without an archive, journals grow in NATS permanently. Fixed at the first
-  # installation.
-  url: ""
+# The backup, and the service that keeps it. See docs/operate/backup.md.
+backup:
+  # Required: s3://bucket/prefix. It also holds the only copy of the frames that NATS has truncated.
+  location: ""
   keep: "" # what stays in NATS of each journal, such as 10GB or 90d; 16 MB by default
-
-# The continuous backup. It can be turned on at any time.
-follower:
-  url: "" # s3://bucket/prefix; normally `archive.url`, so that the journals are stored only once
   # A secret whose key `backup-secret` has at least 32 random characters, which authenticate the
   # backup. Without one, it is generated like the passwords. A restore or a split needs the old one.
   existingSecret: ""
@@ -158,8 +153,8 @@ follower:
   tolerations: []
 
 # Backup files, each with the whole history.
-backup:
-  url: "" # s3://bucket/prefix/ enables a CronJob that adds a backup there
+export:
+  url: "" # s3://bucket/prefix/ enables a CronJob that adds a file there
   schedule: "0 3 * * *"
   deadlineSeconds: 21600 # a job that takes longer is terminated, or it would block later backups
   overdueHours: 36 # EwalletBackupOverdue fires this long after the last successful backup
@@ -184,7 +179,7 @@ monitoring:
     enabled: false # the alerts of deploy/alerts.yml
   labels: {} # by which your Prometheus selects both
 
-# The account of writers, readers, the follower and jobs, for access to object storage by workload identity.
+# The account of writers, readers, the backup service and jobs, for access to object storage by workload identity.
 serviceAccount:
   annotations: {}
   # With these or `s3.readerSecret`, readers get the account <release>-reader, and neither

@@ -9,14 +9,18 @@ from pathlib import Path
 from typing import Final
 
 from ewallet.backup.service.copier import STORAGE_ERRORS
-from ewallet.backup.service.cut_writer import CutWriter
+from ewallet.backup.service.cut_writer import CutWriter, Limits
 from ewallet.backup.service.metrics import BackupMetrics
+from ewallet.backup.service.refill import refill
 from ewallet.backup.snapshots import SnapshotPublisher
 from ewallet.backup.stored_cuts import read_cut
 from ewallet.host.data_folder import PRIVATE_FOLDER, try_lock
 from ewallet.nats.permissions import Role
+from infra.backup.archive import Archive
+from infra.backup.inventory import describe_missing
 from infra.backup.locations import Folder, Location
 from infra.backup.snapshot_store import SnapshotStore, in_snapshot_thread
+from infra.broker.port import Broker
 from infra.broker.slot_map import ObsoleteReleaseError
 from infra.runtime.connection import connect
 from infra.runtime.ownership import SERVICE_FOLDERS, check_owner
@@ -38,7 +42,9 @@ _log = logging.getLogger(__name__)
 _INTERVAL_S: Final = 1.0
 _RETRY_S: Final = 3.0
 """Each attempt after a failure reads up to a part of every journal again."""
-_LAST_CUT_S_MAX: Final = 5.0
+_CHECK_S: Final = 300.0
+_LAST_CUT_S_MAX: Final = 12.0
+"""In a cluster whose writers have stopped, each round of a cut waits 3 s for them."""
 _SNAPSHOT_RETRY_S: Final = 30.0
 
 
@@ -59,48 +65,50 @@ async def serve(
     settings: BackupSettings,
     stop: asyncio.Event,
     *,
+    second_location: Location | None,
     marks_dir: Path | None,
     metrics_host: str,
     metrics_port: int | None,
 ) -> None:
-    """Back a wallet up until `stop` is set. Its journals must reach the marks in `marks_dir`."""
-    location, secret = _checked_target(settings)
+    """Back a wallet up until `stop` is set. Its journals must reach the marks in `marks_dir`.
+
+    With a `second_location`, fill that one, and only read the wallet's own.
+    """
+    archive, secret = settings.required_backup()
+    location = second_location or archive.location
+    _check_folder(location)
     async with AsyncExitStack() as stack:
         broker = await unless_stopped(
             stop, connect(settings, name="backup", role=Role.WRITER.value)
         )
         stack.push_async_callback(broker.close)
-        cuts = CutWriter(broker, location, secret, archive=settings.archive, data_dir=marks_dir)
+        limits = Limits(reads_in_bulk="," not in settings.nats_url)
+        cuts = CutWriter(
+            broker, location, secret, archive=archive, data_dir=marks_dir, limits=limits
+        )
         await stack.enter_async_context(cuts)
         metrics = BackupMetrics(lambda: cuts.covered_ms)
         if metrics_port:
-            await stack.enter_async_context(metrics.served(metrics_host, metrics_port))
+            from ewallet.backup.service.endpoints import served  # noqa: PLC0415  # loads aiohttp
+
+            await stack.enter_async_context(served(metrics, metrics_host, metrics_port))
         signal_ready()
         await run_until(
             asyncio.Event(),
             _store_cuts(cuts, metrics, stop),
             _prune(cuts, metrics),
-            _publish_snapshots(cuts, metrics, settings),
+            _check_parts(broker, cuts, metrics, Archive(location), secret),
+            _publish_snapshots(cuts, metrics, SnapshotStore(location, secret), settings),
             _limit_last_cut(stop),
             until_closed(broker),
         )
 
 
-def _checked_target(settings: ServerSettings) -> tuple[Location, str]:
-    """Return the location and the secret. Raise FatalError."""
-    location = settings.backup
-    if location is None:
-        raise FatalError("Name a folder or s3://bucket/prefix, as TARGET or in EWALLET_BACKUP.")
-    if settings.backup_secret is None:
-        raise FatalError(
-            "EWALLET_BACKUP_SECRET_FILE must name a file with a secret, such as the output of"
-            " `openssl rand -hex 32`. Keep a copy apart from the wallet and the backup."
-        )
+def _check_folder(location: Location) -> None:
     if isinstance(location, Folder):
         if not location.path.is_dir():
             raise FatalError(f"There is no folder {location}. Create it, or mount its disk.")
-        check_owner(location.path, ())  # writers may archive into it
-    return location, settings.backup_secret
+        check_owner(location.path, ())  # writers and readers must be able to use its files
 
 
 async def _store_cuts(cuts: CutWriter, metrics: BackupMetrics, stop: asyncio.Event) -> None:
@@ -147,14 +155,34 @@ async def _prune(cuts: CutWriter, metrics: BackupMetrics) -> None:
             )
 
 
+async def _check_parts(
+    broker: Broker, cuts: CutWriter, metrics: BackupMetrics, archive: Archive, secret: str
+) -> None:
+    failures = metrics.failures.labels("check")
+    while True:
+        await asyncio.sleep(_RETRY_S)
+        if cuts.cut is None:
+            continue
+        try:
+            missing = await refill(broker, archive, cuts.cut, secret)
+        except (FatalError, *STORAGE_ERRORS) as error:
+            failures.inc()
+            _log.warning("The backup's parts could not be checked: %s", error)
+        else:
+            metrics.missing_parts = len(missing)
+            if missing:
+                _log.error("%s lacks %s.", archive.location, describe_missing(missing))
+        await asyncio.sleep(_CHECK_S)
+
+
 async def _publish_snapshots(
-    cuts: CutWriter, metrics: BackupMetrics, settings: BackupSettings
+    cuts: CutWriter, metrics: BackupMetrics, store: SnapshotStore, settings: BackupSettings
 ) -> None:
     """Publish snapshots behind the cuts. No failure here may stop those."""
     failures = metrics.failures.labels("snapshot")
-    location, secret = _checked_target(settings)
+    _, secret = settings.required_backup()
     folder = settings.data_dir.expanduser() / "backup-service"
-    publisher = SnapshotPublisher(SnapshotStore(location, secret), folder, settings.snapshot_events)
+    publisher = SnapshotPublisher(store, folder, settings.snapshot_events)
     raise_open_file_limit(FILES_MAX)
     while True:
         await asyncio.sleep(_INTERVAL_S)
@@ -162,7 +190,7 @@ async def _publish_snapshots(
             continue
         try:
             with _locked(folder):
-                cut = await in_snapshot_thread(read_cut, location, cuts.cut.timeline, secret)
+                cut = await in_snapshot_thread(read_cut, store.location, cuts.cut.timeline, secret)
                 await publisher.publish(cut)
         except Exception as error:  # noqa: BLE001  # even a bug in a core
             failures.inc()

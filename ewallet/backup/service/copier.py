@@ -1,10 +1,9 @@
 """Copies a wallet's journals into archive parts, from one consistent cut to the next.
 
-The parts have the bytes and boundaries that a leader would give them, so both may share a location.
+The parts' bytes and boundaries depend only on the journal, so several copiers may share a location.
 A copier resumes after the last stored part, and keeps at most one part per journal in memory.
 """
 
-import asyncio
 import logging
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
@@ -20,7 +19,6 @@ from contracts.subjects import journal_stream
 from ewallet.backup.cut import JournalReader, consistent_cut
 from ewallet.backup.stored_cuts import JournalCut
 from infra.backup.archive import Archive, copy_past, in_archive_thread
-from infra.backup.locations import Location
 from infra.broker.committed_end import committed_ends
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import (
@@ -34,15 +32,43 @@ from infra.broker.port import (
 from infra.broker.verifier import Link
 from infra.runtime.journal_check import checked_mark, is_anchored
 from infra.storage.checked_file import CorruptFileError
-from infra.storage.daemon_threads import DaemonThreads
 
 _log = logging.getLogger(__name__)
 
+DIVERGED: Final = (
+    "If this persists, either NATS has lost events, or a copy of this wallet writes to the same"
+    " location. Each side may then have payments that the other lacks, so delete neither: run"
+    " `ewallet backup export`, and compare that file with the backup before you restore one."
+)
+
 STORAGE_ERRORS: Final = (BrokerError, CorruptFileError, OSError)
 
-_MIRROR_THREAD: Final = DaemonThreads(1, "mirror")
-_MIRROR_S_MAX: Final = 3.0
-"""The archive's other location may hang, and must not delay a cut for longer."""
+
+class _PausableConsumer:
+    """Consumes a journal from its first `read` until `pause`, and then again where it was."""
+
+    def __init__(self, broker: Broker, stream: str, after: StoredMessage | None) -> None:
+        self._broker = broker
+        self._stream = stream
+        self._last = after
+        self._open: tuple[Consumer, AsyncIterator[list[StoredMessage]]] | None = None
+
+    async def read(self) -> Sequence[StoredMessage]:
+        if self._open is None:
+            consumer = await self._broker.consume(self._stream, after=self._last)
+            self._open = consumer, aiter(consumer)
+        _, chunks = self._open
+        messages = await anext(chunks, None)
+        if messages is None:
+            raise BrokerError("the journal's consumer was closed")
+        self._last = messages[-1]
+        return messages
+
+    async def pause(self) -> None:
+        if self._open is not None:
+            consumer, _ = self._open
+            self._open = None
+            await consumer.close()
 
 
 class _Tail:
@@ -52,13 +78,14 @@ class _Tail:
         self,
         partition: int,
         name: str,
-        consumer: Consumer,
+        consumer: _PausableConsumer,
         archived: StoredMessage | None,
         *,
         end: int,
         mark: HighWaterMark | None,
     ) -> None:
         self.name = name
+        self.consumer = consumer
         self.messages: list[StoredMessage] = []
         """They end with the last frame that was taken."""
         self.byte_count = 0
@@ -67,7 +94,7 @@ class _Tail:
         after = None
         if archived:
             after = Link(tip_after(archived.data), decode_events(archived.data), archived)
-        self.reader = JournalReader(partition, self._recorded(consumer), after, end, mark)
+        self.reader = JournalReader(partition, self._recorded(), after, end, mark)
 
     def take(self) -> None:
         """Add the reader's next frame, and the fenced messages before it."""
@@ -94,23 +121,19 @@ class _Tail:
             messages=messages,
         )
 
-    async def _recorded(self, consumer: Consumer) -> AsyncIterator[Sequence[StoredMessage]]:
-        async for messages in consumer:
+    async def _recorded(self) -> AsyncIterator[Sequence[StoredMessage]]:
+        while True:
+            messages = await self.consumer.read()
             self._received += messages
             yield messages
-        raise BrokerError("the journal's consumer was closed")
 
 
 class JournalCopier:
     """See `journal_copier`. After an error or a cancellation, open a new one."""
 
-    def __init__(
-        self, broker: Broker, target: Archive, mirrors: Sequence[Location], tails: dict[int, _Tail]
-    ) -> None:
+    def __init__(self, broker: Broker, target: Archive, tails: dict[int, _Tail]) -> None:
         self._broker = broker
         self._target = target
-        self._mirrors = mirrors
-        self._mirroring: asyncio.Future[None] | None = None
         self._tails = tails
         self._anchored: dict[int, Tip] = {}
 
@@ -124,6 +147,11 @@ class JournalCopier:
             ends = {partition: tail.cut() for partition, tail in self._tails.items()}
             if all([await self._is_anchored(partition, end) for partition, end in ends.items()]):
                 return ends
+
+    async def pause(self) -> None:
+        """Receive no messages until the next `advance`, which then reads them in bulk."""
+        for tail in self._tails.values():
+            await tail.consumer.pause()
 
     def complete_ms(self, idle_until_ms: int) -> int:
         """Return the last cut's `History.complete_ms`. See `JournalReader.complete_ms`."""
@@ -161,20 +189,8 @@ class JournalCopier:
         return True
 
     async def _store(self, journal: str, part: Sequence[StoredMessage]) -> None:
-        for location in self._target.locations:
-            await in_archive_thread(self._target.store, location, journal, part)
+        await in_archive_thread(self._target.store, journal, part)
         _log.info("%s is copied up to stream sequence %s", journal, part[-1].sequence)
-        if self._mirrors and (self._mirroring is None or self._mirroring.done()):
-            loop = asyncio.get_running_loop()
-            self._mirroring = loop.run_in_executor(_MIRROR_THREAD, self._mirror, journal, part)
-            await asyncio.wait([self._mirroring], timeout=_MIRROR_S_MAX)
-
-    def _mirror(self, journal: str, part: Sequence[StoredMessage]) -> None:
-        for mirror in self._mirrors:
-            try:
-                self._target.store(mirror, journal, part)
-            except STORAGE_ERRORS as error:
-                _log.warning("The copy in %s is left to the writers: %s", mirror, error)
 
 
 @asynccontextmanager
@@ -185,7 +201,7 @@ async def journal_copier(
     source: Archive | None = None,
     data_dir: Path | None = None,
 ) -> AsyncIterator[JournalCopier]:
-    """Yield a copier into all locations of `target`. Raise the errors of `JournalCopier.advance`.
+    """Yield a copier into `target`. Raise the errors of `JournalCopier.advance`.
 
     `source` is the wallet's own archive, whose parts are copied without a replay. The journals must
     reach the high-water marks in `data_dir`.
@@ -201,15 +217,14 @@ async def journal_copier(
             if archived and archived != await broker.stored_message(stream, archived.sequence):
                 raise FatalBrokerError(
                     f"{partition_title(partition)}: NATS lacks message {archived.sequence}, with"
-                    f" which the parts in {target.locations[0]}/{name} end. If NATS runs on an"
-                    " older copy of its store, stop the wallet and restore this backup."
+                    f" which the parts in {target.location}/{name} end. {DIVERGED}"
                 )
             mark = await checked_mark(broker, partition, data_dir)
             end = max(ends[partition], mark.stream_sequence if mark else 0)
-            consumer = await broker.consume(stream, after=archived)
-            stack.push_async_callback(consumer.close)
+            consumer = _PausableConsumer(broker, stream, archived)
+            stack.push_async_callback(consumer.pause)
             tails[partition] = _Tail(partition, name, consumer, archived, end=end, mark=mark)
-        yield JournalCopier(broker, target, _mirrors(source, target), tails)
+        yield JournalCopier(broker, target, tails)
 
 
 def _resume_point(source: Archive | None, target: Archive, extent: Extent) -> StoredMessage | None:
@@ -218,20 +233,11 @@ def _resume_point(source: Archive | None, target: Archive, extent: Extent) -> St
     is_whole_in_nats = extent.first <= 1
     if source is None or is_whole_in_nats or (last and last.sequence >= extent.first):
         return last
-    for location in target.locations:
-        copy_past(source, location, extent.archived_as)
+    copy_past(source, target.location, extent.archived_as)
     return _last_message(target, extent.archived_as)
 
 
 def _last_message(archive: Archive, journal: str) -> StoredMessage | None:
-    """Return the end of the journal's newest own part that all locations have."""
-    newest = min(max(each.parts(journal, refresh=True), default=0) for each in archive.locations)
+    """Return the end of the journal's newest own part."""
+    newest = max(archive.location.parts(journal, refresh=True), default=0)
     return archive.messages(journal, newest)[-1] if newest else None
-
-
-def _mirrors(source: Archive | None, target: Archive) -> list[Location]:
-    """Return the archive's other location if one is shared: its scrub expects each part in both."""
-    locations = source.locations if source else ()
-    targets = set(map(str, target.locations))
-    others = [each for each in locations if str(each) not in targets]
-    return others if len(others) < len(locations) else []

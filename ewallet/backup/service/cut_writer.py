@@ -16,12 +16,12 @@ from msgspec.structs import replace
 
 from contracts.messages.frames import frame_hash
 from contracts.partitions import partition_title
-from contracts.subjects import journal_stream
-from ewallet.backup.service.copier import JournalCopier, journal_copier
-from ewallet.backup.stored_cuts import Cut, cut_name, cut_numbers, load_cut, store_cut
+from contracts.subjects import API_KEYS_SUBJECT, journal_stream
+from ewallet.backup.service.copier import DIVERGED, JournalCopier, journal_copier
+from ewallet.backup.stored_cuts import Cut, SplitPlan, load_cut, store_cut
 from infra.backup.archive import PART_BYTES, Archive, in_archive_thread
 from infra.backup.locations import Location
-from infra.backup.timeline import BrokenSealError, timeline_of
+from infra.backup.timeline import BrokenSealError, cut_name, cut_numbers, timeline_of
 from infra.broker.port import APPEND_S_MAX, Broker
 from infra.broker.slot_map import read_cluster_version, read_slot_map
 from infra.runtime.process import FatalError
@@ -43,6 +43,10 @@ class Limits(NamedTuple):
     """Or it follows this many bytes of them per journal, which bounds a restore's download."""
     idle_ms: int = 60_000
     """An idle wallet gets a cut this often, which shows that the location still accepts them."""
+    reads_in_bulk: bool = False
+    """Whether to stop consuming between cuts. That saves a wake-up per frame, but takes a new
+    consumer per cut, which in a cluster is a write to the Raft log.
+    """
 
 
 _LIMITS: Final = Limits()
@@ -77,6 +81,7 @@ class CutWriter:
         self._timeline = ""
         self._needs_full_cut = True
         """Whether the stored cuts may be damaged. A new service has not read them."""
+        self._planned: Cut | None = None
         self._increment_bytes = 0
         self._oldest_kept = 0
         """The number of the cut before which `prune` may delete, or 0 if it has nothing to do."""
@@ -97,6 +102,10 @@ class CutWriter:
         except BaseException:
             await self._close_copier()
             raise
+
+    def plan(self, split: SplitPlan) -> None:
+        """Add a split to the next cuts, for as long as the journals end where `cut` has them."""
+        self._planned = replace(self.cut, split=split) if self.cut else None
 
     async def prune(self) -> None:
         """Delete superseded cuts. It may run concurrently with `advance`. Raise OSError.
@@ -122,11 +131,13 @@ class CutWriter:
         if self._copier is None:
             if self.cut:  # NATS may have been replaced by an older copy during the interruption
                 await self._check_nats_has(self.cut)
-            target = Archive((self._location,), part_bytes=self._limits.part_bytes)
+            target = Archive(self._location, part_bytes=self._limits.part_bytes)
             opening = journal_copier(self._broker, target, slots, self._archive, self._data_dir)
             self._copier = await self._stack.enter_async_context(opening)
         taken_ms = unix_ms()
         journals = await self._copier.advance()
+        if self._limits.reads_in_bulk:
+            await self._copier.pause()
         cut = Cut(
             number,
             base=number,
@@ -136,6 +147,7 @@ class CutWriter:
             complete_ms=self._copier.complete_ms(taken_ms - _IN_FLIGHT_MS),
             journals=journals,
         )
+        cut = await self._with_split(cut)
         if self.cut:
             self._check_extends(cut, self.cut)
         if self._is_due(cut):
@@ -145,6 +157,14 @@ class CutWriter:
                 return False
         self.covered_ms = taken_ms
         return True
+
+    async def _with_split(self, cut: Cut) -> Cut:
+        planned = self._planned or self.cut
+        if planned is None or planned.split is None or planned.tips != cut.tips:
+            return cut
+        keys = await self._broker.value(API_KEYS_SUBJECT)  # `ewallet keys` needs no writer
+        api_keys = keys.data.decode() if keys else ""
+        return replace(cut, split=replace(planned.split, api_keys=api_keys))
 
     async def _find_timeline(self) -> None:
         """Start over if the wallet has been restored or split into the same servers."""
@@ -217,11 +237,11 @@ class CutWriter:
         previous = self.cut
         if previous is None or self._needs_full_cut:
             return True
-        if cut.cluster_version != previous.cluster_version:
+        if cut.cluster_version != previous.cluster_version or cut.split != previous.split:
             return True
         if cut.taken_ms >= previous.taken_ms + self._limits.idle_ms:
             return True
-        return any(each.tip != previous.journals[n].tip for n, each in cut.journals.items())
+        return cut.tips != previous.tips
 
     async def _store(self, cut: Cut) -> None:
         previous = self.cut
@@ -251,6 +271,5 @@ class CutWriter:
             f"{partition_title(partition)}: NATS lacks events up to sequence"
             f" {cut.journals[partition].tip.sequence}, which"
             f" {self._location}/{cut_name(cut.timeline, cut.number)} has. The backup is left as it"
-            " is. If this persists, NATS has lost them: stop the wallet, and restore this backup."
-            " To accept the loss instead, back up to a new location."
+            f" is. {DIVERGED}"
         )

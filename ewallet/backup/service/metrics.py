@@ -1,20 +1,14 @@
-"""A backup service's /metrics and /health."""
+"""The backup service's metrics."""
 
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
-from http import HTTPStatus
+from collections.abc import Callable
 from typing import Final
 
-from aiohttp import web
 from prometheus_client import (
-    CONTENT_TYPE_LATEST,
     CollectorRegistry,
     Counter,
     Gauge,
-    generate_latest,
 )
 
-from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
 
 LAG_METRIC: Final = "ewallet_backup_lag_seconds"
@@ -33,41 +27,20 @@ class BackupMetrics:
     def __init__(self, covered_ms: Callable[[], int]) -> None:
         """`covered_ms` returns `CutWriter.covered_ms`."""
         self._covered_ms = covered_ms
+        self.missing_parts = 0
         self._started_ms = unix_ms()
-        self._registry = CollectorRegistry()
+        self.registry = CollectorRegistry()
         self.failures = Counter(
-            FAILURES_METRIC, FAILURES_SUMMARY, ["operation"], registry=self._registry
+            FAILURES_METRIC, FAILURES_SUMMARY, ["operation"], registry=self.registry
         )
-        Gauge(LAG_METRIC, LAG_SUMMARY, registry=self._registry).set_function(self._lag_s)
+        Gauge(LAG_METRIC, LAG_SUMMARY, registry=self.registry).set_function(self.lag_s)
 
-    @asynccontextmanager
-    async def served(self, host: str, port: int) -> AsyncIterator[None]:
-        """Serve them over HTTP. Raise FatalError."""
-        app = web.Application()
-        app.add_routes([web.get("/metrics", self._metrics), web.get("/health", self._health)])
-        runner = web.AppRunner(app, access_log=None)
-        await runner.setup()
-        try:
-            await web.TCPSite(runner, host, port).start()
-        except OSError as error:
-            raise FatalError(
-                f"Metrics can't be served at {host}:{port}: {error.strerror}. Name another"
-                " --metrics-host or --metrics-port."
-            ) from error
-        else:
-            yield
-        finally:
-            await runner.cleanup()
+    @property
+    def is_healthy(self) -> bool:
+        """Whether the backup is recent and has no known holes."""
+        is_current = self._covered_ms() > 0 and self.lag_s() <= _HEALTHY_LAG_S_MAX
+        return is_current and not self.missing_parts
 
-    def _lag_s(self) -> float:
+    def lag_s(self) -> float:
+        """Return the value of LAG_METRIC."""
         return max(unix_ms() - (self._covered_ms() or self._started_ms), 0) / 1_000
-
-    async def _metrics(self, _request: web.Request) -> web.Response:
-        body = generate_latest(self._registry)
-        return web.Response(body=body, headers={"Content-Type": CONTENT_TYPE_LATEST})
-
-    async def _health(self, _request: web.Request) -> web.Response:
-        lag_s = self._lag_s()
-        is_healthy = self._covered_ms() > 0 and lag_s <= _HEALTHY_LAG_S_MAX
-        status = HTTPStatus.OK if is_healthy else HTTPStatus.SERVICE_UNAVAILABLE
-        return web.json_response({"lag_seconds": lag_s}, status=status)

@@ -50,7 +50,9 @@ class StoredCursor:
             raise UnrecoverableExit(
                 f"The cursor in {self._path or 'use'} names events that this wallet does not have."
                 " It is another wallet, or was restored from an older backup. Reconcile what you"
-                " built from those events, remove the cursor, and start again."
+                " built from those events. Then put an older cursor there, or remove it and add"
+                " --from-start, and skip the event ids that you know. Without either, the events"
+                " since the restore would be skipped."
             ) from error
         if error.code == "invalid_request":
             raise UnrecoverableExit(f"{self._path} does not hold a cursor: {error}") from error

@@ -33,7 +33,7 @@ from ewallet.backup.cut import WalletHistory
 from ewallet.backup.history import DamagedHistoryError, History, proven_ms
 from ewallet.backup.stored_history import StoredHistory
 from ewallet.cli.escaping import csv_cell, escape_line, json_line
-from ewallet.cli.operator.connection import connected, marks_folder, run_command
+from ewallet.cli.operator.connection import connected, environment_of, marks_folder, run_command
 from ewallet.cli.operator.history import (
     TIMESTAMP,
     history_options,
@@ -44,8 +44,8 @@ from ewallet.cli.operator.history import (
 )
 from ewallet.cli.operator.report import TOTAL_FIELDS, report_of, report_text, total_rows
 from ewallet.cli.tables import render_documents
-from ewallet.host.data_folder import DataFolder
-from infra.backup.locations import location_at
+from ewallet.nats.permissions import Role
+from infra.backup.locations import RECENT, Location, location_at
 from infra.backup.snapshot_store import in_snapshot_thread
 from infra.runtime.process import FatalError, raise_open_file_limit
 from infra.runtime.settings import ServerSettings, read_settings
@@ -133,23 +133,22 @@ async def _stored_snapshots(history: History, source: Mapping[str, Any]) -> Snap
     """Open the snapshots in the wallet's data folder, and those in its continuous backup."""
     raise_open_file_limit(FILES_MAX * (history.partition_count + 1))
     snapshots = SnapshotAudit(await history.first_slots(), history.partition_count)
-    settings = read_settings(ServerSettings, os.environ)
-    location, secret = settings.backup, settings.backup_secret
+    location: Location | None
     if isinstance(history, StoredHistory):
         location = location_at(source["backup"])
+        secret = read_settings(ServerSettings, os.environ).backup_secret
         journals = {number: each.name for number, each in history.cut.journals.items()}
     elif isinstance(history, WalletHistory):
         journals = await history.journal_names()
+        settings = read_settings(ServerSettings, environment_of(Role.WRITER, source))
+        location, secret = settings.backup, settings.backup_secret
         if data_dir := marks_folder(source):
             await asyncio.to_thread(snapshots.add_data_folder, data_dir)
-            generated = DataFolder(data_dir).backup_secret
-            if location and not secret and generated.exists():
-                secret = generated.read_text(encoding="utf-8").removesuffix("\n")
     else:
         return snapshots
     if location and secret:
         await in_snapshot_thread(snapshots.add_backup, location, secret, journals)
-    elif location:
+    elif location and location.folders(RECENT):
         click.echo(
             f"warning: snapshots in {location} are not checked. Set EWALLET_BACKUP_SECRET_FILE.",
             err=True,

@@ -22,11 +22,13 @@ from ewallet.cli.operator.history import (
     opened_wallet,
     shown_progress,
 )
+from ewallet.cli.options import setting
 from ewallet.cli.tables import counted
-from ewallet.host.data_folder import new_private_file
+from ewallet.host.data_folder import DataFolder, new_private_file
 from ewallet.nats.permissions import Role
+from infra.backup.locations import location_at
 from infra.runtime.process import FatalError, TransientError, run_service, run_until
-from infra.runtime.settings import read_settings
+from infra.runtime.settings import ServerSettings, read_settings
 from infra.storage.checked_file import sync_folder, sync_output
 from infra.storage.s3 import S3Path
 
@@ -50,7 +52,7 @@ class _BackupGroup(click.Group):
 
 @click.group(cls=_BackupGroup)
 def backup() -> None:
-    """Run the backup service, or export a backup file."""
+    """Run the backup service, inspect a backup, or export it as a file."""
 
 
 @backup.command()
@@ -65,19 +67,19 @@ def backup() -> None:
 def run(
     location: Path | S3Path | None, metrics_port: int | None, metrics_host: str, **servers: Any
 ) -> None:
-    """Run the backup service, which keeps LOCATION complete to within seconds.
+    """Run the backup service, which keeps EWALLET_BACKUP complete to within seconds.
 
-    LOCATION is a folder or s3://bucket/prefix, by default EWALLET_BACKUP. This needs the secret in
-    EWALLET_BACKUP_SECRET_FILE.
+    With LOCATION, a folder or s3://bucket/prefix, it keeps a second copy there instead.
     """
     from ewallet.backup.service.bootstrap import BackupSettings, serve  # noqa: PLC0415  # slow
 
-    environment = environment_of(Role.WRITER, servers | {"backup": location})
+    environment = environment_of(Role.WRITER, servers)
 
     async def serve_until(stop: asyncio.Event) -> None:
         serving = serve(
             read_settings(BackupSettings, environment),
             stop,
+            second_location=location_at(location) if location else None,
             marks_dir=marks_folder(servers),
             metrics_host=metrics_host,
             metrics_port=metrics_port,
@@ -102,6 +104,33 @@ async def _watch_address(nats_url: str, servers: Mapping[str, Any]) -> None:
 
 
 @backup.command()
+@click.argument("location", type=PathOrS3(path_type=Path, exists=True), required=False)
+@setting(
+    "--data-dir",
+    type=click.Path(path_type=Path),
+    default=Path(".ewallet"),
+    help="The data folder of an embedded wallet.",
+)
+def status(location: Path | S3Path | None, data_dir: Path) -> None:
+    """Show the timelines in LOCATION, by default the wallet's backup.
+
+    Exits with 1 if the current one has holes, or its last cut is damaged.
+    """
+    from ewallet.cli.operator.backup_status import show_status  # noqa: PLC0415  # slow
+
+    environment = DataFolder(data_dir.expanduser()).with_backup(os.environ)
+
+    async def show() -> bool:
+        settings = read_settings(ServerSettings, environment)
+        shown = location_at(location) if location else settings.backup
+        assert shown is not None  # noqa: S101 - `with_backup` names one
+        return await show_status(shown, settings.backup_secret)
+
+    if not run_command(show()):
+        sys.exit(1)
+
+
+@backup.command()
 @click.argument("target", type=PathOrS3(path_type=Path, allow_dash=True))
 @nats_options
 def export(target: Path | S3Path, **servers: Any) -> None:
@@ -115,7 +144,7 @@ def export(target: Path | S3Path, **servers: Any) -> None:
 
 async def _back_up(target: Path | S3Path, servers: Mapping[str, Any]) -> None:
     started_s = time.monotonic()
-    where, opened = opened_target(target)
+    where, opened = _opened_target(target)
     async with opened_wallet("backup", servers) as history:
         begun_at = datetime.now(UTC).isoformat(timespec="seconds")
         cluster_version = await history.cluster_version()
@@ -127,7 +156,7 @@ async def _back_up(target: Path | S3Path, servers: Mapping[str, Any]) -> None:
     _print_summary(str(where), end, history.event_count, sink.byte_count, elapsed_s)
 
 
-def opened_target(
+def _opened_target(
     target: Path | S3Path,
 ) -> tuple[Path | S3Path | str, AbstractContextManager[BinaryIO]]:
     """Return where a backup goes, and a context that opens it. Raise FatalError or S3Error."""

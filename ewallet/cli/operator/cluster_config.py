@@ -4,7 +4,7 @@
 - <directory>/nats/nats-server.conf: for every server, with all users, passwords and permissions
 - <directory>/nats/route-password: for the connections between servers
 - <directory>/<role>/nats-password: EWALLET_NATS_PASSWORD_FILE of writer, reader or proxy
-- <directory>/<role>/backup-secret: with --backup, EWALLET_BACKUP_SECRET_FILE of writer or reader
+- <directory>/<role>/backup-secret: EWALLET_BACKUP_SECRET_FILE of writer or reader
 
 Existing passwords are kept, so the command can run before every start. Give each kind of process
 only its own subfolder.
@@ -19,7 +19,7 @@ from types import MappingProxyType
 import click
 
 from contracts.limits import PARTITION_COUNT_MAX
-from ewallet.cli.options import ARCHIVE, BACKUP, setting
+from ewallet.cli.options import setting
 from ewallet.host.data_folder import PRIVATE_FOLDER, new_private_file
 from ewallet.nats.configuration import render_cluster
 from ewallet.nats.permissions import Role, permissions_of_roles
@@ -44,8 +44,6 @@ _PASSWORD_BYTES = 24
     default=1,
     help="Partitions of this wallet.",
 )
-@ARCHIVE
-@BACKUP
 @click.option("--tls-cert", help="Path of the TLS certificate (PEM) on the servers.")
 @click.option("--tls-key", help="Path of the private key (PEM) on the servers.")
 @click.option(
@@ -57,8 +55,6 @@ def cluster_config(
     servers: str,
     store: Path,
     partitions: int,
-    archive: str | None,
-    backup: str | None,
     **tls_files: str | None,
 ) -> None:
     """Write a cluster's passwords and NATS configuration.
@@ -69,16 +65,8 @@ def cluster_config(
     if not names:
         raise click.UsageError("--servers names no server: --servers nats-1,nats-2,nats-3")
     try:
-        write_files(
-            directory,
-            names,
-            store,
-            partitions,
-            _tls(**tls_files),
-            may_truncate=bool(archive),
-        )
-        if backup:
-            _write_backup_secret(directory)
+        write_files(directory, names, store, partitions, _tls(**tls_files))
+        _write_backup_secret(directory)
     except OSError as error:
         raise click.ClickException(
             f"{directory} can't be written as it is: {error}. Its subfolders must belong to the "
@@ -102,8 +90,6 @@ def write_files(
     store: Path,
     partitions: int,
     tls: Mapping[str, str] = MappingProxyType({}),
-    *,
-    may_truncate: bool = False,
 ) -> None:
     """Write all files, readable only by their owner. Raise OSError."""
     text = render_cluster(
@@ -111,7 +97,7 @@ def write_files(
         store,
         {role: _password(directory / role.value / "nats-password") for role in Role},
         _password(directory / "nats" / "route-password"),
-        permissions=permissions_of_roles(partitions, may_truncate=may_truncate),
+        permissions=permissions_of_roles(partitions),
         tls_files=tls,
     )
     _write(directory / "nats" / "nats-server.conf", text)

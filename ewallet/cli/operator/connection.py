@@ -45,7 +45,7 @@ _OUTAGE_S_MAX: Final = 30.0
 """How long a request waits for a reconnect or an election. NATS drops a client that stalls for 6 s,
 and takes up to 9 s to replace a lost leader.
 """
-NICENESS: Final = 10
+_NICENESS: Final = 10
 """Leaves nine tenths of a busy core to the wallet, should it run on the same machine."""
 
 _T = TypeVar("_T")
@@ -89,11 +89,7 @@ def environment_of(role: Role, options: Mapping[str, Any]) -> dict[str, str]:
             f"No NATS servers are named, and no embedded wallet runs on {root}: set"
             " EWALLET_NATS_URL, or start a wallet with `ewallet up`"
         ) from error
-    try:
-        environment = folder.with_archive(environment)
-    except FatalError as error:
-        raise click.UsageError(str(error)) from error
-    return environment | {
+    return folder.with_backup(environment) | {
         "EWALLET_NATS_URL": nats_url,
         "EWALLET_NATS_PASSWORD_FILE": "",
         "EWALLET_NATS_MONITOR_URL": monitor_url,
@@ -183,7 +179,7 @@ async def read_as_reader(
 
     `name` is the connection's name. `restart_hint` says what to do if the wallet restarts.
     """
-    os.nice(NICENESS)
+    os.nice(_NICENESS)
     settings = reader_settings(servers)
     async with connected(name, servers, Role.READER) as broker:
         await _check_partition_count(broker, settings.partition_count)

@@ -62,7 +62,7 @@ class PathOrS3(click.Path):
 
 
 TIMELINE: Final = click.option(
-    "--timeline", metavar="ID", help="The timeline to read, if a continuous backup has several."
+    "--timeline", metavar="ID", help="The backup's timeline to read, instead of the current one."
 )
 
 
@@ -110,7 +110,7 @@ def is_location(backup: Path | S3Path) -> bool:
 
 def _stored_history(location: Location, timeline: str | None) -> StoredHistory:
     secret = read_settings(ServerSettings, os.environ).backup_secret
-    cut = read_cut(location, choose_timeline(location, timeline), secret)
+    cut = read_cut(location, choose_timeline(location, timeline, secret), secret)
     if secret is None:
         click.echo(
             f"warning: without EWALLET_BACKUP_SECRET_FILE, {location} is not authenticated. Whoever"

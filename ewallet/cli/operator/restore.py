@@ -1,27 +1,34 @@
-"""`ewallet restore`, from a continuous backup, a backup file or a split file."""
+"""`ewallet restore`, from a backup's location or a backup file."""
 
+import asyncio
 import os
 import time
-from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Iterable, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import click
+from msgspec.structs import replace
 
 from contracts.chain import UnsupportedFormatError
 from contracts.partitions import partition_title
+from contracts.slot_map import SlotMap
 from contracts.timestamps import format_timestamp
-from contracts.versions import RELEASE
-from ewallet.backup.continuation import Origin, check_past, continuing
+from contracts.versions import RELEASE, Version
 from ewallet.backup.embedded import server_on
-from ewallet.backup.file import Backup
+from ewallet.backup.file_import import check_restorable, import_file
 from ewallet.backup.history import History, proven_ms
-from ewallet.backup.restore import APPEND_TIMEOUT_S, OccupiedError, check_restorable, restore_into
+from ewallet.backup.restore import (
+    APPEND_TIMEOUT_S,
+    Origin,
+    check_vacant,
+    claim_location,
+    continuing,
+)
 from ewallet.backup.restore_point import hand_over_snapshots, origin_at
-from ewallet.backup.split_file import read_split_file
-from ewallet.backup.stored_cuts import choose_timeline, read_cut
+from ewallet.backup.stored_cuts import Cut, choose_timeline, load_cut, read_cut
 from ewallet.backup.stored_history import StoredHistory
 from ewallet.cli.operator.connection import connected, nats_options, run_command
 from ewallet.cli.operator.history import (
@@ -36,16 +43,22 @@ from ewallet.cli.operator.history import (
 )
 from ewallet.cli.options import setting
 from ewallet.cli.tables import counted
-from ewallet.host.data_folder import open_data_folder
+from ewallet.host.data_folder import DataFolder, write_private
 from infra.backup.archive import Archive
+from infra.backup.inventory import describe_missing, missing_parts
 from infra.backup.locations import Location, location_at
 from infra.backup.snapshot_store import SnapshotStore
-from infra.broker.nats.broker import NatsBroker
+from infra.backup.timeline import BrokenSealError, cut_numbers, timelines, timelines_with_cuts
+from infra.broker.port import Broker, FatalBrokerError
 from infra.runtime.process import FatalError
 from infra.runtime.settings import ServerSettings, read_settings
-from infra.storage.checked_file import make_folder
+from infra.runtime.wall_clock import unix_ms
 from infra.storage.s3 import S3Path
 from writer.config import REPLICAS_MAX
+
+_CLOCK_SKEW_S_MAX: Final = 60.0
+_NEXT_CUT_S_MAX: Final = 3.0
+"""A wallet that takes payments gets a cut every second."""
 
 _say: Final = partial(click.echo, err=True)
 
@@ -54,8 +67,10 @@ class _Request(NamedTuple):
     """The command's options, and the new wallet's settings."""
 
     only_check: bool
+    allows_holes: bool
     until_ms: int | None
     secret: str | None
+    """The source's secret, or None if it is not to be authenticated."""
     settings: ServerSettings
     servers: Mapping[str, Any]
     replicas: int
@@ -81,6 +96,12 @@ class _Request(NamedTuple):
     is_flag=True,
     help="Don't authenticate SOURCE, because its secret is lost. This takes a full replay.",
 )
+@click.option(
+    "--allow-holes",
+    "allows_holes",
+    is_flag=True,
+    help="Go on although old parts are lost. Balances and keys then come from the snapshots.",
+)
 @nats_options
 @setting(
     "--replicas",
@@ -96,27 +117,34 @@ def restore(
     until_ms: int | None,
     timeline: str | None,
     without_secret: bool,
+    allows_holes: bool,
     replicas: int,
     nats_server: str | None,
     **servers: Any,
 ) -> None:
     """Restore a wallet from SOURCE, whole or up to a point in time.
 
-    SOURCE is the folder or s3://bucket/prefix of a continuous backup, or the file or
-    s3://bucket/key that `ewallet backup export` or `ewallet split` wrote. It needs a new data
-    folder (--data-dir) or empty servers (--nats-url), and the new wallet's settings.
+    SOURCE is the folder or s3://bucket/prefix of a backup, or the file or s3://bucket/key that
+    `ewallet backup export` wrote. It needs a new data folder (--data-dir) or empty servers
+    (--nats-url), and the new wallet's settings.
     """
 
     async def run() -> None:
         settings = read_settings(ServerSettings, os.environ)
         secret = None if without_secret else settings.backup_secret
-        request = _Request(only_check, until_ms, secret, settings, servers, replicas, nats_server)
+        request = _Request(
+            only_check, allows_holes, until_ms, secret, settings, servers, replicas, nats_server
+        )
         if is_location(source):
+            if secret is None and not without_secret:
+                raise FatalError(
+                    "Set EWALLET_BACKUP_SECRET_FILE to the backup's secret, which `ewallet up`"
+                    " keeps in `backup-secret` of its data folder. If it is lost, add"
+                    " --without-secret."
+                )
             await _from_location(location_at(source), timeline, request)
         elif timeline:
-            raise click.UsageError("--timeline needs a continuous backup.")
-        elif origin := read_split_file(source, secret if settings.backup else None):
-            await _from_split_file(origin, request)
+            raise click.UsageError("--timeline needs a backup's location, not a file.")
         else:
             await _from_backup_file(source, request)
 
@@ -136,7 +164,7 @@ def restore(
 
 
 async def _from_location(location: Location, timeline: str | None, request: _Request) -> None:
-    cut = read_cut(location, choose_timeline(location, timeline), request.secret)
+    cut = read_cut(location, choose_timeline(location, timeline, request.secret), request.secret)
     click.echo(
         f"timeline {cut.timeline}: {counted(cut.slots.partition_count, 'partition')}, last cut at"
         f" {format_timestamp(cut.taken_ms)}, --until accepts up to"
@@ -144,46 +172,43 @@ async def _from_location(location: Location, timeline: str | None, request: _Req
     )
     history = StoredHistory(location, cut)
     history.check_covers(request.until_ms)
+    source = Archive(location)
+    _check_holes(source, cut, request)
+    _warn_of_later_parts(source, cut)
     if request.secret is None:
         _say(
             f"warning: without its secret in EWALLET_BACKUP_SECRET_FILE, {location} is not"
             " authenticated, so all of it is replayed. Whoever can write to it may have changed its"
             " history. Run `ewallet verify` with a checkpoint before you start the proxies."
         )
-    has_archive = request.is_embedded or request.settings.archive is not None
-    if not has_archive:
-        _say("warning: without EWALLET_ARCHIVE, all frames go through NATS, which may take hours.")
-    if request.only_check or request.secret is None or not has_archive:
+    if request.only_check or request.secret is None:
         with shown_progress("checking the journals") as progress:
             await history.check(progress)
-    if not has_archive:
-        await _append_every_frame(history, request)
-        return
     snapshots = SnapshotStore(location, request.secret) if request.secret else None
     origin = await origin_at(location, cut, snapshots, request.until_ms)
-    _warn_of_discarded_events(history, request.until_ms)
-    if cut.cluster_version < RELEASE:
-        _say(
-            f"warning: this restore finalizes the upgrade from {cut.cluster_version} to {RELEASE}."
-        )
-    if not request.only_check:
-        await _continue(origin, Archive((location,)), snapshots, request)
-
-
-async def _from_split_file(origin: Origin, request: _Request) -> None:
-    archive = request.settings.archive
-    if request.until_ms is not None:
-        raise click.UsageError("--until needs a backup. A split file has only the journals' ends.")
-    if archive is None:
-        raise FatalError(
-            "This split file has only the journals' ends. Set EWALLET_ARCHIVE to the old wallet's"
-            " archive, which has the rest."
-        )
+    if request.secret is None:
+        origin = replace(origin, api_keys="")  # anyone may have planted them
+    if origin.split_frames:
+        click.echo(f"split into {counted(origin.slots.partition_count, 'partition')}")
     _warn_of_keys(origin.api_keys)
+    _warn_of_discarded_events(history, request.until_ms)
+    _warn_of_upgrade(cut.cluster_version)
     if request.only_check:
-        await check_past(archive, origin)
-    else:
-        await _continue(origin, archive, _own_snapshots(request), request)
+        return
+    lacking = origin.partitions
+    async with (
+        _new_wallet(origin.slots, request) as new,
+        continuing(new.broker, origin, source, new.archive, has_holes=request.allows_holes),
+    ):
+        await claim_location(new.broker, new.archive.location, new.secret)
+        if cut.timeline not in timelines(new.archive.location):
+            _say(
+                "note: the new wallet has a backup of its own, so the old one won't learn of it and"
+                " stop. Never let clients use both."
+            )
+        if snapshots:
+            lacking = await hand_over_snapshots(new.broker, origin, snapshots, new.snapshots)
+    _warn_of_replays(origin, lacking)
 
 
 async def _from_backup_file(file: Path | S3Path, request: _Request) -> None:
@@ -198,7 +223,85 @@ async def _from_backup_file(file: Path | S3Path, request: _Request) -> None:
         f" {format_timestamp(found.complete_ms)}, {time.monotonic() - started_s:.1f} s"
     )
     _warn_of_keys(found.header.api_keys)
-    await _append_every_frame(found, request)
+    with shown_progress("checking the time") as progress:
+        await check_restorable(found, request.until_ms, progress)
+    _warn_of_discarded_events(found, request.until_ms)
+    _warn_of_upgrade(found.header.cluster_version)
+    if request.only_check:
+        return
+    async with _new_wallet(found.slots_at(request.until_ms), request) as new:
+        with shown_progress("restoring") as progress:
+            origin = await import_file(found, new.archive, request.until_ms, progress)
+        async with continuing(new.broker, origin, new.archive, new.archive):
+            await claim_location(new.broker, new.archive.location, new.secret)
+    _warn_of_replays(origin, origin.partitions)
+
+
+def _check_holes(source: Archive, cut: Cut, request: _Request) -> None:
+    journals = [each.name for each in cut.journals.values()]
+    missing = missing_parts(source, cut.timeline, journals, request.secret)
+    if not missing:
+        return
+    problem = f"{source.location} lacks {describe_missing(missing)}."
+    if not request.allows_holes:
+        raise FatalError(
+            f"{problem} Nothing was changed. Restore these parts from a copy or an earlier version."
+            " If they are lost, add --allow-holes."
+        )
+    _say(
+        f"warning: {problem} The feed, `ewallet verify` and every replay will stop there, so the"
+        " wallet can start only from later snapshots."
+    )
+
+
+def _warn_of_later_parts(source: Archive, cut: Cut) -> None:
+    for partition, journal in cut.journals.items():
+        newest = max(source.location.parts(journal.name, refresh=True), default=0)
+        if newest <= journal.archived:
+            continue
+        with suppress(FatalBrokerError):  # a restore doesn't need it
+            later = source.messages(journal.name, newest)[-1].sequence - journal.stream_sequence
+            if later > 0:
+                _say(
+                    f"warning: {partition_title(partition)} has {counted(later, 'frame')} in parts"
+                    " beyond the last cut. No cut vouches for them, so they are left out."
+                )
+
+
+def _newest_cuts(location: Location) -> list[Cut]:
+    cuts = []
+    for timeline in timelines_with_cuts(location):
+        with suppress(BrokenSealError):
+            cuts.append(load_cut(location, timeline, cut_numbers(location, timeline)[-1], None))
+    return cuts
+
+
+async def _check_stopped(location: Location) -> None:
+    """Raise FatalError if a wallet that the new one would succeed is taking payments."""
+    before = _newest_cuts(location)
+    age_s = (unix_ms() - max((each.taken_ms for each in before), default=0)) / 1_000
+    if age_s > _CLOCK_SKEW_S_MAX:
+        return
+    await asyncio.sleep(_NEXT_CUT_S_MAX)
+    if [each.tips for each in _newest_cuts(location)] != [each.tips for each in before]:
+        raise FatalError(
+            f"The wallet of {location} is still running, and the new one would replace it. Nothing"
+            " was changed. Stop it first. For a rehearsal, unset EWALLET_BACKUP or name another."
+        )
+
+
+def _warn_of_upgrade(cluster_version: Version) -> None:
+    if cluster_version < RELEASE:
+        _say(f"warning: this restore finalizes the upgrade from {cluster_version} to {RELEASE}.")
+
+
+def _warn_of_replays(origin: Origin, partitions: Iterable[int]) -> None:
+    for partition in partitions:
+        if (tail := origin.tail_of(partition)).first > 1:
+            _say(
+                f"{partition_title(partition)} gets no snapshot, so its first start replays"
+                f" {counted(tail.last, 'frame')}."
+            )
 
 
 def _warn_of_keys(api_keys: str) -> None:
@@ -223,58 +326,49 @@ def _warn_of_discarded_events(history: History, until_ms: int | None) -> None:
 # --- the new wallet ---
 
 
-async def _continue(
-    origin: Origin, source: Archive, snapshots: SnapshotStore | None, request: _Request
-) -> None:
-    target: SnapshotStore | Path | None = _own_snapshots(request)
-    if request.is_embedded:
-        folder = open_data_folder(request.servers["data_dir"])
-        target = folder.root
-        if request.settings.archive is None and not folder.partitions:
-            make_folder(folder.store)
-            make_folder(folder.archive)
-    lacking = origin.partitions
-    async with _empty_broker(origin.slots.partition_count, request) as broker:
-        if not isinstance(broker.archive, Archive):
-            raise OccupiedError
-        async with continuing(broker, origin, source, broker.archive):
-            if snapshots and target:
-                lacking = await hand_over_snapshots(broker, origin, snapshots, target)
-    for partition in lacking:
-        if (tail := origin.tail_of(partition)).first > 1:
-            _say(
-                f"{partition_title(partition)} gets no snapshot from a continuous backup, so its"
-                f" first start replays {counted(tail.last, 'frame')}."
-            )
-
-
-def _own_snapshots(request: _Request) -> SnapshotStore | None:
-    """Return the store from which the new wallet's services fetch."""
-    settings = request.settings
-    if settings.backup is None or request.secret is None:
-        return None
-    return SnapshotStore(settings.backup, request.secret, settings.archive)
-
-
-async def _append_every_frame(history: Backup | StoredHistory, request: _Request) -> None:
-    until_ms = request.until_ms
-    if until_ms is not None:
-        with shown_progress("checking the time") as progress:
-            await check_restorable(history, until_ms, progress)
-    _warn_of_discarded_events(history, until_ms)
-    if not request.only_check:
-        async with _empty_broker(history.slots_at(until_ms).partition_count, request) as broker:
-            with shown_progress("restoring") as progress:
-                await restore_into(broker, history, until_ms, progress)
+class _NewWallet(NamedTuple):
+    broker: Broker
+    archive: Archive
+    secret: str
+    snapshots: SnapshotStore | Path
+    """Where its services find snapshots: in its backup, or in an embedded wallet's data folder."""
 
 
 @asynccontextmanager
-async def _empty_broker(partition_count: int, request: _Request) -> AsyncIterator[NatsBroker]:
+async def _new_wallet(slots: SlotMap, request: _Request) -> AsyncIterator[_NewWallet]:
+    """Connect to servers without a wallet. An embedded one gets its backup and keeps the secret."""
+    settings = request.settings
+    if settings.backup:
+        await _check_stopped(settings.backup)
     async with AsyncExitStack() as stack:
         if request.is_embedded:
-            alone = server_on(request.servers["data_dir"], partition_count, request.nats_server)
+            folder = DataFolder(request.servers["data_dir"].expanduser().absolute())
+            alone = server_on(folder.root, slots.partition_count, request.nats_server)
             await stack.enter_async_context(alone)
+        else:
+            settings.required_backup()
+            _check_partition_count(slots.partition_count)
         connecting = connected(
             "restore", request.servers, replicas=request.replicas, append_timeout_s=APPEND_TIMEOUT_S
         )
-        yield await stack.enter_async_context(connecting)
+        broker = await stack.enter_async_context(connecting)
+        await check_vacant(broker)
+        if request.is_embedded:
+            settings = read_settings(ServerSettings, folder.provide_backup(os.environ))
+        archive, secret = settings.required_backup()
+        if request.is_embedded:
+            write_private(folder.backup_secret, secret)
+            yield _NewWallet(broker, archive, secret, folder.root)
+        else:
+            yield _NewWallet(broker, archive, secret, SnapshotStore(archive.location, secret))
+
+
+def _check_partition_count(partition_count: int) -> None:
+    configured = os.environ.get("EWALLET_PARTITIONS")
+    if configured and configured != str(partition_count):
+        raise FatalError(
+            f"The backup has {counted(partition_count, 'partition')}, and EWALLET_PARTITIONS is"
+            f" {configured}. Nothing was changed. Configure the cluster for the backup's number. If"
+            " you are splitting it, run `ewallet split` on the old cluster first, and keep its"
+            " writers stopped."
+        )

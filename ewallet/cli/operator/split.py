@@ -1,4 +1,4 @@
-"""`ewallet split`: in place for an embedded wallet, and through a file for a cluster."""
+"""`ewallet split`: adds a split to the last cut, and for an embedded wallet restores it too."""
 
 import asyncio
 import os
@@ -7,32 +7,26 @@ import shutil
 import tempfile
 import time
 from collections.abc import Mapping
-from enum import Enum, auto
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, Final, NamedTuple
+from typing import Any, Final
 
 import click
 
 from contracts.limits import PARTITION_COUNT_MAX
-from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
-from contracts.subjects import LEASES_STREAM, journal_stream
-from ewallet.backup.continuation import continuing
+from contracts.subjects import LEASES_STREAM
 from ewallet.backup.embedded import locked_server
-from ewallet.backup.restore import APPEND_TIMEOUT_S
-from ewallet.backup.split import Split
-from ewallet.backup.split_cost import SplitCost, cpu_factor, crossing_share, estimate
-from ewallet.backup.split_file import encode_split_file
-from ewallet.cli.operator.backup import opened_target
+from ewallet.backup.restore import APPEND_TIMEOUT_S, claim_location, continuing
+from ewallet.backup.restore_point import origin_at
+from ewallet.backup.split import Split, WriterRunningError
 from ewallet.cli.operator.connection import (
-    NICENESS,
     connected,
     marks_folder,
     nats_options,
     run_command,
 )
-from ewallet.cli.operator.history import PathOrS3, show_copying, shown_progress
+from ewallet.cli.operator.history import show_copying
 from ewallet.cli.options import setting
 from ewallet.cli.tables import counted
 from ewallet.host.data_folder import (
@@ -44,38 +38,20 @@ from ewallet.host.data_folder import (
 )
 from ewallet.host.split_draft import link_files, new_draft, share_history
 from ewallet.nats.binary import find_nats_server
-from infra.backup.archive import Archive, in_archive_thread
+from infra.backup.archive import Archive
 from infra.backup.locations import Folder
 from infra.backup.snapshot_store import SnapshotStore
-from infra.broker.nats.broker import NatsBroker
-from infra.broker.port import Broker, BrokerError, Extent, FatalBrokerError, JournalLostError
+from infra.broker.port import Broker, BrokerError, FatalBrokerError, JournalLostError
 from infra.broker.slot_map import read_slot_map
 from infra.runtime.ownership import check_owner
 from infra.runtime.process import FatalError
 from infra.runtime.settings import ServerSettings, read_settings
-from infra.storage.checked_file import CorruptFileError, make_folder
-from infra.storage.s3 import S3Path
+from infra.storage.checked_file import CorruptFileError
 from writer.leadership.leases import LEASE_MS
 
 _LISTED_COUNTS: Final = 4
 
-_NEEDS_ARCHIVE: Final = "Only a cluster with EWALLET_ARCHIVE is split without copying its past."
-
 _say: Final = partial(click.echo, err=True)
-"""Prints to stderr, because the file may go to stdout."""
-
-
-class _Mode(Enum):
-    SPLIT = auto()
-    PREPARE = auto()
-    DRY_RUN = auto()
-
-
-class _Plan(NamedTuple):
-    split: Split
-    archive: Archive | None
-    """Where the past goes. Without one, all of it goes through a backup file."""
-    cost: SplitCost
 
 
 @click.command()
@@ -83,61 +59,39 @@ class _Plan(NamedTuple):
     "--partitions",
     "partition_count",
     type=click.IntRange(1, PARTITION_COUNT_MAX),
-    required=True,
     help="The new number of partitions: a multiple of the present one.",
 )
 @click.option(
-    "--dry-run", "is_dry_run", is_flag=True, help="Only show the cost. The wallet may be running."
-)
-@click.option(
-    "--prepare",
-    "is_preparation",
+    "--renew",
+    "is_renewal",
     is_flag=True,
-    help="Only copy the past out of NATS, which shortens the pause. The wallet may be running.",
-)
-@click.option(
-    "--output",
-    type=PathOrS3(path_type=Path, allow_dash=True),
-    help="With --nats-url: a new file, s3://bucket/key, or - for stdout.",
+    help="Keep the number, and only replace journals of 1.x that NATS can't truncate.",
 )
 @nats_options
 @setting("--nats-server", help="The nats-server to run, instead of one on the PATH.")
 def split(
-    *,
-    partition_count: int,
-    is_dry_run: bool,
-    is_preparation: bool,
-    output: Path | S3Path | None,
-    nats_server: str | None,
-    **servers: Any,
+    *, partition_count: int | None, is_renewal: bool, nats_server: str | None, **servers: Any
 ) -> None:
     """Grow a stopped wallet to more partitions.
 
     An embedded wallet is split in its data folder, which keeps the old wallet for a rollback. For a
-    cluster (--nats-url), the command writes a file to --output, which you restore into
-    empty servers. If it is interrupted, run it again.
+    cluster (--nats-url), the command stores the split in the backup, which you restore into empty
+    servers. If it is interrupted, run it again.
     """
+    if is_renewal == (partition_count is not None):
+        raise click.UsageError("Name either --partitions or --renew.")
     show_copying()
-    mode = _Mode.PREPARE if is_preparation else _Mode.SPLIT
-    if is_dry_run:
-        mode = _Mode.DRY_RUN
-    if not servers["nats_url"]:
-        if output is not None:
-            raise click.UsageError("--output needs --nats-url: a data folder is split in place.")
-        run_command(_split_embedded(partition_count, servers, nats_server, mode))
-    elif mode is not _Mode.SPLIT:
-        run_command(_look_ahead(partition_count, servers, None, mode))
-    elif output is None:
-        raise click.UsageError("With --nats-url, name the backup to write with --output.")
+    if servers["nats_url"]:
+        run_command(_split_cluster(partition_count, servers))
     else:
-        run_command(_split_cluster(partition_count, servers, output))
+        run_command(_split_embedded(partition_count, servers, nats_server))
 
 
 # --- an embedded wallet ---
 
 
 async def _split_embedded(
-    partition_count: int, servers: Mapping[str, Any], nats_server: str | None, mode: _Mode
+    wanted: int | None, servers: Mapping[str, Any], nats_server: str | None
 ) -> None:
     started_s = time.monotonic()
     folder = DataFolder(servers["data_dir"].expanduser().absolute())
@@ -146,21 +100,15 @@ async def _split_embedded(
             f"There is no wallet in {folder.root}. Name its data folder with --data-dir, or a"
             " cluster with --nats-url."
         )
-    if is_locked(folder):
-        if not _is_due(folder.partitions, partition_count):
-            return
-        if mode is not _Mode.SPLIT:
-            await _look_ahead(partition_count, servers, folder, mode)
-            return
+    if is_locked(folder) and not _is_due(folder.partitions, wanted):
+        return
     open_data_folder(folder.root)  # its logs may have been deleted
     lock = await _lock_stopped(folder)  # which finishes or deletes an interrupted split
-    if not _is_due(folder.partitions, partition_count):
+    if not _is_due(folder.partitions, wanted):
         return
+    partition_count = wanted or folder.partitions
+    _check_room(folder, partition_count)
     binary = find_nats_server(nats_server, folder)
-    if mode is not _Mode.SPLIT:
-        async with locked_server(binary, folder, lock, folder.partitions):
-            await _look_ahead(partition_count, servers, folder, mode)
-        return
     rollback = folder.before_split(folder.partitions)
     try:
         with new_draft(folder) as draft:
@@ -174,8 +122,8 @@ async def _split_embedded(
         ) from error
     finish_split(folder)
     _say(
-        f"split into {partition_count} partitions in {time.monotonic() - started_s:.1f} s; now"
-        " start the wallet, with EWALLET_PARTITIONS unset or at the new number\n"
+        f"split into {counted(partition_count, 'partition')} in {time.monotonic() - started_s:.1f}"
+        " s; now start the wallet, with EWALLET_PARTITIONS unset or at the new number\n"
         f"The old wallet is in {rollback}, for a rollback. It gets no payments that are made after"
         " the split. Delete it when you no longer need it."
     )
@@ -187,7 +135,6 @@ async def _lock_stopped(folder: DataFolder) -> int:
     except FatalError:
         raise FatalError(
             f"The wallet in {folder.root} is running, or another command uses it. Stop it first."
-            " With --prepare or --dry-run, it may keep running."
         ) from None
 
 
@@ -195,63 +142,74 @@ async def _build(
     draft: DataFolder, old: DataFolder, partition_count: int, binary: Path, lock: int
 ) -> None:
     """Fill the draft with the new wallet. Both servers inherit the lock of the old one."""
+    settings = read_settings(ServerSettings, old.provide_backup(old.with_backup(os.environ)))
+    if old.is_copy:
+        raise FatalError(old.copy_warning)
+    archive, secret = settings.required_backup()
     async with (
         locked_server(binary, old, lock, old.partitions),
         connected("split", {"data_dir": old.root}) as broker,
     ):
-        plan = await _plan(broker, partition_count, old, old.root)
-        origin = await plan.split.origin(_opened_archive(plan, old))
-    archive = read_settings(ServerSettings, os.environ).archive
-    if archive is None:
-        make_folder(draft.store)
-        link_files(old.archive if old.archive.exists() else old.split_parts, draft.archive)
-        archive = Archive((Folder(draft.archive),))
+        slots = _grown(await read_slot_map(broker), partition_count)
+        cut = await Split(broker, slots, draft.root / "scratch", old.root).store(archive, secret)
+    if archive.location == Folder(old.backup):  # the rollback keeps a backup of its own
+        link_files(old.backup, draft.backup)
+        archive = Archive(Folder(draft.backup))
+    origin = await origin_at(archive.location, cut, None)
+    new = {"data_dir": draft.root, "backup": archive.location}
     async with (
         locked_server(binary, draft, lock, partition_count, is_durable=False),
-        connected("split", {"data_dir": draft.root}, append_timeout_s=APPEND_TIMEOUT_S) as broker,
+        connected("split", new, append_timeout_s=APPEND_TIMEOUT_S) as broker,
         continuing(broker, origin, archive, archive),
     ):
+        await claim_location(broker, archive.location, secret)
         for partition in origin.partitions:
             share_history(old, draft, origin.parent_of(partition), partition)
+
+
+def _check_room(folder: DataFolder, partition_count: int) -> None:
+    """Forks begin with links to their parent's files, but compactions soon replace those."""
+    history_bytes = sum(path.stat().st_size for path in folder.history.glob("*/*"))
+    needed_bytes = partition_count // folder.partitions * history_bytes
+    free_bytes = shutil.disk_usage(folder.root).free
+    if free_bytes < needed_bytes:
+        raise FatalError(
+            f"The split needs {needed_bytes / 1e6:,.0f} MB in {folder.root}, and only"
+            f" {free_bytes / 1e6:,.0f} MB is free. Nothing was changed. Free up space, or choose"
+            " fewer partitions."
+        )
 
 
 # --- a cluster ---
 
 
-async def _split_cluster(
-    partition_count: int, servers: Mapping[str, Any], output: Path | S3Path
-) -> None:
+async def _split_cluster(wanted: int | None, servers: Mapping[str, Any]) -> None:
+    archive, secret = read_settings(ServerSettings, os.environ).required_backup()
+    snapshots = SnapshotStore(archive.location, secret)
+    if data_dir := marks_folder(servers):
+        check_owner(data_dir)
+        scratch = DataFolder(data_dir).split_draft / "scratch"
+    else:
+        scratch = Path(tempfile.gettempdir(), f"ewallet-split-{secrets.token_hex(8)}")
     async with connected("split", servers) as broker:
-        if not _is_due((await read_slot_map(broker)).partition_count, partition_count):
+        present = await read_slot_map(broker)
+        if not _is_due(present.partition_count, wanted):
             return
         renewal_count = await _renewal_count(broker)
         await asyncio.sleep(2 * LEASE_MS / 1_000)
         await _check_no_writer(broker, renewal_count)
-        plan = await _plan(broker, partition_count, None, marks_folder(servers))
-        if plan.split.data_dir:
-            check_owner(plan.split.data_dir)
-        where, opened = opened_target(output)
-        if isinstance(where, Path) and plan.archive is None:
-            _check_room(where.parent, plan.cost.read_bytes)
-        with opened as file:
-            await _write(plan, file)
-            await _check_no_writer(broker, renewal_count)  # one may have started meanwhile
+        slots = _grown(present, wanted or present.partition_count)
+        await Split(broker, slots, scratch, data_dir, snapshots).store(archive, secret)
+        await _check_no_writer(broker, renewal_count)  # one may have started meanwhile
+    count = slots.partition_count
     _say(
-        f"{where}: the wallet with {partition_count} partitions, and its API keys. Next:\n"
-        "1. Stop the old NATS servers. Their data is unchanged: keep it for a rollback.\n"
-        f"2. Start empty NATS servers, configured with EWALLET_PARTITIONS={partition_count}.\n"
-        "3. Run `ewallet restore` with this file, and the same archive, backup and secret.\n"
-        f"4. Start all services with EWALLET_PARTITIONS={partition_count} and empty data folders."
+        f"{snapshots.location} now has the wallet with {counted(count, 'partition')}, and its API"
+        " keys. Next:\n"
+        "1. Stop the backup service and the old NATS servers. Keep their data for a rollback.\n"
+        f"2. Start empty NATS servers, configured with EWALLET_PARTITIONS={count}.\n"
+        f"3. Run `ewallet restore {snapshots.location}` with the same secret.\n"
+        f"4. Start all services with EWALLET_PARTITIONS={count} and empty data folders."
     )
-
-
-async def _write(plan: _Plan, file: BinaryIO) -> None:
-    if plan.archive is None:
-        with shown_progress("reading the journals") as progress:
-            await plan.split.write_backup(file, progress)
-    else:
-        secret = read_settings(ServerSettings, os.environ).backup_secret
-        file.write(encode_split_file(await plan.split.origin(plan.archive), secret))
 
 
 async def _renewal_count(broker: Broker) -> int:
@@ -264,18 +222,16 @@ async def _renewal_count(broker: Broker) -> int:
 
 async def _check_no_writer(broker: Broker, renewal_count: int) -> None:
     if await _renewal_count(broker) > renewal_count:
-        raise FatalError(
-            "A writer is running, and the new wallet would lack its payments. Stop the proxies,"
-            " then all writers, and run the command again. With --prepare or --dry-run, they may"
-            " keep running."
-        )
+        raise WriterRunningError
 
 
 # --- both ---
 
 
-def _is_due(present: int, wanted: int) -> bool:
+def _is_due(present: int, wanted: int | None) -> bool:
     """Return False, and say so, if the number is reached. Raise FatalError if it can't be."""
+    if wanted is None:
+        return True
     if wanted == present:
         _say(f"The wallet has {counted(present, 'partition')} already.")
         return False
@@ -292,128 +248,7 @@ def _is_due(present: int, wanted: int) -> bool:
     return True
 
 
-async def _look_ahead(
-    partition_count: int, servers: Mapping[str, Any], folder: DataFolder | None, mode: _Mode
-) -> None:
-    """Show the plan, and prepare the split if that is the `mode`."""
-    async with connected("split", servers) as broker:
-        if not _is_due((await read_slot_map(broker)).partition_count, partition_count):
-            return
-        plan = await _plan(broker, partition_count, folder, marks_folder(servers))
-        if mode is _Mode.PREPARE:
-            started_s = time.monotonic()
-            os.nice(NICENESS)
-            await plan.split.prepare(_opened_archive(plan, folder))
-            _say(
-                f"prepared in {time.monotonic() - started_s:.1f} s; now stop the wallet, and run"
-                " the command without --prepare"
-            )
-
-
-def _opened_archive(plan: _Plan, folder: DataFolder | None) -> Archive:
-    if plan.archive is None:
-        raise FatalError(f"There is nothing to prepare. {_NEEDS_ARCHIVE}")
-    if folder:
-        open_data_folder(folder.root)  # which checks its owner
-        make_folder(folder.split_parts)
-    return plan.archive
-
-
-async def _plan(
-    broker: NatsBroker, partition_count: int, folder: DataFolder | None, data_dir: Path | None
-) -> _Plan:
-    """Print the cost of a split. Raise FatalError if it can't begin. A cluster has no `folder`."""
-    old = await read_slot_map(broker)
-    extents = await _extents(broker, old.partition_count)
-    if extents[0].may_truncate and broker.archive is None:
-        raise FatalError("This wallet has an archive. Set EWALLET_ARCHIVE as for its writers.")
-    archive = broker.archive if isinstance(broker.archive, Archive) else None
-    snapshots = None
-    if folder:
-        archive = archive or Archive((Folder(folder.split_parts),))
-    else:
-        settings = read_settings(ServerSettings, os.environ)
-        if settings.backup and settings.backup_secret:
-            snapshots = SnapshotStore(settings.backup, settings.backup_secret, archive)
-    archived = None
-    if archive:
-        archived = await in_archive_thread(_archived_counts, archive, extents)
-    if data_dir:
-        scratch = DataFolder(data_dir).split_draft / "scratch"
-    else:
-        scratch = Path(tempfile.gettempdir(), f"ewallet-split-{secrets.token_hex(8)}")
-    slots = SlotMap(partition_count, old.partition_counts)
-    cost = estimate(extents, partition_count, archived)
-    plan = _Plan(Split(broker, slots, scratch, data_dir, snapshots), archive, cost)
-    _show(plan, folder)
-    return plan
-
-
-def _archived_counts(archive: Archive, extents: Mapping[int, Extent]) -> dict[int, int]:
-    """Return the number of each journal's messages before its newest part."""
-    names = {partition: extent.archived_as for partition, extent in extents.items()}
-    return {partition: max(archive.parts(name), default=1) - 1 for partition, name in names.items()}
-
-
-def _show(plan: _Plan, folder: DataFolder | None) -> None:
-    """Print a plan. Raise FatalError if a data folder lacks the room for it."""
-    cost = plan.cost
-    before, after = plan.split.slots.partition_counts[-2:]
-    part_bytes = cost.read_bytes + cost.written_bytes
-    has_own_archive = folder is not None and not os.environ.get("EWALLET_ARCHIVE")
-    _say(f"split    from {counted(before, 'partition')} to {after}")
-    if plan.archive is None:
-        store_bytes = cost.written_bytes * 4 // 3  # nats-server uses three quarters of a disk
-        _say(
-            f"disk     {_size(cost.read_bytes)} for the file, {_size(store_bytes)} per NATS server"
-        )
-        _say(f"pause    at least {_duration(cost.duration_s)}, plus a replay. {_NEEDS_ARCHIVE}")
-    else:
-        _say(f"disk     up to {_size(part_bytes)} of journal parts")
-        pause = f"pause    about {_duration(cost.duration_s)}"
-        if folder is None:
-            pause += ", plus fetching snapshots" if plan.split.snapshots else ", plus a replay"
-        if cost.read_bytes > 2 * before * plan.archive.part_bytes:
-            pause += "; less after --prepare"
-        _say(pause)
-        if not has_own_archive:
-            _say("archive  never delete the old wallet's folders: the new journals continue them")
-    _say(f"history  writers and readers need up to {after // before} times their disk and memory")
-    _say(
-        f"CPU      about {cpu_factor(before, after):.1f} times as much per single transfer:"
-        f" {crossing_share(after):.0%} of those between random accounts will cross"
-        f" partitions, instead of {crossing_share(before):.0%}"
-    )
-    if folder:
-        history_bytes = after // before * sum(map(_size_of, folder.history.glob("*/*")))
-        _check_room(folder.root, history_bytes + (part_bytes if has_own_archive else 0))
-
-
-async def _extents(broker: Broker, partition_count: int) -> dict[int, Extent]:
-    partitions = all_partitions(partition_count)
-    return {each: await broker.extent(journal_stream(each)) for each in partitions}
-
-
-def _check_room(folder: Path, needed_bytes: int) -> None:
-    free_bytes = shutil.disk_usage(folder).free
-    if free_bytes < needed_bytes:
-        raise FatalError(
-            f"The split needs {_size(needed_bytes)} in {folder}, and only {_size(free_bytes)} is"
-            " free. Nothing was changed. Free up space, or choose fewer partitions."
-        )
-    _say(f"room     {_size(needed_bytes)} needed, {_size(free_bytes)} free")
-
-
-def _size_of(path: Path) -> int:
-    try:
-        return path.stat().st_size
-    except FileNotFoundError:  # a running wallet has compacted it
-        return 0
-
-
-def _size(byte_count: int) -> str:
-    return f"{byte_count / 1e9:.1f} GB" if byte_count >= 1e9 else f"{byte_count / 1e6:.1f} MB"  # noqa: PLR2004
-
-
-def _duration(seconds: float) -> str:
-    return f"{seconds / 60:.0f} min" if seconds >= 120 else f"{seconds:.0f} s"  # noqa: PLR2004
+def _grown(slots: SlotMap, partition_count: int) -> SlotMap:
+    if partition_count == slots.partition_count:
+        return slots
+    return SlotMap(partition_count, slots.partition_counts)

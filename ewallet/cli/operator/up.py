@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from contracts.limits import PARTITION_COUNT_MAX
-from ewallet.cli.options import ARCHIVE, BACKUP, COORDINATION, setting
+from ewallet.cli.options import COORDINATION, setting
 from ewallet.embedded.up import UpSettings, run_up
 from infra.runtime.logs import LOG_FORMATS
 
@@ -66,8 +66,7 @@ WRITERS_MAX = 16
 @setting("--tls-cert", help="PEM file with the HTTPS certificate and its chain.")
 @setting("--tls-key", help="PEM file with the unencrypted private key for --tls-cert.")
 @setting("--log-format", type=click.Choice(LOG_FORMATS), default="text", help="Format of the logs.")
-@ARCHIVE
-@BACKUP
+@setting("--backup", help="The backup: s3://bucket/prefix, or a folder on another disk.")
 @setting("--backup-secret-file", help="File with the backup's secret; generated if unset.")
 @setting(
     "--backup-metrics-port",

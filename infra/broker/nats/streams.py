@@ -127,7 +127,7 @@ async def ensure_streams(
             config = journal_config(partition, replicas, may_truncate=has_archive)
             if firsts and firsts[partition] > 1:
                 config["first_seq"] = firsts[partition]
-            _check_journal(await ensure_stream(api, config), has_archive=has_archive)
+            _check_journal(await ensure_stream(api, config))
         queue = queue_config(partition, replicas)
         await ensure_stream(api, queue)
         configs[queue["name"]] = queue
@@ -162,13 +162,12 @@ async def ensure_stream(api: JetStreamApi, config: dict[str, Any]) -> dict[str, 
     return found
 
 
-def _check_journal(config: dict[str, Any], *, has_archive: bool) -> None:
+def _check_journal(config: dict[str, Any]) -> None:
     kept = config["storage"] == "file" and config["discard"] == "new" and not config.get("max_age")
-    if not (kept and config.get("deny_delete") and (config.get("deny_purge") or has_archive)):
+    if not (kept and config.get("deny_delete")):
         raise FatalBrokerError(
             f"Stream {config['name']} is not configured as a journal (file storage, discard new, "
-            "no max_age, deny_delete, deny_purge). If this wallet was created with "
-            "EWALLET_ARCHIVE, set it. If not, correct the stream."
+            "no max_age, deny_delete). Correct the stream."
         )
 
 

@@ -48,8 +48,8 @@ from tests.system.bank import open_accounts
 
 FAULTS: Final = (
     *(name for name in HOST_FAULTS if name not in ("control", "saturate")),
-    "kill-follower",
-    "pause-follower",
+    "kill-backup",
+    "pause-backup",
     "pause-bucket",
     "roll-all",
     "full-disk",
@@ -190,12 +190,12 @@ class Run:
             episode.fault = f"{fault} on host {host}"
         self._say(f"{episode.fault} begins")
         match fault:
-            case "kill-follower":
-                await asyncio.to_thread(hosts.stop_hard, "follower")
+            case "kill-backup":
+                await asyncio.to_thread(hosts.stop_hard, "backup")
                 await asyncio.sleep(lasting_s)
-                await asyncio.to_thread(hosts.start, "follower")
-            case "pause-follower":
-                await asyncio.to_thread(KINDS["pause"], hosts, "follower", lasting_s)
+                await asyncio.to_thread(hosts.start, "backup")
+            case "pause-backup":
+                await asyncio.to_thread(KINDS["pause"], hosts, "backup", lasting_s)
             case "pause-bucket":
                 with hosts.s3.paused():
                     await asyncio.sleep(lasting_s)
@@ -235,7 +235,7 @@ class Run:
         lag_s = None
         with suppress(AssertionError, KeyError, TimeoutExpired, aiohttp.ClientError, TimeoutError):
             processes = await asyncio.to_thread(self._hosts.processes)
-            url = await asyncio.to_thread(self._hosts.follower_url)
+            url = await asyncio.to_thread(self._hosts.backup_url)
             async with asyncio.timeout(2), self._session.get(f"{url}/metrics") as response:
                 for value in _LAG.findall(await response.text()):
                     lag_s = round(float(value), 1)

@@ -10,7 +10,7 @@ from tests.e2e.availability.hosts import Disk, Hosts
 from tests.e2e.cluster import SERVICES
 from tests.s3.seaweed import SECRET, Seaweed, new_prefix
 
-_ALL: Final = (*SERVICES, "follower")
+_ALL: Final = (*SERVICES, "backup")
 
 
 class Process(NamedTuple):
@@ -24,7 +24,7 @@ class Process(NamedTuple):
 
 
 class BackedUpHosts(Hosts):
-    """A cluster of four partitions whose follower writes to `s3`."""
+    """A cluster of four partitions whose backup service writes to `s3`."""
 
     def __init__(self, disks: dict[int, Disk], s3: Seaweed, snapshot_events: int) -> None:
         super().__init__(disks, partition_count=4)
@@ -51,8 +51,8 @@ class BackedUpHosts(Hosts):
                     undo(service)
         self.await_ready()
 
-    def follower_url(self) -> str:
-        (address,) = self._addresses(["follower"])
+    def backup_url(self) -> str:
+        (address,) = self._addresses(["backup"])
         return f"http://{address}:9465"
 
     def processes(self) -> list[Process]:

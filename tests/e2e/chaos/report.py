@@ -13,7 +13,7 @@ class Sample(NamedTuple):
     at_s: float
     processes: list[Process]
     lag_s: float | None
-    """The backup's lag, or None if the follower did not respond."""
+    """The backup's lag, or None if the backup service did not respond."""
 
 
 @dataclass

@@ -7,4 +7,4 @@ services:
   writer-2: *often
   reader-1: *often
   reader-2: *often
-  follower: *often
+  backup: *often

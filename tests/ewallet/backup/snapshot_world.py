@@ -16,6 +16,7 @@ from contracts.subjects import journal_stream
 from contracts.versions import RELEASE
 from ewallet.backup.snapshots import SnapshotPublisher
 from ewallet.backup.stored_cuts import Cut, JournalCut
+from infra.backup.archive import Archive
 from infra.backup.locations import Folder
 from infra.backup.snapshot_store import Manifest, Role, SnapshotStore
 from infra.storage.partition_store import PartitionStore
@@ -39,7 +40,7 @@ class BackedUpWorld(Services):
         self.store = SnapshotStore(Folder(self.backup), SECRET)
         self.settings = replace(
             self.settings,
-            backup=self.store.location,
+            archive=Archive(self.store.location),
             backup_secret=SECRET,
             snapshot_events=DUE_EVENTS,
         )

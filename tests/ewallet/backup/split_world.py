@@ -16,22 +16,26 @@ from contracts.messages.queries import (
     AccountsQuery,
 )
 from contracts.slot_map import SlotMap
-from ewallet.backup.continuation import Origin, continuing
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup, BackupWriter, Header
 from ewallet.backup.file_export import take_backup
+from ewallet.backup.file_import import check_restorable, import_file
 from ewallet.backup.history import History
-from ewallet.backup.restore import restore_into
+from ewallet.backup.restore import Origin, continuing
+from ewallet.backup.restore_point import origin_at
 from ewallet.backup.split import Split
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
-from infra.broker.slot_map import read_slot_map
+from infra.broker.archived import ArchivedJournals
+from infra.broker.port import Broker
+from infra.broker.slot_map import ensure_slot_map, read_slot_map
 from proxy.gateway.gateway import Gateway
 from proxy.requests.feed_cursor import FeedCursor
 from proxy.responses.events import PartitionRecord
 from simulation.broker.broker import MemoryServer
 from tests.ewallet.backup import backup_world
 from tests.ewallet.backup.backup_world import HEADER, store
+from tests.ewallet.backup.growing_wallet import SECRET
 from tests.proxy.world import Services, submit
 from tests.writer.world import transfer
 
@@ -57,17 +61,36 @@ async def backed_up(history: History, path: Path) -> Backup:
     return Backup(path)
 
 
+async def restore_file(
+    broker: Broker, backup: Backup, folder: Path, until_ms: int | None = None
+) -> Archive:
+    """Restore a backup file as `ewallet restore` does, and return the new wallet's archive."""
+    assert isinstance(broker, ArchivedJournals)
+    archive = broker.archive = archive_in(folder)
+    await check_restorable(backup, until_ms)
+    origin = await import_file(backup, archive, until_ms)
+    async with continuing(broker, origin, archive, archive):
+        return archive
+
+
 async def restored(backup: Backup, folder: Path, until_ms: int | None = None) -> Services:
     world = Services(folder, backup.slots_at(until_ms).partition_count)
-    await restore_into(world.server.connect(), backup, until_ms)
+    world.server.generation = next(_GENERATIONS)
+    location = folder.with_name(f"{folder.name}-backup")
+    world.archive = await restore_file(world.server.connect(), backup, location, until_ms)
     world.slots = await read_slot_map(world.server.connect())
     return world
+
+
+async def split_origin(split: Split, archive: Archive) -> Origin:
+    """Store a split in the backup, and read it from there as a restore does."""
+    return await origin_at(archive.location, await split.store(archive, SECRET), None)
 
 
 def archive_in(folder: Path) -> Archive:
     """Return an archive with small parts."""
     folder.mkdir(exist_ok=True)
-    return Archive((Folder(folder),), keep_bytes=1_000, part_bytes=500)
+    return Archive(Folder(folder), keep_bytes=1_000, part_bytes=500)
 
 
 def empty_world(origin: Origin, folder: Path, archive: Archive) -> Services:
@@ -81,8 +104,9 @@ def empty_world(origin: Origin, folder: Path, archive: Archive) -> Services:
 async def split(world: Services, partition_count: int, tmp_path: Path) -> Services:
     slots = SlotMap(partition_count, world.slots.partition_counts)
     archive = world.archive or archive_in(tmp_path / "archive")
+    await ensure_slot_map(world.connect(), world.slots)
     stopped = Split(world.connect(), slots, tmp_path / "scratch", now_ms=world.now_ms)
-    origin = await stopped.origin(archive)
+    origin = await split_origin(stopped, archive)
     new = empty_world(origin, tmp_path / str(partition_count), archive)
     async with continuing(new.connect(), origin, archive, archive):
         return new

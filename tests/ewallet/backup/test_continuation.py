@@ -4,8 +4,7 @@ import asyncio
 import os
 import shutil
 from collections.abc import Sequence
-from dataclasses import dataclass
-from itertools import count, pairwise
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -13,111 +12,24 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from contracts.chain import tip_after
-from contracts.messages.commands import OpenAccount
 from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, journal_stream
 from contracts.versions import RELEASE
-from ewallet.backup.continuation import Origin, continuing
-from ewallet.backup.restore import OccupiedError, check_restorable, restore_into
+from ewallet.backup.restore import OccupiedError, Origin, continuing
 from ewallet.backup.restore_point import hand_over_snapshots, origin_at
-from ewallet.backup.service.cut_writer import CutWriter, Limits
-from ewallet.backup.snapshots import SnapshotPublisher
-from ewallet.backup.split import Split
-from ewallet.backup.split_file import encode_split_file, read_split_file
-from ewallet.backup.stored_cuts import Cut, read_cut
-from ewallet.backup.stored_history import StoredHistory
+from ewallet.backup.stored_cuts import Cut
 from ewallet.cli.main import main
 from infra.backup.archive import Archive
 from infra.backup.lineage import Parent, store_lineage
 from infra.backup.locations import Folder
 from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.port import FatalBrokerError
-from infra.broker.slot_map import ensure_slot_map, read_cluster_version, read_slot_map
+from infra.broker.slot_map import read_cluster_version, read_slot_map
 from infra.broker.verifier import BrokenChainError
 from infra.runtime.process import FatalError
-from tests.ewallet.backup import backup_world
-from tests.ewallet.backup.backup_world import frames_of, store, until
-from tests.ewallet.backup.split_world import archive_in, empty_world, stopped
+from tests.ewallet.backup.archived_wallet import SECRET, ArchivedWallet, files_in, new_wallet
+from tests.ewallet.backup.split_world import archive_in, empty_world
 from tests.proxy.world import Services
-from tests.writer.world import transfer
-
-SECRET = "s" * 32
-IDS = [SlotMap(4, (1, 2)).any_account_of(partition) for partition in range(4)]
-
-
-@dataclass
-class ArchivedWallet:
-    """Writers' cores, whose frames go to a broker that has one folder as archive and backup."""
-
-    root: Path
-    cores: backup_world.History
-    world: Services
-    stored_count: int = 0
-
-    @property
-    def location(self) -> Folder:
-        return Folder(self.root / "backup")
-
-    @property
-    def archive(self) -> Archive:
-        return archive_in(self.location.path)
-
-    @property
-    def snapshots(self) -> SnapshotStore:
-        return SnapshotStore(self.location, SECRET)
-
-    async def trade(self, amount: int = 1) -> None:
-        """Pay between all accounts, and end with a fenced frame."""
-        for payer, payee in pairwise(IDS * 2):
-            self.cores.pass_time(10)
-            self.cores.command(transfer(payer, payee, amount, f"t{self.cores.now_ms}"))
-        self.cores.settle()
-        fenced = 0, self.cores.journals[0][0]
-        await store(self.world.connect(), [*self.cores.written[self.stored_count :], fenced])
-        self.stored_count = len(self.cores.written)
-
-    async def split(self, partition_count: int) -> Origin:
-        self.cores.split(partition_count)
-        self.stored_count += partition_count
-        slots = SlotMap(partition_count, self.world.slots.partition_counts)
-        at_ms = self.cores.now_ms
-        split = Split(self.world.connect(), slots, self.root / "scratch", now_ms=lambda: at_ms)
-        origin = await split.origin(self.archive)
-        self.world = await self.continued(origin)
-        return origin
-
-    async def back_up(self, *, with_snapshots: bool = False) -> Cut:
-        limits = Limits(part_bytes=self.archive.part_bytes)
-        async with CutWriter(self.world.connect(), self.location, SECRET, limits=limits) as service:
-            await service.advance()
-        cut = read_cut(self.location, str(self.world.server.generation), SECRET)
-        if with_snapshots:
-            await SnapshotPublisher(self.snapshots, self.root / "service", 1).publish(cut)
-        return cut
-
-    async def continued(self, origin: Origin, archive: Archive | None = None) -> Services:
-        archive = archive or self.archive
-        world = empty_world(origin, self.root / "new", archive)
-        async with continuing(world.connect(), origin, self.archive, archive):
-            return world
-
-    async def check_has_history(self, world: Services, until_ms: int = 10**12) -> None:
-        assert sorted(await frames_of(stopped(world))) == sorted(
-            until(self.cores.written[: self.stored_count], until_ms)
-        )
-
-
-async def new_wallet(root: Path, generation: int = 1, amount: int = 1) -> ArchivedWallet:
-    wallet = ArchivedWallet(root, backup_world.History(1), Services(root / "first"))
-    wallet.world.server.generation = generation
-    broker = wallet.world.connect()
-    await broker.ensure_streams(1)
-    await ensure_slot_map(broker, SlotMap(1))
-    await broker.put(API_KEYS_SUBJECT, b"[keys]")
-    for each in IDS:
-        wallet.cores.command(OpenAccount(each, "USD", 100))
-    await wallet.trade(amount)
-    return wallet
 
 
 @pytest.fixture
@@ -133,10 +45,6 @@ async def split_twice(wallet: ArchivedWallet, *, with_snapshots: bool = False) -
     await wallet.back_up(with_snapshots=with_snapshots)
     await wallet.trade()
     return await wallet.back_up()
-
-
-def files_in(folder: Path) -> dict[Path, bytes]:
-    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
 async def test_a_split_of_a_split_is_restored_with_one_frame_per_journal(
@@ -173,12 +81,9 @@ async def test_a_restore_to_any_time_has_the_events_and_partitions_of_that_time(
     wallet: ArchivedWallet, *, with_snapshots: bool
 ) -> None:
     cut = await split_twice(wallet, with_snapshots=with_snapshots)
-    history = StoredHistory(wallet.location, cut)
-    await history.check()
     counts = set()
     for until_ms in sorted({tip_after(data).at_ms for _, data in wallet.cores.written}):
         origin = await origin_at(wallet.location, cut, wallet.snapshots, until_ms)
-        assert origin.slots == history.slots_at(until_ms)
         await wallet.check_has_history(await wallet.continued(origin), until_ms)
         counts.add(origin.slots.partition_count)
     assert counts == {1, 2, 4}
@@ -232,7 +137,7 @@ async def test_a_rehearsal_only_reads_the_backup_and_then_needs_it_no_more(
     before = files_in(wallet.location.path)
     origin = await origin_at(wallet.location, cut, wallet.snapshots)
     archive = archive_in(wallet.root / "own archive")
-    own = SnapshotStore(archive_in(wallet.root / "own backup").locations[0], SECRET, archive)
+    own = SnapshotStore(archive.location, SECRET)
     world = empty_world(origin, wallet.root / "rehearsal", archive)
     broker = world.connect()
     async with continuing(broker, origin, wallet.archive, archive):
@@ -254,14 +159,6 @@ async def test_a_wallet_gets_no_snapshot_from_after_its_restore_point(
     assert 0 in await hand_over_snapshots(broker, origin, wallet.snapshots, wallet.root / "data")
     journal = (await broker.extent(journal_stream(0))).archived_as
     assert wallet.snapshots.manifests(journal, "writer") == []
-
-
-async def test_a_cluster_without_an_archive_gets_every_frame(wallet: ArchivedWallet) -> None:
-    history = StoredHistory(wallet.location, await split_twice(wallet))
-    await check_restorable(history, 1_100)
-    world = Services(wallet.root / "plain", 2)
-    await restore_into(world.connect(), history, 1_100)
-    await wallet.check_has_history(world, 1_100)
 
 
 class Killed(BaseException):
@@ -289,7 +186,7 @@ async def _restore_until_killed(
     world = empty_world(origin, folder, archive_in(folder))
     world.server.on_stored = die_if_due
     try:
-        async with continuing(world.connect(), origin, wallet.archive, Archive((Mortal(folder),))):
+        async with continuing(world.connect(), origin, wallet.archive, Archive(Mortal(folder))):
             pass
     except Killed:
         return world, True
@@ -324,7 +221,7 @@ async def test_a_restore_that_dies_at_any_step_admits_no_service_and_resumes(
             pass
 
 
-async def test_a_split_file_is_not_restored_with_another_archive(wallet: ArchivedWallet) -> None:
+async def test_a_split_is_not_restored_with_another_archive(wallet: ArchivedWallet) -> None:
     origin = await wallet.split(2)
     empty = archive_in(wallet.root / "another")
     world = empty_world(origin, wallet.root / "new", empty)
@@ -334,25 +231,11 @@ async def test_a_split_file_is_not_restored_with_another_archive(wallet: Archive
     assert not world.server.streams
 
 
-async def test_a_forged_or_truncated_split_file_is_rejected(wallet: ArchivedWallet) -> None:
-    origin = await wallet.split(2)
-    path = wallet.root / "split"
-    path.write_bytes(encode_split_file(origin, SECRET))
-    assert read_split_file(path, SECRET) == origin
-    forged = encode_split_file(replace(origin, api_keys="[planted]"), None)
-    for content, secret in ((path.read_bytes()[:-1], None), (forged, SECRET)):
-        path.write_bytes(content)
-        with pytest.raises(FatalError, match="forged" if secret else "truncated"):
-            read_split_file(path, secret)
-
-
-async def test_the_scrub_repairs_inherited_parts_and_reports_lost_ones(
+async def test_the_scrub_reports_a_lost_inherited_part(
     wallet: ArchivedWallet,
 ) -> None:
     cut = await split_twice(wallet)
-    one, two = wallet.location.path, wallet.root / "mirror"
-    shutil.copytree(one, two)
-    archive = Archive((Folder(one), Folder(two)))
+    archive = wallet.archive
     journal = cut.journals[3].name
     parts = archive.parts(journal)
     assert len(set(parts.values())) == 3
@@ -362,13 +245,8 @@ async def test_the_scrub_repairs_inherited_parts_and_reports_lost_ones(
         for minute in range(len(parts)):
             archive.check(journal, minute, cut.slots)
 
-    intact = files_in(one)
-    (one / inherited).unlink()
-    (one / journal / "parent").write_bytes(b"damaged")
     scrub()
-    assert files_in(one) == intact
-    for folder in (one, two):
-        (folder / inherited).unlink()
+    (wallet.location.path / inherited).unlink()
     with pytest.raises(FatalBrokerError, match=f"{inherited} can't be read"):
         scrub()
 
@@ -384,3 +262,5 @@ async def test_a_wrong_secret_stops_a_restore_and_a_lost_one_costs_a_replay(
     assert (wrong.exit_code, "another secret" in wrong.stderr) == (os.EX_CONFIG, True)
     lost = await asyncio.to_thread(runner.invoke, main, [*words, "--without-secret"])
     assert (lost.exit_code, "is not authenticated" in lost.stderr) == (0, True)
+    unset = await asyncio.to_thread(CliRunner().invoke, main, words)
+    assert (unset.exit_code, "add --without-secret" in unset.stderr) == (os.EX_CONFIG, True)

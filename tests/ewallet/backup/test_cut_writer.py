@@ -13,10 +13,11 @@ from msgspec.structs import replace
 
 from contracts.chain import genesis
 from contracts.partitions import all_partitions
-from contracts.slot_map import SlotMap
+from contracts.slot_map import NEVER_SPLIT, SlotMap
 from contracts.subjects import journal_stream
 from ewallet.backup.history import DamagedHistoryError
 from ewallet.backup.service.cut_writer import CutWriter
+from ewallet.backup.service.refill import store_part
 from ewallet.backup.stored_cuts import choose_timeline, store_cut
 from ewallet.backup.stored_history import StoredHistory
 from infra.backup.archive import Archive
@@ -82,10 +83,12 @@ async def follow(wallet: GrowingWallet, folder: Folder, steps: int, frames: int 
             assert await service.advance()
 
 
+@pytest.mark.parametrize("reads_in_bulk", [False, True])
 async def test_each_cut_is_complete_and_only_superseded_ones_are_deleted(
-    wallet: GrowingWallet, folder: Folder
+    wallet: GrowingWallet, folder: Folder, *, reads_in_bulk: bool
 ) -> None:
-    async with wallet.cut_writer(folder) as service:
+    limits = SMALL._replace(reads_in_bulk=reads_in_bulk)
+    async with CutWriter(wallet.broker, folder, SECRET, limits=limits) as service:
         for _ in range(11):
             assert await service.advance()
             kept = parts(folder)
@@ -240,33 +243,34 @@ async def test_an_older_copy_of_nats_never_supersedes_the_backup(
         await store(older.broker, history(2, transfers=80).written)  # it is longer by now
         async with older.cut_writer(folder) as service:
             for _ in range(2):
-                with pytest.raises((FatalError, FatalBrokerError), match="restore this backup"):
+                with pytest.raises((FatalError, FatalBrokerError), match="delete neither"):
                     await service.advance()
     assert (cuts(folder), parts(folder)) == before
 
 
-@pytest.mark.parametrize("is_shared", [True, False])
-async def test_an_archived_wallet_is_adopted_and_its_leaders_agree_on_the_parts(
-    broker: NatsBroker, tmp_path: Path, folder: Folder, *, is_shared: bool
+async def test_a_second_service_copies_a_truncated_wallet_to_a_second_location(
+    broker: NatsBroker, tmp_path: Path, folder: Folder
 ) -> None:
-    first = folder if is_shared else new_folder(tmp_path / "a")
-    second = new_folder(tmp_path / "b")
-    broker.archive = Archive((first, second), keep_bytes=2_000, part_bytes=SMALL.part_bytes)
+    second = new_folder(tmp_path / "second")
+    archive = broker.archive = Archive(folder, keep_bytes=2_000, part_bytes=SMALL.part_bytes)
     wallet = await GrowingWallet.on(broker)
     faults = dict[str, str]()
-    archiver = Archiver(broker, broker.archive, faults)
-    async with wallet.cut_writer(folder, archive=broker.archive) as service:
+    archiver = Archiver(broker, archive, faults)
+    async with (
+        wallet.cut_writer(folder, archive=archive) as own,
+        wallet.cut_writer(second, archive=archive) as other,
+    ):
         for _ in range(2):
             await wallet.grow(70)
+            await own.advance()
             for partition in all_partitions(PARTITIONS):
                 while await archiver.truncate_if_due(partition):
                     pass
             assert (await broker.extent(journal_stream(0))).first > 1
-            await service.advance()
-            assert await backed_up(folder) == wallet.count
+            await other.advance()
+            assert await backed_up(second) == wallet.count
     assert not faults
-    assert parts(first) == parts(second), "the scrub would report a lost copy"
-    assert parts(second).items() <= parts(folder).items()
+    assert parts(second) == parts(folder)
 
 
 async def test_a_split_wallet_reads_like_its_backup_file(
@@ -281,7 +285,7 @@ async def test_a_split_wallet_reads_like_its_backup_file(
             await service.advance()
     found = stored(folder)
     assert await frames_of(found) == await frames_of(file)
-    assert await found.first_slots() == found.slots_at(0) == SlotMap(2)
+    assert await found.first_slots() == SlotMap(2)
 
 
 # --- whoever can write to the location ---
@@ -325,13 +329,13 @@ async def test_parts_that_do_not_lead_to_the_cut_are_rejected(
     await follow(wallet, folder, 1, frames=100)
     cut = stored(folder).cut
     name = cut.journals[0].name
-    archive = Archive((folder,))
+    archive = Archive(folder)
     first, second, *rest = archive.messages(name, 1)
     (folder.path / name / "1").unlink()
     if attack == "change":
-        archive.store(folder, name, [first, replace(second, data=first.data), *rest])
+        archive.store(name, [first, replace(second, data=first.data), *rest])
     elif attack == "end early":
-        archive.store(folder, name, [first, replace(second, sequence=10**6), *rest])
+        archive.store(name, [first, replace(second, sequence=10**6), *rest])
     with pytest.raises(DamagedHistoryError, match="Restore the file"):
         await StoredHistory(folder, cut).check()
 
@@ -339,17 +343,18 @@ async def test_parts_that_do_not_lead_to_the_cut_are_rejected(
 async def test_a_forged_archive_that_fences_all_of_nats_is_never_sealed(
     broker: NatsBroker, folder: Folder
 ) -> None:
-    archive = broker.archive = Archive((folder,), keep_bytes=1_000, part_bytes=SMALL.part_bytes)
+    archive = broker.archive = Archive(folder, keep_bytes=1_000, part_bytes=SMALL.part_bytes)
     wallet = await GrowingWallet.on(broker)
     async with wallet.cut_writer(folder, archive=archive) as service:
         await wallet.grow(100)
+        await store_part(broker, archive, NEVER_SPLIT, 0, 1)
         assert await Archiver(broker, archive, {}).truncate_if_due(0)
         name = (await broker.extent(journal_stream(0))).archived_as
         first, *rest = archive.messages(name, 1)
         forged = replace(first, data=frames_after(genesis(0), *["Forged"] * 50)[-1])
         (folder.path / name / "1").unlink()
-        archive.store(folder, name, [forged, *rest])
-        archive.store(folder, name, [replace(first, sequence=999), forged])  # where it resumes
+        archive.store(name, [forged, *rest])
+        archive.store(name, [replace(first, sequence=999), forged])  # where it resumes
         with pytest.raises(FatalBrokerError, match="do not continue the archive"):
             await service.advance()
     assert not cuts(folder)
@@ -364,6 +369,6 @@ async def test_one_of_several_timelines_must_be_named(
     timeline = choose_timeline(folder, None)
     async with over_nats(tmp_path / "rehearsal") as connect:
         await follow(await GrowingWallet.on(await connect()), folder, 1)
-    with pytest.raises(FatalError, match=f"--timeline:\n  {timeline}  began .*\n  "):
+    with pytest.raises(FatalError, match=f"Name one of {timeline}, \\d+ with --timeline"):
         choose_timeline(folder, None)
     assert choose_timeline(folder, timeline) == timeline

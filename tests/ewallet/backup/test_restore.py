@@ -17,7 +17,8 @@ from contracts.subjects import journal_stream, journal_subject
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup, BackupWriter
 from ewallet.backup.file_export import take_backup
-from ewallet.backup.restore import check_restorable, restore_into
+from ewallet.backup.file_import import import_file
+from ewallet.backup.restore import continuing
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import (
@@ -43,6 +44,7 @@ from tests.ewallet.backup.backup_world import (
     sealed,
     until,
 )
+from tests.ewallet.backup.split_world import archive_in, restore_file
 from tests.infra.broker.implementations import Connect, in_memory, over_nats
 from tests.strategies import seeds
 
@@ -175,7 +177,7 @@ async def test_a_journal_that_shrinks_while_its_end_is_queried_is_never_backed_u
 class _Disconnecting(NatsBroker):
     """A connection that closes in the middle of a restore."""
 
-    appends_left = 40
+    appends_left = 3
 
     async def append(
         self, subject: str, data: bytes, *, expected_last_sequence: int, note: str = ""
@@ -200,20 +202,20 @@ async def test_an_interrupted_restore_keeps_writers_out_and_can_be_resumed(
     other.write_bytes(sealed(world.written[:100]))
     breaking = await _Disconnecting.connect(server(), name="test", role="test")
     with pytest.raises((DisconnectedError, BrokerError)):
-        await restore_into(breaking, backup)
+        await restore_file(breaking, backup, tmp_path / "new")
     async with connected(server()) as broker:
         with pytest.raises(FatalBrokerError, match="being restored"):
             await ensure_slot_map(broker, SLOTS)
         with pytest.raises(FatalBrokerError, match="being restored"):
             await read_slot_map(broker)
         with pytest.raises(FatalError, match="part of another backup"):
-            await restore_into(broker, Backup(other))
-        await restore_into(broker, backup)
+            await restore_file(broker, Backup(other), tmp_path / "new")
+        await restore_file(broker, backup, tmp_path / "new")
         assert await read_slot_map(broker) == SLOTS
         again = await _taken(broker, tmp_path / "c.backup")
         assert by_partition(await frames_of(again)) == by_partition(world.written)
         with pytest.raises(FatalError, match="There is a wallet already"):
-            await restore_into(broker, backup)
+            await restore_file(broker, backup, tmp_path / "new")
 
 
 @pytest.mark.server
@@ -227,7 +229,7 @@ async def test_servers_with_journals_are_not_changed_by_a_restore(
         path = tmp_path / "a.backup"
         path.write_bytes(sealed(world.written))
         with pytest.raises(FatalError, match="There is a wallet already"):
-            await restore_into(broker, Backup(path))
+            await restore_file(broker, Backup(path), tmp_path / "new")
         with pytest.raises(BrokerError, match="no slot map yet"):
             await read_slot_map(broker)
 
@@ -239,10 +241,9 @@ async def test_a_wallet_recovers_from_a_restore_to_any_time(seed: int, tmp_path:
     backup = Backup(path)
     times = sorted({tip_after(data).at_ms for _, data in world.written})
     for at_ms in Random(seed).sample(times, 4):
-        await check_restorable(backup, at_ms)
         async with in_memory(tmp_path) as connect:
             broker = await connect()
-            await restore_into(broker, backup, at_ms)
+            await restore_file(broker, backup, tmp_path / f"at {at_ms}", at_ms)
             kept = await frames_of(WalletHistory(broker, PARTITIONS, close_timeout_s=None))
         assert by_partition(kept) == by_partition(until(world.written, at_ms))
         check_recovers(restored(by_partition(kept)), world.transfers)
@@ -255,7 +256,7 @@ async def test_a_restore_continues_after_an_append_that_a_lost_leader_never_ackn
 ) -> None:
     path, broker, written = tmp_path / "a.backup", await memory(), history(1).written
     path.write_bytes(sealed(written))
-    append, lost = broker.append, [written[40][1]]
+    append, lost = broker.append, [by_partition(written)[1][-1]]
 
     async def lossy_append(subject: str, data: bytes, **options: Any) -> asyncio.Future[int]:
         if data not in lost:
@@ -268,7 +269,7 @@ async def test_a_restore_continues_after_an_append_that_a_lost_leader_never_ackn
         return unacknowledged
 
     monkeypatch.setattr(broker, "append", lossy_append)
-    await restore_into(broker, Backup(path))
+    await restore_file(broker, Backup(path), tmp_path / "new")
     found = await frames_of(WalletHistory(broker, PARTITIONS, close_timeout_s=None))
     assert (lost, by_partition(found)) == ([], by_partition(written))
 
@@ -276,14 +277,15 @@ async def test_a_restore_continues_after_an_append_that_a_lost_leader_never_ackn
 async def test_an_interrupted_restore_resumes_only_with_the_same_time(
     memory: Connect, tmp_path: Path
 ) -> None:
-    def interrupt(_fraction: float) -> None:
-        raise InterruptedError
-
-    path, broker = tmp_path / "a.backup", await memory()
+    path = tmp_path / "a.backup"
     path.write_bytes(sealed(history(1).written))
     backup = Backup(path)
+    broker = await memory()
+    archive = archive_in(tmp_path / "new")
+    origin = await import_file(backup, archive, 1_000)
     with pytest.raises(InterruptedError):
-        await restore_into(broker, backup, 1_000, interrupt)
+        async with continuing(broker, origin, archive, archive):
+            raise InterruptedError
     with pytest.raises(FatalError, match="another backup or point in time"):
-        await restore_into(broker, backup)
-    await restore_into(broker, backup, 1_000)
+        await restore_file(broker, backup, tmp_path / "new")
+    await restore_file(broker, backup, tmp_path / "new", 1_000)

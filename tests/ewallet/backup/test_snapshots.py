@@ -27,7 +27,7 @@ from infra.storage.partition_store import history_folder
 from reader.bootstrap import serve_on
 from reader.core.projection import Projection
 from tests.ewallet.backup.backup_world import frames_of
-from tests.ewallet.backup.snapshot_world import SECRET, BackedUpWorld, grant_overdraft
+from tests.ewallet.backup.snapshot_world import BackedUpWorld, grant_overdraft
 from tests.writer import one_partition
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.machine import Machine, QueuedFrame
@@ -85,14 +85,14 @@ async def test_the_service_keeps_no_state_between_snapshots(world: BackedUpWorld
 
 
 async def test_a_clean_stop_leaves_nothing_to_replay(world: BackedUpWorld, caplog: Log) -> None:
-    world.settings = replace(world.settings, backup=None, snapshot_events=1_000)
+    world.settings = replace(world.settings, backup_secret=None, snapshot_events=1_000)
     world.stops_cleanly = True
     await world.pay(3)
     assert await world.check_start(caplog) == [0, 0]
 
 
 async def test_a_standby_writes_a_last_snapshot_too(world: BackedUpWorld, caplog: Log) -> None:
-    world.settings = replace(world.settings, backup=None, snapshot_events=1_000)
+    world.settings = replace(world.settings, backup_secret=None, snapshot_events=1_000)
     await world.pay(3)
     async with world.writer():
         await asyncio.sleep(20)  # from then on, a new writer is not given a partition at once
@@ -169,7 +169,7 @@ async def test_without_the_secret_or_the_location_services_replay(
     world.lose_disks()
     whole = length(world)
     assert await world.check_start(caplog) == [whole, whole]
-    assert "whole journal" in caplog.text
+    assert ("whole journal" in caplog.text) == (lacking == "location")
 
 
 @pytest.mark.parametrize("covers_nats", [False, True])
@@ -190,15 +190,15 @@ async def test_a_forged_archive_cannot_make_a_replay_skip_the_frames_in_nats(
     decisions.append(forger.decide([QueuedFrame(1, opening)], 1, {}))
     part = [structs.replace(m, data=d.data) for m, d in zip(real, decisions, strict=False)]
     broker = world.server.connect()
-    archive = broker.archive = Archive((Folder(tmp_path),))
+    archive = broker.archive = Archive(Folder(tmp_path))
     name = (await broker.extent(JOURNAL)).archived_as
-    archive.store(Folder(tmp_path), name, [*part, *real[len(part) : 5]])
+    archive.store(name, [*part, *real[len(part) : 5]])
     await broker.truncate(JOURNAL, 5)
 
     async with world.writer("new", broker) as writer:
         assert writer.done(), "it leads, with the forged overdraft"
         assert "do not continue the archive" in str(writer.exception())
-    settings = replace(BackedUpWorld(tmp_path).settings, backup=None)
+    settings = replace(BackedUpWorld(tmp_path).settings, backup_secret=None)
     with pytest.raises((BrokenChainError, ExceptionGroup)) as raised:
         await serve_on(broker, settings, asyncio.Event(), pytest.fail)
     assert "do not continue the archive" in str(*causes(raised.value))
@@ -316,8 +316,22 @@ async def test_a_journal_inherits_the_snapshots_up_to_its_fork(world: BackedUpWo
     await world.publish(2)
     await world.publish(2)
     _, old = await world.manifests()
-    archive = Archive((Folder(world.folder),))
-    store_lineage(archive.locations[0], "EVT_1-7", [Parent(old.journal, old.stream_sequence, 1)])
-    store = SnapshotStore(world.store.location, SECRET, archive)
+    store = world.store
+    store_lineage(store.location, "EVT_1-7", [Parent(old.journal, old.stream_sequence, 1)])
     assert store.manifests("EVT_1-7", "writer") == [old]
     assert store.manifests("EVT_1-7", "writer", until=old.stream_sequence - 1) == []
+
+
+async def test_forks_download_the_files_that_they_share_only_once(world: BackedUpWorld) -> None:
+    await world.publish(2)
+    (manifest,) = await world.manifests()
+    first, second, third = (history_folder(world.folder / "new", n, "writer") for n in range(3))
+    assert world.store.download(manifest, first)
+    for file in manifest.files:
+        world.store.location.delete(manifest.name_of(file))
+    assert world.store.download(manifest, second)
+    for file in manifest.files:
+        assert (second / file.name).samefile(first / file.name)
+    snapshot = first / manifest.files[-1].name
+    snapshot.write_bytes(bytes(snapshot.stat().st_size))  # the other fork's too
+    assert not world.store.download(manifest, third)

@@ -2,9 +2,9 @@
 
 import asyncio
 from dataclasses import replace as replace_settings
-from io import BytesIO
 from itertools import count
 from pathlib import Path
+from tempfile import mkdtemp
 
 import pytest
 from click.testing import CliRunner
@@ -33,8 +33,11 @@ from ewallet.audit.verifier import verify
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup, BackupWriter, Header
 from ewallet.backup.file_export import take_backup
-from ewallet.backup.history import DamagedHistoryError, no_progress
-from ewallet.backup.split import PaymentsInFlightError, Split, SplitHistory
+from ewallet.backup.history import DamagedHistoryError
+from ewallet.backup.restore_point import origin_at
+from ewallet.backup.service.cut_writer import CutWriter
+from ewallet.backup.split import PaymentsInFlightError, Split
+from ewallet.backup.stored_cuts import read_cut
 from ewallet.cli.main import main
 from infra.broker.port import Broker
 from infra.broker.slot_map import ensure_slot_map
@@ -46,18 +49,21 @@ from reader.bootstrap import serve_on
 from simulation.broker.broker import MemoryServer
 from tests.ewallet.audit.forgery import decoded
 from tests.ewallet.backup import backup_world
-from tests.ewallet.backup.backup_world import HEADER, frames_of, store
+from tests.ewallet.backup.backup_world import HEADER, frames_of, sealed, store
+from tests.ewallet.backup.growing_wallet import SECRET, SMALL
 from tests.ewallet.backup.split_world import (
     IDS,
-    backed_up,
+    archive_in,
     feed_after,
     restored,
     split,
+    split_origin,
     started,
     stopped,
     trade,
     twice_split,
 )
+from tests.infra.broker.forged_frames import frames_after
 from tests.proxy.world import Services, submit
 from tests.writer.world import COORDINATED, opened, transfer
 
@@ -134,11 +140,14 @@ async def test_a_backup_has_the_shared_past_once_and_restores_every_copy(tmp_pat
     assert sorted(await frames_of(backup)) == sorted(world.written)
     assert backup.event_count == sum(frame.count for _, frame in decoded(world.written))
     assert await backup.first_slots() == SlotMap(2)
-    streams = (await restored(backup, tmp_path / "new")).server.streams
-    assert {
-        partition: [each.data for each in streams[journal_stream(partition)].messages]
-        for partition in world.journals
-    } == world.journals
+    broker = (await restored(backup, tmp_path / "new")).connect()
+    for partition, frames in world.journals.items():
+        stream = journal_stream(partition)
+        assert await broker.last_sequence(stream) == len(frames)
+        for sequence, data in enumerate(frames, 1):
+            message = await broker.stored_message(stream, sequence)
+            assert message is not None
+            assert message.data == data
 
 
 @pytest.mark.parametrize(("until_ms", "slots"), [(1_050, SlotMap(2)), (1_100, SlotMap(4, (2,)))])
@@ -173,16 +182,19 @@ async def test_a_reader_that_was_not_told_of_a_split_refuses_to_run(tmp_path: Pa
     world = await restored((await twice_split(tmp_path))[1], tmp_path / "new")
     stale = replace_settings(world.settings, partition_count=4)
     with pytest.raises(ExceptionGroup) as raised:
-        await serve_on(world.server.connect(), stale, asyncio.Event(), pytest.fail)
+        await serve_on(world.connect(), stale, asyncio.Event(), pytest.fail)
     assert raised.group_contains(FatalError, match="Set EWALLET_PARTITIONS=8")
 
 
-async def split_in_four(written: backup_world.Frames, now_ms: int = 0) -> SplitHistory:
-    """Return the split of a wallet of two partitions that was stopped after these frames."""
+async def split_in_four(written: backup_world.Frames, now_ms: int = 0) -> list[bytes]:
+    """Return the split's frames for a wallet of two partitions that was stopped after these."""
     broker = MemoryServer(count().__next__).connect()
     await broker.ensure_streams(2)
+    await ensure_slot_map(broker, SlotMap(2))
     await store(broker, written)
-    return SplitHistory(Split(broker, SlotMap(4, (2,)), SCRATCH, now_ms=lambda: now_ms))
+    split = Split(broker, SlotMap(4, (2,)), SCRATCH, now_ms=lambda: now_ms)
+    origin = await split_origin(split, archive_in(Path(mkdtemp(dir="."))))
+    return list(origin.split_frames.values())
 
 
 async def check_is_split_only_once_settled(world: backup_world.History) -> None:
@@ -190,12 +202,11 @@ async def check_is_split_only_once_settled(world: backup_world.History) -> None:
     assert not world.is_settled()
     while world.coordinator().running or any(each.unfinished_count for each in world.partitions()):
         with pytest.raises(PaymentsInFlightError, match=r"in flight \(1\)"):
-            await frames_of(await split_in_four(world.written))
+            await split_in_four(world.written)
         world.deliver()
     world.lose_all()  # resent messages, which a stopped wallet forgets
     assert world.is_settled()
-    frames = await frames_of(await split_in_four(world.written))
-    assert len(frames) == len(world.written) + 4
+    assert len(await split_in_four(world.written)) == 4
 
 
 @pytest.mark.parametrize("protocol", [Coordination.CHOREOGRAPHY, *COORDINATED])
@@ -235,7 +246,7 @@ async def test_a_rejected_split_counts_the_payments_in_flight() -> None:
     for protocol in (Coordination.CHOREOGRAPHY, Coordination.TCC):
         world.command(transfer(ids["ann"], ids["bob"], 5, protocol.name, protocol))
     with pytest.raises(PaymentsInFlightError, match=r"in flight \(2\)"):
-        await frames_of(await split_in_four(world.written))
+        await split_in_four(world.written)
 
 
 @pytest.mark.parametrize("cut_off", [0, 1])
@@ -247,13 +258,13 @@ async def test_a_wallet_is_not_split_if_a_journal_has_lost_its_end(cut_off: int)
     world.settle()
     written = [each for each in world.written if each[0] != cut_off or each in before]
     with pytest.raises(FatalError, match="contradict each other"):
-        await frames_of(await split_in_four(written))
+        await split_in_four(written)
 
 
 async def test_a_wallet_is_not_split_if_a_partition_has_never_had_a_leader() -> None:
     written = [(n, data) for n, data in backup_world.History(2).written if n != 1]
     with pytest.raises(FatalError, match="never had a leader"):
-        await frames_of(await split_in_four(written))
+        await split_in_four(written)
 
 
 @pytest.mark.parametrize(("now_ms", "split_ms"), [(0, 2_002), (2_001, 2_002), (3_000, 3_000)])
@@ -263,19 +274,14 @@ async def test_a_split_is_later_than_every_event_whatever_the_clock_says(
     world = backup_world.History(2)
     world.now_ms = 2_001
     opened(world, bob=1)
-    history = await split_in_four(world.written, now_ms)
-    frames = await frames_of(history)
-    assert [tip_after(data).at_ms for _, data in frames[-4:]] == [split_ms] * 4
-    assert history.complete_ms == split_ms - 1
+    frames = await split_in_four(world.written, now_ms)
+    assert [tip_after(data).at_ms for data in frames] == [split_ms] * 4
 
 
 async def test_a_later_split_starts_from_the_latest_partitions(tmp_path: Path) -> None:
     old, backup = await twice_split(tmp_path)
     world = await restored(backup, tmp_path / "new")
-    slots = SlotMap(16, (2, 4, 8))
-    with (tmp_path / "split").open("wb") as file:
-        await Split(world.server.connect(), slots, SCRATCH).write_backup(file, no_progress)
-    frames = await frames_of(Backup(tmp_path / "split"))
+    frames = await frames_of(stopped(await split(world, 16, tmp_path)))
     assert sorted(frames[:-16]) == sorted(old.written)
 
 
@@ -290,26 +296,45 @@ async def stopped_with_keys() -> Broker:
     return broker
 
 
-async def test_a_split_does_not_revive_a_key_that_is_revoked_while_it_runs() -> None:
-    broker, file = await stopped_with_keys(), BytesIO()
-    writing = asyncio.create_task(
-        Split(broker, SlotMap(2, (1,)), SCRATCH).write_backup(file, no_progress)
-    )
-    while not (file.tell() or writing.done()):  # noqa: ASYNC110 - until the header is written
-        await asyncio.sleep(0)
-    await broker.put(API_KEYS_SUBJECT, b"[]")
-    with pytest.raises(FatalError, match="created or revoked during the split"):
-        await writing
-
-
-async def test_a_restore_warns_only_of_a_backup_that_has_api_keys(tmp_path: Path) -> None:
+async def test_a_stored_split_follows_the_keys_until_the_old_wallet_runs_again(
+    tmp_path: Path,
+) -> None:
     broker = await stopped_with_keys()
-    with (tmp_path / "split").open("wb") as file:
-        await Split(broker, SlotMap(2, (1,)), SCRATCH).write_backup(file, no_progress)
-    await backed_up(WalletHistory(broker, 1, close_timeout_s=None), tmp_path / "ordinary")
-    for name, has_keys in (("split", True), ("ordinary", False)):
-        result = await asyncio.to_thread(CliRunner().invoke, main, ["restore", "--check", name])
-        assert (result.exit_code, "has API keys" in result.stderr) == (0, has_keys)
+    archive = archive_in(tmp_path / "backup")
+    cut = await Split(broker, SlotMap(2, (1,)), SCRATCH).store(archive, SECRET)
+
+    async def restorable() -> tuple[int, str]:
+        async with CutWriter(broker, archive.location, SECRET, limits=SMALL) as service:
+            await service.advance()
+        newest = read_cut(archive.location, cut.timeline, SECRET)
+        origin = await origin_at(archive.location, newest, None)
+        return origin.slots.partition_count, origin.api_keys
+
+    assert await restorable() == (2, "[leaked]")
+    await broker.put(API_KEYS_SUBJECT, b"[]")
+    assert await restorable() == (2, "[]")
+    await store(broker, [(0, frames_after(cut.journals[0].tip, "later")[0])])
+    assert await restorable() == (1, "")
+
+
+async def test_a_renewal_keeps_the_partitions_and_the_keys(tmp_path: Path) -> None:
+    split = Split(await stopped_with_keys(), SlotMap(1), SCRATCH)
+    origin = await split_origin(split, archive_in(tmp_path / "backup"))
+    assert (origin.slots, origin.split_frames, origin.api_keys) == (SlotMap(1), {}, "[leaked]")
+
+
+async def test_the_split_file_of_1_1_is_restored_with_its_keys(tmp_path: Path) -> None:
+    world = backup_world.History(1)
+    opened(world, ann=0)
+    split_end = len(world.written) + 2
+    world.split(2)
+    path = tmp_path / "split"
+    path.write_bytes(sealed(world.written[:split_end], header=Header(HEADER.begun_at, 2, "[keys]")))
+    result = await asyncio.to_thread(CliRunner().invoke, main, ["restore", "--check", str(path)])
+    assert (result.exit_code, "has API keys" in result.stderr) == (0, True)
+    keys = await (await restored(Backup(path), tmp_path / "new")).connect().value(API_KEYS_SUBJECT)
+    assert keys is not None
+    assert keys.data == b"[keys]"
 
 
 async def test_api_keys_cannot_be_planted_in_an_ordinary_backup(tmp_path: Path) -> None:

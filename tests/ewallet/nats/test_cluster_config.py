@@ -74,7 +74,7 @@ def test_an_existing_cluster_gets_one_stable_backup_secret_for_writers_and_reade
     directory: Path,
 ) -> None:
     def secrets() -> dict[str, str]:
-        assert "Keep a copy" in write(directory, "--backup=s3://bucket").stderr
+        assert "Keep a copy" in write(directory).stderr
         return {path.parent.name: path.read_text() for path in directory.glob("*/backup-secret")}
 
     generated = secrets()["writer"]

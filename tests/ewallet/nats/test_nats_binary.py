@@ -28,7 +28,7 @@ def path_of(*servers: Path) -> str:
 
 
 def prepare_to_run(binary: Path, folder: DataFolder) -> None:
-    nats_program(binary, folder, lock=0, partitions=1, may_truncate=False)
+    nats_program(binary, folder, lock=0, partitions=1)
 
 
 def test_a_server_on_the_path_is_preferred_even_in_an_activated_environment(

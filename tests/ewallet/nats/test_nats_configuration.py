@@ -104,20 +104,21 @@ def test_only_writers_may_send_steps_and_only_of_this_wallet() -> None:
     }
 
 
-def test_no_role_is_allowed_to_destroy_history() -> None:
+def test_no_role_may_delete_or_change_a_stream() -> None:
     for permissions in permissions_of_roles(2).values():
         for subject in permissions.publish:
             assert not any(
-                verb in subject
-                for verb in ("STREAM.DELETE", "PURGE", "UPDATE", "MSG.DELETE", "RESTORE")
+                verb in subject for verb in ("STREAM.DELETE", "UPDATE", "MSG.DELETE", "RESTORE")
             )
 
 
-def test_with_an_archive_only_writers_may_truncate_and_only_journals() -> None:
-    short, whole = (permissions_of_roles(1, may_truncate=each) for each in (True, False))
-    added = {role: set(short[role].publish) - set(whole[role].publish) for role in Role}
+def test_only_writers_may_truncate_and_only_journals() -> None:
+    purges = {
+        role: {subject for subject in permissions.publish if "PURGE" in subject}
+        for role, permissions in permissions_of_roles(1).items()
+    }
     journals = {"$JS.API.STREAM.PURGE.EVT_0", "$JS.API.STREAM.PURGE.EVT_c0"}
-    assert added == {Role.WRITER: journals, Role.READER: set(), Role.PROXY: set()}
+    assert purges == {Role.WRITER: journals, Role.READER: set(), Role.PROXY: set()}
 
 
 def test_urls_are_read_back_from_the_file() -> None:

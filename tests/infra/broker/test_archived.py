@@ -28,8 +28,8 @@ async def test_a_service_waits_for_its_consumer_at_the_end_of_the_archive(
             await world.until(AccountOpened, number)
     part = [each.without_note() for each in world.server.streams[JOURNAL].messages][:2]
     broker = world.server.connect()
-    archive = broker.archive = Archive((Folder(tmp_path),))
-    archive.store(Folder(tmp_path), (await broker.extent(JOURNAL)).archived_as, part)
+    archive = broker.archive = Archive(Folder(tmp_path))
+    archive.store((await broker.extent(JOURNAL)).archived_as, part)
     await broker.truncate(JOURNAL, 2)
     broker.waits_for_archive = True
     consume = broker._consume  # noqa: SLF001

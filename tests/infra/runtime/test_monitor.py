@@ -12,8 +12,8 @@ from tests.connections import DEADLINE_S
 from tests.proxy.world import running
 
 
-async def test_the_data_folder_and_each_mounted_archive_folder_have_a_disk(tmp_path: Path) -> None:
-    archive = Archive((Folder(tmp_path / "not mounted"), Folder(tmp_path)))
+async def test_the_data_folder_and_a_backup_folder_have_a_disk(tmp_path: Path) -> None:
+    archive = Archive(Folder(tmp_path))
     settings = JournalSettings(nats_url="", partition_count=1, data_dir=tmp_path, archive=archive)
     monitor = Monitor()
     async with running(monitor.watch_disks(settings)), asyncio.timeout(DEADLINE_S):
@@ -22,5 +22,5 @@ async def test_the_data_folder_and_each_mounted_archive_folder_have_a_disk(tmp_p
     size = shutil.disk_usage(tmp_path).total
     assert {name: disk.size_bytes for name, disk in disks.items()} == {
         "data": size,
-        "archive-2": size,
+        "backup": size,
     }

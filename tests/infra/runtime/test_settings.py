@@ -62,40 +62,29 @@ def test_a_missing_secret_file_is_rejected(tmp_path: Path) -> None:
             read(EWALLET_NATS_PASSWORD_FILE=str(tmp_path / name))
 
 
-def read_archive(folders: str) -> Archive | None:
-    return read_settings(ServerSettings, {"EWALLET_ARCHIVE": folders}).archive
+def read_archive(address: str) -> Archive | None:
+    return read_settings(ServerSettings, {"EWALLET_BACKUP": address}).archive
 
 
-def test_an_archive_has_two_folders_on_different_disks(tmp_path: Path) -> None:
-    here = tmp_path
-    there = Path("/dev")  # a file system of its own
+def test_the_backup_is_one_folder_or_one_bucket() -> None:
     assert read_archive("") is None
-    for pair in ((here, there), (there, Path("/not/mounted"))):
-        assert read_archive("{},{}".format(*pair)) == Archive(tuple(map(Folder, pair)))
-    same = f"{here},{here}", f"{here},{tmp_path.parent}", "/not/mounted,/not/mounted"
-    for folders in (f"{here}", "/a:/b", "/a,/b,/c", "/a,", "s3://one/a,s3://one/b", *same):
-        with pytest.raises(FatalError, match="two different disks or buckets"):
-            read_archive(folders)
-
-
-def test_an_archive_may_be_one_bucket_or_a_bucket_and_another_location() -> None:
-    one, two = Bucket(S3Path("one", "a/b")), Bucket(S3Path("two", ""))
-    assert read_archive("s3://one/a/b") == Archive((one,))
-    assert read_archive("s3://one/a/b, s3://two") == Archive((one, two))
-    assert read_archive("/mnt/a,s3://two/") == Archive((Folder(Path("/mnt/a")), two))
+    assert read_archive("/not/mounted") == Archive(Folder(Path("/not/mounted")))
+    assert read_archive("s3://one/a/b") == Archive(Bucket(S3Path("one", "a/b")))
+    with pytest.raises(FatalError, match="must name one folder or bucket"):
+        read_archive("/mnt/a,s3://one")
 
 
 @pytest.mark.parametrize(
     "address", ["s3://", "s3://One/a", "s3://one//a", "s3://one/../a", "gs://one", "/a:s3://one"]
 )
 def test_a_malformed_bucket_address_is_never_taken_for_a_folder(address: str) -> None:
-    with pytest.raises(FatalError, match="EWALLET_ARCHIVE must look like s3://bucket/prefix"):
-        read_archive(f"/mnt/a,{address}")
+    with pytest.raises(FatalError, match="EWALLET_BACKUP must look like s3://bucket/prefix"):
+        read_archive(address)
 
 
-def test_a_colon_does_not_turn_a_second_location_into_part_of_a_prefix() -> None:
-    with pytest.raises(FatalError, match="separated by a comma"):
-        read_archive("s3://one/archive:/mnt/a")
+def test_the_archive_setting_of_1_x_names_its_replacement() -> None:
+    with pytest.raises(FatalError, match=r"EWALLET_ARCHIVE was removed.*set EWALLET_BACKUP"):
+        read_settings(ServerSettings, {"EWALLET_ARCHIVE": "s3://one", "EWALLET_BACKUP": "s3://two"})
 
 
 def test_credentials_in_a_bucket_address_are_rejected_without_being_shown() -> None:

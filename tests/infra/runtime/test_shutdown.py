@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.backup_settings import backup_in
+
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 DEADLINE_S = 60.0
@@ -27,6 +29,7 @@ def test_a_service_can_be_stopped_while_it_waits_for_a_silent_server(
             "EWALLET_NATS_MONITOR_URL": f"http://{address}",
             "EWALLET_PARTITIONS": "1",
             "EWALLET_DATA_DIR": str(tmp_path),
+            **backup_in(tmp_path),
         }
         with subprocess.Popen(
             [sys.executable, "-m", role],

@@ -214,10 +214,10 @@ async def test_a_caller_that_was_modified_later_is_never_reported(
 async def test_a_truncated_journal_is_read_through_the_archive(tmp_path: Path) -> None:
     messages, opened = turbulent()
     journal, stream = Journal(messages), journal_stream(0)
-    stored, archive = list(journal.server.streams[stream].messages), Archive((Folder(tmp_path),))
+    stored, archive = list(journal.server.streams[stream].messages), Archive(Folder(tmp_path))
     name = (await journal.broker.extent(stream)).archived_as
-    archive.store(Folder(tmp_path), name, stored[:30])
-    archive.store(Folder(tmp_path), name, stored[30:60])
+    archive.store(name, stored[:30])
+    archive.store(name, stored[30:60])
     await journal.broker.truncate(stream, 60)
     assert await journal.respond(START) is Missing.JOURNAL
     journal.broker.archive = archive

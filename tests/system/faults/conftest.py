@@ -8,7 +8,7 @@ from tests.system.embedded_stack import Stack
 
 
 @pytest.fixture
-def stack(stack: Stack, disks: object) -> Iterator[Stack]:  # noqa: ARG001  # an archive must outlive it
+def stack(stack: Stack) -> Iterator[Stack]:
     """Return a stack whose history is verified at the end, whether it still runs or not."""
     yield stack
     verified = stack.verify()

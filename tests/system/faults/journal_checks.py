@@ -26,7 +26,7 @@ REFERENCE: Final = "\N{MONEY BAG}" * 140
 def await_parts(folder: Path, count: int) -> list[Path]:
     """Return the parts in a folder when there are `count` of them."""
     deadline = time.monotonic() + STALL_S_MAX
-    while len(parts := list(folder.glob("*/*[0-9]"))) < count:
+    while len(parts := list(folder.glob("EVT_*/*[0-9]"))) < count:
         if time.monotonic() > deadline:
             raise TimeoutError(f"{folder} has {len(parts)} of {count} parts")
         time.sleep(0.01)

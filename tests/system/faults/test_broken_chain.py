@@ -14,6 +14,7 @@ from msgspec import structs
 
 from contracts.messages.frames import EVENT_FRAME, decode_event_frame
 from contracts.slot_map import SlotMap
+from ewallet.host.data_folder import DataFolder
 from ewallet_client import AsyncWalletClient, UnavailableError
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
@@ -35,24 +36,25 @@ ACCOUNTS: Final = [
 
 
 async def test_no_program_reads_past_a_changed_or_misplaced_part(
-    stack: Stack, disks: tuple[Path, Path], tmp_path: Path
+    stack: Stack, tmp_path: Path
 ) -> None:
-    archive = {"EWALLET_ARCHIVE": ",".join(map(str, disks)), "EWALLET_JOURNAL_KEEP": "1MB"}
-    stack.configure(**archive, EWALLET_PARTITIONS="2", EWALLET_SNAPSHOT_EVENTS="300").start()
+    location = DataFolder(stack.data).backup
+    stack.configure(EWALLET_JOURNAL_KEEP="1MB", EWALLET_PARTITIONS="2")
+    stack.configure(EWALLET_SNAPSHOT_EVENTS="300").start()
     async with AsyncWalletClient(stack.url, timeout_s=STALL_S_MAX) as client:
         await asyncio.gather(*(pay(client, *accounts) for accounts in ACCOUNTS))
-    ours, theirs = sorted(await asyncio.to_thread(await_parts, disks[1], 2))
-    copies, sound = [disk / ours.relative_to(disks[1]) for disk in disks], ours.read_bytes()
+    ours, theirs = sorted(await asyncio.to_thread(await_parts, location, 2))
+    sound = ours.read_bytes()
     await asyncio.to_thread(await_deletions, stack)
 
-    sequence = change_an_amount(Archive(tuple(map(Folder, disks))), copies)
+    sequence = change_an_amount(Archive(Folder(location)), ours)
     broken = f"Partition 0: the hash chain of the journal EVT_0 is broken at sequence {sequence}:"
     commands = [
         ("backup", "export", tmp_path / "wallet.backup"),
         ("sql", "from accounts"),
     ]
     for command in commands:
-        ended = await asyncio.to_thread(run, *command, "--data-dir", stack.data, **archive)
+        ended = await asyncio.to_thread(run, *command, "--data-dir", stack.data)
         assert (ended.returncode, broken in ended.stderr) == (os.EX_CONFIG, True), ended.stderr
         assert '"amount":"0.01"' not in ended.stdout
     assert not (tmp_path / "wallet.backup").exists()
@@ -62,11 +64,10 @@ async def test_no_program_reads_past_a_changed_or_misplaced_part(
     stack.stop()
     await check_rejected(stack, broken)
 
-    copies[0].unlink()
-    shutil.copy(theirs, copies[1])
+    shutil.copy(theirs, ours)
     await check_rejected(stack, "Partition 0: its journal is unreadable from stream sequence 1 on")
 
-    copies[1].write_bytes(sound)  # and nothing else has to be repaired
+    ours.write_bytes(sound)  # and nothing else has to be repaired
     async with AsyncWalletClient(stack.start().url, timeout_s=STALL_S_MAX) as client:
         assert (await client.account(ACCOUNTS[0][1]))["balance"] == f"{TRANSFERS}.00"
 
@@ -96,9 +97,9 @@ def await_deletions(stack: Stack) -> None:
         time.sleep(0.01)
 
 
-def change_an_amount(archive: Archive, copies: list[Path]) -> int:
-    """Change the first transfer in both copies of a part, and return its sequence."""
-    journal = copies[0].parent.name
+def change_an_amount(archive: Archive, part: Path) -> int:
+    """Change the first transfer in a part, and return its sequence."""
+    journal = part.parent.name
     messages = list(archive.messages(journal, 1))
     frames = (decode_event_frame(message.data) for message in messages)
     at, frame = next(
@@ -106,9 +107,8 @@ def change_an_amount(archive: Archive, copies: list[Path]) -> int:
     )
     changed = structs.replace(frame, events=[structs.replace(frame.events[0], amount_minor=1)])
     messages[at] = structs.replace(messages[at], data=EVENT_FRAME.encode(changed))
-    for location, copy in zip(archive.locations, copies, strict=True):
-        copy.unlink()
-        archive.store(location, journal, messages)
+    part.unlink()
+    archive.store(journal, messages)
     return frame.first_sequence
 
 

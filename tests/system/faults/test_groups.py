@@ -21,6 +21,7 @@ from ewallet.nats.permissions import Role
 from ewallet.nats.server import nats_program
 from ewallet_client import AsyncWalletClient
 from infra.broker.high_water_mark import newest_high_water_mark_path
+from tests.backup_settings import backup_in
 from tests.system.bank import (
     ACCOUNTS,
     CLIENTS,
@@ -44,8 +45,9 @@ class Machines:
 
     def __init__(self, folder: Path, processes: ExitStack) -> None:
         self._folder, self._processes = folder, processes
+        self._backup = backup_in(folder)
         data = open_data_folder(folder / "nats")
-        server, self._nats = nats_program(find_nats_server(None), data, 0, 2, may_truncate=False)
+        server, self._nats = nats_program(find_nats_server(None), data, 0, 2)
         (self._port,) = free_loopback_ports(1)
         self.url = f"http://127.0.0.1:{self._port}"
         self._spawn(list(server.arguments), os.environ.copy())
@@ -59,6 +61,7 @@ class Machines:
             "EWALLET_DATA_DIR": str(self._folder / name),
             "EWALLET_HTTP_PORT": str(self._port),
             "EWALLET_COORDINATION_CHOICES": ",".join(PROTOCOLS),
+            **self._backup,
         }
         group = [
             self._spawn(

@@ -1,14 +1,15 @@
 """Most of a wallet's journal moves from NATS to the archive, and nothing is lost."""
 
 import asyncio
-import re
 import shutil
 from pathlib import Path
 from typing import Final
 
 import pytest
 
+from ewallet.host.data_folder import DataFolder
 from ewallet_client import AsyncWalletClient
+from tests.polling import until
 from tests.system.bank import STALL_S_MAX
 from tests.system.commands import ewallet
 from tests.system.embedded_stack import Stack
@@ -21,47 +22,42 @@ AT_ONCE: Final = 500
 
 
 async def test_a_wallet_works_with_a_truncated_journal_and_an_archive(
-    stack: Stack, disks: tuple[Path, Path], tmp_path: Path
+    stack: Stack, tmp_path: Path
 ) -> None:
-    first, second = disks
-    archive = {"EWALLET_ARCHIVE": f"{first},{second}", "EWALLET_JOURNAL_KEEP": "1MB"}
-    stack.configure(**archive).start()
+    own = DataFolder(stack.data).backup
+    stack.configure(EWALLET_JOURNAL_KEEP="1MB").start()
     async with AsyncWalletClient(stack.url, timeout_s=STALL_S_MAX) as client:
         for account_id in ("a", "b"):
             await client.open_account(account_id, "USD", overdraft_limit="1000000.00")
         paying = asyncio.create_task(_pay(client))
-        (part,) = await asyncio.to_thread(await_parts, second, 1)
+        (part,) = await asyncio.to_thread(await_parts, own, 1)
         stack.kill("writer")  # while it truncates the journal, or right after
         await paying
-        await asyncio.to_thread(await_parts, second, 2)
+        await asyncio.to_thread(await_parts, own, 2)
+    log = DataFolder(stack.data).log("writer")
+    await asyncio.to_thread(until, log.read_text, lambda text: "is archived up to" in text)
     stack.kill_everything()
 
+    other = tmp_path / "another disk"
+    assert "copy everything" in stack.configure(EWALLET_BACKUP=str(other)).refuses_to_start()
+    own.rename(other)
     shutil.rmtree(stack.data / "history")  # as on new disks: writer and reader read everything
-    part = first / part.relative_to(second)
+    part = other / part.relative_to(own)
     content = part.read_bytes()
-    part.write_bytes(content[: len(content) // 2])
+    part.write_bytes(bytes([content[0] ^ 1]) + content[1:])
     await _check(stack.start())
     lines = ewallet("follow", "--from-start", "--until-now", "--url", stack.url)
     assert lines.count('"transfer_completed"') == TRANSFERS
     assert part.read_bytes() == content
-    stack.stop()
-
-    shutil.rmtree(stack.data / "history")
-    away = first.rename(first.with_name("away"))
-    await _check(stack.start())
     file = tmp_path / "wallet.backup"
-    ewallet("backup", "export", file, "--data-dir", stack.data, **archive)
+    ewallet("backup", "export", file, "--data-dir", stack.data)
     stack.stop()
-    away.rename(first)
-    output = stack.configure(EWALLET_ARCHIVE="").refuses_to_start()
-    assert re.search("Set EWALLET_ARCHIVE to|with EWALLET_ARCHIVE, set it", output), output
-    stack.configure(**archive)  # for the `ewallet verify` at the end
+    assert f"is backed up to {other}" in stack.configure(EWALLET_BACKUP="").refuses_to_start()
 
-    ewallet("restore", file, "--data-dir", tmp_path / "restored", **archive)
-    restored = Stack(tmp_path / "restored", **archive)
+    restored = Stack(tmp_path / "restored")
+    ewallet("restore", file, "--data-dir", restored.data)
     try:
         await _check(restored.start())
-        await asyncio.to_thread(await_parts, second, 3)  # beside those of the first wallet
     finally:
         restored.end()
 

@@ -88,18 +88,16 @@ the secret and the pods' checksums agree. */}}
 {{- toJson .Values._passwords }}
 {{- end }}
 
-{{/* The name of the secret that authenticates the continuous backup; empty if there is none. */}}
+{{/* The name of the secret that authenticates the backup. */}}
 {{- define "ewallet.backupSecret" -}}
-{{- with .Values.follower }}
-{{- .existingSecret | default (and .url (printf "%s-backup" (include "ewallet.name" $))) | default "" }}
-{{- end }}
+{{ .Values.backup.existingSecret | default (printf "%s-backup" (include "ewallet.name" .)) }}
 {{- end }}
 
 {{/* Its data as JSON, memoised like the passwords. */}}
 {{- define "ewallet.backupSecretData" -}}
 {{- if not (hasKey .Values "_backupSecret") }}
   {{- $data := (lookup "v1" "Secret" .Release.Namespace (include "ewallet.backupSecret" .)).data | default dict }}
-  {{- if not (or $data .Values.follower.existingSecret) }}
+  {{- if not (or $data .Values.backup.existingSecret) }}
     {{- $_ := set $data "backup-secret" (randAlphaNum 48 | b64enc) }}
   {{- end }}
   {{- $_ := set .Values "_backupSecret" $data }}

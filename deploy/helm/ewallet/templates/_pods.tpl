@@ -8,8 +8,8 @@ it after they have changed. */}}
 {{- with and (ne .component "nats") (include "ewallet.natsCaSecret" $root) }}
   {{- $read = append $read (dig "data" "ca.crt" "" (lookup "v1" "Secret" $root.Release.Namespace .)) }}
 {{- end }}
-{{- $usesStorage := has .component (list "writer" "reader" "follower") }}
-{{- if and $usesStorage (include "ewallet.backupSecret" $root) }}
+{{- $usesStorage := has .component (list "writer" "reader" "backup") }}
+{{- if $usesStorage }}
   {{- $read = append $read (include "ewallet.backupSecretData" $root) }}
 {{- end }}
 {{- with and $usesStorage (include "ewallet.s3Secret" .) }}
@@ -34,7 +34,7 @@ serviceAccountName: {{ include "ewallet.name" .root }}{{ if include "ewallet.has
 securityContext:
   {{- toYaml $values.podSecurityContext | nindent 2 }}
 {{- /* Jobs run where writers do. */}}
-{{- $own := ternary $values.writer (get $values .component) (has .component (list "backup" "restore" "split")) }}
+{{- $own := ternary $values.writer (get $values .component) (has .component (list "export" "restore" "split")) }}
 {{- range $key, $value := merge (pick $own "nodeSelector" "tolerations") (pick $values "imagePullSecrets" "priorityClassName") }}
 {{- if $value }}
 {{ $key }}: {{ toJson $value }}
@@ -137,9 +137,8 @@ volumeClaimTemplates:
 {{- if ne .component "proxy" }}
   {{- $env = merge $env (dict
     "EWALLET_PARTITIONS" (int $values.partitions)
-    "EWALLET_ARCHIVE" $values.archive.url
-    "EWALLET_BACKUP" ($values.follower).url
-    "EWALLET_BACKUP_SECRET_FILE" (and (include "ewallet.backupSecret" .root) "/secrets/nats/backup-secret")
+    "EWALLET_BACKUP" $values.backup.location
+    "EWALLET_BACKUP_SECRET_FILE" "/secrets/nats/backup-secret"
     "AWS_ENDPOINT_URL" $values.s3.endpoint
     "AWS_REGION" $values.s3.region
   ) }}
@@ -220,7 +219,7 @@ template:
         args: {{ toJson .args }}
         {{- include "ewallet.env" $part | trim | nindent 8 }}
         {{- include "ewallet.containerSecurity" . | nindent 8 }}
-        resources: {{ toJson (ternary .root.Values.writer .root.Values.backup $isSplit).resources }}
+        resources: {{ toJson (ternary .root.Values.writer .root.Values.export $isSplit).resources }}
         volumeMounts:
           {{- include "ewallet.mounts" .root | nindent 10 }}
           - {name: data, mountPath: /data}

@@ -1,39 +1,49 @@
-{{- with .Values.backup.url }}
-{{- $part := dict "root" $ "component" "backup" "args" (list "backup" "export" (printf "%s/" (trimSuffix "/" .))) }}
----
-apiVersion: batch/v1
-kind: CronJob
+{{- $part := dict "root" . "component" "backup" "role" "writer" "env" (dict "EWALLET_READY_FILE" "/run/ewallet/ready") -}}
+# No disruption budget: nothing waits for the backup service, and it resumes after any interruption.
+apiVersion: apps/v1
+kind: StatefulSet
 metadata:
   {{- include "ewallet.metadata" $part | nindent 2 }}
 spec:
-  schedule: {{ $.Values.backup.schedule | quote }}
-  suspend: {{ ne $.Values.run "all" }}
-  concurrencyPolicy: Forbid
-  jobTemplate:
+  replicas: {{ eq .Values.run "all" | ternary .Values.backup.replicas 0 }}
+  serviceName: {{ include "ewallet.partName" $part }}
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      {{- include "ewallet.selector" $part | nindent 6 }}
+  template:
+    metadata:
+      {{- include "ewallet.podMetadata" $part | nindent 6 }}
     spec:
-      {{- with $.Values.backup.deadlineSeconds }}
-      activeDeadlineSeconds: {{ int . }}
-      {{- end }}
-      {{- include "ewallet.job" $part | nindent 6 }}
-{{- end }}
-{{- $jobs := list }}
-{{- with .Values.restoreFrom }}
-{{- $jobs = append $jobs (concat (list "restore" "--replicas" (include "ewallet.replicationFactor" $) .) ($.Values.restoreOptions | default list)) }}
-{{- end }}
-{{- with .Values.split }}
-{{- if .url }}
-{{- $jobs = append $jobs (list "split" "--partitions" (toString (int .partitions)) "--output" .url) }}
-{{- end }}
-{{- end }}
-{{- range $jobs }}
-{{- $part := dict "root" $ "component" (first .) "args" . }}
+      {{- include "ewallet.pod" $part | nindent 6 }}
+      {{- include "ewallet.spread" $part | nindent 6 }}
+      containers:
+        - name: backup
+          {{- include "ewallet.image" . | nindent 10 }}
+          args: [backup, run, --metrics-port=9465, --metrics-host=] # all addresses of both families
+          {{- include "ewallet.env" $part | trim | nindent 10 }}
+          {{- include "ewallet.containerSecurity" . | nindent 10 }}
+          resources: {{ toJson .Values.backup.resources }}
+          ports:
+            - {name: metrics, containerPort: 9465}
+          {{- include "ewallet.readyFileProbes" . | nindent 10 }}
+          volumeMounts:
+            {{- include "ewallet.mounts" . | nindent 12 }}
+            - {name: run, mountPath: /run/ewallet}
+            - {name: data, mountPath: /data}
+      volumes:
+        {{- include "ewallet.volumes" $part | nindent 8 }}
+        - name: run
+          emptyDir: {medium: Memory, sizeLimit: 1Mi}
+  {{- include "ewallet.volumeClaim" $part | nindent 2 }}
 ---
-apiVersion: batch/v1
-kind: Job
+apiVersion: v1
+kind: Service
 metadata:
   {{- include "ewallet.metadata" $part | nindent 2 }}
-  annotations:
-    helm.sh/hook: post-install,post-upgrade # with --wait, it starts when NATS is ready
 spec:
-  {{- include "ewallet.job" $part | nindent 2 }}
-{{- end }}
+  clusterIP: None
+  selector:
+    {{- include "ewallet.selector" $part | nindent 4 }}
+  ports:
+    - {name: metrics, port: 9465}

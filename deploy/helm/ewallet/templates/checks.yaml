@@ -3,6 +3,16 @@
 {{- $name := include "ewallet.name" . }}
 {{- $partitions := int $values.partitions }}
 
+{{- if or $values.archive $values.follower }}
+  {{- fail "archive and follower are now one value, backup: set backup.location to archive.url or else to follower.url, and move the others there. The default of partitions is now 1, so set yours. See \"Coming from 1.x\" in docs/operate/upgrade.md." }}
+{{- end }}
+{{- range $key, $_ := pick $values.backup "url" "schedule" "deadlineSeconds" "overdueHours" }}
+  {{- fail (printf "backup.%s is now export.%s." $key $key) }}
+{{- end }}
+{{- if not $values.backup.location }}
+  {{- fail "backup.location is required: name a bucket, such as s3://my-wallet/ledger. It keeps the wallet's backup and its old events." }}
+{{- end }}
+
 {{- if not (regexMatch "^[a-z][-a-z0-9]{0,31}$" $name) }}
   {{- fail (printf "Object names can't begin with %q. Set fullnameOverride to at most 32 lowercase letters, digits and hyphens, beginning with a letter." $name) }}
 {{- end }}
@@ -52,21 +62,18 @@
 {{- if and $values.ingress.enabled (not $values.ingress.host) }}
   {{- fail "ingress.enabled needs ingress.host." }}
 {{- end }}
-{{- if and $values.archive.keep (not $values.archive.url) }}
-  {{- fail "archive.keep needs archive.url. Without an archive, NATS keeps everything." }}
-{{- end }}
 {{- if and $values.restoreFrom (ne $values.run "nats") }}
   {{- fail "restoreFrom needs run=nats, because a restore needs empty servers. Remove both when it has finished." }}
 {{- end }}
 {{- if and $values.restoreOptions (not $values.restoreFrom) }}
   {{- fail "restoreOptions needs restoreFrom." }}
 {{- end }}
-{{- if and ($values.follower).url $values.passwords.existingSecret (not $values.follower.existingSecret) }}
-  {{- fail "With passwords.existingSecret, set follower.existingSecret too. A tool that can't read the cluster would generate another backup secret each time." }}
+{{- if and $values.passwords.existingSecret (not $values.backup.existingSecret) }}
+  {{- fail "With passwords.existingSecret, set backup.existingSecret too. A tool that can't read the cluster would generate another backup secret each time." }}
 {{- end }}
 {{- with $values.split }}
-  {{- if and (or .partitions .url) (not (and .partitions .url (eq $values.run "nats"))) }}
-    {{- fail "A split needs split.partitions, split.url and run=nats. See docs/operate/split.md." }}
+  {{- if and (or .partitions .renew) (ne $values.run "nats") }}
+    {{- fail "A split needs run=nats. See docs/operate/split.md." }}
   {{- end }}
 {{- end }}
 {{- with $values.monitoring.serviceMonitor }}
@@ -76,9 +83,13 @@
 {{- end }}
 
 {{- /* `lookup` finds nothing without a cluster. The ConfigMap is immutable for that case. */}}
-{{- $layout := dict "partitions" (toString $partitions) "archive.url" $values.archive.url "externalNats" (empty $external.url | not | toString) }}
-{{- range $key, $installed := (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-layout" $name)).data }}
-  {{- if ne $installed (get $layout $key) }}
+{{- $layout := dict "partitions" (toString $partitions) "backup.location" $values.backup.location "externalNats" (empty $external.url | not | toString) }}
+{{- $fixed := (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-fixed" $name)).data | default dict }}
+{{- with (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-layout" $name)).data }}{{/* of 1.x */}}
+  {{- $fixed = merge (dict "backup.location" (get . "archive.url")) (omit . "archive.url") }}
+{{- end }}
+{{- range $key, $installed := $fixed }}
+  {{- if and $installed (ne $installed (get $layout $key)) }}
     {{- fail (printf "%s is fixed at %q for this wallet and can't become %q. See \"What can't change\" in docs/operate/kubernetes.md." $key $installed (get $layout $key)) }}
   {{- end }}
 {{- end }}
@@ -101,6 +112,6 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  {{- include "ewallet.metadata" (dict "root" . "component" "layout") | nindent 2 }}
+  {{- include "ewallet.metadata" (dict "root" . "component" "fixed") | nindent 2 }}
 immutable: true
 data: {{ toJson $layout }}

@@ -20,7 +20,7 @@ metadata:
   {{- include "ewallet.metadata" (dict "root" . "name" (include "ewallet.passwordSecret" .)) | nindent 2 }}
 data: {{ include "ewallet.passwords" . }}
 {{- end }}
-{{- if and (.Values.follower).url (not .Values.follower.existingSecret) }}
+{{- if not .Values.backup.existingSecret }}
 ---
 apiVersion: v1
 kind: Secret

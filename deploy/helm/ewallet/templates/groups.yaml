@@ -7,7 +7,7 @@
   {{- $env = merge $env (dict
     "EWALLET_NATS_MONITOR_URL" $monitorUrl
     "EWALLET_REPLICAS" (include "ewallet.replicationFactor" $)
-    "EWALLET_JOURNAL_KEEP" $.Values.archive.keep
+    "EWALLET_JOURNAL_KEEP" $.Values.backup.keep
   ) }}
 {{- end }}
 {{- $part := dict "root" $ "component" $role "group" $group "env" $env }}

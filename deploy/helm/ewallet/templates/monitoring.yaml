@@ -24,22 +24,20 @@ spec:
       {{- end }}
       relabelings: # the alerts look for a job whose name contains `ewallet`
         - {action: replace, targetLabel: job, replacement: ewallet-{{ $name }}}
-{{- if ($.Values.follower).url }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  {{- merge (dict "name" (printf "%s-follower" $name)) $metadata | toYaml | nindent 2 }}
+  {{- merge (dict "name" (printf "%s-backup" $name)) $metadata | toYaml | nindent 2 }}
 spec:
   selector:
     matchLabels:
-      {{- include "ewallet.selector" (dict "root" $ "component" "follower") | nindent 6 }}
+      {{- include "ewallet.selector" (dict "root" $ "component" "backup") | nindent 6 }}
   endpoints:
     - port: metrics
       interval: {{ .interval }}
       relabelings:
         - {action: replace, targetLabel: job, replacement: wallet-backup}
-{{- end }}
 {{- end }}
 {{- if .Values.monitoring.prometheusRule.enabled }}
 ---
@@ -48,6 +46,6 @@ kind: PrometheusRule
 metadata:
   {{- toYaml $metadata | nindent 2 }}
 spec:
-  {{- $overdue := printf "> %d * 3600" (.Values.backup.overdueHours | default 36 | int) }}
+  {{- $overdue := printf "> %d * 3600" (.Values.export.overdueHours | default 36 | int) }}
   {{- .Files.Get "alerts.yml" | replace "> 36 * 3600" $overdue | nindent 2 }}
 {{- end }}

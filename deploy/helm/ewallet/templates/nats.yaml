@@ -29,9 +29,6 @@ spec:
           args:
             - --servers={{ $servers }}
             - --partitions={{ .Values.partitions }}
-            {{- with .Values.archive.url }}
-            - {{ printf "--archive=%s" . | quote }}
-            {{- end }}
             {{- if $tls }}
             - --tls-cert=/secrets/tls/tls.crt
             - --tls-key=/secrets/tls/tls.key

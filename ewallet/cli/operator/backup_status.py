@@ -1,0 +1,80 @@
+"""`ewallet backup status`: what a location holds."""
+
+from collections.abc import Iterator
+
+import click
+
+from contracts.timestamps import format_timestamp
+from ewallet.backup.snapshots import roles_of
+from ewallet.backup.stored_cuts import Cut, load_cut
+from ewallet.cli.tables import counted
+from infra.backup.archive import PART_BYTES, Archive
+from infra.backup.inventory import describe_missing, missing_parts
+from infra.backup.locations import Location
+from infra.backup.snapshot_store import SnapshotStore
+from infra.backup.succession import superseded_by
+from infra.backup.timeline import BrokenSealError, cut_numbers, timeline_of, timelines_with_cuts
+from infra.runtime.process import FatalError
+from infra.runtime.wall_clock import unix_ms
+
+
+async def show_status(location: Location, secret: str | None) -> bool:
+    """Print each timeline, and return whether the current ones are whole. Raise FatalError."""
+    found = timelines_with_cuts(location)
+    if not found:
+        raise FatalError(f"{location} has no backup yet. Check the backup service's log.")
+    if secret is None:
+        click.echo("warning: without EWALLET_BACKUP_SECRET_FILE nothing is authenticated", err=True)
+    successors = {old: each for each in found for old in superseded_by(location, each, secret)}
+    is_whole = True
+    for timeline in found:
+        successor = successors.get(timeline)
+        click.echo(
+            f"timeline {timeline}: {f'succeeded by {successor}' if successor else 'current'}"
+        )
+        try:
+            cut = load_cut(location, timeline, cut_numbers(location, timeline)[-1], secret)
+        except BrokenSealError as error:
+            rows = {"last cut": str(error)}
+            is_damaged = True
+        else:
+            journals = [each.name for each in cut.journals.values()]
+            missing = missing_parts(Archive(location), timeline, journals, secret)
+            rows = dict(_rows(location, cut, secret))
+            rows["holes"] = describe_missing(missing) or "none"
+            is_damaged = bool(missing)
+        for title, text in rows.items():
+            click.echo(f"  {title:<11} {text}")
+        if is_damaged and not successor:
+            is_whole = False
+    return is_whole
+
+
+def _rows(location: Location, cut: Cut, secret: str | None) -> Iterator[tuple[str, str]]:
+    yield "began", format_timestamp(int(cut.timeline) // 1_000_000)
+    if parents := Archive(location).lineage(cut.journals[0].name):
+        yield "parent", timeline_of(parents[0].journal)
+    partitions = str(cut.slots.partition_count)
+    if cut.split:
+        partitions += f", and {cut.split.slots.partition_count} after a restore"
+    yield "partitions", partitions
+    count = sum(len(location.parts(each.name, refresh=True)) for each in cut.journals.values())
+    yield "size", f"{counted(count, 'part')} of its own, about {count * PART_BYTES / 1e6:,.0f} MB"
+    yield "last cut", _with_age(cut.taken_ms)
+    if secret:
+        at_ms = _snapshot_ms(SnapshotStore(location, secret), cut)
+        yield "snapshots", _with_age(at_ms) if at_ms else "incomplete, so a restore replays"
+
+
+def _snapshot_ms(store: SnapshotStore, cut: Cut) -> int:
+    """Return the time of the oldest of the partitions' newest snapshots, or 0 if one has none."""
+    times = []
+    for partition in range(cut.slots.partition_count):
+        for role in roles_of(partition):
+            manifests = store.manifests(cut.journals[partition].name, role)
+            times.append(manifests[0].tip.at_ms if manifests else 0)
+    return min(times)
+
+
+def _with_age(at_ms: int) -> str:
+    return f"{format_timestamp(at_ms)}, {max(unix_ms() - at_ms, 0) // 1_000:,} s ago"

@@ -1,0 +1,102 @@
+"""A location has one owner: the wallet that a restore or split has started there last."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from contracts.partitions import COORDINATOR
+from ewallet.backup.restore import claim_location
+from ewallet.backup.restore_point import origin_at
+from ewallet.backup.stored_cuts import choose_timeline
+from infra.backup.archive import Archive
+from infra.backup.locations import Folder
+from infra.runtime.process import FatalError
+from tests.ewallet.backup.archived_wallet import SECRET, ArchivedWallet, new_wallet
+from tests.proxy.world import Services
+from writer.service.backup_watch import BackupWatch
+
+
+@pytest.fixture
+async def wallet(tmp_path: Path) -> ArchivedWallet:
+    return await new_wallet(tmp_path)
+
+
+def watch(wallet: ArchivedWallet, world: Services) -> BackupWatch:
+    return BackupWatch(world.connect(), wallet.archive, SECRET)
+
+
+async def restore(wallet: ArchivedWallet, secret: str = SECRET) -> str:
+    """Replace the wallet by a restore that has no cut yet, and return its timeline."""
+    origin = await origin_at(wallet.location, await wallet.back_up(), None)
+    wallet.world = await wallet.continued(origin)
+    await claim_location(wallet.world.connect(), wallet.location, secret)
+    return str(wallet.world.server.generation)
+
+
+async def test_a_restore_succeeds_all_earlier_wallets_once_it_has_run(
+    wallet: ArchivedWallet,
+) -> None:
+    earlier: list[Services] = []
+    current = "1"
+    for _ in range(2):
+        earlier.append(wallet.world)
+        timeline = await restore(wallet)
+        await watch(wallet, earlier[-1]).check_start()
+        assert choose_timeline(wallet.location, None, SECRET) == current
+        current = (await wallet.back_up()).timeline
+        assert choose_timeline(wallet.location, None, SECRET) == current == timeline
+        await watch(wallet, wallet.world).check_start()
+        for world in earlier:
+            with pytest.raises(FatalError, match=f"replaced .* timeline {timeline} in"):
+                await watch(wallet, world).check_start()
+    (wallet.location.path / "recent" / current).rename(wallet.root / "abandoned")
+    await watch(wallet, earlier[-1]).check_start()
+
+
+@pytest.mark.virtual_time
+async def test_a_running_wallet_stops_when_its_successor_has_run(wallet: ArchivedWallet) -> None:
+    watching = asyncio.create_task(watch(wallet, wallet.world).run(1, {}))
+    await restore(wallet)
+    await asyncio.sleep(60)
+    assert not watching.done()
+    await wallet.back_up()
+    with pytest.raises(FatalError, match="takes no more payments"):
+        await asyncio.wait_for(watching, 11)
+
+
+@pytest.mark.parametrize("forged", ["claim", "cut"])
+async def test_nobody_without_the_secret_can_stop_a_wallet(
+    wallet: ArchivedWallet, forged: str
+) -> None:
+    old = wallet.world
+    timeline = await restore(wallet, "guessed" if forged == "claim" else SECRET)
+    await wallet.back_up()
+    if forged == "cut":
+        (cut,) = wallet.location.path.glob(f"recent/{timeline}/cuts/*")
+        cut.write_bytes(bytes(32) + cut.read_bytes()[32:])
+    await watch(wallet, old).check_start()
+
+
+async def test_no_empty_wallet_starts_in_a_location_with_a_backup(wallet: ArchivedWallet) -> None:
+    empty = Services(wallet.root / "empty")
+    await watch(wallet, empty).check_start()
+    await wallet.back_up()
+    with pytest.raises(FatalError, match="has the backup of a wallet"):
+        await watch(wallet, empty).check_start()
+
+
+async def test_a_location_that_cannot_be_read_stops_no_wallet(wallet: ArchivedWallet) -> None:
+    (wallet.root / "file").touch()
+    broken = Archive(Folder(wallet.root / "file"))
+    for world in (wallet.world, Services(wallet.root / "empty")):
+        await BackupWatch(world.connect(), broken, SECRET).check_start()
+
+
+async def test_no_wallet_starts_on_the_streams_of_a_restore_that_died_before_its_marker(
+    wallet: ArchivedWallet,
+) -> None:
+    interrupted = Services(wallet.root / "new")
+    await interrupted.connect().ensure_streams(1, {0: 7, COORDINATOR: 1})
+    with pytest.raises(FatalError, match="interrupted restore"):
+        await watch(wallet, interrupted).check_start()
