@@ -1,4 +1,4 @@
-"""New journals that continue old ones: the one operation behind a restore and a split (ADR 54).
+"""New journals that continue old ones: the one operation behind a restore and a split (ADR 55).
 
     old journal   │ part │ part │ tail ·······x│
     new journal     inherited   │ tail ·······x│      in the archive
