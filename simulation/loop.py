@@ -18,7 +18,7 @@ _RESOLUTION_S: Final = 1e-6
 """Timers this close together fire in one iteration. Must exceed floating-point rounding error."""
 
 SCHEDULED_AS: Final = ContextVar[object]("scheduled as")
-"""Identifies the process of a task, for `VirtualLoop.pause`."""
+"""Identifies the process of a task, for `PausingLoop.pause`."""
 
 
 class DeadlockError(Exception):
@@ -101,30 +101,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self.do: Callable[..., Any] = _do
         """Runs an executor job, given its function and arguments."""
         self.set_task_factory(_make_task)
-        self._paused: dict[object, list[asyncio.Handle]] = {}
-        """Paused process → the callbacks that it runs when it resumes."""
 
     def time(self) -> float:
         """Return the virtual seconds since the start."""
         return self._selector.now_s
-
-    def pause(self, process: object) -> None:
-        """Stop running the tasks that are SCHEDULED_AS `process`, until `resume`."""
-        self._paused.setdefault(process, [])
-
-    def resume(self, process: object) -> None:
-        """Run a paused process again."""
-        self._ready.extend(self._paused.pop(process, ()))  # type: ignore[attr-defined]
-
-    def call_soon(
-        self, callback: Callable[[Unpack[_Ts]], object], *args: *_Ts, context: Context | None = None
-    ) -> asyncio.Handle:
-        """Schedule a callback. Tasks and futures name their context."""
-        if self._paused and context is not None and context.get(SCHEDULED_AS) in self._paused:
-            handle = asyncio.Handle(callback, args, self, context)
-            self._paused[context[SCHEDULED_AS]].append(handle)
-            return handle
-        return super().call_soon(callback, *args, context=context)
 
     def next_number(self) -> int:
         """Return a new number for a task or future."""
@@ -170,6 +150,33 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def _write_to_self(self) -> None:
         """Do nothing: the loop never sleeps."""
+
+
+class PausingLoop(VirtualLoop):
+    """A virtual loop that can pause processes. That adds to the cost of every callback."""
+
+    def __init__(self, time_max_s: float, pause_s: Callable[[], float] | None = None) -> None:
+        super().__init__(time_max_s, pause_s)
+        self._paused: dict[object, list[asyncio.Handle]] = {}
+        """Paused process → the callbacks that it runs when it resumes."""
+
+    def pause(self, process: object) -> None:
+        """Stop running the tasks that are SCHEDULED_AS `process`, until `resume`."""
+        self._paused.setdefault(process, [])
+
+    def resume(self, process: object) -> None:
+        """Run a paused process again."""
+        self._ready.extend(self._paused.pop(process, ()))  # type: ignore[attr-defined]
+
+    def call_soon(
+        self, callback: Callable[[Unpack[_Ts]], object], *args: *_Ts, context: Context | None = None
+    ) -> asyncio.Handle:
+        """Schedule a callback. Tasks and futures name their context."""
+        if self._paused and context is not None and context.get(SCHEDULED_AS) in self._paused:
+            handle = asyncio.Handle(callback, args, self, context)
+            self._paused[context[SCHEDULED_AS]].append(handle)
+            return handle
+        return super().call_soon(callback, *args, context=context)
 
 
 def _make_task(

@@ -30,7 +30,7 @@ from simulation.clients.feed import FeedConsumer
 from simulation.clients.watcher import Watcher
 from simulation.clients.workload import Workload
 from simulation.fault_schedule import FaultSchedule
-from simulation.loop import DeadlockError, TimeLimitError, VirtualLoop
+from simulation.loop import DeadlockError, PausingLoop, TimeLimitError
 from simulation.splits import LINEAGES, Splitter
 from simulation.trace import TraceHandler
 from simulation.world import Appended, World
@@ -84,7 +84,7 @@ def _run(
     seed: int, slots: SlotMap, folder: Path, listener: Callable[[Appended], None] | None
 ) -> Outcome:
     pauses = Random(f"{seed} threads")
-    loop = VirtualLoop(_TIME_MAX_S, lambda: pauses.random() * 0.01)
+    loop = PausingLoop(_TIME_MAX_S, lambda: pauses.random() * 0.01)
     asyncio.set_event_loop(loop)
     run = _Run(seed, slots, folder, loop)
     if listener is not None:
@@ -106,7 +106,7 @@ def _run(
 class _Run:
     """The parts of one run."""
 
-    def __init__(self, seed: int, slots: SlotMap, folder: Path, loop: VirtualLoop) -> None:
+    def __init__(self, seed: int, slots: SlotMap, folder: Path, loop: PausingLoop) -> None:
         """`slots` is the slot map after the last split."""
         self._seed = seed
         self._slots = slots

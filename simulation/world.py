@@ -40,7 +40,7 @@ from simulation.cases import (
     death,
 )
 from simulation.checks.history import damage
-from simulation.loop import VirtualLoop
+from simulation.loop import PausingLoop
 from simulation.network_model import SeededNetworkModel
 from simulation.processes import (
     Process,
@@ -95,7 +95,7 @@ class Appended:
 class World:
     """The broker and the processes of one run, with methods to inject faults."""
 
-    def __init__(self, seed: int, folder: Path, loop: VirtualLoop, slots: SlotMap) -> None:
+    def __init__(self, seed: int, folder: Path, loop: PausingLoop, slots: SlotMap) -> None:
         self.now_s: Callable[[], float] = loop.time
         self.faults = Counter[str]()
         self.cases = Counter[str]()

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from simulation.loop import SCHEDULED_AS, DeadlockError, TimeLimitError, VirtualLoop
+from simulation.loop import SCHEDULED_AS, DeadlockError, PausingLoop, TimeLimitError, VirtualLoop
 
 
 def play(work: Coroutine[Any, Any, Any], time_max_s: float = 1e9) -> tuple[Any, float]:
     """Run a coroutine and return its result and the virtual time it took."""
-    loop = VirtualLoop(time_max_s)
+    loop = PausingLoop(time_max_s)
     try:
         return loop.run_until_complete(work), loop.time()
     finally:
@@ -46,7 +46,7 @@ def test_a_paused_process_runs_nothing_while_its_clock_advances() -> None:
 
     async def work() -> float:
         loop = asyncio.get_running_loop()
-        assert isinstance(loop, VirtualLoop)
+        assert isinstance(loop, PausingLoop)
         loop.call_later(0.5, loop.pause, "a")
         loop.call_later(3, loop.resume, "a")
         return await asyncio.create_task(process())
