@@ -26,6 +26,7 @@ from infra.broker.port import (
     Broker,
     BrokerError,
     DisconnectedError,
+    Extent,
     FatalBrokerError,
 )
 from infra.broker.slot_map import ensure_slot_map, read_slot_map
@@ -160,16 +161,16 @@ async def test_a_journal_that_shrinks_while_its_end_is_queried_is_never_backed_u
     broker = await memory()
     assert isinstance(broker, MemoryBroker)
     await _store(broker, world.written)
-    calls, last_sequence = Counter[str](), broker.last_sequence
+    calls, extent = Counter[str](), broker.extent
 
-    async def stale_last_sequence(stream: str) -> int:
+    async def extent_before_a_loss(stream: str) -> Extent:
         calls[stream] += 1
-        last = await last_sequence(stream)
-        if stream == journal_stream(PARTITIONS - 1) and calls[stream] == 2:  # the cut's end
+        found = await extent(stream)
+        if stream == journal_stream(PARTITIONS - 1) and calls[stream] == 1:  # the cut's end
             broker._server.lose_tail(stream, 1)  # noqa: SLF001  # a fault of the server
-        return last
+        return found
 
-    monkeypatch.setattr(broker, "last_sequence", stale_last_sequence)
+    monkeypatch.setattr(broker, "extent", extent_before_a_loss)
     with pytest.raises(FatalError, match=f"artition {PARTITIONS - 1} reached stream sequence"):
         await _taken(broker, tmp_path / "a.backup")
 

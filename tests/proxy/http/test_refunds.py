@@ -302,7 +302,7 @@ async def test_a_forced_capture_bills_more_than_was_held(wallet: HttpWallet) -> 
     for shown in (billed.body, *await reports(wallet, ANN, "c")):
         assert (shown["hold_id"], shown["force"]) == ("h", True)
     assert (await hold(wallet, "h", "1.00")).body["captured_amount"] == "1.01"
-    assert (await books(wallet), await spent(wallet, ANN)) == (["98.99", "1.01", "0.00"], "1.00")
+    assert (await books(wallet), await spent(wallet, ANN)) == (["98.99", "1.01", "0.00"], "1.01")
 
 
 async def test_a_refund_spends_what_was_passed_on_and_a_replacement_its_increase(
