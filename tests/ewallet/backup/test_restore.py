@@ -166,7 +166,7 @@ async def test_a_journal_that_shrinks_while_its_end_is_queried_is_never_backed_u
     async def extent_before_a_loss(stream: str) -> Extent:
         calls[stream] += 1
         found = await extent(stream)
-        if stream == journal_stream(PARTITIONS - 1) and calls[stream] == 1:  # the cut's end
+        if stream == journal_stream(PARTITIONS - 1) and calls[stream] == 2:  # the cut's end
             broker._server.lose_tail(stream, 1)  # noqa: SLF001  # a fault of the server
         return found
 
