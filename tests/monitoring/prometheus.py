@@ -70,7 +70,8 @@ def running_prometheus(folder: Path, targets: Sequence[str], key: str = "") -> I
     path, log = copy_configuration(folder, key), folder / "log"
     configuration = yaml.safe_load(path.read_text())
     configuration["global"] = {"scrape_interval": "2s", "evaluation_interval": "2s"}
-    configuration["scrape_configs"][0]["static_configs"] = [{"targets": list(targets)}]
+    proxies, _backup_service = configuration["scrape_configs"]
+    configuration["scrape_configs"] = [proxies | {"static_configs": [{"targets": list(targets)}]}]
     path.write_text(yaml.safe_dump(configuration))
     command = [
         "prometheus",
