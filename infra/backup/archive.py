@@ -288,10 +288,13 @@ def _write(
 def _read(location: Location, journal: str, first: int) -> list[StoredMessage]:
     def decode(file: CheckedContent) -> list[StoredMessage]:
         size = int.from_bytes(file.read(0, _SIZE_BYTES))
-        part = _PART.decode(file.read(_SIZE_BYTES, size))
+        try:
+            part = _PART.decode(file.read(_SIZE_BYTES, size))
+        except msgspec.DecodeError as error:  # anyone can compute valid checksums
+            raise CorruptFileError(f"{file.name} is not a part of a journal") from error
         if part.journal != journal:
             raise CorruptFileError(f"{file.name} is a part of another journal")
-        if part.messages[0].sequence != first:
+        if not part.messages or part.messages[0].sequence != first:
             raise CorruptFileError(f"{file.name} has the content of another file")
         return list(part.messages)
 

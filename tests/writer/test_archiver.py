@@ -8,7 +8,7 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from msgspec import structs
+from msgspec import msgpack, structs
 
 from contracts.chain import tip_after
 from contracts.slot_map import NEVER_SPLIT
@@ -185,6 +185,30 @@ async def test_nothing_is_truncated_unless_the_backup_has_exactly_what_nats_has(
         part[at] = changed(part[at])
         file.unlink()
         archive.store(JOURNAL, part)
+    assert not await archiver.truncate_if_due(0)
+    assert "NATS keeps the old part" in faults[JOURNAL]
+    assert (await broker.extent(JOURNAL)).first == first
+    await broker.close()
+
+
+@pytest.mark.parametrize("connect", ["memory"], indirect=True)
+@pytest.mark.parametrize("forgery", ["skips messages", "has none", "is no part"])
+async def test_a_forged_part_with_valid_checksums_truncates_nothing_and_stops_no_writer(
+    connect: Connect, archive: Archive, forgery: str
+) -> None:
+    broker = await wallet(connect, archive)
+    messages = await read(broker, await backed_up(broker, archive))
+    faults = dict[str, str]()
+    archiver = Archiver(broker, archive, faults)
+    assert await archiver.truncate_if_due(0)
+    first = (await broker.extent(JOURNAL)).first
+    forged = {
+        "skips messages": {"journal": JOURNAL, "messages": messages[: first - 1] + messages[-3:]},
+        "has none": {"journal": JOURNAL, "messages": []},
+        "is no part": 7,
+    }
+    content = msgpack.encode(forged[forgery])
+    archive.location.write(JOURNAL, 1, [len(content).to_bytes(8), content], replace=True)
     assert not await archiver.truncate_if_due(0)
     assert "NATS keeps the old part" in faults[JOURNAL]
     assert (await broker.extent(JOURNAL)).first == first

@@ -122,7 +122,8 @@ class Archiver:
         if len(stored) <= 1:
             return False
         stream = journal_stream(partition)
-        if not await self._is_in_nats(stream, stored):
+        skips_messages = stored[0].sequence != extent.first
+        if skips_messages or not await self._is_in_nats(stream, stored):
             raise FatalBrokerError(
                 f"{self._archive.location}/{journal} has other messages than NATS between"
                 f" {extent.first} and {stored[-1].sequence}. Keep both, and find out which is right"
