@@ -23,10 +23,12 @@ from contracts.subjects import journal_stream
 from ewallet.backup.history import Frame
 from ewallet.backup.service.cut_writer import CutWriter, Limits
 from ewallet.backup.snapshots import advance_writer, journal_messages
-from ewallet.backup.stored_cuts import Cut, SplitPlan, read_cut
+from ewallet.backup.stored_cuts import Cut, SplitPlan, load_cut, read_cut
 from ewallet.host.split_draft import link_files
 from infra.backup.archive import Archive, in_archive_thread
+from infra.backup.locations import Location
 from infra.backup.snapshot_store import SnapshotStore, in_snapshot_thread
+from infra.backup.timeline import BrokenSealError, cut_numbers, timeline_of
 from infra.broker.port import Broker
 from infra.broker.verifier import foreign_journal_error
 from infra.runtime.process import FatalError
@@ -83,6 +85,8 @@ class Split:
     async def store(self, archive: Archive, secret: str) -> Cut:
         """Bring the stopped wallet's backup up to date, and return its last cut, with the split."""
         location = archive.location
+        timeline = timeline_of((await self.broker.extent(journal_stream(0))).archived_as)
+        await in_archive_thread(_check_secret, location, timeline, secret)
         limits = Limits(part_bytes=archive.part_bytes)
         cuts = CutWriter(
             self.broker, location, secret, archive=archive, data_dir=self.data_dir, limits=limits
@@ -94,7 +98,7 @@ class Split:
             frames = [] if is_renewal else await self.frames(ends)
             cuts.plan(SplitPlan(self.slots, {each.partition: each.data for each in frames}))
             await _last_cut(cuts)
-        cut = await in_archive_thread(read_cut, location, last.timeline, secret)
+        cut = await in_archive_thread(read_cut, location, timeline, secret)
         if cut.split is None:
             raise WriterRunningError
         return cut
@@ -171,6 +175,18 @@ class Split:
         found = self.data_dir.glob(f"history/{name}-*/{SNAPSHOT}")
         writers = [path for path in found if path.parent.name != f"{name}-reader"]
         return max(writers, key=lambda path: path.stat().st_mtime).parent if writers else None
+
+
+def _check_secret(location: Location, timeline: str, secret: str) -> None:
+    """Raise FatalError for another secret, whose claim the old wallet and restores would ignore."""
+    for number in cut_numbers(location, timeline)[-1:]:
+        try:
+            load_cut(location, timeline, number, secret)
+        except BrokenSealError as error:
+            raise FatalError(
+                f"{location}/{error}. The wallet was not split. Set EWALLET_BACKUP_SECRET_FILE as"
+                " for the wallet. If it is right, start the wallet once, which stores a new cut."
+            ) from error
 
 
 async def _last_cut(cuts: CutWriter) -> Cut:

@@ -49,6 +49,7 @@ from reader.bootstrap import serve_on
 from simulation.broker.broker import MemoryServer
 from tests.ewallet.audit.forgery import decoded
 from tests.ewallet.backup import backup_world
+from tests.ewallet.backup.archived_wallet import files_in
 from tests.ewallet.backup.backup_world import HEADER, frames_of, sealed, store
 from tests.ewallet.backup.growing_wallet import SECRET, SMALL
 from tests.ewallet.backup.split_world import (
@@ -315,6 +316,19 @@ async def test_a_stored_split_follows_the_keys_until_the_old_wallet_runs_again(
     assert await restorable() == (2, "[]")
     await store(broker, [(0, frames_after(cut.journals[0].tip, "later")[0])])
     assert await restorable() == (1, "")
+
+
+async def test_a_wallet_is_not_split_with_another_secret_than_that_of_its_backup(
+    tmp_path: Path,
+) -> None:
+    broker = await stopped_with_keys()
+    archive = archive_in(tmp_path / "backup")
+    async with CutWriter(broker, archive.location, SECRET, limits=SMALL) as service:
+        await service.advance()
+    before = files_in(tmp_path / "backup")
+    with pytest.raises(FatalError, match="another secret"):
+        await Split(broker, SlotMap(2, (1,)), SCRATCH).store(archive, "another")
+    assert files_in(tmp_path / "backup") == before
 
 
 async def test_a_renewal_keeps_the_partitions_and_the_keys(tmp_path: Path) -> None:
