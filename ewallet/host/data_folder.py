@@ -50,9 +50,6 @@ class DataFolder:
         self.store = root / "nats"
         self.nats_version = self.store / "version"
         self.nats_configuration = root / "nats-server.conf"
-        self.backup = root / "journal-parts"
-        if not self.backup.exists():
-            self.backup = root / "backup"
         self.backup_location = root / "backup-location"
         self.backup_owner = root / "backup-owner"
         self.backup_secret = root / "backup-secret"
@@ -60,6 +57,12 @@ class DataFolder:
         self.high_water_marks = root / "high-water-marks"
         self.split_draft = root / "split.draft"
         self.committed_split = root / "split.committed"
+
+    @property
+    def backup(self) -> Path:
+        """The default location. It is looked up each time, because `finish_split` may change it."""
+        of_1_2 = self.root / "journal-parts"
+        return of_1_2 if of_1_2.exists() else self.root / "backup"
 
     @property
     def partitions(self) -> int:
@@ -117,12 +120,19 @@ class DataFolder:
                 f"The past of this wallet's journals is in {self.backup}. To use {address} instead,"
                 " copy everything in that folder there, and then move the folder away."
             )
-        elif address != self.with_backup({})["EWALLET_BACKUP"] or not self.backup_owner.exists():
-            write_private(self.backup_owner, self._identity)
-            write_private(self.backup_location, address)
+        else:
+            self._record_location(address)
         if not (environment.get("EWALLET_BACKUP_SECRET_FILE") or self.backup_secret.exists()):
             write_private(self.backup_secret, secrets.token_hex(_SECRET_BYTES))
         return self.with_backup({**environment, "EWALLET_BACKUP": ""})
+
+    def _record_location(self, address: str) -> None:
+        """Record a location outside this folder, and become its owner unless it has one."""
+        recorded = self.with_backup({})["EWALLET_BACKUP"]
+        if _canonical(address) != _canonical(recorded) or not self.backup_owner.exists():
+            write_private(self.backup_owner, self._identity)
+        if address != recorded:
+            write_private(self.backup_location, address)
 
     def before_split(self, partitions: int) -> Path:
         """The folder that keeps the wallet as it was with this number of partitions."""
@@ -131,6 +141,11 @@ class DataFolder:
     def log(self, name: str) -> Path:
         """The log file of the child process `name`."""
         return self.root / "logs" / f"{name}.log"
+
+
+def _canonical(address: str) -> str:
+    """Return the same text for every spelling of a location."""
+    return address.removesuffix("/") if "://" in address else str(Path(address).resolve())
 
 
 def _journal_count(store: Path) -> int:

@@ -93,6 +93,18 @@ async def test_a_split_that_is_killed_at_any_step_leaves_the_old_wallet_or_the_n
     assert set(announced) == {2, 4}
 
 
+async def test_the_start_that_finishes_a_split_of_a_1_2_wallet_finds_its_past(
+    tmp_path: Path,
+) -> None:
+    old_wallet(tmp_path).backup.rename(tmp_path / "journal-parts")
+    folder = open_data_folder(tmp_path)
+    with new_draft(folder) as draft:
+        fill(draft, 4)
+    os.close(await lock_folder(folder))
+    location = Path(folder.provide_backup({})["EWALLET_BACKUP"])
+    assert (location / "EVT_0-1/1").read_text() == "of 4"
+
+
 def test_all_of_the_new_wallet_is_durable_before_the_commit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,6 +1,7 @@
 """A location has one owner: the wallet that a restore or split has started there last."""
 
 import asyncio
+import shutil
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ from contracts.partitions import COORDINATOR
 from ewallet.backup.restore import claim_location
 from ewallet.backup.restore_point import origin_at
 from ewallet.backup.stored_cuts import choose_timeline
+from ewallet.host.data_folder import DataFolder, open_data_folder
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
 from infra.runtime.process import FatalError
@@ -76,6 +78,22 @@ async def test_nobody_without_the_secret_can_stop_a_wallet(
         (cut,) = wallet.location.path.glob(f"recent/{timeline}/cuts/*")
         cut.write_bytes(bytes(32) + cut.read_bytes()[32:])
     await watch(wallet, old).check_start()
+
+
+@pytest.mark.parametrize("spellings", [("s3://bucket/a", "s3://bucket/a/"), ("disk", "link")])
+def test_a_copy_of_a_data_folder_stays_one_however_it_spells_the_location(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, spellings: tuple[str, str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("link").symlink_to("disk")
+    original = open_data_folder(tmp_path / "original")
+    original.provide_backup({"EWALLET_BACKUP": spellings[0]})
+    copy = DataFolder(shutil.copytree(original.root, tmp_path / "copy"))
+    for folder in (original, copy):
+        folder.provide_backup({"EWALLET_BACKUP": spellings[1]})
+    assert (original.is_copy, copy.is_copy) == (False, True)
+    copy.provide_backup({"EWALLET_BACKUP": "elsewhere"})
+    assert not copy.is_copy
 
 
 async def test_no_empty_wallet_starts_in_a_location_with_a_backup(wallet: ArchivedWallet) -> None:
