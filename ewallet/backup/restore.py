@@ -25,7 +25,7 @@ from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, SLOT_MAP_SUBJECT, journal_stream, journal_subject
 from contracts.versions import RELEASE
-from ewallet.backup.stored_cuts import JournalCut
+from ewallet.backup.stored_cuts import Cut, JournalCut
 from infra.backup.archive import Archive, copy_past, in_archive_thread
 from infra.backup.lineage import Parent
 from infra.backup.locations import Location
@@ -190,10 +190,16 @@ async def continuing(
     await broker.put(SLOT_MAP_SUBJECT, slot_map, expected_revision=revision)
 
 
-async def claim_location(broker: Broker, location: Location, secret: str) -> None:
-    """Make a new wallet the successor of those in its location. Call it within `continuing`."""
+async def claim_location(
+    broker: Broker, location: Location, secret: str, source: Cut | None = None
+) -> None:
+    """Make a new wallet the successor of those in its location. Call it within `continuing`.
+
+    `source` is the cut that was restored, unless that was a file.
+    """
     timeline = timeline_of((await broker.extent(journal_stream(0))).archived_as)
-    await in_archive_thread(claim, location, timeline, secret)
+    restored = {source.timeline: source.length} if source else {}
+    await in_archive_thread(claim, location, timeline, secret, restored)
 
 
 async def _copy_parts(origin: Origin, source: Archive, archive: Archive) -> None:

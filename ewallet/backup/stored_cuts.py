@@ -92,6 +92,11 @@ class Cut(Struct, frozen=True):
         """The id of its timeline."""
         return timeline_of(self.journals[0].name)
 
+    @property
+    def length(self) -> int:
+        """See `infra.backup.succession`."""
+        return sum(journal.stream_sequence for journal in self.journals.values())
+
     def since(self, previous: "Cut") -> "Cut":
         """Return this cut without the messages that the previous one covers."""
         journals = {}

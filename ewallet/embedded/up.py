@@ -297,10 +297,15 @@ def _backup_rows(plan: Plan) -> list[tuple[str, str]]:
     secret = plan.settings.services["EWALLET_BACKUP_SECRET_FILE"]
     if plan.folder.is_copy:
         return []
+    only_copy = ("", "never delete it: it has the only copy of the journals' old frames")
     if plan.has_own_backup:
-        return [("backed up to", f"{location}  (survives no loss of this disk: see --backup)")]
+        return [
+            ("backed up to", f"{location}  (survives no loss of this disk: see --backup)"),
+            only_copy,
+        ]
     return [
         ("backed up to", location),
+        only_copy,
         ("its secret", f"{secret}  (keep a copy outside this machine and its backup)"),
     ]
 

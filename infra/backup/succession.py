@@ -4,12 +4,18 @@ A restore or split stores a sealed *claim*, which lists the timelines that were 
 location before. The claim takes effect with the new timeline's first cut, so a restore that is
 never started succeeds nobody. Nor does a rehearsal, which has a location of its own.
 
+The claim also has each timeline's *length*: the sum of its journals' last stream sequences, which
+only grows. If one grows before the claim takes effect, the new wallet is stale and must not run.
+
 All calls block, and raise OSError.
 """
 
+from collections.abc import Mapping
 from contextlib import suppress
+from typing import Final
 
 import msgspec
+from msgspec import Struct
 
 from infra.backup.locations import Location
 from infra.backup.timeline import (
@@ -22,22 +28,61 @@ from infra.backup.timeline import (
     unseal,
 )
 
+_CLAIM_BYTES_MAX: Final = 256 * 1_024
+"""Room for thousands of timelines. A claim is read before it is authenticated."""
 
-def claim(location: Location, timeline: str, secret: str) -> None:
-    """Record that a new timeline succeeds all others in its location."""
+
+class _JournalEnd(Struct):
+    stream_sequence: int
+
+
+class _CutEnds(Struct):
+    """The fields of an `ewallet.backup.stored_cuts.Cut` that give its length."""
+
+    journals: dict[int, _JournalEnd]
+
+
+def claim(location: Location, timeline: str, secret: str, restored: Mapping[str, int]) -> None:
+    """Record that a new timeline succeeds all others in its location.
+
+    `restored` has the length at which the restore read its source, which may have grown since.
+    """
     name = _claim_name(timeline)
-    others = [each for each in timelines(location) if each != timeline]
+    lengths = {
+        each: restored[each] if each in restored else _length(location, each, secret)
+        for each in timelines(location)
+        if each != timeline
+    }
     with suppress(FileExistsError):  # an interrupted restore has stored it
-        location.create(name, seal(secret, name, msgspec.json.encode(others)))
+        location.create(name, seal(secret, name, msgspec.json.encode(lengths)))
 
 
-def superseded_by(location: Location, timeline: str, secret: str | None) -> list[str]:
-    """Return the timelines in a claim; none if there is none, or the secret rejects it."""
+def superseded_by(location: Location, timeline: str, secret: str | None) -> dict[str, int]:
+    """Return the timelines in a claim, with their lengths; none without an authentic claim."""
     name = _claim_name(timeline)
     try:
-        return msgspec.json.decode(unseal(secret, name, location.get(name)), type=list[str])
+        with location.open(name) as source:
+            content = unseal(secret, name, source.read(_CLAIM_BYTES_MAX))
+        return msgspec.json.decode(content, type=dict[str, int])
     except (FileNotFoundError, BrokenSealError, msgspec.DecodeError):
-        return []
+        return {}
+
+
+def why_stale(location: Location, timeline: str, secret: str) -> str:
+    """Return why a timeline must not replace its predecessors, or "" if it may or already has."""
+    lengths = superseded_by(location, timeline, secret)
+    if not lengths or cut_numbers(location, timeline):
+        return ""
+    for other, length in lengths.items():
+        if _length(location, other, secret) > length:
+            return (
+                f"This wallet comes from a restore or a split, but timeline {other} in {location}"
+                " has run since then, and may have payments that this one lacks. Go on with that"
+                " wallet, or stop it and restore again. Keep this one's data if it has taken"
+                " payments. To give up the other's later payments instead, stop it for good, and"
+                f" move {recent(other)} out of the location."
+            )
+    return ""
 
 
 def successor_of(location: Location, timeline: str, secret: str) -> str | None:
@@ -51,6 +96,16 @@ def successor_of(location: Location, timeline: str, secret: str) -> str | None:
                 unseal(secret, name, location.get(name))
                 return other
     return None
+
+
+def _length(location: Location, timeline: str, secret: str) -> int:
+    """Return the length of a timeline's newest cut, or 0 unless that is authentic."""
+    for number in cut_numbers(location, timeline)[-1:]:
+        name = cut_name(timeline, number)
+        with suppress(BrokenSealError, msgspec.DecodeError):
+            cut = msgspec.msgpack.decode(unseal(secret, name, location.get(name)), type=_CutEnds)
+            return sum(each.stream_sequence for each in cut.journals.values())
+    return 0
 
 
 def _claim_name(timeline: str) -> str:

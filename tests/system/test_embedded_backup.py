@@ -58,9 +58,11 @@ def test_a_copy_an_empty_wallet_and_a_replaced_one_never_take_the_backup_over(
     location = Path(settings["EWALLET_BACKUP"])
     copy = Stack(tmp_path / "copy", **settings)
     new = Stack(tmp_path / "new", EWALLET_BACKUP=str(location))
+    stale = Stack(tmp_path / "stale", **settings)
 
-    def await_cut(wallet: Stack) -> None:
-        until(DataFolder(wallet.data).log("backup").read_text, lambda log: "up to date" in log)
+    def await_cut(wallet: Stack, starts: int = 1) -> None:
+        log = DataFolder(wallet.data).log("backup")
+        until(log.read_text, lambda text: text.count("up to date") >= starts)
 
     with WalletClient(stack.configure(**settings).start().url, timeout_s=COMMAND_S_MAX) as client:
         client.open_account("bank", "USD", "1000.00")
@@ -81,6 +83,14 @@ def test_a_copy_an_empty_wallet_and_a_replaced_one_never_take_the_backup_over(
         assert not copy.pids("backup")
         copy.stop()
 
+        ewallet("restore", location, "--data-dir", stale.data, **settings)
+        with WalletClient(stack.start().url, timeout_s=COMMAND_S_MAX) as client:
+            client.open_account("later", "USD")
+        assert "only copy of the journals' old frames" in stack.output
+        await_cut(stack, starts=2)
+        stack.stop()
+        assert "has run since" in stale.refuses_to_start()
+
         assert "has the backup of a wallet" in new.refuses_to_start()
         ewallet("restore", location, "--data-dir", new.data, **settings)
         with WalletClient(new.start().url, timeout_s=COMMAND_S_MAX) as client:
@@ -93,4 +103,5 @@ def test_a_copy_an_empty_wallet_and_a_replaced_one_never_take_the_backup_over(
         assert f"parent      {old[0]}" in status
     finally:
         copy.end()
+        stale.end()
         new.end()

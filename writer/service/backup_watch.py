@@ -1,7 +1,8 @@
 """Watches the backup's location for a successor, a stalled backup service and missing parts.
 
 A location that can't be read never stops payments. Only authenticated evidence of a successor does,
-because two wallets that serve the same accounts would spend each balance twice.
+or of a predecessor that went on, because two wallets with the same accounts would spend each
+balance twice.
 """
 
 import asyncio
@@ -14,7 +15,7 @@ from contracts.partitions import all_partitions
 from contracts.subjects import SLOT_MAP_SUBJECT, journal_stream
 from infra.backup.archive import Archive, in_archive_thread
 from infra.backup.inventory import describe_missing, missing_parts
-from infra.backup.succession import successor_of
+from infra.backup.succession import successor_of, why_stale
 from infra.backup.timeline import cut_numbers, recent, timeline_of, timelines_with_cuts
 from infra.broker.port import Broker, BrokerError, FatalBrokerError
 from infra.runtime.process import FatalError
@@ -48,7 +49,7 @@ class BackupWatch:
                 timeline = await self._timeline()
             except FatalBrokerError:  # partition 0 will be quarantined, and the others go on
                 return
-            self._stop_for(await _unless_unreachable(lambda: self._successor_of(timeline)))
+            await _unless_unreachable(lambda: self._check_owner(timeline))
             return
         if await self._continues_others() and not await self._exists():
             raise FatalError(
@@ -64,7 +65,7 @@ class BackupWatch:
             )
 
     async def run(self, partition_count: int, faults: MutableMapping[str, str]) -> None:
-        """Keep a message in `faults` for each problem. Raise FatalError if there is a successor."""
+        """Keep a message in `faults` for each problem. Raise FatalError if the wallet must stop."""
         polls_without_cut = 0
         for poll in count():
             await asyncio.sleep(_POLL_S)  # noqa: TID251  # a location has to be polled
@@ -72,7 +73,7 @@ class BackupWatch:
             reason = "Read the backup service's log."
             try:
                 timeline = await self._timeline()
-                self._stop_for(await in_archive_thread(self._successor_of, timeline))
+                await in_archive_thread(self._check_owner, timeline)
                 if await in_archive_thread(self._has_new_cut, timeline):
                     polls_without_cut = 0
                 if poll % _POLLS_PER_LISTING == 0 or "missing parts" in faults:
@@ -96,17 +97,17 @@ class BackupWatch:
     async def _timeline(self) -> str:
         return timeline_of((await self._broker.extent(journal_stream(0))).archived_as)
 
-    def _successor_of(self, timeline: str) -> str | None:
-        return successor_of(self._location, timeline, self._secret)
-
-    def _stop_for(self, successor: str | None) -> None:
-        if successor:
+    def _check_owner(self, timeline: str) -> None:
+        """Raise FatalError if the location belongs to another wallet."""
+        if successor := successor_of(self._location, timeline, self._secret):
             raise FatalError(
                 f"This wallet has been replaced by a restore or a split, which is timeline"
                 f" {successor} in {self._location}, so it takes no more payments. Keep its data if"
                 " it may have payments that the new wallet lacks. To go back to it instead, stop"
                 f" the new wallet for good, and move {recent(successor)} out of the location."
             )
+        if not self._newest_cut and (reason := why_stale(self._location, timeline, self._secret)):
+            raise FatalError(reason)
 
     def _has_new_cut(self, timeline: str) -> bool:
         newer = cut_numbers(self._location, timeline, after=self._newest_cut)

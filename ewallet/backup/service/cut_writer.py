@@ -21,6 +21,7 @@ from ewallet.backup.service.copier import DIVERGED, JournalCopier, journal_copie
 from ewallet.backup.stored_cuts import Cut, SplitPlan, load_cut, store_cut
 from infra.backup.archive import PART_BYTES, Archive, in_archive_thread
 from infra.backup.locations import Location
+from infra.backup.succession import why_stale
 from infra.backup.timeline import BrokenSealError, cut_name, cut_numbers, timeline_of
 from infra.broker.port import APPEND_S_MAX, Broker
 from infra.broker.slot_map import read_cluster_version, read_slot_map
@@ -244,6 +245,10 @@ class CutWriter:
         return cut.tips != previous.tips
 
     async def _store(self, cut: Cut) -> None:
+        if cut.number == 1:  # it puts the timeline's claim into effect
+            reason = await in_archive_thread(why_stale, self._location, cut.timeline, self._secret)
+            if reason:
+                raise FatalError(reason)
         previous = self.cut
         if previous and self._may_build_on(previous):
             cut = replace(cut.since(previous), base=previous.base)

@@ -200,7 +200,7 @@ async def _from_location(location: Location, timeline: str | None, request: _Req
         _new_wallet(origin.slots, request) as new,
         continuing(new.broker, origin, source, new.archive, has_holes=request.allows_holes),
     ):
-        await claim_location(new.broker, new.archive.location, new.secret)
+        await claim_location(new.broker, new.archive.location, new.secret, cut)
         if cut.timeline not in timelines(new.archive.location):
             _say(
                 "note: the new wallet has a backup of its own, so the old one won't learn of it and"

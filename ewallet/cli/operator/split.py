@@ -162,7 +162,7 @@ async def _build(
         connected("split", new, append_timeout_s=APPEND_TIMEOUT_S) as broker,
         continuing(broker, origin, archive, archive),
     ):
-        await claim_location(broker, archive.location, secret)
+        await claim_location(broker, archive.location, secret, cut)
         for partition in origin.partitions:
             share_history(old, draft, origin.parent_of(partition), partition)
 

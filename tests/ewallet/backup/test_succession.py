@@ -1,15 +1,18 @@
 """A location has one owner: the wallet that a restore or split has started there last."""
 
 import asyncio
+import os
 import shutil
+import tracemalloc
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from contracts.partitions import COORDINATOR
 from ewallet.backup.restore import claim_location
 from ewallet.backup.restore_point import origin_at
-from ewallet.backup.stored_cuts import choose_timeline
+from ewallet.backup.stored_cuts import choose_timeline, store_cut
 from ewallet.host.data_folder import DataFolder, open_data_folder
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
@@ -65,6 +68,74 @@ async def test_a_running_wallet_stops_when_its_successor_has_run(wallet: Archive
     await wallet.back_up()
     with pytest.raises(FatalError, match="takes no more payments"):
         await asyncio.wait_for(watching, 11)
+
+
+@pytest.mark.parametrize("pays", ["during the restore", "after it"])
+async def test_a_stale_restore_never_replaces_a_wallet_that_went_on(
+    wallet: ArchivedWallet, pays: str
+) -> None:
+    old = wallet.world
+    cut = await wallet.back_up()
+    new = await wallet.continued(await origin_at(wallet.location, cut, None))
+    if pays == "after it":
+        await claim_location(new.connect(), wallet.location, SECRET)
+        await wallet.back_up()  # a cut without new events
+        await watch(wallet, new).check_start()
+    await wallet.trade()
+    await wallet.back_up()
+    if pays == "during the restore":
+        await claim_location(new.connect(), wallet.location, SECRET, cut)
+    with pytest.raises(FatalError, match=r"timeline 1 in .* has run since"):
+        await watch(wallet, new).check_start()
+    wallet.world = new
+    with pytest.raises(FatalError, match="has run since"):
+        await wallet.back_up()
+    await watch(wallet, old).check_start()
+    assert choose_timeline(wallet.location, None, SECRET) == "1"
+
+    (wallet.location.path / "recent/1").rename(wallet.root / "given up")
+    await watch(wallet, new).check_start()
+    await wallet.back_up()
+    with pytest.raises(FatalError, match="has been replaced"):
+        await watch(wallet, old).check_start()
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("has_cut", [False, True])
+async def test_a_restored_wallet_gives_way_to_the_old_one_only_until_its_first_cut(
+    wallet: ArchivedWallet, *, has_cut: bool
+) -> None:
+    old = wallet.world
+    await restore(wallet)
+    watching = asyncio.create_task(watch(wallet, wallet.world).run(1, {}))
+    if has_cut:
+        await wallet.back_up()
+    wallet.world = old
+    await wallet.trade()
+    await wallet.back_up()
+    with pytest.raises(TimeoutError if has_cut else FatalError):
+        await asyncio.wait_for(watching, 60)
+
+
+async def test_a_forged_cut_of_the_old_wallet_stops_no_restored_one(wallet: ArchivedWallet) -> None:
+    cut = await wallet.back_up()
+    await restore(wallet)
+    longer = {0: replace(cut.journals[0], stream_sequence=10**6)}
+    store_cut(wallet.location, replace(cut, number=99, journals=longer), "guessed")
+    await watch(wallet, wallet.world).check_start()
+
+
+async def test_a_huge_claim_is_not_loaded(wallet: ArchivedWallet) -> None:
+    wallet.location.path.mkdir(exist_ok=True)
+    wallet.location.create("recent/2/claim", b"")
+    os.truncate(wallet.location.path / "recent/2/claim", 64 * 2**20)
+    tracemalloc.start()
+    try:
+        await watch(wallet, wallet.world).check_start()
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 8 * 2**20
 
 
 @pytest.mark.parametrize("forged", ["claim", "cut"])
