@@ -27,6 +27,7 @@ from contracts.subjects import API_KEYS_SUBJECT, SLOT_MAP_SUBJECT, journal_strea
 from contracts.versions import RELEASE
 from ewallet.backup.stored_cuts import Cut, JournalCut
 from infra.backup.archive import Archive, copy_past, in_archive_thread
+from infra.backup.inventory import record_parts
 from infra.backup.lineage import Parent
 from infra.backup.locations import Location
 from infra.backup.succession import claim
@@ -200,6 +201,23 @@ async def claim_location(
     timeline = timeline_of((await broker.extent(journal_stream(0))).archived_as)
     restored = {source.timeline: source.length} if source else {}
     await in_archive_thread(claim, location, timeline, secret, restored)
+
+
+async def hand_over_holes(
+    broker: Broker, origin: Origin, holes: Sequence[tuple[str, int]], archive: Archive, secret: str
+) -> None:
+    """Record the old journals' `missing_parts` as the new ones'. Call it within `continuing`."""
+    journals = {}
+    lost = []
+    for partition in origin.partitions:
+        name = journals[partition] = (await broker.extent(journal_stream(partition))).archived_as
+        tail = origin.tail_of(partition)
+        lost += [
+            (name, first) for old, first in holes if old == tail.journal and first < tail.first
+        ]
+    if lost:
+        timeline = timeline_of(journals[0])
+        await in_archive_thread(record_parts, archive, timeline, journals.values(), secret, lost)
 
 
 async def _copy_parts(origin: Origin, source: Archive, archive: Archive) -> None:

@@ -41,10 +41,18 @@ def describe_missing(missing: Iterable[tuple[str, int]]) -> str:
     return shown if len(names) <= _NAMES_SHOWN else f"{shown} and {len(names) - _NAMES_SHOWN} more"
 
 
-def record_parts(archive: Archive, timeline: str, journals: Iterable[str], secret: str) -> None:
-    """Add the parts that are stored now to the inventory."""
+def record_parts(
+    archive: Archive,
+    timeline: str,
+    journals: Iterable[str],
+    secret: str,
+    lost: Iterable[tuple[str, int]] = (),
+) -> None:
+    """Add the parts that are stored now to the inventory, and those that are known to be `lost`."""
     known = _load(archive, timeline, secret)
     parts = {each: known.get(each, set()) | archive.parts(each).keys() for each in journals}
+    for journal, first in lost:
+        parts[journal].add(first)
     count = sum(map(len, parts.values()))
     if count == sum(map(len, known.values())):
         return

@@ -26,6 +26,7 @@ from ewallet.backup.restore import (
     check_vacant,
     claim_location,
     continuing,
+    hand_over_holes,
 )
 from ewallet.backup.restore_point import hand_over_snapshots, origin_at
 from ewallet.backup.stored_cuts import Cut, choose_timeline, load_cut, read_cut
@@ -173,7 +174,7 @@ async def _from_location(location: Location, timeline: str | None, request: _Req
     history = StoredHistory(location, cut)
     history.check_covers(request.until_ms)
     source = Archive(location)
-    _check_holes(source, cut, request)
+    holes = _accepted_holes(source, cut, request)
     _warn_of_later_parts(source, cut)
     if request.secret is None:
         _say(
@@ -201,6 +202,7 @@ async def _from_location(location: Location, timeline: str | None, request: _Req
         continuing(new.broker, origin, source, new.archive, has_holes=request.allows_holes),
     ):
         await claim_location(new.broker, new.archive.location, new.secret, cut)
+        await hand_over_holes(new.broker, origin, holes, new.archive, new.secret)
         if cut.timeline not in timelines(new.archive.location):
             _say(
                 "note: the new wallet has a backup of its own, so the old one won't learn of it and"
@@ -237,11 +239,11 @@ async def _from_backup_file(file: Path | S3Path, request: _Request) -> None:
     _warn_of_replays(origin, origin.partitions)
 
 
-def _check_holes(source: Archive, cut: Cut, request: _Request) -> None:
+def _accepted_holes(source: Archive, cut: Cut, request: _Request) -> list[tuple[str, int]]:
     journals = [each.name for each in cut.journals.values()]
     missing = missing_parts(source, cut.timeline, journals, request.secret)
     if not missing:
-        return
+        return []
     problem = f"{source.location} lacks {describe_missing(missing)}."
     if not request.allows_holes:
         raise FatalError(
@@ -252,6 +254,7 @@ def _check_holes(source: Archive, cut: Cut, request: _Request) -> None:
         f"warning: {problem} The feed, `ewallet verify` and every replay will stop there, so the"
         " wallet can start only from later snapshots."
     )
+    return missing
 
 
 def _warn_of_later_parts(source: Archive, cut: Cut) -> None:

@@ -17,7 +17,7 @@ from contracts.limits import PARTITION_COUNT_MAX
 from contracts.slot_map import SlotMap
 from contracts.subjects import LEASES_STREAM
 from ewallet.backup.embedded import locked_server
-from ewallet.backup.restore import APPEND_TIMEOUT_S, claim_location, continuing
+from ewallet.backup.restore import APPEND_TIMEOUT_S, claim_location, continuing, hand_over_holes
 from ewallet.backup.restore_point import origin_at
 from ewallet.backup.split import Split, WriterRunningError
 from ewallet.cli.operator.connection import (
@@ -39,6 +39,7 @@ from ewallet.host.data_folder import (
 from ewallet.host.split_draft import link_files, new_draft, share_history
 from ewallet.nats.binary import find_nats_server
 from infra.backup.archive import Archive
+from infra.backup.inventory import missing_parts
 from infra.backup.locations import Folder
 from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.port import Broker, BrokerError, FatalBrokerError, JournalLostError
@@ -156,6 +157,8 @@ async def _build(
         link_files(old.backup, draft.backup)
         archive = Archive(Folder(draft.backup))
     origin = await origin_at(archive.location, cut, None)
+    journals = [each.name for each in cut.journals.values()]
+    holes = missing_parts(archive, cut.timeline, journals, secret)
     new = {"data_dir": draft.root, "backup": archive.location}
     async with (
         locked_server(binary, draft, lock, partition_count, is_durable=False),
@@ -163,6 +166,7 @@ async def _build(
         continuing(broker, origin, archive, archive),
     ):
         await claim_location(broker, archive.location, secret, cut)
+        await hand_over_holes(broker, origin, holes, archive, secret)
         for partition in origin.partitions:
             share_history(old, draft, origin.parent_of(partition), partition)
 

@@ -8,13 +8,14 @@ import pytest
 from click.testing import CliRunner, Result
 
 from contracts.subjects import journal_stream
-from ewallet.backup.restore import continuing
+from ewallet.backup.restore import continuing, hand_over_holes
 from ewallet.backup.restore_point import hand_over_snapshots, origin_at
+from ewallet.backup.service.cut_writer import CutWriter
 from ewallet.backup.service.refill import refill
 from ewallet.backup.stored_cuts import Cut
 from ewallet.cli.main import main
 from tests.ewallet.backup.archived_wallet import SECRET, ArchivedWallet, files_in, new_wallet
-from tests.ewallet.backup.split_world import empty_world
+from tests.ewallet.backup.split_world import archive_in, empty_world
 from tests.proxy.world import running
 from writer.service.archiver import Archiver
 from writer.service.backup_watch import BackupWatch
@@ -102,6 +103,28 @@ async def test_a_part_that_only_the_backup_had_is_named_and_a_restore_can_go_on(
     async with continuing(broker, origin, wallet.archive, wallet.archive, has_holes=True):
         data = wallet.root / "data"
         assert await hand_over_snapshots(broker, origin, wallet.snapshots, data) == []
+
+
+@pytest.mark.parametrize("target", ["backup", "elsewhere"])
+async def test_a_restored_wallet_reports_an_inherited_hole_until_it_is_filled(
+    wallet: ArchivedWallet, target: str
+) -> None:
+    await wallet.back_up()
+    content = part(wallet, 1).read_bytes()
+    cut, lost = await lose_a_truncated_part(wallet, 1)
+    holes = await check(wallet, cut)
+    origin = await origin_at(wallet.location, cut, wallet.snapshots)
+    archive = archive_in(wallet.root / target)
+    broker = empty_world(origin, wallet.root / "new", archive).connect()
+    async with continuing(broker, origin, wallet.archive, archive, has_holes=True):
+        await hand_over_holes(broker, origin, holes, archive, SECRET)
+    async with CutWriter(broker, archive.location, SECRET) as service:
+        await service.advance()
+    assert service.cut
+    journal = service.cut.journals[0].name
+    assert await refill(broker, archive, service.cut, SECRET) == [(journal, int(lost.name))]
+    (wallet.root / target / JOURNAL / lost.name).write_bytes(content)
+    assert await refill(broker, archive, service.cut, SECRET) == []
 
 
 @pytest.mark.virtual_time
