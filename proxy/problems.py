@@ -77,6 +77,8 @@ class Problem(Exception):
         self.detail = detail or kind.detail
         self.errors = errors or []
         self.leg = leg
+        self.cursor = ""
+        """Where the event feed can resume, after HISTORY_REPLACED."""
         self.headers = headers
         self.retry_after_s = retry_after_s
         super().__init__(self.detail)
@@ -96,6 +98,9 @@ class ProblemDocument(TypedDict):
     detail: str
     code: Annotated[ErrorCode, Meta(description="Stable, machine-readable error code.")]
     leg: NotRequired[LegIndex]
+    cursor: NotRequired[
+        Annotated[str, Meta(description="Where the event feed can resume after a restore.")]
+    ]
     errors: NotRequired[
         Annotated[list[FieldProblem], Meta(description="One entry per invalid field.")]
     ]
@@ -113,6 +118,8 @@ def document(problem: Problem) -> ProblemDocument:
     }
     if problem.leg is not None:
         body["leg"] = problem.leg
+    if problem.cursor:
+        body["cursor"] = problem.cursor
     if problem.errors:
         body["errors"] = problem.errors
     return body
@@ -257,7 +264,8 @@ HISTORY_REPLACED: Final = ProblemKind(
     "history_replaced",
     409,
     "The cursor or page token refers to an event that this wallet does not have, most likely"
-    " because it was restored from a backup. Discard what you have read and start over without it.",
+    " because it was restored from a backup. Discard what you have read and start over without it,"
+    " or resume the event feed at the error's `cursor`.",
 )
 TIMESTAMP_IN_FUTURE: Final = ProblemKind(
     "timestamp_in_future",

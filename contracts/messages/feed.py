@@ -84,6 +84,8 @@ class FeedQuery(Struct, frozen=True, array_like=True, tag=45):
     """Maximum number of events. With 0, the position is only verified."""
     partition_count: int = 0
     """The cursor's number of partitions. If it is a former one, the journal ends at that split."""
+    may_rewind: bool = False
+    """If a restore has discarded the position, respond with the fork and no events."""
 
 
 class TipQuery(Struct, frozen=True, array_like=True, tag=46):

@@ -28,6 +28,7 @@ from contracts.slot_map import NEVER_SPLIT, SlotMap
 from contracts.subjects import JOURNAL_STREAM_PREFIX
 from infra.backup.lineage import Parent, lineage, store_lineage
 from infra.backup.locations import Bucket, Location
+from infra.backup.timeline import timeline_of
 from infra.broker.port import FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier
 from infra.storage.checked_file import CheckedContent, CorruptFileError, MissingFileError
@@ -146,6 +147,18 @@ class Archive(Struct, frozen=True):
         except (CorruptFileError, OSError) as error:
             count_fault(Fault.CORRUPT_ARCHIVE_COPY)
             raise FatalBrokerError(f"{error}. Restore that file from a copy.") from error
+
+    def fork(self, journal: str, at_ms: int) -> int:
+        """Return the last stream sequence that a journal shares with its ancestor at a time, or 0.
+
+        That is the nearest one that existed at `at_ms`. Raise the errors of `lineage`.
+        """
+        for parent in self.lineage(journal):
+            created_ns = timeline_of(parent.journal)
+            is_from_file = not created_ns.isdecimal()
+            if is_from_file or int(created_ns) <= at_ms * 1_000_000:
+                return parent.last_shared
+        return 0
 
     def probe(self) -> str:
         """Return why a bucket would not accept a new part, or "" if it would."""

@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from operator import attrgetter
+from typing import Final
 
 from msgspec import Struct
 
@@ -20,6 +21,11 @@ from proxy.gateway.readers import Readers
 from proxy.problems import BY_MISSING, HISTORY_REPLACED, QUERY_TIMEOUT, Problem
 from proxy.requests.feed_cursor import FeedCursor
 from proxy.responses.events import PartitionRecord
+
+_REWOUND: Final = (
+    "The cursor refers to events that this wallet does not have, most likely because it was"
+    " restored from a backup. Reconcile the events that you read after `cursor`, and resume there."
+)
 
 
 class Page(Struct, frozen=True):
@@ -53,10 +59,30 @@ class EventFeed:
     async def page(self, cursor: FeedCursor, *, limit: int, wait_ms: int) -> Page:
         """Return up to `limit` events after a cursor, and wait up to `wait_ms` for the first.
 
-        Raise Problem if any partition can't be read or lacks the cursor's position.
+        Raise Problem if any partition can't be read or lacks the cursor's position. In the second
+        case, it has the cursor at the fork if that can be found.
         """
         if len(cursor.positions) not in self._counts:
             raise Problem(HISTORY_REPLACED, "The cursor belongs to another wallet.")
+        try:
+            return await self._page(cursor, limit, wait_ms)
+        except Problem as problem:
+            if problem.kind is not HISTORY_REPLACED:
+                raise
+            with suppress(Problem):
+                problem.cursor = str(await self._rewound(cursor))
+                problem.detail = _REWOUND
+            raise
+
+    async def _rewound(self, cursor: FeedCursor) -> FeedCursor:
+        """Move each position that a restore has discarded back to the fork."""
+        positions = []
+        for partition, position in enumerate(cursor.positions):
+            query = FeedQuery(position, 0, len(cursor.positions), may_rewind=True)
+            positions.append((await self._query(partition, query)).position)
+        return FeedCursor(tuple(positions))
+
+    async def _page(self, cursor: FeedCursor, limit: int, wait_ms: int) -> Page:
         until_s = asyncio.get_running_loop().time() + wait_ms / 1_000
         page = await self._read(cursor, range(len(cursor.positions)), limit)
         while not page.has_more and (count := len(page.cursor.positions)) < self._counts[-1]:

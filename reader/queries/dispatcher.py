@@ -272,7 +272,7 @@ class QueryDispatcher:
         """Read from this partition's own events, up to the split that the cursor hasn't passed."""
         projection, after = self._projection, query.after
         end = projection.lineage.end_of(query.partition_count)
-        if after and end and after.sequence > end.tip.sequence:
+        if after and end and after.sequence > end.tip.sequence and not query.may_rewind:
             return self.not_found(Missing.HISTORY)
         if after and not after.sequence and (fork := projection.lineage.fork):
             query = structs.replace(query, after=position_at(fork))

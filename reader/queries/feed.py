@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from contracts.chain import Tip, UnsupportedFormatError, genesis, tip_before
+from contracts.chain import Tip, UnsupportedFormatError, genesis, tip_after, tip_before
 from contracts.cursors import EventCursor
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import FRAME_BYTES_MAX, PAGE_ENTRIES_MAX, SEQUENCE_WAIT_MS
@@ -138,8 +138,14 @@ class FeedQueryHandler:
         assert after is not None
         if after.sequence > end.tip.sequence:
             # A journal's time never runs backwards. Otherwise another reader may be ahead.
-            return Missing.HISTORY if after.at_ms < end.tip.at_ms else Missing.SEQUENCE
-        return await self._in_turn(lambda: self._read(after, query.limit, end))
+            if after.at_ms >= end.tip.at_ms:
+                return Missing.SEQUENCE
+            found: FeedResponse | Missing = Missing.HISTORY
+        else:
+            found = await self._in_turn(lambda: self._read(after, query.limit, end))
+        if found is Missing.HISTORY and query.may_rewind:
+            return await self._in_turn(lambda: self._rewind(after, end))
+        return found
 
     async def caller(
         self, transaction_id: str, start: EventCursor, end: Cursor
@@ -184,6 +190,17 @@ class FeedQueryHandler:
                     break
                 await asyncio.sleep(0)  # noqa: TID251  # yields
         return FeedResponse(records, position, position.sequence < end.tip.sequence)
+
+    async def _rewind(self, lost: Position, end: Cursor) -> FeedResponse:
+        """Return the fork before a discarded position. In doubt, the start skips no event."""
+        position = Position()
+        fork = await self._journal.fork(self._partition, lost.at_ms)
+        if 0 < fork <= end.stream_sequence:
+            message = await self._journal.message(self._partition, fork, fork)
+            sequences = _sequences_in(message)
+            if sequences and sequences[-1] < lost.sequence:
+                position = position_at(Cursor(tip_after(message.data), fork))
+        return FeedResponse([], position, position.sequence < end.tip.sequence)
 
     async def _read_caller(
         self, transaction_id: str, start: EventCursor, end: Cursor

@@ -4,6 +4,7 @@ from collections import OrderedDict
 from typing import Final
 
 from contracts.subjects import journal_stream
+from infra.backup.archive import Archive, in_archive_thread
 from infra.broker.port import Broker, BrokerError, StoredMessage
 
 CACHE_BYTES_MAX: Final = 32 * 1_024 * 1_024
@@ -18,8 +19,11 @@ _OVERHEAD_BYTES: Final = 300
 class JournalCache:
     """A FIFO cache that all partitions of a reader share. A batch's frame serves many pages."""
 
-    def __init__(self, broker: Broker, bytes_max: int = CACHE_BYTES_MAX) -> None:
+    def __init__(
+        self, broker: Broker, archive: Archive | None = None, bytes_max: int = CACHE_BYTES_MAX
+    ) -> None:
         self._broker = broker
+        self._archive = archive
         self._bytes_max = bytes_max
         self._messages = OrderedDict[tuple[int, int], StoredMessage]()
         self._bytes = 0
@@ -43,6 +47,13 @@ class JournalCache:
         while self._bytes > self._bytes_max and self._messages:
             self._bytes -= _size(self._messages.popitem(last=False)[1])
         return messages[0]
+
+    async def fork(self, partition: int, at_ms: int) -> int:
+        """See `Archive.fork`. Raise BrokerError."""
+        if self._archive is None:
+            return 0
+        extent = await self._broker.extent(journal_stream(partition))
+        return await in_archive_thread(self._archive.fork, extent.archived_as, at_ms)
 
     def clear(self) -> None:
         """Forget all messages, so that a repaired archive is read again."""

@@ -93,9 +93,11 @@ def test_follow_resumes_only_within_the_backup(restored: Restored, tmp_path: Pat
     ended = run(*command)
     assert (ended.returncode, ended.stdout) == (os.EX_CONFIG, "")
     assert "restored from an older backup" in ended.stderr
-    cursor.write_text(restored.kept.events)
-    lines = ewallet(*command).splitlines()
-    assert [json.loads(line)["amount"] for line in lines] == 3 * ["1.00"]
+    at_fork = ended.stderr.split()[-1]
+    for usable in (restored.kept.events, at_fork):
+        cursor.write_text(usable)
+        lines = ewallet(*command).splitlines()
+        assert [json.loads(line)["amount"] for line in lines] == 3 * ["1.00"]
 
 
 def test_sql_rejects_its_copy_of_the_lost_events(restored: Restored) -> None:

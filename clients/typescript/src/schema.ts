@@ -619,6 +619,8 @@ export interface components {
         ProblemDocument: {
             /** @description Stable, machine-readable error code. */
             code: components["schemas"]["ErrorCode"];
+            /** @description Where the event feed can resume after a restore. */
+            cursor?: string;
             detail: string;
             /** @description One entry per invalid field. */
             errors?: components["schemas"]["FieldProblem"][];
@@ -3329,7 +3331,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup. Discard what you have read and start over without it. */
+            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup. Discard what you have read and start over without it, or resume the event feed at the error's `cursor`. */
             409: {
                 headers: {
                     [name: string]: unknown;
@@ -3757,7 +3759,7 @@ export interface operations {
                     "application/json": components["schemas"]["TransferPage"];
                 };
             };
-            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup. Discard what you have read and start over without it. */
+            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup. Discard what you have read and start over without it, or resume the event feed at the error's `cursor`. */
             409: {
                 headers: {
                     [name: string]: unknown;
@@ -4367,7 +4369,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup. Discard what you have read and start over without it. */
+            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup. Discard what you have read and start over without it, or resume the event feed at the error's `cursor`. */
             409: {
                 headers: {
                     [name: string]: unknown;
@@ -4607,7 +4609,7 @@ export interface operations {
                     "application/json": components["schemas"]["EventPage"];
                 };
             };
-            /** @description `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup. Discard what you have read and start over without it. */
+            /** @description `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup. Discard what you have read and start over without it, or resume the event feed at the error's `cursor`. */
             409: {
                 headers: {
                     [name: string]: unknown;

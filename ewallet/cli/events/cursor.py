@@ -47,12 +47,18 @@ class StoredCursor:
     def check(self, error: RejectedError) -> None:
         """Raise UnrecoverableExit if it is the cursor that the wallet has rejected."""
         if error.code == "history_replaced":
+            if error.problem and "cursor" in error.problem:
+                remedy = f"put this cursor there, which is at the fork: {error.problem['cursor']}"
+            else:
+                remedy = (
+                    "put an older cursor there, or remove it and add --from-start, and skip the"
+                    " event ids that you know."
+                )
             raise UnrecoverableExit(
                 f"The cursor in {self._path or 'use'} names events that this wallet does not have."
                 " It is another wallet, or was restored from an older backup. Reconcile what you"
-                " built from those events. Then put an older cursor there, or remove it and add"
-                " --from-start, and skip the event ids that you know. Without either, the events"
-                " since the restore would be skipped."
+                " built from those events. Starting without a cursor would skip the events since"
+                f" the restore, so {remedy}"
             ) from error
         if error.code == "invalid_request":
             raise UnrecoverableExit(f"{self._path} does not hold a cursor: {error}") from error

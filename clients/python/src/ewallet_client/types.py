@@ -28,6 +28,7 @@ class Problem(TypedDict):
     title: str
     detail: str
     leg: NotRequired[int]
+    cursor: NotRequired[str]
     errors: NotRequired[list[FieldProblem]]
 
 
