@@ -98,4 +98,5 @@ class PartitionWriter:
         self.is_leading.clear()
         leader, self._leader = self._leader, None
         if leader is not None:
+            self._standby.note_received(leader.journal_sequence)
             await leader.end()

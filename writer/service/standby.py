@@ -52,13 +52,20 @@ class Standby:
         self._machine: Machine | None = None
         """Set while the journal is being replayed."""
         self._stopwatch_ns = shared.clock.stopwatch_ns
+        self._received = 0
+        """The highest stream sequence that this process has seen stored."""
         self.received_ns = 0
-        """By the stopwatch, a time at which the last message replayed had been received."""
+        """When it first saw that, by the stopwatch."""
 
     @property
     def replayed(self) -> tuple[Machine, int] | None:
         """The machine and the stream sequence of its tip; None unless this is standing by."""
         return None if self._machine is None else (self._machine, self._tip_position)
+
+    def note_received(self, stream_sequence: int) -> None:
+        """Note a stored message. Replaying it again doesn't restart the wait for a read lease."""
+        if stream_sequence > self._received:
+            self._received, self.received_ns = stream_sequence, self._stopwatch_ns()
 
     async def until_leadership(self) -> tuple[Machine, int]:
         """Replay the journal and keep consuming it until leadership is granted.
@@ -71,7 +78,7 @@ class Standby:
         machine, last = await self._snapshots.restore(self._fresh)
         start = self._tip_position = last.sequence if last else 0
         self._position = Progress(start)
-        self.received_ns = self._stopwatch_ns()
+        self.note_received(start)
         end = await self._end_now()
         chain = ChainVerifier(self._partition, machine.tip, end=end, mark=mark, on_skip=self._skip)
         consumer = await self._broker.consume(journal_stream(self._partition), after=last)
@@ -102,7 +109,7 @@ class Standby:
         self._machine = machine
         try:
             async for messages in consumer:
-                self.received_ns = self._stopwatch_ns()
+                self.note_received(messages[-1].sequence)
                 for message in messages:
                     for tip, frame, stored in chain.verify(message):
                         await asyncio.sleep(0)  # noqa: TID251  # yield to the partitions led here

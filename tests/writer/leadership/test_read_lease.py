@@ -18,6 +18,7 @@ from contracts.partitions import COORDINATOR, all_partitions
 from contracts.subjects import (
     LEASES_STREAM,
     journal_stream,
+    journal_subject,
     lease_subject,
     queue_stream,
     result_subject,
@@ -126,6 +127,21 @@ async def test_a_successor_waits_only_if_there_can_be_a_lease(
         await asyncio.sleep(5)
         waited_ns = journal(cluster)[1].at_ns - started_ns
     assert (waited_ns >= SUCCESSOR_WAIT_NS) == is_replicated
+
+
+async def test_a_leader_does_not_wait_after_an_outage_that_outlasted_its_lease(
+    cluster: Services, gateway: Gateway
+) -> None:
+    server, stored = cluster.server, len(journal(cluster))
+    stream = server.streams.pop(JOURNAL)  # the journal rejects every request, as in an election
+    subject = journal_subject(0)
+    del server._by_subject[subject]  # noqa: SLF001  # a fault of the server
+    paying = asyncio.create_task(submit(gateway, transfer("t1")))
+    await asyncio.sleep(2)
+    server.streams[JOURNAL] = server._by_subject[subject] = stream  # noqa: SLF001
+    returned_ns = cluster.now_ms() * 1_000_000
+    await paying
+    assert journal(cluster)[stored].at_ns - returned_ns < SUCCESSOR_WAIT_NS
 
 
 async def test_constant_reading_does_not_keep_a_successor_out(
