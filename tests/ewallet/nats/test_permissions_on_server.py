@@ -210,7 +210,7 @@ FORBIDDEN = [
     (Role.WRITER, "$JS.API.STREAM.CREATE.OTHER"),
     (Role.WRITER, "$JS.API.STREAM.UPDATE.EVT_0"),
     (Role.WRITER, "$JS.API.STREAM.DELETE.EVT_0"),
-    (Role.WRITER, "$JS.API.STREAM.PURGE.EVT_0"),
+    (Role.WRITER, "$JS.API.STREAM.PURGE.CMD_0"),
     (Role.WRITER, "$JS.API.STREAM.MSG.DELETE.EVT_0"),
     (Role.WRITER, "$JS.API.STREAM.RESTORE.EVT_0"),
     (Role.WRITER, "$JS.API.STREAM.SNAPSHOT.EVT_0"),
@@ -351,10 +351,10 @@ async def test_a_reader_cannot_guess_a_proxys_next_reply_subject(
 async def test_journal_survives_every_attempt_to_delete_it(
     connections: dict[Role, RoleConnection],
 ) -> None:
-    """All roles try, and the journal still has its message."""
+    """All roles try, and the journal still has its message. Only writers may truncate it."""
     await connections[Role.WRITER].client.publish("wallet.evt.0", b"frame")
     for role in Role:
-        for verb in ("DELETE", "PURGE", "MSG.DELETE"):
+        for verb in ("DELETE", "MSG.DELETE", *(() if role is Role.WRITER else ("PURGE",))):
             assert await connections[role].is_rejected(f"$JS.API.STREAM.{verb}.EVT_0", {"seq": 1})
     response = await connections[Role.READER].api("STREAM.MSG.GET.EVT_0", {"seq": 1})
     assert "error" not in response
