@@ -25,8 +25,6 @@ SECTIONS: Final = {
     "Decisions": ["docs/adr/*.md"],
 }
 """The navigation. Within a section, pages are in the order in which the README links to them."""
-UNLISTED: Final = "docs/adr/superseded/*.md"
-"""Pages that only links lead to."""
 HOME: Final = "README.md"
 IMAGES: Final = "docs/images/*"
 
@@ -44,13 +42,8 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     """Add the pages, the images, and a page for each source file or folder that is linked to."""
     files = Files(file for file in files if file.src_dir != config.docs_dir)  # keep the theme's
     pages = [HOME, *(page for patterns in SECTIONS.values() for page in _pages(patterns))]
-    unlisted = _paths(UNLISTED)
-    pages += unlisted
     for path in [*pages, *_paths(IMAGES)]:
-        inclusion = InclusionLevel.NOT_IN_NAV if path in unlisted else InclusionLevel.INCLUDED
-        files.append(
-            File(path, str(ROOT), config.site_dir, config.use_directory_urls, inclusion=inclusion)
-        )
+        files.append(File(path, str(ROOT), config.site_dir, config.use_directory_urls))
     linked = {
         _resolve(page, link) for page in pages for link in _LINK.findall((ROOT / page).read_text())
     }
