@@ -31,7 +31,7 @@ body. These integers are big-endian.
 
 | kind | body |
 |---|---|
-| 1, first | JSON: `begun_at`, the number of `partitions` after all splits, the `cluster_version` as `[major, minor]` if it is above 1.1, and only in a file that `ewallet split` wrote, `api_keys` |
+| 1, first | JSON: `begun_at`, the number of `partitions` after all splits, the `cluster_version` as `[major, minor]` if it is above 1.1, and only in a file that `ewallet split` of 1.2 wrote, `api_keys` |
 | 2 | a partition's number (2 bytes; {COORDINATOR} is the coordinator), then one frame of its journal |
 | 3, last | JSON: `journals` has each journal's last `sequence`, `hash`, `epoch` and number of `frames`, by name; `complete_ms` is the time through which the backup claims to have every event, which the frames [may not prove](../guide/audit.md#complete-through) |
 
