@@ -13,7 +13,9 @@ PAGES_OF_TEXT = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *ROOT.glob(
 LINK = re.compile(r"\]\(([^)#:]+)(#[^)]+)?\)")
 BROKEN_STRING = re.compile(r'"\n\s*f?"')
 """Matches the break where a string literal continues on the next line."""
-LOG_LINE = re.compile(r"^### `([^`]+ [^`]+)`$", re.MULTILINE)
+CODE_SPAN = re.compile(r"`([^`]+)`")
+COMMAND = re.compile(r"(\.venv/bin/)?ewallet |docker |kubectl |date |make |GET |\d{3} ")
+"""Matches the runbook's commands, requests and responses. Its other phrases are log lines."""
 
 
 @pytest.mark.parametrize("name", PAGES)
@@ -60,6 +62,6 @@ def test_the_runbook_names_what_is_logged() -> None:
     paths = [path for folder in SERVICES for path in (ROOT / folder).rglob("*.py")]
     code = "".join(BROKEN_STRING.sub("", path.read_text()) for path in paths)
     runbook = (ROOT / "docs" / "operate" / "runbook.md").read_text()
-    lines = LOG_LINE.findall(runbook)
+    lines = [span for span in CODE_SPAN.findall(runbook) if " " in span and not COMMAND.match(span)]
     assert lines
     assert [line for line in lines if line not in code] == []

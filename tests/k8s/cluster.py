@@ -1,6 +1,13 @@
 """A wallet installed by the Helm chart, in its own namespace of the current kubectl context.
 
-docs/operate/kubernetes.md describes the variables that adapt it to a cluster.
+`make k8s` needs Docker, kubectl, and a disposable cluster of three nodes whose node ports this
+machine can reach. These variables adapt it to that cluster; `{}` stands for the image or the node:
+
+- K8S_HOST: an address of this machine that pods can reach, for the tests' S3 server
+- K8S_LOAD_IMAGE: a command that makes the image available to the nodes, such as `docker push {}`
+- K8S_CUT_OFF, K8S_RECONNECT: commands that drop all of a node's network traffic, and restore it
+- K8S_IMAGE (optional): the image to build, by default `ewallet:k8s`
+- K8S_KEEP (optional): set it to keep the namespace
 """
 
 import base64
@@ -209,7 +216,7 @@ class Cluster:
 def new_cluster(folder: Path, **values: object) -> Iterator[Cluster]:
     """Yield a wallet to build and install. Then delete its namespace, unless K8S_KEEP is set."""
     if missing := [each for each in VARIABLES if not os.environ.get(each)]:
-        pytest.fail(f'Set {", ".join(missing)}: see "Test the chart" in docs/operate/kubernetes.md')
+        pytest.fail(f"Set {', '.join(missing)}: see tests/k8s/cluster.py")
     cluster = Cluster(folder, **values)
     (folder / "s3").mkdir()
     with running_seaweed(folder / "s3", os.environ["K8S_HOST"]) as s3:

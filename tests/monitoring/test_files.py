@@ -26,10 +26,10 @@ def test_an_alert_links_to_its_heading(name: str) -> None:
     assert ALERTS[name]["annotations"]["runbook_url"] == f"{RUNBOOK}#{name.lower()}"
 
 
-def test_the_monitoring_page_lists_each_alert_with_its_severity() -> None:
-    page = (ROOT / "docs/operate/monitoring.md").read_text()
-    listed = dict(re.findall(r"^\| \[(\w+)\]\S+ \| (\w+) \|", page, re.MULTILINE))
-    assert listed == {name: rule["labels"]["severity"] for name, rule in ALERTS.items()}
+def test_the_runbook_gives_the_severity_of_each_alert() -> None:
+    page = (ROOT / RUNBOOK).read_text()
+    listed = dict(re.findall(r"^### (Ewallet\w+)\n\n\*\*(\w+)\.\*\*", page, re.MULTILINE))
+    assert listed == {name: rule["labels"]["severity"].title() for name, rule in ALERTS.items()}
 
 
 def test_alerts_and_panels_use_only_metrics_that_exist() -> None:
