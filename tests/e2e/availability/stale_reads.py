@@ -27,7 +27,7 @@ from tests.e2e.faults import RUN_S_MAX, leaders
 from tests.system.bank import RETRY_S, minor, open_accounts
 from tests.system.market import send_until_decided
 
-WITNESSES: Final = ("201", "WebSocket", "feed")
+SOURCES: Final = ("201", "WebSocket", "feed")
 _REMOTE_201: Final = "201 from another partition"
 _CONNECTIONS: Final = {
     "reader-1": "nats-1",
@@ -72,7 +72,7 @@ class Probe:
         """The proxy that no fault hits."""
         self._reads: set[asyncio.Task[bool]] = set()
         self.completed = Counter[str]()
-        """Reads, by the witness that had shown the payment."""
+        """Reads, by the source that had shown the payment."""
         self.stale = Counter[str]()
         self.failed = 0
         self.shops: list[Shop] = []
@@ -80,10 +80,10 @@ class Probe:
         for number in range(_SHOP_PAIRS):
             partition = number % hosts.partition_count
             for offset in (0, 1):  # the second payer is in another partition, if there is one
-                source = (partition + offset) % hosts.partition_count
+                paying = (partition + offset) % hosts.partition_count
                 name = self.account_in(partition, f"shop-{number}-{offset}")
-                payer = self.account_in(source, f"payer-{number}-{offset}")
-                self.shops.append(Shop(name, payer, {partition, source}))
+                payer = self.account_in(paying, f"payer-{number}-{offset}")
+                self.shops.append(Shop(name, payer, {partition, paying}))
 
     def account_in(self, partition: int, prefix: str) -> str:
         slots = SlotMap.of([self.hosts.partition_count])
@@ -112,18 +112,18 @@ class Probe:
         status, reply = await send_until_decided(self._session, self.url, "POST", "transfer", body)
         assert status == 201, reply
         shop.paid_minor += 1
-        witness = "201" if len(shop.partitions) == 1 else _REMOTE_201
-        return self._check(witness, shop.name, shop.paid_minor)
+        source = "201" if len(shop.partitions) == 1 else _REMOTE_201
+        return self._check(source, shop.name, shop.paid_minor)
 
-    def _check(self, witness: str, shop: str, shown_minor: int) -> list[asyncio.Task[bool]]:
+    def _check(self, source: str, shop: str, shown_minor: int) -> list[asyncio.Task[bool]]:
         urls = [f"{proxy}/wallet/accounts/{shop}" for proxy in self._proxies]
-        reads = [self._tasks.create_task(self._read(witness, url, shown_minor)) for url in urls]
+        reads = [self._tasks.create_task(self._read(source, url, shown_minor)) for url in urls]
         for read in reads:
             self._reads.add(read)
             read.add_done_callback(self._reads.remove)
         return reads
 
-    async def _read(self, witness: str, url: str, shown_minor: int) -> bool:
+    async def _read(self, source: str, url: str, shown_minor: int) -> bool:
         """Read a balance once, and return whether that succeeded."""
         try:
             async with self._session.get(url, raise_for_status=True) as response:
@@ -131,9 +131,9 @@ class Probe:
         except (aiohttp.ClientError, TimeoutError):
             self.failed += 1
             return False
-        self.completed[witness] += 1
+        self.completed[source] += 1
         if balance_minor < shown_minor:
-            self.stale[witness] += 1
+            self.stale[source] += 1
         return True
 
     @asynccontextmanager
@@ -274,15 +274,15 @@ async def _run_round(case: str, probe: Probe, reads: int) -> bool:
     ended_s = time.monotonic()
     assert probe.completed, f"no read completed during {case}"
     await probe.recover()
-    witnesses = WITNESSES if probe.hosts.partition_count == 1 else (_REMOTE_201, *WITNESSES)
-    counts = [f"{probe.stale[each]} of {probe.completed[each]} after {each}" for each in witnesses]
+    sources = SOURCES if probe.hosts.partition_count == 1 else (_REMOTE_201, *SOURCES)
+    counts = [f"{probe.stale[each]} of {probe.completed[each]} after {each}" for each in sources]
     print(
         f"{time.strftime('%H:%M:%S')} {case}: {probe.stale.total()} stale reads of"
         f" {probe.completed.total()} ({', '.join(counts)}), {probe.failed} failed,"
         f" recovered in {time.monotonic() - ended_s:.1f} s",
         flush=True,
     )
-    assert probe.completed.keys() == set(witnesses), "a witness showed no payment"
+    assert probe.completed.keys() == set(sources), "a source showed no payment"
     is_fresh = not probe.stale
     probe.stale.clear()
     return is_fresh
