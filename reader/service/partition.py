@@ -5,6 +5,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 from msgspec import Struct
 
@@ -30,6 +31,8 @@ from reader.queries.scheduler import QueryScheduler
 from reader.service.changes import Changes
 from reader.service.flusher import Flusher, opened
 from reader.service.results import ResultSender
+
+T = TypeVar("T")
 
 _log = logging.getLogger(__name__)
 
@@ -87,7 +90,7 @@ class Partition:
         mark = self._high_water_mark.newest
         end = await self._end_now(mark)
         start = self._position.reached
-        after = await self._check(mark)
+        after = await self._retry(partial(self._check, mark))
         tip = self._projection.cursor.tip if after else None
         chain = ChainVerifier(self.number, tip, end=end, mark=mark, on_skip=self._skip)
         # A new reader skips the results up to here, because no proxy is waiting for them.
@@ -128,18 +131,20 @@ class Partition:
             active_sequence=self._projection.active_sequence,
         )
 
+    async def _retry(self, request: Callable[[], Awaitable[T]]) -> T:
+        """Repeat a request about the journal until it exists and NATS responds."""
+        what = f"the journal {journal_stream(self.number)}"
+        return await retry_until_success(self._shared.broker, request, what)
+
     async def _end_now(self, mark: HighWaterMark | None) -> int:
-        """Return the journal's last stream sequence. Wait until the journal exists."""
-        broker, stream = self._shared.broker, journal_stream(self.number)
-        end = partial(journal_end, broker, self.number, mark)
-        return await retry_until_success(broker, end, f"the journal {stream}")
+        """Return the journal's last stream sequence."""
+        return await self._retry(partial(journal_end, self._shared.broker, self.number, mark))
 
     async def _source_of_ends(self) -> Callable[[], Awaitable[int]]:
         """Return how to learn where the journal ends. With one replica, no writer is needed."""
         broker = self._shared.broker
         stream = journal_stream(self.number)
-        read_extent = partial(broker.extent, stream)
-        extent = await retry_until_success(broker, read_extent, f"the journal {stream}")
+        extent = await self._retry(partial(broker.extent, stream))
         if extent.is_replicated:
             return partial(request_end, broker, self.number)
         return partial(broker.last_sequence, stream)
@@ -152,9 +157,8 @@ class Partition:
 
     async def _is_anchored(self) -> bool:
         broker = self._shared.broker
-        check = partial(is_anchored, broker, self.number, self._tip, self._position.reached)
-        return await retry_until_success(
-            broker, check, f"the journal {journal_stream(self.number)}"
+        return await self._retry(
+            partial(is_anchored, broker, self.number, self._tip, self._position.reached)
         )
 
     @property

@@ -19,7 +19,7 @@ from infra.broker.high_water_mark import (
     high_water_mark_path,
     read_high_water_mark,
 )
-from infra.broker.port import FatalBrokerError
+from infra.broker.port import FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError
 from infra.runtime.journal_check import JournalMismatchError
 from infra.runtime.settings import JournalSettings
@@ -136,6 +136,27 @@ async def test_a_lost_connection_delays_and_loses_nothing(tmp_path: Path) -> Non
         reader.connection.reconnect()
         await reader.reach(writer.tip.sequence)
         await reader.pushes(expected_results(writer))
+
+
+async def test_a_connection_that_is_lost_during_startup_delays_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    journals, writer = Journals(), busy_writer(40)
+    await journals.append(writer.frames)
+    async with Running(journals, tmp_path):
+        pass
+    restarted = Running(journals, tmp_path)
+    connection = restarted.connection
+
+    async def cut_and_request(stream: str, sequence: int) -> StoredMessage | None:
+        monkeypatch.undo()
+        connection.cut()
+        asyncio.get_running_loop().call_soon(connection.reconnect)
+        return await connection.stored_message(stream, sequence)
+
+    monkeypatch.setattr(connection, "stored_message", cut_and_request)
+    async with restarted:
+        await restarted.reach(writer.tip.sequence)
 
 
 async def test_several_partitions_are_consumed_concurrently(tmp_path: Path) -> None:
