@@ -342,7 +342,11 @@ def choose_coordination(values: Iterable[str], choices: Collection[Coordination]
     coordination = COORDINATIONS.get(named.pop()) if len(named) == 1 else None
     if coordination is None or coordination not in choices:
         names = ", ".join(COORDINATION_NAMES[choice] for choice in sorted(choices))
-        found = InvalidValue("unknown_coordination", f"must be one of {names}, and only one")
+        detail = f"must be one of {names}, and only one"
+        if coordination is not None:
+            name = COORDINATION_NAMES[coordination]
+            detail += f"; to allow {name}, add it to the wallet's EWALLET_COORDINATION_CHOICES"
+        found = InvalidValue("unknown_coordination", detail)
         raise Problem(INVALID_REQUEST, errors=[found.of(COORDINATION_HEADER)])
     return coordination
 

@@ -134,7 +134,10 @@ async def test_by_default_no_client_can_lock_the_account_of_a_payee(open_wallet:
     async with open_wallet(partition_count=2) as wallet:
         response = await wallet.transfer("t1", "1", headers={"Wallet-Coordination": "2pc"})
         assert (response["status"], response["body"]["code"]) == (400, "invalid_request")
-        assert "orchestration, tcc, and only" in response["body"]["errors"][0]["detail"]
+        assert response["body"]["errors"][0]["detail"] == (
+            "must be one of choreography, orchestration, tcc, and only one;"
+            " to allow 2pc, add it to the wallet's EWALLET_COORDINATION_CHOICES"
+        )
         assert wallet.gateway.submitted == 0
 
 
