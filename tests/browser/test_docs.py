@@ -17,12 +17,14 @@ def width(page: Page) -> int:
     return found
 
 
-def test_an_endpoint_is_shown_in_python_and_tried_on_a_phone(
+def test_the_reference_opens_on_transfers_and_an_endpoint_is_tried_on_a_phone(
     browser: Browser, wallet: BrowsedWallet
 ) -> None:
     visit = Visit(browser, wallet.url, viewport={"width": 390, "height": 844})
     page = visit.page
     page.goto("/docs")
+    expect(page.get_by_role("heading", name="Transfers", exact=True)).to_be_in_viewport()
+    page.get_by_role("link", name="open the accounts").click()
     call = page.get_by_role("region", name="Open an account")
     expect(call).to_contain_text(f"curl {wallet.url}/wallet/accounts/bank")
     page.get_by_role("tab", name="Python").click()

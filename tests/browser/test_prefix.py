@@ -48,8 +48,8 @@ def test_the_reference_and_its_links_have_the_prefix(visit: Visit) -> None:
     page = visit.page
     page.goto(f"{visit.url}/docs/errors")
     page.get_by_role("link", name="Wallet API").click()
-    call = page.get_by_role("region", name="Open an account")
-    expect(call).to_contain_text(f"curl {visit.url}/wallet/accounts/bank")
+    call = page.get_by_role("region", name="Transfer an amount from one account to another")
+    expect(call).to_contain_text(f"curl {visit.url}/wallet/transfer")
     link = page.get_by_role("link", name="code", exact=True)
     expect(link).to_have_attribute("href", f"{visit.url}/docs/errors")
     visit.check()

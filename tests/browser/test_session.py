@@ -188,6 +188,7 @@ def test_an_endpoint_is_tried_with_a_key(browser: Browser, guarded: Stack) -> No
     page.get_by_role("option", name="api-key").click()
     page.keyboard.press("Escape")
     page.get_by_placeholder("Token").first.fill(key)
+    page.get_by_role("link", name="open the accounts").click()
     page.get_by_role("link", name="List accounts").click()
     page.get_by_role("region", name="List accounts").get_by_text("Test Request").click()
     tried = page.get_by_role("dialog")

@@ -12,6 +12,8 @@ const text = (await response.text()).replaceAll("](/", `](${ROOT}/`); // Markdow
 // An idempotency key is consumed permanently, so each visit uses a new one.
 const content = text.replaceAll(TRANSACTION_ID, `try-${Date.now().toString(36)}`);
 
+if (!location.hash) history.replaceState(null, "", "#tag/transfers");
+
 globalThis.Scalar.createApiReference("#reference", {
   content,
   servers: [{ url: ROOT }],

@@ -280,7 +280,8 @@ _COALESCED: Final = Reply(
 TRANSFERS: Final = EndpointSection(
     "Transfers",
     "Retry the same request until you know the outcome: the money moves at most once. The Python"
-    " client retries automatically (`from ewallet_client import WalletClient`).",
+    " client retries automatically (`from ewallet_client import WalletClient`).\n\nTo try the"
+    " examples on a new wallet, first [open the accounts](#tag/accounts) `bank` and `alice`.",
     (
         Endpoint(
             "POST",
