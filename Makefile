@@ -33,7 +33,7 @@ CORES = $(shell getconf _NPROCESSORS_ONLN)
 WORKERS ?= $$((2 * $(CORES)))
 
 .PHONY: install site workflow
-.PHONY: up test test-slow test-all unit fuzz coverage browser docs screenshots e2e chaos lint format sim bench scale requirements wheels clean
+.PHONY: up demo test test-slow test-all unit fuzz coverage browser docs screenshots e2e chaos lint format sim bench scale requirements wheels clean
 
 PINNED  = requirements/base.txt
 # pip would compile every module serially; Python compiles only the imported ones, on demand.
@@ -71,6 +71,9 @@ install: $(DEV)         ## only install what the tests need
 
 up: $(RUN)              ## install and run the whole wallet on this machine, until Ctrl-C
 	$(BIN)/ewallet up
+
+demo: $(RUN)            ## a throwaway wallet under load, with failovers, until Ctrl-C: make demo OPTIONS="--seconds 60"
+	$(BIN)/python -u examples/demo.py $(OPTIONS)
 
 # Collect the tests once, or each of pytest's workers would compile them. The workers report errors.
 $(PYC): $(DEV)

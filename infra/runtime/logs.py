@@ -8,6 +8,7 @@ with `extra={"fields": {...}}`.
 
 import json
 import logging
+import os
 import re
 import sys
 import threading
@@ -113,7 +114,7 @@ def name_process(process_id: str) -> None:
     for handler in logging.getLogger().handlers:
         if isinstance(handler.formatter, LogFormatter):
             handler.formatter.process_id = process_id
-    _log.info("Starting as %s.", process_id)
+    _log.info("Starting as %s (process %d).", process_id, os.getpid())
 
 
 def report_fatal(service: str, message: str, log_format: str | None) -> None:
