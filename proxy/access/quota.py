@@ -7,6 +7,7 @@ clients can't be told apart, so only the rate limit and the process-wide limits 
 import asyncio
 import sys
 import time
+from collections import OrderedDict
 from math import ceil
 from typing import Final
 from weakref import WeakSet
@@ -56,6 +57,46 @@ class Share:
         self._used -= 1
 
 
+class _HandoffSemaphore:
+    """A FIFO semaphore whose `release` hands its unit straight to the first waiter.
+
+    `asyncio.Semaphore` stays locked until every woken waiter has run. Tasks that acquire it many
+    times in a row then queue behind each other for each unit, however many are free (lock convoy).
+    """
+
+    def __init__(self, limit: int) -> None:
+        self._free = limit
+        self._waiters = OrderedDict[asyncio.Future[None], None]()
+
+    def locked(self) -> bool:
+        """Return whether `acquire` would wait."""
+        return not self._free
+
+    async def acquire(self) -> None:
+        """Take one unit."""
+        if self._free:
+            self._free -= 1
+            return
+        waiter = asyncio.get_running_loop().create_future()
+        self._waiters[waiter] = None
+        try:
+            await waiter
+        except asyncio.CancelledError:
+            self._waiters.pop(waiter, None)
+            if not waiter.cancelled():  # it got a unit at the same moment
+                self.release()
+            raise
+
+    def release(self) -> None:
+        """Return one unit."""
+        while self._waiters:
+            waiter, _ = self._waiters.popitem(last=False)
+            if not waiter.cancelled():
+                waiter.set_result(None)
+                return
+        self._free += 1
+
+
 class Quota:
     """A caller's current usage. `name` is None for unauthenticated clients."""
 
@@ -66,7 +107,7 @@ class Quota:
         self.name: Final = name
         self.limits: Final = limits
         self.connections: Final = Share(limit(limits.connections))
-        self.requests: Final = asyncio.Semaphore(limit(limits.requests))
+        self.requests: Final = _HandoffSemaphore(limit(limits.requests))
         self.json_batches: Final = Share(limit(limits.json_batches))
         self.arrow_batches: Final = Share(limit(limits.arrow_batches))
         self.watches: Final = Share(limit(limits.watches))
@@ -74,6 +115,7 @@ class Quota:
         """The live updates that wait for the caller's slow WebSockets."""
         self._subscribing = asyncio.Lock()
         self._yield_slots = asyncio.Semaphore(_YIELDS_PER_ITERATION)
+        self._failures = 0
         self._rate = rate
 
     async def acquire_request(self, wait_s: float = RETRY_AFTER_S) -> None:
@@ -106,6 +148,24 @@ class Quota:
         """
         async with self._yield_slots:
             await asyncio.sleep(0)
+
+    @property
+    def must_yield(self) -> bool:
+        """Whether failed payments have used up the caller's share of this iteration of the loop."""
+        return self._failures >= _YIELDS_PER_ITERATION
+
+    def count_failure(self) -> None:
+        """Count a coalesced payment that failed, until the next iteration of the loop.
+
+        An error can cost ten times as much as a transfer, and frees its place in `requests` at
+        once, so that limit doesn't slow a flood of them.
+        """
+        if not self._failures:
+            asyncio.get_running_loop().call_soon(self._forget_failures)
+        self._failures += 1
+
+    def _forget_failures(self) -> None:
+        self._failures = 0
 
     def check_rate(self) -> None:
         """Count a request against the rate limit. Raise Problem if the caller is over it."""

@@ -28,7 +28,8 @@ async def read_body(
 ) -> bytes:
     """Return the body. Raise Problem for a bad type, encoding, size or framing, or on timeout."""
     if not is_declared(request, content_type):
-        raise Problem(UNSUPPORTED_MEDIA_TYPE)
+        detail = f"The body has another type. Send it in UTF-8, with Content-Type: {content_type}."
+        raise Problem(UNSUPPORTED_MEDIA_TYPE, "" if content_type == JSON else detail)
     if hdrs.CONTENT_ENCODING in request.headers:
         raise Problem(UNSUPPORTED_CONTENT_ENCODING)
     try:

@@ -23,7 +23,7 @@ from proxy.http.whole_response import (
     WholeResponse,
     problem_response,
 )
-from proxy.problems import BODY_TOO_LARGE, RETRY_AFTER_S, Problem
+from proxy.problems import BODY_TOO_LARGE, INVALID_JSON, RETRY_AFTER_S, Problem
 
 SUFFIX: Final = "/coalesced"
 """Follows the path of the endpoint whose requests are coalesced."""
@@ -60,7 +60,7 @@ class CoalescedResponse(TypedDict):
 async def submit_coalesced(app: App, request: Request, pay: Pay) -> StreamedResponse:
     """Read the payments, and return a response that makes them while it is sent.
 
-    Raise Problem if the body can't be read or is too large.
+    Raise Problem if the body can't be read, is empty or is too large.
     """
     body = await read_body(
         request.http,
@@ -68,6 +68,8 @@ async def submit_coalesced(app: App, request: Request, pay: Pay) -> StreamedResp
         bytes_max=COALESCED_BYTES_MAX,
         content_type=JSON_LINES,
     )
+    if not body:  # a gateway may have dropped it, so this is not the first payment's error
+        raise Problem(INVALID_JSON, "The body is empty. Send a JSON object on each line.")
     lines = body.removesuffix(b"\n").split(b"\n", COALESCED_PAYMENTS_MAX)
     if len(lines) > COALESCED_PAYMENTS_MAX:
         raise Problem(BODY_TOO_LARGE, _TOO_MANY_LINES)
@@ -102,7 +104,7 @@ class _Payments:
         queued_until_s = loop.time() + RETRY_AFTER_S
         self._unfinished = len(lines)
         for index, line in enumerate(lines):
-            if index % _YIELD_INTERVAL == 0:
+            if index % _YIELD_INTERVAL == 0 or quota.must_yield:
                 await quota.yield_to_others()
                 if self._output:
                     yield self._take_output()
@@ -111,6 +113,7 @@ class _Payments:
                     quota.check_rate()
                 await quota.acquire_request(queued_until_s - loop.time())
             except Problem as problem:
+                quota.count_failure()
                 self._finish(index, problem_response(problem))
             else:
                 _RUNNING.add(loop.create_task(self._make(index, line)))
@@ -119,14 +122,18 @@ class _Payments:
             yield self._take_output()
 
     async def _make(self, index: int, line: bytes) -> None:
+        quota = self._request.quota
         try:
+            if quota.must_yield:
+                await quota.yield_to_others()
             response = await self._pay(self._app, self._request, line)
         except Problem as problem:
+            quota.count_failure()
             response = problem_response(problem)
         except Exception as error:  # noqa: BLE001  # a bug must not fail the other payments
             response = problem_response(self._connection.report_bug(error))
         finally:
-            self._request.quota.requests.release()
+            quota.requests.release()
             _RUNNING.discard(asyncio.current_task())
         self._finish(index, response)
 

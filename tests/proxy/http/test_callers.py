@@ -205,6 +205,44 @@ async def test_a_burst_above_the_quota_is_queued() -> None:
     await quota.acquire_request()
 
 
+async def test_a_queue_for_the_quota_ends_as_soon_as_there_is_room() -> None:
+    """Otherwise coalesced requests would take turns for each line, and run into 429."""
+    quota = Callers(Limits(requests=100)).quota_of("ann")
+    order = []
+
+    async def start_lines(request: str) -> None:
+        for _ in range(50):
+            await quota.requests.acquire()
+            order.append(request)
+
+    for _ in range(100):
+        await quota.acquire_request()
+    requests = asyncio.gather(start_lines("first"), start_lines("second"))
+    await asyncio.sleep(0)
+    for _ in range(100):
+        quota.requests.release()
+    await requests
+    assert order == ["first"] * 50 + ["second"] * 50
+    assert quota.requests.locked()
+
+
+@pytest.mark.parametrize("is_admitted", [False, True])
+async def test_a_request_that_stops_waiting_for_the_quota_passes_its_turn_on(
+    *, is_admitted: bool
+) -> None:
+    quota = Callers(Limits(requests=1)).quota_of("ann")
+    await quota.acquire_request()
+    leaving, staying = (asyncio.create_task(quota.acquire_request()) for _ in range(2))
+    await asyncio.sleep(0)
+    if is_admitted:
+        quota.requests.release()
+    leaving.cancel()
+    if not is_admitted:
+        quota.requests.release()
+    await staying
+    assert quota.requests.locked()
+
+
 async def test_without_authentication_no_quota_limits_requests_in_flight(open_wallet: Any) -> None:
     async with open_wallet(callers=Callers(Limits(requests=1, connections=1))) as wallet:
         wallet.gateway.pause()

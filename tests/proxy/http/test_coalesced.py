@@ -1,5 +1,6 @@
 """Each line of a coalesced request is treated like a request of its own."""
 
+import asyncio
 import json
 from collections import Counter
 from collections.abc import Sequence
@@ -208,6 +209,35 @@ async def test_lines_beyond_the_quota_take_turns() -> None:
     async with run_wallet(authenticator=authenticator, callers=callers) as wallet:
         responses = await together(wallet, [b"{}"] * 3, Authorization=ann)
         assert [each.status for each in responses] == [400] * 3
+
+
+async def test_a_flood_of_invalid_lines_leaves_the_event_loop_to_other_callers(
+    wallet: HttpWallet,
+) -> None:
+    """An invalid line can cost ten times as much as a valid one, and never waits for a writer."""
+    lines = [b"{}"] * COALESCED_PAYMENTS_MAX
+    flood = asyncio.gather(*(together(wallet, lines) for _ in range(8)))
+    counted = wallet.app.exporter.responses
+    most_per_iteration = 0
+    while not flood.done():
+        before = counted[TRANSFER, 400]
+        await asyncio.sleep(0)
+        most_per_iteration = max(most_per_iteration, counted[TRANSFER, 400] - before)
+    await flood
+    assert counted[TRANSFER, 400] == 8 * len(lines)
+    assert most_per_iteration <= 32
+
+
+async def test_a_request_without_lines_is_rejected_as_a_whole(wallet: HttpWallet) -> None:
+    """A gateway may drop a chunked body. The first call must not take the error for its own."""
+    async with await start(wallet, []) as response:
+        assert response.status == 400
+
+
+async def test_the_error_for_another_content_type_names_the_right_one(wallet: HttpWallet) -> None:
+    response = await alone(wallet, payment("t"), f"{TRANSFER}/coalesced")
+    assert response.status == 415
+    assert JSON_LINES in response.body["detail"]
 
 
 async def test_a_request_with_too_many_lines_or_bytes_makes_no_payment(wallet: HttpWallet) -> None:
