@@ -4,8 +4,10 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager
+from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
 
+import aiohttp
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
@@ -17,6 +19,8 @@ from contracts.limits import COALESCED_BYTES_MAX, COALESCED_PAYMENTS_MAX
 from contracts.slot_map import SlotMap
 from ewallet_client import (
     AsyncWalletClient,
+    RejectedError,
+    UnavailableError,
     UnknownOutcomeError,
     WalletClient,
     WalletError,
@@ -247,6 +251,50 @@ async def test_calls_that_are_gathering_when_the_client_closes_end_like_those_in
     wallet.gateway.resume()
 
 
+@pytest.mark.parametrize("coalesce", [True, False])
+async def test_calls_that_wait_for_a_connection_when_the_client_closes_get_typed_errors(
+    wallet: HttpWallet, *, coalesce: bool
+) -> None:
+    wallet.gateway.pause()
+    async with AsyncWalletClient(wallet.url, connections=1, coalesce=coalesce) as client:
+        payments = pay_many(client, 2)
+        await until(lambda: wallet.gateway.submitted == 1)
+        query = asyncio.create_task(client.account("ann"))
+        download = asyncio.ensure_future(anext(client.statement_csv("ann")))
+        cancelled = pay(client, 2)
+        for _ in range(20):
+            await asyncio.sleep(0)
+        cancelled.cancel()
+    assert [each[0] for each in await outcomes_of(payments)] == [UnknownOutcomeError] * 2
+    assert [each[0] for each in await outcomes_of([query, download])] == [UnavailableError] * 2
+    assert cancelled.cancelled()
+    wallet.gateway.resume()
+
+
+async def test_a_shared_request_is_sent_in_the_context_of_one_of_its_calls(
+    wallet: HttpWallet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Instrumentation of aiohttp takes headers such as `traceparent` from the context."""
+    caller = ContextVar[int]("caller")
+    senders = []
+    post = aiohttp.ClientSession.post
+
+    def instrumented(session: aiohttp.ClientSession, url: str, **options: Any) -> Any:
+        senders.append(caller.get())
+        return post(session, url, **options)
+
+    monkeypatch.setattr(aiohttp.ClientSession, "post", instrumented)
+    async with AsyncWalletClient(wallet.url) as client:
+        calls = []
+        for number in range(4):
+            caller.set(number)
+            calls.append(pay(client, number))
+        await asyncio.sleep(0)
+        calls.pop(1).cancel()
+        await asyncio.gather(*calls)
+    assert senders == [2]
+
+
 @pytest.mark.parametrize("credential", ["missing", "unknown", "reader", "stranger"])
 async def test_each_call_is_denied_as_it_would_be_alone(credential: str) -> None:
     keys, stored = {"missing": None, "unknown": "wrong"}, []
@@ -281,12 +329,13 @@ async def test_throttled_calls_wait_for_the_rate_limit_and_then_complete() -> No
 
 
 @pytest.mark.parametrize(
-    ("status", "tries"), [(404, 1), (411, 1), (413, 1), (200, 2), (302, 2), (429, 2), (502, 2)]
+    ("status", "tries"),
+    [(200, 1), (302, 1), (403, 1), (404, 1), (411, 1), (413, 1), (501, 1), (429, 2), (502, 2)],
 )
 async def test_calls_go_alone_if_a_server_in_between_fails_their_shared_request(
     wallet: HttpWallet, status: int, tries: int
 ) -> None:
-    """After a rejection, the client doesn't try to share again for a while."""
+    """Unless the failure is transient, the client doesn't try to share again for a while."""
     failed = []
 
     async def fail(request: web.Request) -> web.Response:
@@ -304,8 +353,10 @@ async def test_calls_go_alone_if_a_server_in_between_fails_their_shared_request(
         TestServer(application, host="127.0.0.1") as server,
         AsyncWalletClient(str(server.make_url(""))) as client,
     ):
-        for _ in range(2):
-            await asyncio.gather(*pay_many(client, 5))
+        *_, invalid = await outcomes_of([*pay_many(client, 5), pay(client, 5, hold_id="no id")])
+        await asyncio.gather(*pay_many(client, 5))
+    may_have_been_forwarded = status in {200, 502}
+    assert invalid[0] is (UnknownOutcomeError if may_have_been_forwarded else RejectedError)
     assert len(failed) == tries
     assert wallet.gateway.submitted == 10
 

@@ -23,10 +23,14 @@ const GATHER_MS_MAX = 10;
 /** Further calls wait in the client. A wallet allows each client twice as many. */
 const CALLS_IN_FLIGHT = 512;
 
-/** How long calls go alone after a coalesced request was rejected, as it is by a 1.x wallet. */
+/** After this long a call no longer counts as in flight, or a stalled partition could block all. */
+const STALLED_MS = 1_000;
+
+/** How long calls go alone after a 1.x wallet or a gateway did not support a coalesced request. */
 const PAUSE_MS = 60_000;
 
 const JSON_LINES = "application/x-ndjson";
+const PROBLEM_JSON = "application/problem+json";
 
 /** An HTTP request. Its `signal` aborts when the caller stops waiting. */
 export interface HttpRequest {
@@ -52,6 +56,8 @@ interface Call {
   request: HttpRequest;
   /** The size of its line in UTF-8. */
   bytes: number;
+  /** Sends the shared request, if this call is its first. */
+  send: Send;
   /** `undefined` tells the call to send a request of its own. */
   resolve(response: HttpResponse | undefined): void;
   reject(cause: unknown): void;
@@ -72,6 +78,23 @@ export async function readResponse(response: Response): Promise<HttpResponse> {
 /** Browsers hide a redirect's status, and a custom `fetch` may have followed it. */
 function isRedirect({ status, type, redirected }: Response): boolean {
   return (status >= 300 && status < 400) || type === "opaqueredirect" || redirected;
+}
+
+function hasType({ headers }: Response, type: string): boolean {
+  return headers.get("Content-Type")?.startsWith(type) ?? false;
+}
+
+/**
+ * Return a function that calls `send` once, in the current async context. Instrumentation takes
+ * headers such as `traceparent` from that context.
+ */
+function inThisContext(send: Send): Send {
+  let start!: (request: HttpRequest) => void;
+  const response = new Promise<HttpRequest>((resolve) => (start = resolve)).then(send);
+  return (request) => {
+    start(request);
+    return response;
+  };
 }
 
 /** Makes the first attempts of one client's payments. */
@@ -141,7 +164,7 @@ class Queue {
     if (bytes > BYTES_MAX) return undefined;
     let call!: Call;
     const response = new Promise<HttpResponse | undefined>((resolve, reject) => {
-      call = { request, bytes, resolve, reject };
+      call = { request, bytes, send: inThisContext(this.#coalescer.send), resolve, reject };
     });
     request.signal.addEventListener("abort", () => {
       call.reject(request.signal.reason);
@@ -182,10 +205,20 @@ class Queue {
       if (calls.length === 1 || this.#coalescer.isPaused) {
         for (const call of calls) call.resolve(undefined);
       } else {
-        this.#requests++;
-        void sendShared(this.#coalescer, calls).then(() => this.#endRequest());
+        void this.#send(calls);
       }
     }
+  }
+
+  async #send(calls: Call[]): Promise<void> {
+    const stalled = setTimeout(() => {
+      for (const call of calls) this.#inFlight.delete(call);
+      this.#scheduleFlush();
+    }, STALLED_MS);
+    this.#requests++;
+    await sendShared(this.#coalescer, calls);
+    clearTimeout(stalled);
+    this.#endRequest();
   }
 
   /** Take as many calls as fit into a request. */
@@ -217,9 +250,10 @@ async function sendShared(coalescer: Coalescer, calls: Call[]): Promise<void> {
     for (const call of calls) call.resolve(response);
   };
   for (const call of calls) call.onAbort = abortIfAbandoned;
-  const { path, headers } = calls[0]!.request;
+  const first = calls[0]!;
+  const { path, headers } = first.request;
   try {
-    const response = await coalescer.send({
+    const response = await first.send({
       method: "POST",
       path: `${path}/coalesced`,
       headers: { ...headers, "Content-Type": JSON_LINES },
@@ -227,15 +261,18 @@ async function sendShared(coalescer: Coalescer, calls: Call[]): Promise<void> {
       signal: controller.signal,
     });
     const { status } = response;
-    if (status >= 400 && !isRetryable(status)) {
-      // Nothing was done, and alone they may pass. One key's failure says nothing about the others.
-      if (status !== 401 && status !== 403) coalescer.pause();
-      resolveAll(undefined);
-      await response.text();
+    if (isRetryable(status) && status !== 501) {
+      resolveAll(await readResponse(response));
       return;
     }
-    if (isRetryable(status) || isRedirect(response)) {
-      resolveAll(await readResponse(response));
+    if (status !== 200 || !hasType(response, JSON_LINES)) {
+      // One key's failure says nothing about the others, but a gateway may deny the path to all.
+      const isAboutKey = (status === 401 || status === 403) && hasType(response, PROBLEM_JSON);
+      if (!isAboutKey) coalescer.pause();
+      const isNothingDone = status >= 300 || isRedirect(response);
+      if (!isNothingDone) throw new Error("the response does not come from a wallet");
+      resolveAll(undefined); // alone they may pass
+      await response.text();
       return;
     }
     const requestId = response.headers.get("X-Request-Id") ?? undefined;

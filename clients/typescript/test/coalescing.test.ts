@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
+import { setMaxListeners } from "node:events";
 import { test } from "node:test";
 
 import type { ClientOptions, WalletError } from "ewallet-client";
@@ -145,6 +146,48 @@ test("a stalled call holds up no other, and aborting it frees its request", asyn
   assert.ok(signals.every((each) => each.aborted));
 });
 
+test("any number of stalled calls hold up others only briefly", async () => {
+  const { payment } = await twoAccounts();
+  const client = clientOf(
+    WALLET_URL,
+    hiding((line) => !line.includes("stalled"), []),
+  );
+  const controller = new AbortController();
+  const { signal } = controller;
+  setMaxListeners(0, signal);
+  const stalled = ids(600).map((id) => client.transfer(payment(`stalled-${id}`), { signal }));
+  const settled = Promise.allSettled(stalled);
+  await Promise.all(ids(2).map((id) => client.transfer(payment(id))));
+  const reason = new Error("still stalled");
+  controller.abort(reason);
+  const shared = (await settled)[1] as PromiseRejectedResult;
+  assert.equal(shared.reason.cause, reason);
+});
+
+test("a shared request is sent in the async context of one of its calls", async () => {
+  const { payment } = await twoAccounts();
+  const caller = new AsyncLocalStorage<string>();
+  const senders: [string, string][] = [];
+  const instrumented = (url: string, init: RequestInit) => {
+    senders.push([caller.getStore()!, String(init.body)]);
+    return fetch(url, init);
+  };
+  const client = clientOf(WALLET_URL, { fetch: instrumented, coalesce: true });
+  await Promise.all(ids(600).map((id) => caller.run(id, () => client.transfer(payment(id)))));
+  for (const [id, body] of senders) assert.ok(body.includes(`"${id}"`), id);
+});
+
+test("one key's failure doesn't stop other calls from sharing requests", async (t) => {
+  const { payment } = await twoAccounts();
+  const relay = await Relay.start(t);
+  let key = "wrong";
+  const client = clientOf(relay.url, { key: () => key });
+  await Promise.allSettled(ids(3).map((id) => client.transfer(payment(id))));
+  key = KEY;
+  await Promise.all(ids(4).map((id) => client.transfer(payment(id))));
+  assert.equal(lineCounts(relay).at(-1), 3);
+});
+
 test("calls without a response end at their deadline", async () => {
   const { payment } = await twoAccounts();
   const client = clientOf(WALLET_URL, { ...hiding(() => false, []), timeoutMs: 300 });
@@ -168,7 +211,7 @@ test("an abort ends only its own call, which is not sent if it was still gatheri
 });
 
 test("calls whose shared request fails are retried alone, and pay once", async (t) => {
-  const statuses = [200, 302, 404, 413, 429, 502].map((status) => ({ status }));
+  const statuses = [200, 302, 403, 404, 413, 429, 501, 502].map((status) => ({ status }));
   for (const fault of ["lose" as const, ...statuses]) {
     const { payee, payment } = await twoAccounts();
     const failing = await Relay.start(t, fault);
@@ -179,8 +222,8 @@ test("calls whose shared request fails are retried alone, and pay once", async (
     });
     for (const _ of [1, 2]) await Promise.all(ids(4).map((id) => client.transfer(payment(id))));
     assert.equal(await balanceOf(payee), "4.00");
-    const isRejection = fault !== "lose" && [404, 413].includes(fault.status);
-    assert.equal(failing.bodies.length, isRejection ? 1 : 2, "a rejection pauses coalescing");
+    const isTransient = fault === "lose" || [429, 502].includes(fault.status);
+    assert.equal(failing.bodies.length, isTransient ? 2 : 1, "a lasting failure pauses coalescing");
   }
 });
 

@@ -9,6 +9,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from contextvars import Context, copy_context
 from copy import copy
 from http import HTTPStatus
 from time import monotonic
@@ -44,7 +45,7 @@ _CALLS_IN_FLIGHT: Final = 512
 """Further calls wait in the client. A wallet allows each client twice as many."""
 
 _PAUSE_S: Final = 60.0
-"""How long calls go alone after a coalesced request was rejected, as it is by a 1.x wallet."""
+"""How long calls go alone after a 1.x wallet or a gateway did not support a coalesced request."""
 
 _JSON_LINES: Final = "application/x-ndjson"
 
@@ -66,6 +67,8 @@ class _Call(Struct):
     timeout_s: float
     response: asyncio.Future[Response | None]
     """None tells the call to send a request of its own."""
+    context: Context
+    """The caller's, from which instrumentation takes headers such as `traceparent`."""
     shared: "_SharedRequest | None" = None
 
 
@@ -147,7 +150,7 @@ class _Queue:
             self._end_request()
 
     async def _share(self, request: Write, timeout_s: float) -> Response | None:
-        call = _Call(request, timeout_s, self._loop.create_future())
+        call = _Call(request, timeout_s, self._loop.create_future(), copy_context())
         self._gathered.append(call)
         if self._flush_handle is None:
             if self._requests < _REQUESTS_IN_FLIGHT:
@@ -201,7 +204,7 @@ class _SharedRequest:
         """By the index of their line."""
         for call in calls:
             call.shared = self
-        self.task: Final = asyncio.create_task(self._run(calls[0]))
+        self.task: Final = asyncio.create_task(self._run(calls[0]), context=calls[0].context)
         coalescer.tasks.add(self.task)
         self.task.add_done_callback(self._end)
 
@@ -222,14 +225,16 @@ class _SharedRequest:
             status = response.status
             if status == HTTPStatus.OK and response.content_type == _JSON_LINES:
                 await self._read_lines(response)
-            elif is_retryable(status):
+            elif is_retryable(status) and status != HTTPStatus.NOT_IMPLEMENTED:
                 self._answer_all(await read_response(response))
-            elif status >= HTTPStatus.BAD_REQUEST:  # nothing was done, and alone they may pass
+            else:
                 self._coalescer.pause()
-                self._answer_all(None)
+                if status >= HTTPStatus.MULTIPLE_CHOICES:  # nothing was done; alone they may pass
+                    self._answer_all(None)
 
     async def _body(self) -> AsyncIterator[bytes]:
         """Yield the body, without the calls that were cancelled while it waited to be sent."""
+        self.cancel_if_abandoned()
         calls = [call for call in self._unanswered.values() if not call.response.cancelled()]
         self._unanswered = dict(enumerate(calls))
         yield b"\n".join([call.request.body for call in calls])

@@ -1,5 +1,6 @@
 """HTTP requests to one wallet: the connection pool, retries, and errors for failed responses."""
 
+import asyncio
 import ssl
 from collections.abc import (
     AsyncGenerator,
@@ -168,6 +169,15 @@ class Transport:
         self.is_closed = True
         await self._pools.close()
 
+    def _check_not_aborted(self) -> None:
+        """Raise UnavailableError if a CancelledError comes from `close`, and not from the caller.
+
+        aiohttp cancels the requests that wait for a connection when their pool closes.
+        """
+        task = asyncio.current_task()
+        if self.is_closed and task is not None and not task.cancelling():
+            raise UnavailableError(CLOSED) from None
+
     async def query(
         self, path: str, parse: Parser, parameters: Mapping[str, str], wait_s: int = 0
     ) -> Any:
@@ -209,13 +219,20 @@ class Transport:
                     yield chunk
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             raise self.unreachable(error) from error
+        except asyncio.CancelledError:
+            self._check_not_aborted()
+            raise
 
     async def open_websocket(self, path: str, close_s: float) -> aiohttp.ClientWebSocketResponse:
         """Return a WebSocket, whose peer has `close_s` to confirm that it is closed."""
         timeout = aiohttp.ClientWSTimeout(ws_close=close_s)
         url = self._base_url + path
         session = await self._session()
-        return await session.ws_connect(url, headers=self._headers, timeout=timeout)
+        try:
+            return await session.ws_connect(url, headers=self._headers, timeout=timeout)
+        except asyncio.CancelledError:
+            self._check_not_aborted()
+            raise
 
     async def write(
         self,
@@ -271,7 +288,7 @@ class Transport:
     async def stream(
         self, request: Write, body: AsyncIterable[bytes], timeout_s: float
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Send a POST once, and yield its unread response. Raise UnavailableError.
+        """Send a POST once, and yield its unread response, even a redirect. Raise UnavailableError.
 
         `body` replaces that of `request`, and is read only once there is a connection.
         """
@@ -280,7 +297,12 @@ class Transport:
         session = await self._session()
         try:
             async with session.post(
-                self._base_url + request.path, data=body, headers=headers, timeout=timeout
+                self._base_url + request.path,
+                data=body,
+                headers=headers,
+                timeout=timeout,
+                allow_redirects=False,
+                middlewares=(),
             ) as response:
                 yield response
         except (aiohttp.ClientError, TimeoutError, ValueError, msgspec.DecodeError) as error:
@@ -319,6 +341,9 @@ class Transport:
                 return await read_response(response)
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             raise self.unreachable(error) from error
+        except asyncio.CancelledError:
+            self._check_not_aborted()
+            raise
 
     def unreachable(self, cause: Exception) -> UnavailableError:
         """Return the error for a connection that failed."""
