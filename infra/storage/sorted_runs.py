@@ -24,7 +24,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from infra.storage.checked_file import CheckedFile, CorruptFileError, write_file
-from infra.storage.fingerprint_table import FingerprintTable
+from infra.storage.fingerprint_table import FEW_KEYS, FingerprintTable
 
 KEY_BYTES: Final = 16
 FINGERPRINT: Final = np.dtype(f"V{KEY_BYTES}")
@@ -76,10 +76,17 @@ class Memtable:
 
     def find(self, fingerprints: FingerprintList) -> dict[bytes, bytes]:
         """Return fingerprint → record for the fingerprints that are present."""
-        if not self._records or not len(fingerprints):
+        if not self._records:
             return {}
-        numbers = self._numbers.find(np.array(fingerprints, FINGERPRINT))
-        return by_fingerprint(self.all[numbers[numbers >= 0]])
+        if len(fingerprints) > FEW_KEYS:
+            numbers = self._numbers.find(np.array(fingerprints, FINGERPRINT))
+            return by_fingerprint(self.all[numbers[numbers >= 0]])
+        found = {}
+        for fingerprint in map(bytes, fingerprints):
+            if (number := self._numbers.get(fingerprint)) >= 0:
+                start = number * self._width
+                found[fingerprint] = bytes(self._records[start : start + self._width])
+        return found
 
 
 class Run:

@@ -1,10 +1,10 @@
 """A fingerprint maps to its insertion index, and an absent one is never found."""
 
 import numpy as np
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
-from infra.storage.fingerprint_table import Fingerprints, FingerprintTable
+from infra.storage.fingerprint_table import FEW_KEYS, Fingerprints, FingerprintTable
 
 FINGERPRINTS = st.tuples(st.sampled_from([0, 1, 2**32 - 1]), st.integers(0, 2**64 - 1))
 """Many begin alike, so that they collide."""
@@ -14,7 +14,8 @@ def words(fingerprints: list[tuple[int, int]]) -> Fingerprints:
     return np.array(fingerprints, np.uint64).reshape(-1, 2)
 
 
-@given(st.lists(st.lists(FINGERPRINTS, max_size=20), max_size=6), st.lists(FINGERPRINTS))
+@example([[(2**32 - 1, rest) for rest in range(3 * FEW_KEYS)]], [(2**32 - 1, 999), (0, 0)])
+@given(st.lists(st.lists(FINGERPRINTS, max_size=2 * FEW_KEYS), max_size=6), st.lists(FINGERPRINTS))
 def test_the_fingerprint_table_behaves_like_a_dict(
     chunks: list[list[tuple[int, int]]], others: list[tuple[int, int]]
 ) -> None:
@@ -24,4 +25,6 @@ def test_the_fingerprint_table_behaves_like_a_dict(
         numbers.add(words(new))
         known |= {each: number for number, each in enumerate(new, len(known))}
         asked = [*known, *others]
-        assert numbers.find(words(asked)).tolist() == [known.get(each, -1) for each in asked]
+        expected = [known.get(each, -1) for each in asked]
+        assert numbers.find(words(asked)).tolist() == expected
+        assert [numbers.get(each.tobytes()) for each in words(asked)] == expected

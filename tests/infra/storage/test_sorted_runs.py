@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from infra.storage import checked_file, sorted_runs
 from infra.storage.sorted_runs import (
+    FINGERPRINT,
     KEY_BYTES,
     Memtable,
     Records,
@@ -94,6 +95,20 @@ def test_many_ids_are_found_before_and_after_compaction(tmp_path: Path) -> None:
         assert found == {name: record_of(name) for name in names}
         assert not find(searched, random_names(2, 40_000))
     assert merged.memory_bytes <= 3.3 * len(names)
+
+
+@pytest.mark.parametrize("count", [1, 3, 100])
+def test_ids_are_found_however_few_are_looked_up_at_once(tmp_path: Path, count: int) -> None:
+    names, others = random_names(1, 900), random_names(2, 900)
+    runs = [write_run(tmp_path / str(at), rows(map(record_of, names[at::3]))) for at in range(3)]
+    memtable = Memtable(KEY_BYTES + 13)
+    memtable.add(rows(map(record_of, names)))
+    for at in range(0, len(names), count):
+        expected = {name: record_of(name) for name in names[at : at + count]}
+        asked = [*others[at : at + count], *expected]
+        for keys in (asked, np.array(asked, FINGERPRINT)):
+            assert find(runs, keys) == expected
+            assert memtable.find(keys) == expected
 
 
 def test_a_compaction_of_any_size_fits_in_memory(
