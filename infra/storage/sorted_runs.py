@@ -36,6 +36,8 @@ _FILTER_BITS: Final = 22
 _RUNS_PER_TIER: Final = 8
 _PART_RECORDS: Final = 65_536
 """Records merged at a time, which bounds the memory that a compaction uses."""
+_SCALAR_KEYS_MAX: Final = 8
+"""Up to this many keys probe the filters faster one by one than as an array."""
 
 Records = NDArray[np.uint8]
 """Shape (count, width): one row of bytes per record."""
@@ -45,7 +47,8 @@ FingerprintList = Sequence[bytes] | NDArray[np.void]
 
 _HALF: Final = np.uint64(32)
 _ONE: Final = np.uint64(1)
-_BIT_SHIFTS: Final = np.arange(0, 30, 6, dtype=np.uint64)[:, None]
+_SHIFTS: Final = range(0, 30, 6)
+_BIT_SHIFTS: Final = np.array(_SHIFTS, np.uint64)[:, None]
 _BIT_MASK: Final = np.uint64(63)
 
 
@@ -156,7 +159,9 @@ class Run:
 def find(runs: Collection[Run], fingerprints: FingerprintList) -> dict[bytes, bytes]:
     """Return fingerprint → record for the fingerprints in any run. Raise CorruptFileError."""
     found: dict[bytes, bytes] = {}
-    if not runs or not len(fingerprints):
+    if not runs:
+        return found
+    if len(fingerprints) <= _SCALAR_KEYS_MAX and not _may_hold_any(runs, fingerprints):
         return found
     fingerprints = np.array(fingerprints, FINGERPRINT)
     keys = fingerprints.view(">u8")[::2].astype(np.uint64)
@@ -266,6 +271,19 @@ def _words(keys: Keys, word_count: Keys) -> NDArray[np.int64]:
 def _bits(keys: Keys) -> Keys:
     bits: Keys = np.bitwise_or.reduce(_ONE << (keys >> _BIT_SHIFTS & _BIT_MASK), axis=0)
     return bits
+
+
+def _may_hold_any(runs: Collection[Run], fingerprints: FingerprintList) -> bool:
+    """Return whether a filter has the bits of a key: `_words` and `_bits` without NumPy."""
+    for fingerprint in map(bytes, fingerprints):
+        key = int.from_bytes(fingerprint[:8], "big")
+        bits = 0
+        for shift in _SHIFTS:
+            bits |= 1 << (key >> shift & 63)
+        for run in runs:
+            if run.filter.item((key >> 32) * len(run.filter) >> 32) & bits == bits:
+                return True
+    return False
 
 
 def _fill(words: Keys, keys: Keys) -> None:
