@@ -46,6 +46,8 @@ Numbers = NDArray[np.int64]
 Mask = NDArray[np.bool_]
 Texts = NDArray[np.bytes_]
 """Fixed-width byte strings. The width is the longest length, rounded up to a multiple of 4."""
+_Content = tuple[str, str, int, str, str]
+"""The first fields of a transfer and its events: payer, payee, amount, currency, transaction id."""
 
 
 class TransferBatch(StrictStruct, frozen=True):
@@ -126,17 +128,26 @@ def columns_of(transfers: TransferBatch) -> Columns:
     if amounts_minor.min() < 1:
         raise InvalidBatchError("an amount below 1")
     ends = np.frombuffer(transfers.id_ends, "<u4").astype(np.int64)
-    transaction_ids = _ids_in(transfers.transaction_ids, np.diff(ends, prepend=np.int64(0)))
+    transaction_ids = _ids_in(transfers.transaction_ids, _lengths_between(ends))
     return Columns(account_ids, payers, payees, amounts_minor, transaction_ids)
 
 
 def accounts_of(transfers: TransferBatch) -> Texts:
     """Return the account ids of a batch. Raise InvalidBatchError."""
     text = transfers.account_ids
-    spaces = np.flatnonzero(np.frombuffer(text.encode("ascii", "replace"), np.uint8) == ord(" "))
-    if len(spaces) >= 2 * BATCH_FRAME_TRANSFERS_MAX:
+    characters = np.frombuffer(text.encode("ascii", "replace") + b" ", np.uint8)
+    (spaces,) = (characters == ord(" ")).nonzero()
+    if len(spaces) > 2 * BATCH_FRAME_TRANSFERS_MAX:
         raise InvalidBatchError("more accounts than transfers can have")
-    return _ids_in(text.replace(" ", ""), np.diff(spaces, prepend=-1, append=len(text)) - 1)
+    ends = spaces - np.arange(len(spaces))  # without the spaces
+    return _ids_in(text.replace(" ", ""), _lengths_between(ends))
+
+
+def _lengths_between(ends: Numbers) -> Numbers:
+    """Return `np.diff(ends, prepend=0)`, whose fixed cost is ten times as high."""
+    lengths = ends.copy()
+    lengths[1:] -= ends[:-1]
+    return lengths
 
 
 def _ids_in(text: str, lengths: Numbers) -> Texts:
@@ -184,26 +195,31 @@ def commands_of(
     transfers: TransferBatch, columns: Columns, indexes: Sequence[int]
 ) -> list[Transfer]:
     """Return the transfers at the given indexes of a batch as commands."""
-    ids, memos = columns.account_ids, transfers.memos
-    payers, payees = ids[columns.payers[indexes]], ids[columns.payees[indexes]]
-    texts = (payers, payees, columns.transaction_ids[indexes])
     return [
-        Transfer(
-            from_account_id=payer,
-            to_account_id=payee,
-            amount_minor=amount_minor,
-            currency=transfers.currency,
-            transaction_id=transaction_id,
-            memo=memos[index] if memos else "",
-            caller=transfers.caller,
-        )
-        for index, amount_minor, payer, payee, transaction_id in zip(
-            indexes,
-            columns.amounts_minor[indexes].tolist(),
-            *(map(bytes.decode, column.tolist()) for column in texts),
-            strict=True,
-        )
+        Transfer(*content, memo=memo, caller=transfers.caller)
+        for content, memo in _contents_of(transfers, columns, indexes)
     ]
+
+
+def _contents_of(
+    transfers: TransferBatch, columns: Columns, indexes: Sequence[int]
+) -> Iterator[tuple[_Content, str]]:
+    """Yield the content and the memo of each transfer at the given indexes of a batch."""
+    rows = np.fromiter(indexes, np.int64, len(indexes))
+    contents = zip(
+        _decoded(columns.account_ids[columns.payers[rows]]),
+        _decoded(columns.account_ids[columns.payees[rows]]),
+        columns.amounts_minor[rows].tolist(),
+        [transfers.currency] * len(rows),
+        _decoded(columns.transaction_ids[rows]),
+        strict=True,
+    )
+    memos = [transfers.memos[index] for index in indexes] if transfers.memos else [""] * len(rows)
+    return zip(contents, memos, strict=True)
+
+
+def _decoded(texts: Texts) -> Iterator[str]:
+    return map(bytes.decode, texts.tolist())
 
 
 class Outcomes(StrictStruct, frozen=True):
@@ -296,10 +312,9 @@ class ReceivedRange(StrictStruct, frozen=True):
     def events(self, rows: range) -> Iterator[CreditApplied | CreditRejected]:
         """Yield the events of the transfers at these indexes. Raise InvalidBatchError."""
         codes = self.outcomes.codes or bytes(self.transfers.count)
-        commands = commands_of(self.transfers, columns_of(self.transfers), rows)
-        for row, transfer in zip(rows, commands, strict=True):
+        contents = _contents_of(self.transfers, columns_of(self.transfers), rows)
+        for row, (content, memo) in zip(rows, contents, strict=True):
             code, offset = codes[row], self.first_offset + row
-            content, memo = _content_of(transfer), transfer.memo
             if code == COMPLETED:
                 yield CreditApplied(*content, self.sender, offset, memo)
             else:
@@ -344,36 +359,22 @@ def events_of(transfers: TransferBatch, outcomes: Outcomes, rows: range) -> Iter
     codes = outcomes.codes or bytes(transfers.count)
     duplicates_before = codes.count(DUPLICATE, 0, rows.start)
     first_sequences = map(int, np.frombuffer(outcomes.first_sequences, "<i8")[duplicates_before:])
-    commands = commands_of(transfers, columns_of(transfers), rows)
+    contents = _contents_of(transfers, columns_of(transfers), rows)
     positions = {}
     for sent in sent_ranges(outcomes):
         start, stop = np.searchsorted(sent.rows, (rows.start, rows.stop)).tolist()
         for offset, row in enumerate(sent.rows[start:stop].tolist(), sent.first_offset + start):
             positions[row] = (sent.receiver, offset)
-    for row, command in zip(rows, commands, strict=True):
+    for row, (content, memo) in zip(rows, contents, strict=True):
         code = codes[row]
         if code == SENT:
-            yield TransferSent(*_content_of(command), *positions[row], command.memo)
+            yield TransferSent(*content, *positions[row], memo)
+        elif code == COMPLETED:
+            yield TransferCompleted(*content, memo)
+        elif code == DUPLICATE:
+            payer, *_, transaction_id = content
+            yield TransferDeduplicated(payer, transaction_id, next(first_sequences))
+        elif code == DEFERRED:
+            yield TransferDeferred()
         else:
-            yield event_of(command, code, next(first_sequences) if code == DUPLICATE else 0)
-
-
-def event_of(command: Transfer, code: int, first_sequence: int = 0) -> Event:
-    """Return the event for an outcome code other than SENT. Duplicates need `first_sequence`."""
-    if code == DUPLICATE:
-        return TransferDeduplicated(command.from_account_id, command.transaction_id, first_sequence)
-    if code == DEFERRED:
-        return TransferDeferred()
-    if code == COMPLETED:
-        return TransferCompleted(*_content_of(command), command.memo)
-    return TransferRejected(*_content_of(command), Rejection(code), command.memo)
-
-
-def _content_of(command: Transfer) -> tuple[str, str, int, str, str]:
-    return (
-        command.from_account_id,
-        command.to_account_id,
-        command.amount_minor,
-        command.currency,
-        command.transaction_id,
-    )
+            yield TransferRejected(*content, Rejection(code), memo)
