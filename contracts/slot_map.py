@@ -13,7 +13,7 @@ Source: Redis Cluster specification, "Key distribution model" (CRC16-CCITT, XMOD
 from binascii import crc_hqx
 from collections.abc import Sequence
 from functools import cached_property
-from itertools import count, pairwise
+from itertools import count, pairwise, repeat
 from typing import Annotated, Final, Self
 
 import msgspec
@@ -22,8 +22,6 @@ from msgspec import Meta, Struct
 from numpy.typing import NDArray
 
 from contracts.limits import PARTITION_COUNT_MAX, SLOT_COUNT
-
-_CRC_OF_BYTE: Final = np.array([crc_hqx(bytes([byte]), 0) for byte in range(256)], np.uint16)
 
 
 def slot_of(account_id: str) -> int:
@@ -89,14 +87,11 @@ class SlotMap(Struct, frozen=True, omit_defaults=True, dict=True):
         return self._by_slot[slot_of(account_id)]
 
     def partitions_of(self, account_ids: NDArray[np.bytes_]) -> NDArray[np.int64]:
-        """Return `partition_of` for each id of a fixed-width array, one character at a time."""
-        crcs: NDArray[np.integer] = np.zeros(len(account_ids), np.uint16)
-        if self.partition_count > 1:
-            characters = np.ascontiguousarray(account_ids).view(np.uint8)
-            for column in characters.reshape(-1, account_ids.itemsize).T.copy():
-                stepped = (crcs << 8) ^ _CRC_OF_BYTE.take((crcs >> 8) ^ column)
-                crcs = stepped if column.all() else np.where(column, stepped, crcs)  # 0 is padding
-        return self._partitions.take(crcs & (SLOT_COUNT - 1))
+        """Return `partition_of` for each id of an array."""
+        if self.partition_count == 1:
+            return np.zeros(len(account_ids), np.int64)
+        crcs = np.fromiter(map(crc_hqx, account_ids.tolist(), repeat(0)), np.int64)
+        return self._partitions.take(crcs % SLOT_COUNT)
 
     @cached_property
     def _partitions(self) -> NDArray[np.int64]:
