@@ -139,8 +139,9 @@ def decide(
     payers: a decided batch has the content of its transfers, and forbidden ones must not be stored.
     """
     numbers, (_, payers, payees, _, _) = batch.numbers, batch.columns
-    known, is_remote = numbers[numbers >= 0], batch.homes != partition.number
-    is_locked = np.isin(known, [*partition.layer.reservations.locks]).any()
+    is_remote = batch.homes != partition.number
+    locks = partition.layer.reservations.locks
+    is_locked = bool(locks) and np.isin(numbers, [*locks]).any()
     if is_locked or _lists_twice(numbers) or is_remote[payers].any():
         return None
     if not _may_be_debited(partition, batch)[payers].all():
@@ -208,7 +209,14 @@ def _lists_twice(numbers: Numbers) -> bool:
 
     Sums by index would then understate what the account pays and receives.
     """
-    return not np.diff(np.sort(numbers[numbers >= 0])).all()
+    return len(_repeated(numbers[numbers >= 0])) > 0
+
+
+def _repeated(values: NDArray[np.integer]) -> NDArray[np.integer]:
+    """Return the values that occur more than once."""
+    ordered = np.sort(values)
+    repeated: NDArray[np.integer] = ordered[1:][ordered[1:] == ordered[:-1]]
+    return repeated
 
 
 class _OneByOne:
@@ -327,8 +335,8 @@ def _exceed_capacity(partition: Partition, caller: str, receivers: Numbers, leav
 def _are_unique(records: Records) -> Mask:
     """Return which keys occur once. Keys that share their first 8 bytes count as equal."""
     keys = np.ndarray(len(records), np.uint64, records, strides=records.strides)
-    ordered = np.sort(keys)
-    return np.isin(keys, ordered[1:][ordered[1:] == ordered[:-1]], invert=True)
+    repeated = _repeated(keys)
+    return np.isin(keys, repeated, invert=True) if len(repeated) else np.ones(len(keys), np.bool_)
 
 
 def _find_duplicates(
@@ -422,10 +430,9 @@ def receive(partition: Partition, credits_: CreditRange, columns: Columns) -> Re
     if first_offset != partition.inboxes.next_offset(sender):
         return None
     accounts, (ids, _, payees, amounts, _) = partition.accounts, columns
-    assert partition.outcomes.fingerprints is not None, "a journal begins with an epoch"
-    numbers, here = np.full(len(ids), -1), np.flatnonzero(np.bincount(payees))
-    fingerprints = partition.outcomes.fingerprints.of_accounts(ids[here])
-    numbers[here], _ = _resolve(partition, ids[here], fingerprints)
+    (here,) = np.bincount(payees).nonzero()
+    numbers = np.full(len(ids), -1)
+    numbers[here] = [accounts.numbers.get(each.decode(), -1) for each in ids[here].tolist()]
     checks = partition.layer.checks
     has_headroom = np.zeros(len(ids), np.bool_)
     if not (_may_overflow(amounts) or _lists_twice(numbers)):
