@@ -174,7 +174,7 @@ def run_line(document: dict[str, Any]) -> str:
     if document.get("has_loads", True):
         rounds += f" of {settings['seconds']} s"
     return (
-        f"`{variable}{document['program']}`: {rounds},{streams}"
+        f"`{variable}{document['program']}` on {document['release']}: {rounds},{streams}"
         f" {settings['accounts']:,} accounts; {machine['cpu']}, {machine['cores']} cores,"
         f" {machine['kernel']}, {machine['python']},{versions}"
         f" {machine['filesystem']}, {machine['fsync_us']:.0f} µs per fsync."

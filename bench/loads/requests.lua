@@ -5,7 +5,7 @@
 -- `read`, in which {} stands for an account, and 1 if payer and payee are from neighbouring lines of
 -- the file instead of the same line.
 
-local BATCH_ITEMS, TRANSACTION_LEGS, PAGE_ENTRIES = 1000, 3, 20
+local BATCH_ITEMS, COALESCED_ITEMS, TRANSACTION_LEGS, PAGE_ENTRIES = 1000, 64, 3, 20
 local random, format, concat = math.random, string.format, table.concat
 local groups, drawn, expected = {}, {}, {}
 local header_lines, read_path, distance, the_thread
@@ -39,6 +39,8 @@ end
 
 local function with_id(members) return "{" .. members .. ',"transaction_id":"' .. uuid() .. '"}' end
 
+local function random_transfer() return with_id(random_leg()) end
+
 local function several(number, make)
   local parts = {}
   for index = 1, number do parts[index] = make() end
@@ -47,9 +49,9 @@ end
 
 local function get(path) return "GET " .. path .. header_lines .. "\r\n" end
 
-local function send(method, path, body)
-  return method .. " " .. path .. header_lines ..
-    "Content-Type: application/json\r\nContent-Length: " .. #body .. "\r\n\r\n" .. body
+local function send(method, path, body, content_type)
+  return method .. " " .. path .. header_lines .. "Content-Type: " .. (content_type or "application/json") ..
+    "\r\nContent-Length: " .. #body .. "\r\n\r\n" .. body
 end
 
 local function transaction(legs)
@@ -79,9 +81,14 @@ local function is_complete_batch(status, _, body)
   return status == 200 and not has(body, '"rejected"') and not has(body, '"pending"')
 end
 
+local function are_all_new(status, _, body)
+  local _, created = body:gsub('"status":201,', "")
+  return status == 200 and created == COALESCED_ITEMS and not has(body, "Idempotent-Replayed")
+end
+
 -- For each kind of request, a function that makes one, and a function that checks its response.
 local kinds = {
-  transfer = { function() return send("POST", "/wallet/transfer", with_id(random_leg())) end, is_new },
+  transfer = { function() return send("POST", "/wallet/transfer", random_transfer()) end, is_new },
   transaction = { function() return transaction(several(TRANSACTION_LEGS, random_leg)) end, is_new },
   -- The fee account has the greatest id, so PostgreSQL locks it last and for the shortest time.
   purchase = { function() return purchase(#groups[1]) end, is_new },
@@ -97,10 +104,17 @@ local kinds = {
   read = { function() return get((read_path:gsub("{}", account))) end, is_ok },
   batch = {
     function()
-      local items = several(BATCH_ITEMS, function() return with_id(random_leg()) end)
+      local items = several(BATCH_ITEMS, random_transfer)
       return send("POST", "/wallet/transfers", "[" .. concat(items, ",") .. "]")
     end,
     is_complete_batch,
+  },
+  coalesced = {
+    function()
+      local lines = concat(several(COALESCED_ITEMS, random_transfer), "\n")
+      return send("POST", "/wallet/transfer/coalesced", lines, "application/x-ndjson")
+    end,
+    are_all_new,
   },
 }
 

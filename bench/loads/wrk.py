@@ -55,6 +55,23 @@ class LoadResult:
             )
 
 
+def combined(results: Sequence[LoadResult]) -> LoadResult:
+    """Return the result of loads that ran side by side. Its latencies are the worst load's."""
+    moved = [each.moved_minor for each in results if each.moved_minor is not None]
+    return LoadResult(
+        requests=sum(each.requests for each in results),
+        seconds=max(each.seconds for each in results),
+        p50_us=max(each.p50_us for each in results),
+        p99_us=max(each.p99_us for each in results),
+        failures=sum(each.failures for each in results),
+        successes=sum(each.successes for each in results),
+        first_rejection=max(each.first_rejection for each in results),
+        wrk_cpu_us=sum(each.wrk_cpu_us for each in results),
+        http_bytes=sum(each.http_bytes for each in results),
+        moved_minor=[sum(amounts) for amounts in zip(*moved, strict=True)] if moved else None,
+    )
+
+
 def require_wrk() -> str:
     """Return the path of wrk. Raise BenchError if it is not installed."""
     path = shutil.which("wrk")

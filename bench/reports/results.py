@@ -3,6 +3,7 @@
 import json
 import time
 from dataclasses import asdict
+from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ def write_document(
     path = settings.results / f"{kind}-{stamp}.json"
     document = {
         "program": f"python -m {program}",
+        "release": version("ewallet"),
         "settings": {**asdict(settings), "folder": str(settings.folder or "")},
         "machine": description,
         **measured,

@@ -1,12 +1,13 @@
 """How throughput grows with the number of groups, and what a million transfers a second need."""
 
-from collections.abc import Callable, Sequence
+import re
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from statistics import median
-from typing import Final, NamedTuple
+from typing import Final
 
 from bench.reports.plot import Row, row_plot
-from bench.rig.costs import Cost
+from bench.rig.costs import Cost, Workload
 
 SCALE_HEAD: Final = (
     "groups",
@@ -80,80 +81,60 @@ def scale_plot(steps: Sequence[Step]) -> str:
 
 # --- a million transfers a second ---
 
-CAPACITY_CASES: Final = ("batches-8-in-4", "singles-8-in-4")
 CAPACITY_HEAD: Final = (
-    "resource",
-    "measured: batches",
-    "measured: single requests",
-    "copies",
-    "computed: batches",
-    "computed: single requests",
+    "case",
+    "per second",
+    "CPU µs",
+    "serial µs",
+    "*serial limit*",
+    "*cores*",
+    "*network MB/s*",
+    "*disk MB/s*",
 )
+"""Computed columns are in italics."""
+_TRANSFER_WORKLOADS: Final = (Workload.BATCHES, Workload.COALESCED, Workload.SINGLES)
 _REPLICAS: Final = 3
 _PAIR: Final = 2
 """A partition has a leader and a standby, and two readers."""
 
-
-class Hop(NamedTuple):
-    """One use of a resource: its measured amount per transfer, and how often a cluster pays it."""
-
-    title: str
-    amount: Callable[[Cost], float]
-    copies: int
-
-
-def _cpu(role: str) -> Callable[[Cost], float]:
-    return lambda cost: cost.cpu_us.get(role, 0.0)
-
-
-def _network(*links: str) -> Callable[[Cost], float]:
-    return lambda cost: sum(cost.network_bytes.get(link, 0.0) for link in links)
-
-
-def _disk(role: str) -> Callable[[Cost], float]:
-    return lambda cost: cost.disk_bytes.get(role, 0.0)
-
-
-_RESOURCES: Final = {
-    ("CPU", "µs", "cores"): (
-        Hop("proxies", _cpu("proxy"), 1),
-        Hop("NATS", _cpu("nats-server"), _REPLICAS),
-        Hop("writers", _cpu("writer"), _PAIR),
-        Hop("readers", _cpu("reader"), _PAIR),
-    ),
-    ("network", "B", "MB/s"): (
-        Hop("clients and proxies", _network("http"), 1),
-        Hop("proxies and NATS", _network("proxy sent", "proxy received"), 1),
-        Hop("leaders and NATS", _network("writer sent", "writer received"), 1),
-        Hop("NATS to standbys", _network("reader received"), 1),
-        Hop("readers and NATS", _network("reader sent", "reader received"), _PAIR),
-        Hop("NATS replication", _network("proxy sent", "writer sent"), _REPLICAS - 1),
-    ),
-    ("disk writes", "B", "MB/s"): (
-        Hop("NATS", _disk("nats-server"), _REPLICAS),
-        Hop("writers", _disk("writer"), _PAIR),
-        Hop("readers", _disk("reader"), _PAIR),
-    ),
+_ROLE_COPIES: Final = {"nats-server": _REPLICAS, "writer": _PAIR, "reader": _PAIR}
+"""How often a cluster pays the CPU time and the disk writes of a role, if more than once."""
+_LINK_COPIES: Final = {
+    "proxy sent": _REPLICAS,  # NATS replicates the queues
+    "writer sent": _REPLICAS,  # and the journals
+    "reader sent": _PAIR,
+    "reader received": _PAIR + 1,  # the standby consumes the journal too
 }
-"""(resource, its unit per transfer, its unit for a million transfers a second) → hops. At that
-rate, a microsecond per transfer is a core, and a byte per transfer is a megabyte per second.
-"""
 
 
 def capacity_rows(costs: Sequence[Cost]) -> list[tuple[str, ...]]:
-    """Return the texts under CAPACITY_HEAD, given the costs of at least CAPACITY_CASES."""
-    by_case = {cost.case: cost for cost in costs}
-    cases = [by_case[case] for case in CAPACITY_CASES]
-    rows: list[tuple[str, ...]] = []
-    for (resource, unit, total_unit), hops in _RESOURCES.items():
-        for title, amount, copies in hops:
-            measured = (f"{_figure(amount(cost))} {unit}" for cost in cases)
-            computed = (f"{_figure(amount(cost) * copies)} {total_unit}" for cost in cases)
-            rows.append((f"{resource}: {title}", *measured, str(copies), *computed))
-        totals = (sum(hop.amount(cost) * hop.copies for hop in hops) for cost in cases)
-        texts = (f"**{_figure(total)} {total_unit}**" for total in totals)
-        rows.append((f"**{resource} in all**", "", "", "", *texts))
-    return rows
+    """Return the texts under CAPACITY_HEAD, for transfers on one partition and in several groups.
+
+    At a million transfers a second, a microsecond per transfer is a core, and a byte per transfer
+    is a megabyte per second.
+    """
+    chosen = [
+        cost
+        for cost in costs
+        if cost.case.startswith(_TRANSFER_WORKLOADS) and re.search(r"^\w+-1$|-in-", cost.case)
+    ]
+    return [
+        (
+            cost.case,
+            _figure(cost.per_second),
+            _figure(cost.total_us),
+            _figure(cost.serial_us),
+            _figure(float(f"{1e6 / cost.serial_us:.2g}")),
+            _figure(_in_cluster(cost.cpu_us, _ROLE_COPIES)),
+            _figure(_in_cluster(cost.network_bytes, _LINK_COPIES)),
+            _figure(_in_cluster(cost.disk_bytes, _ROLE_COPIES)),
+        )
+        for cost in chosen
+    ]
+
+
+def _in_cluster(amounts: Mapping[str, float], copies: Mapping[str, int]) -> float:
+    return sum(amount * copies.get(name, 1) for name, amount in amounts.items())
 
 
 def _figure(number: float) -> str:

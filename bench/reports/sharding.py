@@ -70,6 +70,7 @@ def medians(costs: Iterable[Cost]) -> list[Cost]:
             busiest_us=_by_key([each.busiest_us for each in rounds]),
             network_bytes=_by_key([each.network_bytes for each in rounds]),
             disk_bytes=_by_key([each.disk_bytes for each in rounds]),
+            serial_us=median(each.serial_us for each in rounds),
         )
         for case, rounds in sorted(cases.items())
     ]

@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from enum import StrEnum
@@ -10,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.loads import accounts
-from bench.loads.wrk import LoadResult, run_batches, run_wrk
+from bench.loads.wrk import LoadResult, combined, run_batches, run_wrk
 from bench.rig.monitor import settle
 from bench.rig.processes import Running
 from bench.rig.usage import Usage, usage_when_idle
@@ -20,6 +21,10 @@ BATCH_TRANSFERS: Final = 100_000
 BATCH_CONNECTIONS: Final = 2
 """For each proxy address."""
 REQUEST_CONNECTIONS: Final = 256
+COALESCED_TRANSFERS: Final = 64
+"""Per request, as in `requests.lua`."""
+COALESCED_CONNECTIONS: Final = 8
+"""Together they have as many calls in flight as one client allows."""
 
 
 class Workload(StrEnum):
@@ -27,6 +32,7 @@ class Workload(StrEnum):
 
     BATCHES = "batches"
     PAYROLL = "payroll"
+    COALESCED = "coalesced"
     SINGLES = "singles"
     TRANSACTIONS = "transactions"
     READS = "reads"
@@ -35,10 +41,13 @@ class Workload(StrEnum):
     @property
     def items(self) -> int:
         """Transfers, transactions or reads per request."""
+        if self is Workload.COALESCED:
+            return COALESCED_TRANSFERS
         return BATCH_TRANSFERS if self in {Workload.BATCHES, Workload.PAYROLL} else 1
 
 
-_REQUESTS: Final = {
+WRK_REQUESTS: Final = {
+    Workload.COALESCED: "coalesced",
     Workload.SINGLES: "transfer",
     Workload.TRANSACTIONS: "transaction",
     Workload.READS: "read",
@@ -61,6 +70,8 @@ class Cost:
     """"http" for both directions, and each role's traffic with NATS: "writer sent", …"""
     disk_bytes: dict[str, float]
     """By role."""
+    serial_us: float
+    """For the busiest main thread of a writer or reader, which more cores can't speed up."""
 
     @property
     def total_us(self) -> float:
@@ -70,8 +81,11 @@ class Cost:
 class Meter:
     """Runs loads against one wallet."""
 
-    def __init__(self, running: Running, folder: Path, settings: Settings) -> None:
-        """Open the accounts."""
+    def __init__(
+        self, running: Running, folder: Path, settings: Settings, generators: int = 1
+    ) -> None:
+        """Open the accounts. Each of the `generators` is a process that sends the whole load."""
+        self._generators = generators
         self._running = running
         self._settings = settings
         self._ids = accounts.account_ids(settings.accounts)
@@ -99,14 +113,23 @@ class Meter:
         return cost_of(case, used, result, workload.items)
 
     def _load(self, workload: Workload, seconds: int, transfers: int) -> LoadResult:
-        url, path, seed = self._running.base_url, self._path, next(self._seeds)
-        if workload in _REQUESTS:
+        with ThreadPoolExecutor(self._generators) as threads:
+            loads = [
+                threads.submit(self._generate, workload, seconds, transfers, next(self._seeds))
+                for _ in range(self._generators)
+            ]
+            return combined([load.result() for load in loads])
+
+    def _generate(self, workload: Workload, seconds: int, transfers: int, seed: int) -> LoadResult:
+        url, path = self._running.base_url, self._path
+        if workload in WRK_REQUESTS:
+            is_coalesced = workload is Workload.COALESCED
             query = "?consistency=stale" if workload is Workload.STALE else ""
             return run_wrk(
                 url,
                 path,
-                [_REQUESTS[workload]],
-                connections=REQUEST_CONNECTIONS,
+                [WRK_REQUESTS[workload]],
+                connections=COALESCED_CONNECTIONS if is_coalesced else REQUEST_CONNECTIONS,
                 seconds=seconds,
                 path=f"/wallet/accounts/{{}}{query}",
             )
@@ -125,7 +148,7 @@ class Meter:
 
     def _check(self, case: str, workload: Workload, result: LoadResult) -> None:
         result.require_success(case)
-        if workload in {Workload.SINGLES, Workload.TRANSACTIONS}:
+        if workload in {Workload.COALESCED, Workload.SINGLES, Workload.TRANSACTIONS}:
             settle(self._running.monitor_url)  # wrk leaves its last requests in flight
         before, self._balances = self._balances, accounts.list_balances(self._running.base_url)
         accounts.check_books(self._ids, before, self._balances, result.moved_minor)
@@ -147,4 +170,5 @@ def cost_of(case: str, used: Usage, result: LoadResult, items: int) -> Cost:
         busiest_us=each({role: max(times) for role, times in by_role.items()}),
         network_bytes=each({"http": result.http_bytes, **used.network_bytes}),
         disk_bytes=each(used.disk_bytes),
+        serial_us=round(max(used.main_thread_us.values()) / (result.requests * items), 3),
     )

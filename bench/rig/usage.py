@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from bench.rig.cpu import arguments, descendants, running_processes, written_bytes
+from bench.rig.cpu import arguments, descendants, main_thread_us, running_processes, written_bytes
 from bench.rig.monitor import traffic
 from bench.rig.processes import Running
 
@@ -22,6 +22,8 @@ class Usage:
 
     cpu_us: Mapping[tuple[str, int], int]
     """By role and pid."""
+    main_thread_us: Mapping[int, int]
+    """By pid, for writers and readers."""
     network_bytes: Mapping[str, int]
     """Bytes that each role has sent to NATS and received from it: "writer sent", …"""
     disk_bytes: Mapping[str, int]
@@ -31,6 +33,7 @@ class Usage:
         """Return the increase since an earlier reading."""
         return Usage(
             Counter(self.cpu_us) - Counter(earlier.cpu_us),
+            Counter(self.main_thread_us) - Counter(earlier.main_thread_us),
             Counter(self.network_bytes) - Counter(earlier.network_bytes),
             Counter(self.disk_bytes) - Counter(earlier.disk_bytes),
         )
@@ -48,7 +51,8 @@ def usage_when_idle(running: Running) -> Usage:
     disk_bytes: Counter[str] = Counter()
     for role, pid in cpu_us:
         disk_bytes[role] += written_bytes(pid)
-    return Usage(cpu_us, traffic(running.monitor_url), disk_bytes)
+    main_us = {pid: main_thread_us(pid) for role, pid in cpu_us if role in {"writer", "reader"}}
+    return Usage(cpu_us, main_us, traffic(running.monitor_url), disk_bytes)
 
 
 def _cpu_us(running: Running) -> dict[tuple[str, int], int]:

@@ -65,6 +65,7 @@ def test_a_markdown_table_has_a_rule_below_its_head() -> None:
 def test_a_measurement_without_servers_is_described_without_their_versions(tmp_path: Path) -> None:
     settings = {"rounds": 1, "seconds": 5, "accounts": 2}
     document: dict[str, Any] = {"program": "x", "settings": settings, "machine": describe(tmp_path)}
-    assert "`x`: 1 round of 5 s, 2 accounts;" in run_line(document)
+    document["release"] = "2.0.0"
+    assert "`x` on 2.0.0: 1 round of 5 s, 2 accounts;" in run_line(document)
     document["machine"] |= {"versions": {"nats-server": "nats-server: v2.15.1"}}
     assert " nats-server: v2.15.1," in run_line(document)

@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 from bench.reports.scale import (
-    CAPACITY_CASES,
     Step,
     capacity_rows,
     scale_plot,
@@ -17,7 +16,6 @@ from bench.rig.costs import Cost
 from bench.rig.quota import Quota, enforced, new_quota
 from bench.rig.wallet import group_pids
 from bench.settings import BenchError
-from bench.sharding import CASES
 
 
 def test_each_number_of_groups_is_compared_with_the_one_before() -> None:
@@ -34,14 +32,13 @@ def test_each_number_of_groups_is_compared_with_the_one_before() -> None:
 def test_a_million_transfers_a_second_need_each_measured_cost_times_its_copies() -> None:
     cpu_us = {"proxy": 1.0, "nats-server": 2.0, "writer": 3.0, "reader": 4.0}
     network = {"http": 100.0, "proxy sent": 10.0, "writer sent": 20.0, "reader received": 20.0}
-    batches = Cost(CAPACITY_CASES[0], 1, cpu_us, {}, network, {"nats-server": 50, "reader": 5})
-    singles = replace(batches, case=CAPACITY_CASES[1], cpu_us={"proxy": 150})
-    rows = {title: cells for title, *cells in capacity_rows([singles, batches])}
-    assert rows["CPU: NATS"] == ["2.0 µs", "0.0 µs", "3", "6.0 cores", "0.0 cores"]
-    assert rows["**CPU in all**"][-2:] == ["**21 cores**", "**150 cores**"]
-    assert rows["**network in all**"][-1] == "**250 MB/s**"
-    assert rows["**disk writes in all**"][-1] == "**160 MB/s**"
-    assert set(CAPACITY_CASES) <= set(CASES)
+    batches = Cost("batches-1", 500, cpu_us, {}, network, {"nats-server": 50, "reader": 5}, 1.3)
+    assert capacity_rows([batches]) == [
+        ("batches-1", "500", "10.0", "1.3", "770,000", "21", "250", "160")
+    ]
+    names = ["coalesced-8-in-4", "batches-4", "batches-16", "reads-1", "singles-1"]
+    rows = capacity_rows([replace(batches, case=name) for name in names])
+    assert [row[0] for row in rows] == ["coalesced-8-in-4", "singles-1"]
 
 
 def test_the_processes_of_each_group_are_read_from_the_announcement() -> None:

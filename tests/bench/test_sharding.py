@@ -6,17 +6,17 @@ import pytest
 
 from bench.loads.accounts import account_ids
 from bench.loads.batches import Batches
-from bench.loads.wrk import LoadResult
+from bench.loads.wrk import LoadResult, combined
 from bench.reports.sharding import TARGETS, medians, target_rows
 from bench.rig.costs import Cost, cost_of
 from bench.rig.usage import Usage
 from bench.settings import BenchError
-from bench.sharding import CASES, parse_case
+from bench.sharding import CASES, default_cases, generator_count, parse_case
 from contracts.slot_map import SlotMap
 
 
 def cost(case: str, **cpu_us: float) -> Cost:
-    return Cost(case, 1_000, cpu_us, cpu_us, {}, {})
+    return Cost(case, 1_000, cpu_us, cpu_us, {}, {}, 1)
 
 
 def test_three_quarters_of_a_batch_cross_four_partitions() -> None:
@@ -42,11 +42,12 @@ def test_a_payroll_has_one_payer_and_distinct_references_and_knows_what_it_moves
 
 
 def test_a_cost_is_per_transfer_for_each_role_and_for_its_busiest_process() -> None:
-    before = Usage({("writer", 1): 50}, {"writer sent": 10}, {})
-    after = Usage({("writer", 1): 350, ("writer", 2): 100}, {"writer sent": 510}, {"writer": 200})
+    before = Usage({("writer", 1): 50}, {1: 40}, {"writer sent": 10}, {})
+    cpu_us = {("writer", 1): 350, ("writer", 2): 100}
+    after = Usage(cpu_us, {1: 190, 2: 90}, {"writer sent": 510}, {"writer": 200})
     result = LoadResult(10, 2.0, 0, 0, 0, 10, "", 0, http_bytes=700, moved_minor=None)
     assert cost_of("x", after - before, result, items=10) == Cost(
-        "x", 50, {"writer": 4}, {"writer": 3}, {"http": 7, "writer sent": 5}, {"writer": 2}
+        "x", 50, {"writer": 4}, {"writer": 3}, {"http": 7, "writer sent": 5}, {"writer": 2}, 1.5
     )
 
 
@@ -62,6 +63,20 @@ def test_a_target_compares_the_medians_of_two_cases() -> None:
 def test_the_default_run_measures_every_target() -> None:
     needed = {case for target in TARGETS for case in (target.case, target.base)}
     assert needed <= {parse_case(name).name for name in CASES}
+
+
+def test_a_larger_machine_gets_more_groups_and_more_load() -> None:
+    assert default_cases(4) == [*CASES]
+    assert default_cases(32) == [*CASES, "coalesced-8-in-8", "batches-8-in-8"]
+    cases = [parse_case("batches-1"), parse_case("batches-8-in-8")]
+    assert [generator_count(case, 2) for case in cases] == [1, 1]
+    assert [generator_count(case, 32) for case in cases] == [2, 8]
+
+
+def test_loads_side_by_side_add_up_and_keep_each_failure() -> None:
+    first = LoadResult(10, 2.0, 1, 2, 0, 10, "", 5, 700, moved_minor=[-3, 3])
+    second = LoadResult(30, 4.0, 3, 4, 1, 29, "503", 6, 100, moved_minor=[1, -1])
+    assert combined([first, second]) == LoadResult(40, 4.0, 3, 4, 1, 39, "503", 11, 800, [-2, 2])
 
 
 def test_an_unknown_case_is_rejected_with_examples() -> None:
