@@ -28,7 +28,7 @@ from proxy.problems import BODY_TOO_LARGE, INVALID_JSON, RETRY_AFTER_S, Problem
 SUFFIX: Final = "/coalesced"
 """Follows the path of the endpoint whose requests are coalesced."""
 
-_YIELD_INTERVAL: Final = 64
+_LINES_PER_TURN: Final = 64
 """Payments that are started before other callers get their turn."""
 
 _UNBUFFERED: Final = (("X-Accel-Buffering", "no"),)
@@ -42,7 +42,7 @@ Pay = Callable[[App, Request, bytes], Awaitable[WholeResponse]]
 """Responds to the body of one payment's request, or raises Problem."""
 
 _RUNNING: Final = set[asyncio.Task[None]]()
-"""Payments run to completion even if their client leaves, and the loop refers to tasks weakly."""
+"""Strong references to the payments, which run to completion even if their client leaves."""
 
 
 class CoalescedResponse(TypedDict):
@@ -90,7 +90,7 @@ class _Payments:
         self._pay = pay
         self._connection = connection
         self._route = request.http.path.removesuffix(SUFFIX)
-        self._unfinished = 0
+        self._unfinished_count = 0
         self._output: list[bytes] = []
         self._has_output = asyncio.Event()
 
@@ -102,9 +102,9 @@ class _Payments:
         loop = asyncio.get_running_loop()
         quota = self._request.quota
         queued_until_s = loop.time() + RETRY_AFTER_S
-        self._unfinished = len(lines)
+        self._unfinished_count = len(lines)
         for index, line in enumerate(lines):
-            if index % _YIELD_INTERVAL == 0 or quota.must_yield:
+            if index % _LINES_PER_TURN == 0 or quota.must_yield:
                 await quota.yield_to_others()
                 if self._output:
                     yield self._take_output()
@@ -116,12 +116,12 @@ class _Payments:
                 quota.count_failure()
                 self._finish(index, problem_response(problem))
             else:
-                _RUNNING.add(loop.create_task(self._make(index, line)))
-        while self._unfinished or self._output:
+                _RUNNING.add(loop.create_task(self._handle_line(index, line)))
+        while self._unfinished_count or self._output:
             await self._has_output.wait()
             yield self._take_output()
 
-    async def _make(self, index: int, line: bytes) -> None:
+    async def _handle_line(self, index: int, line: bytes) -> None:
         quota = self._request.quota
         try:
             if quota.must_yield:
@@ -144,7 +144,7 @@ class _Payments:
             b'{"index":%d,"status":%d,"headers":%b,"body":%b}\n'
             % (index, response.status, headers, response.content)
         )
-        self._unfinished -= 1
+        self._unfinished_count -= 1
         self._has_output.set()
 
     def _take_output(self) -> bytes:

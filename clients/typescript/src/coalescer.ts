@@ -14,14 +14,14 @@ import type { Schemas } from "./types.js";
 const LINES_MAX = 256;
 const BYTES_MAX = 64 * 1_024;
 
-/** With this many in flight, calls gather until one of them ends, or for `GATHER_MS_MAX`. */
+/** With this many in flight, calls gather until one of them ends, or for `LINGER_MS`. */
 const REQUESTS_IN_FLIGHT = 2;
 
 /** Bounds the delay that a stalled partition or a distant wallet adds to other calls. */
-const GATHER_MS_MAX = 10;
+const LINGER_MS = 10;
 
-/** Further calls wait in the client. A wallet allows each client twice as many. */
-const CALLS_IN_FLIGHT = 512;
+/** Further calls wait in the client. A caller's quota in the wallet is twice as large. */
+const CALLS_IN_FLIGHT_MAX = 512;
 
 /** After this long a call no longer counts as in flight, or a stalled partition could block all. */
 const STALLED_MS = 1_000;
@@ -56,7 +56,7 @@ interface Call {
   request: HttpRequest;
   /** The size of its line in UTF-8. */
   bytes: number;
-  /** Sends the shared request, if this call is its first. */
+  /** Sends the coalesced request, if this call is its first. */
   send: Send;
   /** `undefined` tells the call to send a request of its own. */
   resolve(response: HttpResponse | undefined): void;
@@ -123,23 +123,23 @@ export class Coalescer {
     const key = request.path + JSON.stringify(request.headers);
     const queue = this.#queues.get(key) ?? new Queue(this);
     this.#queues.set(key, queue);
-    queue.calls++;
+    queue.callCount++;
     try {
       return await queue.attempt(request);
     } finally {
-      queue.calls--;
-      if (queue.calls === 0) this.#queues.delete(key);
+      queue.callCount--;
+      if (queue.callCount === 0) this.#queues.delete(key);
     }
   }
 }
 
 /** The calls in progress that can share a request. */
 class Queue {
-  calls = 0;
+  callCount = 0;
   readonly #coalescer: Coalescer;
   readonly #gathered = new Set<Call>();
   readonly #inFlight = new Set<Call>();
-  #requests = 0;
+  #requestCount = 0;
   #isFlushQueued = false;
   #timer: ReturnType<typeof setTimeout> | undefined;
 
@@ -148,10 +148,10 @@ class Queue {
   }
 
   async attempt(request: HttpRequest): Promise<HttpResponse> {
-    const response = this.calls > 1 ? await this.#share(request) : undefined;
+    const response = this.callCount > 1 ? await this.#coalesce(request) : undefined;
     if (response) return response;
     request.signal.throwIfAborted();
-    this.#requests++;
+    this.#requestCount++;
     try {
       return await readResponse(await this.#coalescer.send(request));
     } finally {
@@ -159,7 +159,7 @@ class Queue {
     }
   }
 
-  async #share(request: HttpRequest): Promise<HttpResponse | undefined> {
+  async #coalesce(request: HttpRequest): Promise<HttpResponse | undefined> {
     const bytes = new TextEncoder().encode(`${request.body}\n`).length;
     if (bytes > BYTES_MAX) return undefined;
     let call!: Call;
@@ -182,17 +182,17 @@ class Queue {
   }
 
   #endRequest(): void {
-    this.#requests--;
+    this.#requestCount--;
     this.#scheduleFlush();
   }
 
   #scheduleFlush(): void {
     if (this.#gathered.size === 0 || this.#isFlushQueued) return;
-    if (this.#requests < REQUESTS_IN_FLIGHT) {
+    if (this.#requestCount < REQUESTS_IN_FLIGHT) {
       this.#isFlushQueued = true;
       queueMicrotask(() => this.#flush());
     } else {
-      this.#timer ??= setTimeout(() => this.#flush(), GATHER_MS_MAX);
+      this.#timer ??= setTimeout(() => this.#flush(), LINGER_MS);
     }
   }
 
@@ -215,8 +215,8 @@ class Queue {
       for (const call of calls) this.#inFlight.delete(call);
       this.#scheduleFlush();
     }, STALLED_MS);
-    this.#requests++;
-    await sendShared(this.#coalescer, calls);
+    this.#requestCount++;
+    await sendCoalesced(this.#coalescer, calls);
     clearTimeout(stalled);
     this.#endRequest();
   }
@@ -229,7 +229,7 @@ class Queue {
       if (call.request.signal.aborted) continue;
       bytes += call.bytes;
       const isFull = bytes > BYTES_MAX || calls.length === LINES_MAX;
-      if (isFull || this.#inFlight.size === CALLS_IN_FLIGHT) break;
+      if (isFull || this.#inFlight.size === CALLS_IN_FLIGHT_MAX) break;
       this.#gathered.delete(call);
       this.#inFlight.add(call);
       calls.push(call);
@@ -239,12 +239,12 @@ class Queue {
 }
 
 /** Send calls in one request, and settle each of them. */
-async function sendShared(coalescer: Coalescer, calls: Call[]): Promise<void> {
-  const unanswered = new Map(calls.entries());
+async function sendCoalesced(coalescer: Coalescer, calls: Call[]): Promise<void> {
+  const unresolved = new Map(calls.entries());
   const controller = new AbortController();
   const abortIfAbandoned = () => {
-    for (const call of unanswered.values()) if (!call.request.signal.aborted) return;
-    if (unanswered.size > 0) controller.abort();
+    for (const call of unresolved.values()) if (!call.request.signal.aborted) return;
+    if (unresolved.size > 0) controller.abort();
   };
   const resolveAll = (response: HttpResponse | undefined) => {
     for (const call of calls) call.resolve(response);
@@ -281,16 +281,16 @@ async function sendShared(coalescer: Coalescer, calls: Call[]): Promise<void> {
         const { index, status, headers, body }: Schemas["CoalescedResponse"] = JSON.parse(line);
         const text = JSON.stringify(body);
         const retryAfter = headers["Retry-After"];
-        unanswered.get(index)?.resolve({ status, text, isRedirect: false, requestId, retryAfter });
-        unanswered.delete(index);
+        unresolved.get(index)?.resolve({ status, text, isRedirect: false, requestId, retryAfter });
+        unresolved.delete(index);
       }
       abortIfAbandoned();
     }
-    if (unanswered.size > 0) throw new Error("the response is incomplete");
+    if (unresolved.size > 0) throw new Error("the response is incomplete");
   } catch (cause) {
     controller.abort();
     if (isNextSignal(cause)) resolveAll(undefined); // it belongs to the context of only one call
-    else for (const call of unanswered.values()) call.reject(cause);
+    else for (const call of unresolved.values()) call.reject(cause);
   }
 }
 

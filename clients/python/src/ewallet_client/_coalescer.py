@@ -36,13 +36,13 @@ BYTES_MAX: Final = 64 * 1_024
 """The API's limits for a coalesced request."""
 
 _REQUESTS_IN_FLIGHT: Final = 2
-"""With this many in flight, calls gather until one of them ends, or for `_GATHER_S_MAX`."""
+"""With this many in flight, calls gather until one of them ends, or for `_LINGER_S`."""
 
-_GATHER_S_MAX: Final = 0.01
+_LINGER_S: Final = 0.01
 """Bounds the delay that a stalled partition or a distant wallet adds to other calls."""
 
-_CALLS_IN_FLIGHT: Final = 512
-"""Further calls wait in the client. A wallet allows each client twice as many."""
+_CALLS_IN_FLIGHT_MAX: Final = 512
+"""Further calls wait in the client. A caller's quota in the wallet is twice as large."""
 
 _PAUSE_S: Final = 60.0
 """How long calls go alone after a 1.x wallet or a gateway did not support a coalesced request."""
@@ -69,7 +69,7 @@ class _Call(Struct):
     """None tells the call to send a request of its own."""
     context: Context
     """The caller's, from which instrumentation takes headers such as `traceparent`."""
-    shared: "_SharedRequest | None" = None
+    coalesced: "_CoalescedRequest | None" = None
 
 
 class Coalescer:
@@ -77,7 +77,7 @@ class Coalescer:
 
     def __init__(self, transport: Transport, connections: int) -> None:
         self.transport: Final = transport
-        self.calls_max: Final = max(connections, _CALLS_IN_FLIGHT)
+        self.calls_max: Final = max(connections, _CALLS_IN_FLIGHT_MAX)
         self.tasks: Final = set[asyncio.Task[None]]()
         """Kept here, because a loop refers to its tasks only weakly."""
         self._paused_until_s = 0.0
@@ -93,7 +93,7 @@ class Coalescer:
         self._paused_until_s = monotonic() + _PAUSE_S
 
     def abort(self) -> None:
-        """End all shared requests. Closing its connection doesn't wake the reader of a body."""
+        """End all coalesced requests. Closing its connection doesn't wake the reader of a body."""
         for task in self.tasks.copy():
             with suppress(RuntimeError):  # its loop is closed
                 task.get_loop().call_soon_threadsafe(task.cancel)
@@ -106,12 +106,12 @@ class Coalescer:
         queue = self._queues.get(key)
         if queue is None:
             queue = self._queues[key] = _Queue(self)
-        queue.calls += 1
+        queue.call_count += 1
         try:
             return await queue.attempt(request, timeout_s)
         finally:
-            queue.calls -= 1
-            if not queue.calls:
+            queue.call_count -= 1
+            if not queue.call_count:
                 del self._queues[key]
 
 
@@ -119,21 +119,21 @@ class _Queue:
     """The calls in progress that can share a request: those of one loop, path and protocol."""
 
     def __init__(self, coalescer: Coalescer) -> None:
-        self.calls = 0
+        self.call_count = 0
         self._coalescer = coalescer
         self._loop = asyncio.get_running_loop()
         self._capacity = asyncio.Semaphore(coalescer.calls_max)
         self._gathered = deque[_Call]()
-        self._requests = 0
+        self._request_count = 0
         self._flush_handle: asyncio.Handle | None = None
 
     async def attempt(self, request: Write, timeout_s: float) -> Response:
         transport = self._coalescer.transport
-        if self.calls > 1:
+        if self.call_count > 1:
             deadline_s = self._loop.time() + timeout_s
             try:
                 async with asyncio.timeout_at(deadline_s), self._capacity:
-                    response = await self._share(request, timeout_s)
+                    response = await self._coalesce(request, timeout_s)
                 if response is not None:
                     return response
                 timeout_s = deadline_s - self._loop.time()
@@ -143,30 +143,30 @@ class _Queue:
                 raise transport.unreachable(error) from error
             if transport.is_closed:
                 raise UnavailableError(CLOSED)
-        self._requests += 1
+        self._request_count += 1
         try:
             return await transport.attempt(request, timeout_s)
         finally:
             self._end_request()
 
-    async def _share(self, request: Write, timeout_s: float) -> Response | None:
+    async def _coalesce(self, request: Write, timeout_s: float) -> Response | None:
         call = _Call(request, timeout_s, self._loop.create_future(), copy_context())
         self._gathered.append(call)
         if self._flush_handle is None:
-            if self._requests < _REQUESTS_IN_FLIGHT:
+            if self._request_count < _REQUESTS_IN_FLIGHT:
                 self._flush_handle = self._loop.call_soon(self._flush)
             else:
-                self._flush_handle = self._loop.call_later(_GATHER_S_MAX, self._flush)
+                self._flush_handle = self._loop.call_later(_LINGER_S, self._flush)
         try:
             return await call.response
         except asyncio.CancelledError:
-            if call.shared is not None:
-                call.shared.cancel_if_abandoned()
+            if call.coalesced is not None:
+                call.coalesced.cancel_if_abandoned()
             raise
 
     def _end_request(self, _: object = None) -> None:
-        self._requests -= 1
-        if self._flush_handle is not None and self._requests < _REQUESTS_IN_FLIGHT:
+        self._request_count -= 1
+        if self._flush_handle is not None and self._request_count < _REQUESTS_IN_FLIGHT:
             self._flush_handle.cancel()
             self._flush_handle = self._loop.call_soon(self._flush)
 
@@ -177,8 +177,8 @@ class _Queue:
             if len(calls) == 1:
                 calls[0].response.set_result(None)
             else:
-                self._requests += 1
-                _SharedRequest(self._coalescer, calls).task.add_done_callback(self._end_request)
+                self._request_count += 1
+                _CoalescedRequest(self._coalescer, calls).task.add_done_callback(self._end_request)
 
     def _next_calls(self) -> list[_Call]:
         """Take as many calls as fit into a request."""
@@ -195,28 +195,28 @@ class _Queue:
         return calls
 
 
-class _SharedRequest:
-    """A coalesced request. It runs in a task of its own, so it outlives any one of its calls."""
+class _CoalescedRequest:
+    """The request of several calls. It runs in a task of its own, so it outlives any one call."""
 
     def __init__(self, coalescer: Coalescer, calls: list[_Call]) -> None:
         self._coalescer = coalescer
-        self._unanswered = dict(enumerate(calls))
-        """By the index of their line."""
+        self._unresolved = dict(enumerate(calls))
+        """The calls without a response, by the index of their line."""
         for call in calls:
-            call.shared = self
+            call.coalesced = self
         self.task: Final = asyncio.create_task(self._run(calls[0]), context=calls[0].context)
         coalescer.tasks.add(self.task)
         self.task.add_done_callback(self._end)
 
     def cancel_if_abandoned(self) -> None:
         """Free the connection if only cancelled calls still lack a response."""
-        calls = self._unanswered.values()
+        calls = self._unresolved.values()
         if calls and all(call.response.cancelled() for call in calls):
             self.task.cancel()
 
     async def _run(self, first: _Call) -> None:
         if not self._coalescer.is_usable:
-            self._answer_all(None)
+            self._resolve_all(None)
             return
         path = f"{first.request.path}/coalesced"
         request = Write("POST", path, b"", _JSON_LINES, first.request.coordination)
@@ -226,17 +226,17 @@ class _SharedRequest:
             if status == HTTPStatus.OK and response.content_type == _JSON_LINES:
                 await self._read_lines(response)
             elif is_retryable(status) and status != HTTPStatus.NOT_IMPLEMENTED:
-                self._answer_all(await read_response(response))
+                self._resolve_all(await read_response(response))
             else:
                 self._coalescer.pause()
                 if status >= HTTPStatus.MULTIPLE_CHOICES:  # nothing was done; alone they may pass
-                    self._answer_all(None)
+                    self._resolve_all(None)
 
     async def _body(self) -> AsyncIterator[bytes]:
         """Yield the body, without the calls that were cancelled while it waited to be sent."""
         self.cancel_if_abandoned()
-        calls = [call for call in self._unanswered.values() if not call.response.cancelled()]
-        self._unanswered = dict(enumerate(calls))
+        calls = [call for call in self._unresolved.values() if not call.response.cancelled()]
+        self._unresolved = dict(enumerate(calls))
         yield b"\n".join([call.request.body for call in calls])
 
     async def _read_lines(self, response: aiohttp.ClientResponse) -> None:
@@ -245,7 +245,7 @@ class _SharedRequest:
         async for chunk in response.content.iter_any():
             complete, _, incomplete = (incomplete + chunk).rpartition(b"\n")
             for line in _LINES.decode_lines(complete):
-                call = self._unanswered.pop(line.index, None)
+                call = self._unresolved.pop(line.index, None)
                 if call is None or call.response.cancelled():
                     continue
                 body = bytes(line.body)
@@ -253,20 +253,20 @@ class _SharedRequest:
                 call.response.set_result(Response(line.status, body, retry_after_s, request_id))
             self.cancel_if_abandoned()
 
-    def _answer_all(self, response: Response | None) -> None:
-        for call in self._unanswered.values():
+    def _resolve_all(self, response: Response | None) -> None:
+        for call in self._unresolved.values():
             if not call.response.cancelled():
                 call.response.set_result(response)
-        self._unanswered.clear()
+        self._unresolved.clear()
 
     def _end(self, task: asyncio.Task[None]) -> None:
         """Fail the attempts of the calls that got no response."""
         self._coalescer.tasks.discard(task)
         failure = None if task.cancelled() else task.exception()
         failure = failure or UnavailableError("The response is incomplete. Request it again")
-        for call in self._unanswered.values():
+        for call in self._unresolved.values():
             if not call.response.cancelled():
                 own = copy(failure)  # each call gives it a traceback
                 own.__cause__ = failure.__cause__
                 call.response.set_exception(own)
-        self._unanswered.clear()
+        self._unresolved.clear()
