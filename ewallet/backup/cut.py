@@ -126,22 +126,21 @@ class WalletHistory(History):
             order = consistent_cut(self._broker, journals, may_close=may_close)
             async for frame in own_frames(journals, order, checker, progress, self.last):
                 yield frame
-        for journal in journals:
-            await self._check_anchor(journal)
-        self.complete_ms = min(
-            each.complete_ms(begun_ms if each.partition in leaderless else 0)
-            for each in journals
-            if each.partition != COORDINATOR  # it has no balances, and never records the time
-        )
+            self.complete_ms = min(
+                each.complete_ms(begun_ms if each.partition in leaderless else 0)
+                for each in journals
+                if each.partition != COORDINATOR  # it has no balances, and never records the time
+            )
+            for journal in journals:
+                await self._reach_nats(journal)
 
-    async def _check_anchor(self, journal: "JournalReader") -> None:
-        """Raise DamagedHistoryError if NATS contradicts the archive. See `is_anchored`."""
-        if (last := self.last.get(journal.partition)) is None:
-            return
-        tip = HighWaterMark(last.tip.sequence, last.tip.hash, last.message.sequence)
-        read = tip.stream_sequence if journal.head else journal.position
+    async def _reach_nats(self, journal: "JournalReader") -> None:
+        """Read beyond the cut until NATS vouches for the chain, or raise DamagedHistoryError."""
         try:
-            await is_anchored(self._broker, journal.partition, tip, read)
+            while not await journal.is_anchored(self._broker):
+                journal.extend_to(await self._broker.extent(journal_stream(journal.partition)))
+                while await journal.peek() >= 0:
+                    journal.take()
         except BrokenChainError as error:
             raise _damaged(journal.partition, error) from error
 
@@ -202,6 +201,7 @@ class JournalReader:
         self._ahead: deque[StoredMessage] = deque()
         self.position = after.message.sequence if after else 0
         """The stream sequence of the last message that was read."""
+        self._tip_position = self.position
         self._chain = ChainVerifier(partition, after.tip if after else None, end=end, mark=mark)
         self._verified: deque[Link] = deque()
 
@@ -261,7 +261,14 @@ class JournalReader:
         if self.is_inherited and (split := split_in(link.frame)):
             self.is_inherited = split.partition != self.partition
         self.tip = link.tip
+        self._tip_position = link.message.sequence
         return link
+
+    async def is_anchored(self, broker: Broker) -> bool:
+        """Return whether NATS vouches for the tip. See `infra.runtime.journal_check`."""
+        tip = HighWaterMark(self.tip.sequence, self.tip.hash, self._tip_position)
+        read = self._tip_position if self.head else self.position
+        return await is_anchored(broker, self.partition, tip, read)
 
     def complete_ms(self, idle_until_ms: int) -> int:
         """Return the latest timestamp at which the journal can get no event beyond those taken.

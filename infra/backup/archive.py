@@ -9,6 +9,9 @@ journal that a restore or split has created inherits its older parts (`infra.bac
 A part's content depends only on the journal, so every process would store the same bytes. It names
 its journal, so a misplaced file counts as corrupt. Minor corruption is repaired on read
 (`infra.storage.checked_file`), and writers scrub all parts in rotation, verifying their hash chain.
+
+Parts have no MAC. A frame counts only once its chain has reached a trusted one: in NATS
+(`is_anchored`), in a sealed cut or manifest, or among a reader's anchors.
 """
 
 import asyncio
@@ -307,7 +310,8 @@ def _read(location: Location, journal: str, first: int) -> list[StoredMessage]:
             raise CorruptFileError(f"{file.name} is not a part of a journal") from error
         if part.journal != journal:
             raise CorruptFileError(f"{file.name} is a part of another journal")
-        if not part.messages or part.messages[0].sequence != first:
+        sequences = [each.sequence for each in part.messages]
+        if not sequences or sequences != [*range(first, first + len(sequences))]:
             raise CorruptFileError(f"{file.name} has the content of another file")
         return list(part.messages)
 

@@ -99,27 +99,29 @@ class ArchivedJournals(ABC):
 
     async def stored_messages(self, stream: str, first: int, last: int) -> Sequence[StoredMessage]:
         """See the port."""
-        try:
-            head = await self._stored_message(stream, first)
-        except JournalTruncatedError:
-            archived = await self._archived(stream, first)
-            if not archived:
-                raise
-            return archived[: last - first + 1]
+        head = await self._stored_message(stream, first)
         if head is None or len(head.data) > _SMALL_BYTES:
             return [] if head is None else [head]
         later = range(first + 1, min(first + _PIPELINED_MESSAGES, last + 1))
-        rest = await asyncio.gather(*(self.stored_message(stream, each) for each in later))
+        rest = await asyncio.gather(*(self._stored_message(stream, each) for each in later))
         return [head, *filter(None, takewhile(bool, rest))]
 
+    async def truncated_messages(self, stream: str, first: int) -> Sequence[StoredMessage]:
+        """See the port."""
+        count = (await self.extent(stream)).first - first
+        if count > 0 and (messages := await self._archived(stream, first)):
+            return messages[:count]
+        raise JournalTruncatedError(stream)
+
     async def _archived(self, stream: str, first: int) -> Sequence[StoredMessage]:
-        """Return archived messages from sequence `first` on, or nothing if there are none."""
+        """Return archived messages from sequence `first` on, at most up to the first in NATS."""
         extent = await self.extent(stream)
         if self.archive is None or first > extent.first:
             return ()
         while True:
             try:
-                return await self.archive.read(extent.archived_as, first)
+                messages = await self.archive.read(extent.archived_as, first)
+                return messages[: extent.first - first + 1]
             except ArchiveUnavailableError:  # the location has logged it
                 if not self.waits_for_archive:
                     raise
@@ -149,6 +151,11 @@ class _ArchivedConsumer:
     def backlog(self) -> int:
         """See the port."""
         return 0 if self._consumer is None else self._consumer.backlog
+
+    @property
+    def reads_archive(self) -> bool:
+        """See the port."""
+        return self._consumer is None
 
     async def close(self) -> None:
         """See the port."""

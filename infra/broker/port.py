@@ -136,6 +136,11 @@ class Consumer(Protocol):
         """Number of messages received but not yet yielded."""
         ...
 
+    @property
+    def reads_archive(self) -> bool:
+        """Whether the last chunk came from the archive, and so may be forged."""
+        ...
+
     async def close(self) -> None:
         """Stop consuming and end the iteration."""
         ...
@@ -259,7 +264,15 @@ class Broker(Protocol):
     async def stored_messages(self, stream: str, first: int, last: int) -> Sequence[StoredMessage]:
         """Return consecutive messages from `first` on: those up to `last` that one read yields.
 
-        The result is empty if the stream does not have the first.
+        The result is empty if the stream does not have the first. This never reads the archive, but
+        raises JournalTruncatedError.
+        """
+        ...
+
+    async def truncated_messages(self, stream: str, first: int) -> Sequence[StoredMessage]:
+        """Return some messages from `first` on that only the archive has. They may be forged.
+
+        Raise JournalTruncatedError if it lacks the first.
         """
         ...
 

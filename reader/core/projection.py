@@ -34,6 +34,7 @@ from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, Re
 from contracts.messages.results import BatchResult, Result, duplicate_transfer
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.totals import decode_totals, encode_totals
+from reader.core.anchors import Anchors, is_anchor
 from reader.core.assets import asset_appliers
 from reader.core.batch_rows import ColumnarRows, DecidedRows, ReceivedRows, balances_of
 from reader.core.changes import changes_of
@@ -68,6 +69,7 @@ class Projection:
         """Resume from `state`, adding rows to `memtable`."""
         self.cursor = state.cursor
         self.lineage = state.lineage
+        self.anchors = Anchors(state.anchors or ())
         self.at_ms = state.at_ms
         """Timestamp of the newest event. The tip's can be later, if a source has no events."""
         self.active_ms = state.active_ms
@@ -122,6 +124,8 @@ class Projection:
         if not self.cursor.tip.sequence:
             self.lineage = Lineage(frame.prev_hash)
         self.cursor = cursor  # before the events, because a split records it
+        if is_anchor(frame):
+            self.anchors.add(cursor)
         results = Results()
         if isinstance(frame, EventFrame):
             self._apply_events(frame, results, changes, is_batch=False)

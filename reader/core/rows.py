@@ -383,3 +383,5 @@ class State(Struct, frozen=True, array_like=True, tag=14):
     """The chunks of `Accounts.dump_state`. Empty before the first snapshot."""
     holds_have_binding_flag: bool = False
     """False in the snapshots of 1.x: see `reader.core.holds.add_binding_flag`."""
+    anchors: Sequence[Cursor] | None = None
+    """See `Anchors`. They have chunks of their own, except in the snapshots of 1.x: None."""

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from contracts.totals import encode_totals
 from reader.core.holds import add_binding_flag
+from reader.core.lineage import Cursor
 from reader.core.projection import Projection
 from reader.core.rows import State
 
@@ -16,6 +17,7 @@ _CHUNK_ITEMS: Final = 1_024
 """Writing or reading a chunk copies it several times, so no chunk may grow with the state."""
 _decode_holds: Final = msgpack.Decoder(list[bytes]).decode
 _decode_memos: Final = msgpack.Decoder(list[tuple[int, str]]).decode
+_decode_anchors: Final = msgpack.Decoder(list[Cursor]).decode
 
 
 def dump_state(projection: Projection) -> Iterator[bytes]:
@@ -33,9 +35,12 @@ def dump_state(projection: Projection) -> Iterator[bytes]:
         recorded_totals=[*map(encode_totals, projection.recorded_totals)],
         lineage=projection.lineage,
         holds_have_binding_flag=True,
+        anchors=(),
     )
     holds = projection.transactions.holds.packed()
-    parts = chain([state], _chunks_of(holds), _chunks_of([*projection.directory.memos.items()]))
+    memos = [*projection.directory.memos.items()]
+    anchors = [*projection.anchors.cursors]
+    parts = chain([state], _chunks_of(holds), _chunks_of(memos), _chunks_of(anchors))
     return chain(map(msgpack.encode, parts), projection.accounts.dump_state())
 
 
@@ -51,4 +56,7 @@ def state_in(chunks: Iterator[bytes]) -> State:
     if not state.holds_have_binding_flag:
         holds = [*map(add_binding_flag, holds)]
     memos = [*chain.from_iterable(takewhile(bool, map(_decode_memos, chunks)))]
-    return replace(state, holds=holds, account_memos=memos, accounts=[*chunks])
+    anchors = []
+    if state.anchors is not None:
+        anchors = [*chain.from_iterable(takewhile(bool, map(_decode_anchors, chunks)))]
+    return replace(state, holds=holds, account_memos=memos, anchors=anchors, accounts=[*chunks])

@@ -106,7 +106,7 @@ class QueryDispatcher:
         self._hold_handler = HoldQueryHandler(partition, projection, history)
         self.transfers = TransferQueryHandler(partition, projection, history)
         publisher = publisher_of(projection.directory, self.transfers, history)
-        self._feed = FeedQueryHandler(partition, journal, publisher)
+        self._feed = FeedQueryHandler(partition, journal, projection.anchors, publisher)
         self._projected = projected
         self._catch_up = catch_up
         self._history = history

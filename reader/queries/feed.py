@@ -44,6 +44,7 @@ from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
 from infra.broker.verifier import ChainVerifier, Link
 from infra.storage.integrity import Fault, count_fault
+from reader.core.anchors import Anchors
 from reader.core.directory import Directory
 from reader.core.feed import Publisher
 from reader.core.lineage import Cursor
@@ -124,9 +125,12 @@ def empty_page(query: FeedQuery, end: Cursor) -> FeedResponse | None:
 class FeedQueryHandler:
     """The feed of one partition. It serves one query at a time."""
 
-    def __init__(self, partition: int, journal: JournalCache, publisher: Publisher) -> None:
+    def __init__(
+        self, partition: int, journal: JournalCache, anchors: Anchors, publisher: Publisher
+    ) -> None:
         self._partition = partition
         self._journal = journal
+        self._anchors = anchors
         self._publisher = publisher
         self._lock = asyncio.Lock()
 
@@ -152,6 +156,9 @@ class FeedQueryHandler:
     ) -> CallerResponse | Missing:
         """Return the client of a payment's first event, which is projected. It takes O(log n)."""
         return await self._in_turn(lambda: self._read_caller(transaction_id, start, end))
+
+    async def _message(self, sequence: int, last: int) -> StoredMessage:
+        return await self._journal.message(self._partition, sequence, last, self._anchors)
 
     async def _in_turn(self, read: Callable[[], Awaitable[_T]]) -> _T | Missing:
         try:
@@ -196,10 +203,12 @@ class FeedQueryHandler:
         position = Position()
         fork = await self._journal.fork(self._partition, lost.at_ms)
         if 0 < fork <= end.stream_sequence:
-            message = await self._journal.message(self._partition, fork, fork)
+            message = await self._message(fork, fork)
             sequences = _sequences_in(message)
             if sequences and sequences[-1] < lost.sequence:
-                position = position_at(Cursor(tip_after(message.data), fork))
+                tip = tip_after(message.data)
+                if tip.at_ms <= lost.at_ms:  # a forged lineage could name a frame after the restore
+                    position = position_at(Cursor(tip, fork))
         return FeedResponse([], position, position.sequence < end.tip.sequence)
 
     async def _read_caller(
@@ -208,7 +217,7 @@ class FeedQueryHandler:
         first = await self._shortly_before(start.sequence, end.stream_sequence)
         last = min(first + 2 * _SCANNED_MESSAGES, end.stream_sequence)
         for number in range(first, last + 1):
-            message = await self._journal.message(self._partition, number, last)
+            message = await self._message(number, last)
             if start.sequence not in _sequences_in(message):
                 continue
             frame = decode_events(message.data)
@@ -219,13 +228,13 @@ class FeedQueryHandler:
                 return CallerResponse(name)
         return CallerResponse(None)
 
-    async def _shortly_before(self, sequence: int, high: int) -> int:
+    async def _shortly_before(self, sequence: int, last: int) -> int:
         """Return a stream sequence at or shortly before the first frame that reaches an event."""
-        low = 1
+        low, high = self._anchors.around(sequence, last)
         while high - low > _SCANNED_MESSAGES:
             guess = (low + high) // 2
             for number in range(guess - _PROBED_MESSAGES + 1, guess + 1):
-                message = await self._journal.message(self._partition, number, guess)
+                message = await self._message(number, guess)
                 if _sequences_in(message).stop > sequence:
                     high = number
                     break
@@ -239,7 +248,7 @@ class FeedQueryHandler:
         mark = HighWaterMark(end.tip.sequence, end.tip.hash, last)
         chain = ChainVerifier(self._partition, tip, end=last, mark=mark)
         for sequence in range(first, last + 1):
-            for link in chain.verify(await self._journal.message(self._partition, sequence, last)):
+            for link in chain.verify(await self._message(sequence, last)):
                 yield link
 
     @staticmethod
@@ -261,7 +270,7 @@ class FeedQueryHandler:
         low, high = 1, min(position.stream_sequence, last)
         guess, read_ahead = high, last
         while low <= high:
-            message = await self._journal.message(self._partition, guess, read_ahead)
+            message = await self._message(guess, read_ahead)
             sequences = _sequences_in(message)
             if position.sequence in sequences and frame_hash(message.data).startswith(
                 position.hash

@@ -1,19 +1,47 @@
-"""Reads journal messages by stream sequence, from NATS or the archive, with read-ahead."""
+"""Reads authentic journal messages by stream sequence, from NATS or the archive, with read-ahead.
 
+    anchor ········· wanted ········· anchor, or a frame in NATS
+       └────── is read and verified ─────┘
+
+Whoever can write to the archive can change a part and recompute its hashes. So an archived frame
+counts only once its hash chain has reached one that this reader trusts.
+"""
+
+import asyncio
+import logging
+import sys
 from collections import OrderedDict
+from collections.abc import AsyncIterator, Iterable
+from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
+from contracts.chain import Chained, genesis, genesis_before, tip_after, verify_frame
+from contracts.messages.frames import FrameDecodeError
 from contracts.subjects import journal_stream
 from infra.backup.archive import Archive, in_archive_thread
-from infra.broker.port import Broker, BrokerError, StoredMessage
+from infra.broker.port import Broker, BrokerError, JournalTruncatedError, StoredMessage
+from infra.broker.verifier import BrokenChainError
+from reader.core.anchors import Anchors, is_anchor
+from reader.core.lineage import Cursor
+
+_log = logging.getLogger(__name__)
 
 CACHE_BYTES_MAX: Final = 32 * 1_024 * 1_024
 
-_READ_AHEAD_BYTES_MAX: Final = 2 * 1_024 * 1_024
+_READ_AHEAD_BYTES: Final = 2 * 1_024 * 1_024
 """How much of an archived part is kept, so that one partition's read doesn't evict the others'."""
 
 _OVERHEAD_BYTES: Final = 300
 """Memory that a cached message takes besides its data."""
+
+_SLICE_BYTES: Final = 64 * 1_024
+"""How much is verified without yielding."""
+
+_FORGED: Final = "the archive's frames do not lead to those that follow, so a part has been changed"
+
+_Verification = asyncio.Task[dict[int, StoredMessage]]
 
 
 class JournalCache:
@@ -27,25 +55,27 @@ class JournalCache:
         self._bytes_max = bytes_max
         self._messages = OrderedDict[tuple[int, int], StoredMessage]()
         self._bytes = 0
+        self._verifications: dict[tuple[int, int], _Verification] = {}
+        """By partition and the stream sequence of the anchor before the wanted message, or 0."""
 
-    async def message(self, partition: int, sequence: int, last: int) -> StoredMessage:
-        """Return a message that exists, and read ahead up to `last`. Raise BrokerError."""
+    async def message(
+        self, partition: int, sequence: int, last: int, anchors: Anchors
+    ) -> StoredMessage:
+        """Return a message that exists, and read ahead in NATS up to `last`.
+
+        An archived message outside the hash chain has no data, because nothing vouches for it.
+        Raise BrokerError, such as BrokenChainError, or UnsupportedFormatError.
+        """
         if cached := self._messages.get((partition, sequence)):
             return cached
         stream = journal_stream(partition)
-        messages = await self._broker.stored_messages(stream, sequence, last)
+        try:
+            messages = await self._broker.stored_messages(stream, sequence, last)
+        except JournalTruncatedError:
+            return await self._archived(partition, sequence, anchors)
         if not messages:
             raise BrokerError(f"Message {sequence} of {stream} can't be read now")
-        kept = 0
-        for message in messages:
-            if kept > _READ_AHEAD_BYTES_MAX:
-                break
-            kept += _size(message)
-            if (partition, message.sequence) not in self._messages:
-                self._messages[partition, message.sequence] = message
-                self._bytes += _size(message)
-        while self._bytes > self._bytes_max and self._messages:
-            self._bytes -= _size(self._messages.popitem(last=False)[1])
+        self._keep(partition, messages)
         return messages[0]
 
     async def fork(self, partition: int, at_ms: int) -> int:
@@ -56,9 +86,107 @@ class JournalCache:
         return await in_archive_thread(self._archive.fork, extent.archived_as, at_ms)
 
     def clear(self) -> None:
-        """Forget all messages, so that a repaired archive is read again."""
+        """Forget all messages, so that a repaired journal is read again."""
         self._messages.clear()
         self._bytes = 0
+
+    def _keep(self, partition: int, messages: Iterable[StoredMessage]) -> None:
+        for message in messages:
+            if (partition, message.sequence) not in self._messages:
+                self._messages[partition, message.sequence] = message
+                self._bytes += _size(message)
+        while self._bytes > self._bytes_max and self._messages:
+            self._bytes -= _size(self._messages.popitem(last=False)[1])
+
+    async def _archived(self, partition: int, sequence: int, anchors: Anchors) -> StoredMessage:
+        """Await a verification. It outlives the caller, because one without anchors is long."""
+        while True:
+            anchor = anchors.before(sequence)
+            key = partition, anchor.stream_sequence if anchor else 0
+            if key not in self._verifications:
+                task = asyncio.create_task(self._verify(partition, sequence, anchors))
+                task.add_done_callback(partial(self._forget, key))
+                self._verifications[key] = task
+            verified = await asyncio.shield(self._verifications[key])
+            if sequence in verified:  # an earlier caller may have wanted another message
+                return verified[sequence]
+
+    def _forget(self, key: tuple[int, int], task: _Verification) -> None:
+        del self._verifications[key]
+        if not task.cancelled() and (error := task.exception()):
+            _log.warning("Archived frames could not be verified: %s", error)
+
+    async def _verify(
+        self, partition: int, first: int, anchors: Anchors
+    ) -> dict[int, StoredMessage]:
+        """Cache and return some messages from `first` on, and add the anchors on the way."""
+        start = anchors.before(first) or await self._end_of_part_before(partition, first)
+        tip = start.tip
+        passed: list[Cursor] = []
+        kept: dict[int, StoredMessage] = {}
+        room_bytes = _READ_AHEAD_BYTES
+        async for message, is_in_nats in self._messages_after(partition, start.stream_sequence):
+            sequence = message.sequence
+            if sequence == 1:
+                tip = genesis_before(partition, message.data)
+            step = verify_frame(tip, message.data)
+            is_chained = isinstance(step, Chained)
+            if isinstance(step, Chained):
+                tip = step.tip
+                if is_anchor(step.content):
+                    passed.append(Cursor(tip, sequence))
+            if sequence >= first and room_bytes > 0:
+                kept[sequence] = message if is_chained else replace(message, data=b"")
+                room_bytes -= _size(message)
+            anchor = anchors.at(sequence)
+            if anchor and anchor.tip != tip:
+                break
+            if (is_chained and is_in_nats) or (anchor and room_bytes <= 0):
+                for each in passed:
+                    anchors.add(each)
+                self._keep(partition, kept.values())
+                return kept
+        raise BrokenChainError(partition, tip.sequence, _FORGED)
+
+    async def _end_of_part_before(self, partition: int, sequence: int) -> Cursor:
+        """Return where to start without an anchor. A part never ends with a fenced frame."""
+        stream = journal_stream(partition)
+        last = 0
+        if self._archive:
+            journal = (await self._broker.extent(stream)).archived_as
+            parts = await in_archive_thread(self._archive.parts, journal)
+            last = max((each for each in parts if each <= sequence), default=1) - 1
+        message = await self._broker.stored_message(stream, last) if last else None
+        if message is None:
+            return Cursor(genesis(partition), 0)
+        try:
+            return Cursor(tip_after(message.data), last)
+        except FrameDecodeError as error:
+            raise BrokenChainError(partition, 0, _FORGED) from error
+
+    async def _messages_after(
+        self, partition: int, after: int
+    ) -> AsyncIterator[tuple[StoredMessage, bool]]:
+        """Yield the rest of a journal, and for each message whether it was read from NATS."""
+        stream = journal_stream(partition)
+        first = after + 1
+        slice_bytes = 0
+        while True:
+            try:
+                messages = await self._broker.stored_messages(stream, first, sys.maxsize)
+                is_in_nats = True
+            except JournalTruncatedError:
+                messages = await self._broker.truncated_messages(stream, first)
+                is_in_nats = False
+            if not messages:
+                return
+            for message in messages:
+                yield message, is_in_nats
+                slice_bytes += _size(message)
+                if slice_bytes > _SLICE_BYTES:
+                    slice_bytes = 0
+                    await asyncio.sleep(0)  # noqa: TID251  # yields
+            first += len(messages)
 
 
 def _size(message: StoredMessage) -> int:

@@ -192,7 +192,9 @@ class Partition:
         """Consume the journal from the cursor until the broker is closed.
 
         Push results only for frames after stream sequence `quiet_until` that this reader has not
-        read before. Raise FatalBrokerError if the journal is damaged.
+        read before. Archived frames may be forged. So during the catch-up, which must end in NATS,
+        they have no results, and later they are authenticated first. Raise FatalBrokerError if the
+        journal is damaged.
         """
         broker, stream = self._shared.broker, journal_stream(self.number)
         open_consumer = partial(broker.consume, stream, after=after)
@@ -201,6 +203,11 @@ class Partition:
         self._consumer = await retry_until_success(broker, open_consumer, what)
         try:
             async for messages in self._consumer:
+                is_archived = self._consumer.reads_archive
+                if is_archived and self._served:
+                    messages = await self._authentic(messages)  # noqa: PLW2901
+                elif is_archived:
+                    quiet_until = max(quiet_until, messages[-1].sequence)
                 for message in messages:
                     consumed_us = self._shared.results.now_us()
                     for link in chain.verify(message):
@@ -209,6 +216,13 @@ class Partition:
                     self._position.advance(message.sequence)
         finally:
             await self._consumer.close()
+
+    async def _authentic(self, archived: list[StoredMessage]) -> list[StoredMessage]:
+        """Read and verify messages that NATS has truncated because this reader fell behind."""
+        journal = self._shared.journal
+        anchors = self._projection.anchors
+        sequences = [each.sequence for each in archived]
+        return [await journal.message(self.number, each, each, anchors) for each in sequences]
 
     def _skip(self, message: StoredMessage, reason: str) -> None:
         self._unchained += 1

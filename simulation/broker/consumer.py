@@ -15,6 +15,8 @@ _YIELDED_MESSAGES_MAX: Final = 64
 class MemoryConsumer:
     """See the port. The connection calls `attach` at the server for each session."""
 
+    reads_archive = False
+
     def __init__(
         self,
         server: JetStream,

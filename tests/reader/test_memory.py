@@ -72,10 +72,11 @@ def test_holds_whose_ids_begin_alike_are_told_apart() -> None:
 
 
 def test_holds_in_a_snapshot_of_1_x_are_restored_and_are_not_binding(tmp_path: Path) -> None:
-    head, _, *rest = dump_state(Desk(tmp_path).projection)
-    old_head = msgpack.encode(msgpack.decode(head)[:-1])
+    head, _, memos, _, *rest = dump_state(Desk(tmp_path).projection)
+    old_head = msgpack.encode(msgpack.decode(head)[:-2])
     old_hold = b"ann h " + struct.pack("<4q", 32, 33, 5, 0) + b"earlier a memo"
-    state = state_in(iter([old_head, msgpack.encode([old_hold]), msgpack.encode([]), *rest]))
+    holds = msgpack.encode([old_hold]), msgpack.encode([])
+    state = state_in(iter([old_head, *holds, memos, *rest]))
     restored = OpenHolds(state.holds).get("ann", "h")
     assert restored == Hold("ann", "h", 32, 33, 5, 0, "a memo", replaces="earlier")
 

@@ -30,7 +30,7 @@ from infra.broker.port import (
     StoredMessage,
 )
 from infra.broker.verifier import Link
-from infra.runtime.journal_check import checked_mark, is_anchored
+from infra.runtime.journal_check import checked_mark
 from infra.storage.checked_file import CorruptFileError
 
 _log = logging.getLogger(__name__)
@@ -144,9 +144,8 @@ class JournalCopier:
         """
         while True:
             await self._read_to_cut()
-            ends = {partition: tail.cut() for partition, tail in self._tails.items()}
-            if all([await self._is_anchored(partition, end) for partition, end in ends.items()]):
-                return ends
+            if all([await self._is_anchored(tail.reader) for tail in self._tails.values()]):
+                return {partition: tail.cut() for partition, tail in self._tails.items()}
 
     async def pause(self) -> None:
         """Receive no messages until the next `advance`, which then reads them in bulk."""
@@ -176,16 +175,12 @@ class JournalCopier:
                 tail.begin_part()
             tail.take()
 
-    async def _is_anchored(self, partition: int, end: JournalCut) -> bool:
+    async def _is_anchored(self, reader: JournalReader) -> bool:
         """Return whether NATS vouches for a tip. One that only parts lead to may be forged."""
-        if self._anchored.get(partition) == end.tip:
-            return True
-        reader = self._tails[partition].reader
-        read = end.stream_sequence if reader.head else reader.position
-        tip = HighWaterMark(end.tip.sequence, end.tip.hash, end.stream_sequence)
-        if not await is_anchored(self._broker, partition, tip, read):
-            return False
-        self._anchored[partition] = end.tip
+        if self._anchored.get(reader.partition) != reader.tip:
+            if not await reader.is_anchored(self._broker):
+                return False
+            self._anchored[reader.partition] = reader.tip
         return True
 
     async def _store(self, journal: str, part: Sequence[StoredMessage]) -> None:

@@ -44,6 +44,8 @@ class NatsConsumer:
     consumers at once would overload busy servers.
     """
 
+    reads_archive = False
+
     def __init__(
         self,
         client: Client,

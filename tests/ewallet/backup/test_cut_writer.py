@@ -26,6 +26,7 @@ from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import FatalBrokerError
 from infra.broker.slot_map import ensure_slot_map
 from infra.runtime.process import FatalError
+from infra.storage.checked_file import CorruptFileError
 from tests.ewallet.backup.backup_world import (
     PARTITIONS,
     by_partition,
@@ -335,7 +336,8 @@ async def test_parts_that_do_not_lead_to_the_cut_are_rejected(
     if attack == "change":
         archive.store(name, [first, replace(second, data=first.data), *rest])
     elif attack == "end early":
-        archive.store(name, [first, replace(second, sequence=10**6), *rest])
+        with pytest.raises(CorruptFileError):  # when it is read back
+            archive.store(name, [first, replace(second, sequence=10**6), *rest])
     with pytest.raises(DamagedHistoryError, match="Restore the file"):
         await StoredHistory(folder, cut).check()
 
@@ -345,19 +347,20 @@ async def test_a_forged_archive_that_fences_all_of_nats_is_never_sealed(
 ) -> None:
     archive = broker.archive = Archive(folder, keep_bytes=1_000, part_bytes=SMALL.part_bytes)
     wallet = await GrowingWallet.on(broker)
-    async with wallet.cut_writer(folder, archive=archive) as service:
-        await wallet.grow(100)
-        await store_part(broker, archive, NEVER_SPLIT, 0, 1)
-        assert await Archiver(broker, archive, {}).truncate_if_due(0)
-        name = (await broker.extent(journal_stream(0))).archived_as
-        first, *rest = archive.messages(name, 1)
-        forged = replace(first, data=frames_after(genesis(0), *["Forged"] * 50)[-1])
-        (folder.path / name / "1").unlink()
-        archive.store(name, [forged, *rest])
-        archive.store(name, [replace(first, sequence=999), forged])  # where it resumes
+    await wallet.grow(100)
+    await store_part(broker, archive, NEVER_SPLIT, 0, 1)
+    assert await Archiver(broker, archive, {}).truncate_if_due(0)
+    name = (await broker.extent(journal_stream(0))).archived_as
+    part = archive.messages(name, 1)
+    epochs = frames_after(genesis(0), *["Forged"] * len(part))
+    (folder.path / name / "1").unlink()
+    archive.store(name, [replace(each, data=data) for each, data in zip(part, epochs, strict=True)])
+    second = Folder(folder.path / "second")
+    second.path.mkdir()
+    async with wallet.cut_writer(second) as service:
         with pytest.raises(FatalBrokerError, match="do not continue the archive"):
             await service.advance()
-    assert not cuts(folder)
+    assert not cuts(second)
 
 
 async def test_one_of_several_timelines_must_be_named(

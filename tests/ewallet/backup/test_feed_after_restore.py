@@ -5,16 +5,27 @@ from pathlib import Path
 
 import pytest
 
+from contracts.subjects import journal_stream
 from ewallet.backup.restore_point import origin_at
 from infra.backup.archive import Archive
 from infra.backup.lineage import Parent, store_lineage
 from infra.backup.locations import Folder
 from proxy.problems import HISTORY_REPLACED, Problem
 from proxy.requests.feed_cursor import parse_feed_cursor
-from tests.ewallet.backup.archived_wallet import IDS, new_wallet
+from tests.ewallet.backup.archived_wallet import IDS, ArchivedWallet, new_wallet
 from tests.ewallet.backup.split_world import feed_after, started
-from tests.proxy.world import submit
+from tests.proxy.world import Services, submit
 from tests.writer.world import transfer
+
+
+async def forge_later_forks(world: Services, wallet: ArchivedWallet) -> None:
+    """Make each lineage claim that the first frames after the restore are the old wallet's."""
+    for partition in range(world.slots.partition_count):
+        journal = (await world.connect().extent(journal_stream(partition))).archived_as
+        parent, *older = wallet.archive.lineage(journal)
+        forged = Parent(parent.journal, parent.last_shared + 2, parent.first_own)
+        (wallet.location.path / journal / "parent").unlink()
+        store_lineage(wallet.location, journal, [forged, *older])
 
 
 @pytest.mark.parametrize("later_count", [1, 20])
@@ -48,6 +59,13 @@ async def test_the_cursor_at_the_fork_skips_and_repeats_nothing(
         assert at_fork
         resumed, _ = await feed_after(gateway, at_fork)
         everything, _ = await feed_after(gateway, gateway.feed.start())
+        await forge_later_forks(new, wallet)
+        with pytest.raises(Problem) as error:
+            await feed_after(gateway, cursor)
+        misled = parse_feed_cursor(error.value.cursor)
+        assert misled
+        repeated, _ = await feed_after(gateway, misled)
+    assert set(map(repr, resumed)) <= set(map(repr, repeated))
     assert len(resumed) >= later_count
     assert sorted(map(repr, kept + resumed)) == sorted(map(repr, everything))
 

@@ -29,6 +29,7 @@ from contracts.messages.queries import Missing, encode_response
 from contracts.subjects import journal_stream, journal_subject
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
+from reader.core.anchors import Anchors
 from reader.core.feed import Publisher
 from reader.core.lineage import Cursor
 from reader.queries.feed import SLICES_MAX, FeedQueryHandler
@@ -61,7 +62,7 @@ class Journal:
         self.broker = self.server.connect()
         cache = JournalCache(self.broker, bytes_max=4_000)
         publisher = Publisher(unused, unused, unused, unused, unused, unused)
-        self._feed = FeedQueryHandler(0, cache, publisher)
+        self._feed = FeedQueryHandler(0, cache, Anchors(), publisher)
 
     async def respond(self, after: Position | None, limit: int = 500) -> FeedResponse | Missing:
         return await self._feed.respond(FeedQuery(after, limit), self.end)

@@ -1,0 +1,233 @@
+"""Someone who can write to the archive changes a part, and recomputes the hashes that follow."""
+
+import asyncio
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, nullcontext
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+import pytest
+from msgspec.structs import replace
+
+from contracts.chain import Tip, genesis, tip_after
+from contracts.cursors import EventCursor
+from contracts.messages.events import JOURNAL_FORMAT, AccountOpened, EpochOpened
+from contracts.messages.feed import FeedQuery, FeedResponse, Position
+from contracts.messages.frames import decode_events
+from contracts.messages.queries import Missing
+from contracts.subjects import journal_stream, journal_subject
+from ewallet.backup.cut import WalletHistory
+from ewallet.backup.history import DamagedHistoryError
+from infra.backup.archive import Archive
+from infra.backup.locations import Folder
+from infra.broker.high_water_mark import high_water_mark_path, read_high_water_mark
+from infra.broker.port import StoredMessage
+from infra.broker.verifier import BrokenChainError
+from infra.runtime.process import causes
+from infra.runtime.settings import JournalSettings
+from reader.bootstrap import serve_on
+from reader.core.anchors import ANCHOR_EVENTS, Anchors
+from reader.core.feed import Publisher
+from reader.core.lineage import Cursor
+from reader.core.memtable import Memtable
+from reader.core.projection import Projection
+from reader.core.rows import State
+from reader.core.snapshot import dump_state, state_in
+from reader.queries.feed import FeedQueryHandler, position_at
+from reader.queries.journal_cache import JournalCache
+from simulation.broker.broker import MemoryServer
+from tests.chained_frames import next_frame
+from tests.polling import until
+
+STREAM: Final = journal_stream(0)
+FRAME_EVENTS: Final = ANCHOR_EVENTS // 8
+PART_FRAMES: Final = 5
+FRAME_COUNT: Final = 22
+REAL: Final = 100_001
+FORGED: Final = 900_000_001
+
+
+def frames_after(tip: Tip, last: int, limit: int, events: int = FRAME_EVENTS) -> list[bytes]:
+    """Return frames of this many events up to number `last`, which open accounts with a `limit`."""
+    frames = []
+    while tip.sequence < last * events:
+        names = (f"a{tip.sequence + each}" for each in range(events))
+        first, *rest = (AccountOpened(name, "USD", limit) for name in names)
+        epoch = EpochOpened("w", b"k" * 16, JOURNAL_FORMAT)
+        tip, data = next_frame(tip, first if tip.sequence else epoch, *rest)
+        frames.append(data)
+    return frames
+
+
+class Wallet:
+    """A journal of which NATS keeps only the end."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.frames = frames_after(genesis(0), FRAME_COUNT, REAL)
+        self.server = MemoryServer(count(1).__next__)
+        self.broker = self.server.connect()
+        self.archive = self.broker.archive = Archive(Folder(folder))
+        self.name = ""
+        self.stored: list[StoredMessage] = []
+
+    async def append(self, first: int, last: int) -> None:
+        writer = self.server.connect()
+        await writer.ensure_streams(1)
+        self.name = (await writer.extent(STREAM)).archived_as
+        for data in self.frames[first - 1 : last]:
+            self.server.publish(journal_subject(0), data)
+            self.stored.append(self.server.streams[STREAM].messages[-1])
+        for at in range(0, last - PART_FRAMES, PART_FRAMES):
+            self.archive.store(self.name, self.stored[at : at + PART_FRAMES])
+
+    async def truncate(self) -> None:
+        await self.server.connect().truncate(STREAM, FRAME_COUNT - FRAME_COUNT % PART_FRAMES)
+
+    def forge(self, first: int, last: int) -> None:
+        """Replace the parts with these frames by others that continue the chain."""
+        tip = tip_after(self.frames[first - 2]) if first > 1 else genesis(0)
+        forged = iter(frames_after(tip, last, FORGED))
+        for start in range(first, last, PART_FRAMES):
+            real = self.archive.messages(self.name, start)
+            self.lose(start)
+            self.archive.store(self.name, [replace(each, data=next(forged)) for each in real])
+
+    def lose(self, first: int) -> None:
+        (self.folder / self.name / str(first)).unlink()
+
+    def cursor(self, frame: int) -> Cursor:
+        return Cursor(tip_after(self.frames[frame - 1]), frame)
+
+    def anchors(self) -> Anchors:
+        """Return those of a reader that has projected the journal, and restarted."""
+        projection = Projection(State(Cursor(genesis(0), 0)), Memtable())
+        for number, data in enumerate(self.frames, 1):
+            projection.apply(decode_events(data), self.cursor(number))
+        return Projection(state_in(dump_state(projection)), Memtable()).anchors
+
+    def feed(self, anchors: Anchors) -> FeedQueryHandler:
+        publisher = Publisher(*6 * [pytest.fail])  # type: ignore[arg-type]
+        return FeedQueryHandler(0, JournalCache(self.broker, self.archive), anchors, publisher)
+
+    async def limits(self, feed: FeedQueryHandler, after_frame: int) -> set[int] | Missing:
+        """Return the overdraft limits in one page of the feed."""
+        after = position_at(self.cursor(after_frame)) if after_frame else Position()
+        page = await feed.respond(FeedQuery(after, 10), self.cursor(FRAME_COUNT))
+        if not isinstance(page, FeedResponse):
+            return page
+        events = [each.event for each in page.records]
+        return {each.overdraft_limit_minor for each in events if isinstance(each, AccountOpened)}
+
+
+@pytest.fixture
+async def wallet(tmp_path: Path) -> Wallet:
+    wallet = Wallet(tmp_path)
+    await wallet.append(1, FRAME_COUNT)
+    return wallet
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True], ids=["anchors", "snapshot of 1.x"])
+@pytest.mark.parametrize(("first", "last"), [(1, 5), (6, 10), (16, 20), (1, 20)])
+async def test_the_feed_serves_no_forged_event_and_recovers_with_the_part(
+    wallet: Wallet, first: int, last: int, *, is_upgraded: bool
+) -> None:
+    await wallet.truncate()
+    parts = wallet.folder / wallet.name
+    shutil.copytree(parts, wallet.folder / "copy")
+    wallet.forge(first, last)
+    feed = wallet.feed(Anchors() if is_upgraded else wallet.anchors())
+    assert await wallet.limits(feed, first - 1) is Missing.JOURNAL
+    start = EventCursor(first * FRAME_EVENTS, first)
+    assert await feed.caller("t", start, wallet.cursor(FRAME_COUNT)) is Missing.JOURNAL
+    shutil.copytree(wallet.folder / "copy", parts, dirs_exist_ok=True)
+    assert await wallet.limits(feed, first - 1) == {REAL}
+
+
+async def test_an_old_page_needs_only_the_parts_up_to_an_anchor(tmp_path: Path) -> None:
+    wallet = Wallet(tmp_path)
+    wallet.frames = frames_after(genesis(0), FRAME_COUNT, REAL, events=3 * ANCHOR_EVENTS)
+    await wallet.append(1, FRAME_COUNT)
+    await wallet.truncate()
+    anchors = Anchors()
+    assert await wallet.limits(wallet.feed(anchors), 0) == {REAL}
+    assert anchors.cursors == [wallet.cursor(each) for each in range(1, 21)]
+    wallet.lose(16)
+    assert await wallet.limits(wallet.feed(anchors), 0) == {REAL}
+
+
+async def test_a_reader_without_anchors_serves_the_pages_after_a_hole(wallet: Wallet) -> None:
+    await wallet.truncate()
+    wallet.lose(1)
+    assert await wallet.limits(wallet.feed(Anchors()), 12) == {REAL}
+
+
+async def test_a_forged_frame_in_the_place_of_a_fenced_one_is_not_served(tmp_path: Path) -> None:
+    wallet = Wallet(tmp_path)
+    forged = frames_after(tip_after(wallet.frames[0]), 3, FORGED)
+    wallet.frames[2:2] = forged
+    await wallet.append(1, len(wallet.frames))
+    await wallet.truncate()
+    start = position_at(Cursor(tip_after(forged[0]), 3))
+    page = await wallet.feed(Anchors()).respond(FeedQuery(start, 10), wallet.cursor(24))
+    assert page is Missing.HISTORY
+
+
+@pytest.mark.parametrize("is_forged", [False, True])
+async def test_a_command_that_nats_outruns_reads_on_until_nats_vouches_for_its_cut(
+    tmp_path: Path, *, is_forged: bool
+) -> None:
+    """`ewallet sql`, `export` and `verify` take their results only from a reading that ends."""
+    wallet = Wallet(tmp_path)
+    await wallet.append(1, 11)
+    await wallet.broker.truncate(STREAM, 10)
+    history = WalletHistory(wallet.broker, 1, close_timeout_s=None, partitions=[0])
+    frames = history.frames()
+    await anext(frames)
+    await wallet.append(12, FRAME_COUNT)
+    await wallet.truncate()
+    if is_forged:
+        wallet.forge(6, 20)
+    with pytest.raises(DamagedHistoryError) if is_forged else nullcontext():
+        assert [each async for each in frames][-1].tip == wallet.cursor(11).tip
+
+
+@asynccontextmanager
+async def serving_reader(wallet: Wallet) -> AsyncIterator[asyncio.Task[None]]:
+    (wallet.folder / "high-water-marks").mkdir()
+    settings = JournalSettings(partition_count=1, data_dir=wallet.folder, archive=wallet.archive)
+    ready = asyncio.Event()
+    reader = asyncio.create_task(serve_on(wallet.broker, settings, asyncio.Event(), ready.set))
+    await ready.wait()
+    yield reader
+    reader.cancel()
+    await asyncio.wait([reader])
+
+
+@pytest.mark.parametrize("is_forged", [False, True])
+async def test_a_reader_that_falls_behind_nats_projects_no_forged_frame(
+    tmp_path: Path, *, is_forged: bool
+) -> None:
+    wallet = Wallet(tmp_path)
+    await wallet.append(1, PART_FRAMES)
+
+    def projected() -> int:
+        mark = read_high_water_mark(high_water_mark_path(tmp_path, 0, "reader"))
+        return mark.stream_sequence if mark else 0
+
+    async with serving_reader(wallet) as reader:
+        wallet.broker.cut()
+        await wallet.append(PART_FRAMES + 1, FRAME_COUNT)
+        await wallet.truncate()
+        if is_forged:
+            wallet.forge(6, 20)
+        wallet.broker.reconnect()
+        if is_forged:
+            with pytest.raises((BrokenChainError, ExceptionGroup)) as raised:
+                await reader
+            assert "has been changed" in str(*causes(raised.value))
+            assert projected() == PART_FRAMES
+        else:
+            await asyncio.to_thread(until, projected, FRAME_COUNT.__eq__)
