@@ -166,3 +166,39 @@ def test_a_wallet_without_an_archive_is_backed_up_and_one_command_lets_nats_trun
     ewallet("split", "--renew", "--data-dir", folder.root)
     check_wallet(old_wallet, release, partitions=2, ignored=())
     assert old_wallet.errors().count("`ewallet split --renew`") == 1
+
+
+def check_archived_past(stack: Stack, release: Path) -> None:
+    """Check the wallet of a recording whose first transfers are only in an archived part."""
+    with WalletClient(stack.start().url, timeout_s=STALL_S_MAX) as client:
+        events: list[Any] = client.events(limit=10)["events"]
+        assert "t0" in [each.get("transaction_id") for each in events]
+        client.transfer("a", "b", "1.00", "USD", "t0", reference="\N{MONEY BAG}" * 140)
+        assert client.account("b")["balance"] == "18000.00"
+    stack.stop()
+    verified = stack.verify("--checkpoint", release / "checkpoint")
+    assert verified.returncode == 0, verified.stdout
+
+
+def backup_of(release: Path) -> dict[str, str]:
+    secret = release / "secret"
+    if not secret.exists():  # before 1.2
+        secret.write_text(32 * "s")
+    return {"EWALLET_BACKUP": str(release / "archive"), "EWALLET_BACKUP_SECRET_FILE": str(secret)}
+
+
+@pytest.mark.parametrize("release", ["1.0.0-archive", "1.2.0-archive"], indirect=True)
+def test_an_old_archive_becomes_the_backup(old_wallet: Stack, release: Path) -> None:
+    settings = backup_of(release)
+    check_archived_past(old_wallet.configure(EWALLET_AUTH="0", **settings), release)
+    checkpoint = release / "checkpoint"
+    ewallet("verify", "--backup", release / "archive", "--checkpoint", checkpoint, **settings)
+
+
+@pytest.mark.parametrize("release", ["1.2.0-archive"], indirect=True)
+def test_a_continuous_backup_of_1_2_is_verified_and_restored(release: Path, stack: Stack) -> None:
+    location = release / "archive"
+    settings = backup_of(release)
+    ewallet("verify", "--backup", location, "--checkpoint", release / "checkpoint", **settings)
+    ewallet("restore", location, "--data-dir", stack.data, **settings)
+    check_archived_past(stack.configure(**settings), release)

@@ -3,6 +3,9 @@
 PROGRAM is the `ewallet` of an installed release. The recording, `<version>.tar.xz`, holds what that
 program wrote: a data folder, a backup, a checkpoint and its HTTP responses. It is never replaced.
 Its API key is valid only in that data folder.
+
+`<version>-archive.tar.xz` has a wallet of 1.x that made 18,000 transfers from `a` to `b`, so that
+NATS truncated one part, with its archive. That of 1.2 is also its continuous backup.
 """
 
 import json
