@@ -12,7 +12,7 @@ without it.
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from hashlib import sha256
 from typing import Final
@@ -25,13 +25,13 @@ from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, SLOT_MAP_SUBJECT, journal_stream, journal_subject
 from contracts.versions import RELEASE
-from ewallet.backup.stored_cuts import Cut, JournalCut
+from ewallet.backup.stored_cuts import IDLE_CUT_MS, Cut, JournalCut, load_cut
 from infra.backup.archive import Archive, copy_past, in_archive_thread
 from infra.backup.inventory import record_parts
 from infra.backup.lineage import Parent
 from infra.backup.locations import Location
 from infra.backup.succession import claim
-from infra.backup.timeline import timeline_of
+from infra.backup.timeline import BrokenSealError, cut_numbers, timeline_of, timelines
 from infra.broker.port import (
     AppendRejectedError,
     AppendTimeoutError,
@@ -41,6 +41,7 @@ from infra.broker.port import (
 )
 from infra.broker.slot_map import RESTORING, encode_slot_map
 from infra.runtime.process import FatalError
+from infra.runtime.wall_clock import unix_ms
 from reader.core.lineage import Cursor
 
 _log = logging.getLogger(__name__)
@@ -50,6 +51,8 @@ APPEND_TIMEOUT_S: Final = 30.0
 _RETRY_S: Final = 0.5
 _STALL_S_MAX: Final = 30.0
 """How long appends may keep failing. It outlasts an election."""
+_CLOCK_SKEW_MS_MAX: Final = 60_000
+_SILENCE_S: Final = IDLE_CUT_MS // 1_000 + 3
 
 
 class OccupiedError(FatalError):
@@ -154,6 +157,35 @@ async def check_past(source: Archive, origin: Origin) -> None:
         for sequence in (1, tail.first - 1) if tail.first > 1 else ():
             if not await in_archive_thread(source.messages, tail.journal, sequence):
                 raise _lacking_error(source, tail.journal, sequence)
+
+
+async def check_stopped(location: Location) -> None:
+    """Raise FatalError if a wallet in a location is still storing cuts, as even an idle one does.
+
+    One that has stored a split has stopped, although its backup service may run.
+    """
+    before = _newest_cuts(location)
+    recent = [each for each in before if each.taken_ms > unix_ms() - _CLOCK_SKEW_MS_MAX]
+    if all(each.split for each in recent):
+        return
+    _log.info("Making sure that the wallet of %s has stopped, for %s s.", location, _SILENCE_S)
+    for _ in range(_SILENCE_S):
+        await asyncio.sleep(1)
+        if _newest_cuts(location) != before:
+            raise FatalError(
+                f"The wallet of {location} is still running, and the new one would replace it."
+                " Nothing was changed. Stop it and its backup service first. For a rehearsal, unset"
+                " EWALLET_BACKUP or name another."
+            )
+
+
+def _newest_cuts(location: Location) -> list[Cut]:
+    cuts = []
+    for timeline in timelines(location):
+        for number in cut_numbers(location, timeline)[-1:]:
+            with suppress(BrokenSealError):
+                cuts.append(load_cut(location, timeline, number, None))
+    return cuts
 
 
 async def check_vacant(broker: Broker) -> None:

@@ -8,6 +8,7 @@ chains. All calls block.
 """
 
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 import msgspec
 from msgspec import Struct
@@ -32,6 +33,9 @@ from infra.backup.timeline import (
 from infra.broker.port import StoredMessage
 from infra.broker.slot_map import ObsoleteReleaseError
 from infra.runtime.process import FatalError
+
+IDLE_CUT_MS: Final = 10_000
+"""An idle wallet gets a cut this often, which shows that it runs and that the location works."""
 
 
 class JournalCut(Struct, frozen=True):

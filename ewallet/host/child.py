@@ -49,7 +49,7 @@ class Program:
     essential: bool = False
     """Whether the wallet can't start if this program exits before it is ready."""
     optional: bool = False
-    """Whether the wallet neither waits for this program nor stops if it refuses to run."""
+    """Whether the wallet starts without waiting for this program, and goes on if it can't run."""
     pass_fds: Sequence[int] = ()
 
 
@@ -175,6 +175,8 @@ class Child:
         )
 
     async def _end(self, process: asyncio.subprocess.Process) -> None:
+        if self.program.optional:  # nobody has waited for it, and it has last work to do
+            await first_of(self.ready.wait(), process.wait(), timeout_s=STOP_GRACE_S)
         with contextlib.suppress(ProcessLookupError):
             process.terminate()
         try:

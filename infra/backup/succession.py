@@ -59,10 +59,8 @@ def claim(location: Location, timeline: str, secret: str, restored: Mapping[str,
 
 def superseded_by(location: Location, timeline: str, secret: str | None) -> dict[str, int]:
     """Return the timelines in a claim, with their lengths; none without an authentic claim."""
-    name = _claim_name(timeline)
     try:
-        with location.open(name) as source:
-            content = unseal(secret, name, source.read(_CLAIM_BYTES_MAX))
+        content = _read(location, _claim_name(timeline), secret)
         return msgspec.json.decode(content, type=dict[str, int])
     except (FileNotFoundError, BrokenSealError, msgspec.DecodeError):
         return {}
@@ -85,17 +83,30 @@ def why_stale(location: Location, timeline: str, secret: str) -> str:
     return ""
 
 
+def confirm(location: Location, timeline: str, secret: str) -> None:
+    """Put a timeline's claim into effect, if it has one. Call it once the timeline has a cut.
+
+    Unlike cuts, this object keeps the secret that the replaced wallets have.
+    """
+    if superseded_by(location, timeline, secret):
+        name = _confirmation_name(timeline)
+        with suppress(FileExistsError):
+            location.create(name, seal(secret, name, b""))
+
+
 def successor_of(location: Location, timeline: str, secret: str) -> str | None:
-    """Return a timeline whose authentic claim and cut prove that it has replaced this one."""
+    """Return a timeline whose authentic, confirmed claim proves that it has replaced this one."""
     for other in reversed(timelines(location)):
-        if other == timeline or timeline not in superseded_by(location, other, secret):
-            continue
-        for number in cut_numbers(location, other)[-1:]:
-            name = cut_name(other, number)
-            with suppress(BrokenSealError):
-                unseal(secret, name, location.get(name))
+        if other != timeline and timeline in superseded_by(location, other, secret):
+            with suppress(FileNotFoundError, BrokenSealError):
+                _read(location, _confirmation_name(other), secret)
                 return other
     return None
+
+
+def _read(location: Location, name: str, secret: str | None) -> bytes:
+    with location.open(name) as source:
+        return unseal(secret, name, source.read(_CLAIM_BYTES_MAX))
 
 
 def _length(location: Location, timeline: str, secret: str) -> int:
@@ -110,3 +121,7 @@ def _length(location: Location, timeline: str, secret: str) -> int:
 
 def _claim_name(timeline: str) -> str:
     return f"{recent(timeline)}/claim"
+
+
+def _confirmation_name(timeline: str) -> str:
+    return f"{recent(timeline)}/confirmed"

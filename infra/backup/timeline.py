@@ -3,6 +3,7 @@
     <location>/EVT_0-1766520000123456789/1          journal parts, as in the archive; kept for ever
     <location>/recent/1766520000123456789/cuts/…    the journals' ends
     <location>/recent/1766520000123456789/claim     see `infra.backup.succession`
+    <location>/recent/1766520000123456789/confirmed likewise
     <location>/recent/1766520000123456789/parts/…   see `infra.backup.inventory`
     <location>/recent/snapshots/…                   see `infra.backup.snapshot_store`
 

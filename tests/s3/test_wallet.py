@@ -80,6 +80,13 @@ async def test_a_wallet_survives_outages_of_its_bucket_and_is_restored_from_it(
     await check(restored.start())
 
 
+def test_the_terminal_says_that_a_key_is_read_only(stacks: tuple[Stack, Stack]) -> None:
+    stack, _ = stacks
+    stack.configure(EWALLET_BACKUP=str(new_prefix()), AWS_ACCESS_KEY_ID="reader").start()
+    wait_until(lambda: "The backup can't be stored" in stack.errors(), stack.errors)
+    assert "s3:PutObject" in stack.errors()
+
+
 async def pay(client: AsyncWalletClient, numbers: range) -> None:
     transfers = (
         {

@@ -3,8 +3,6 @@
 import re
 import shutil
 import stat
-import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psutil
@@ -60,21 +58,17 @@ def test_a_copy_an_empty_wallet_and_a_replaced_one_never_take_the_backup_over(
     new = Stack(tmp_path / "new", EWALLET_BACKUP=str(location))
     stale = Stack(tmp_path / "stale", **settings)
 
-    def await_cut(wallet: Stack, starts: int = 1) -> None:
+    def await_cut(wallet: Stack) -> None:
         log = DataFolder(wallet.data).log("backup")
-        until(log.read_text, lambda text: text.count("up to date") >= starts)
+        until(log.read_text, lambda text: "up to date" in text)
 
     with WalletClient(stack.configure(**settings).start().url, timeout_s=COMMAND_S_MAX) as client:
         client.open_account("bank", "USD", "1000.00")
         client.open_account("ann", "USD")
-        await_cut(stack)
         client.transfer("bank", "ann", "7.25", "USD", "last")
-        with ThreadPoolExecutor() as threads:
-            early = threads.submit(run, "restore", location, "--data-dir", new.data, **settings)
-            while not early.done():
-                client.open_account(f"a{time.monotonic_ns()}", "USD")
-                time.sleep(0.05)
-        assert "is still running" in early.result().stderr
+    await_cut(stack)
+    rehearsal = run("restore", location, "--data-dir", new.data, **settings)
+    assert "is still running" in rehearsal.stderr, "although it is idle"
     stack.stop()
     try:
         shutil.copytree(stack.data, copy.data, ignore=shutil.ignore_patterns("logs"))
@@ -87,8 +81,7 @@ def test_a_copy_an_empty_wallet_and_a_replaced_one_never_take_the_backup_over(
         with WalletClient(stack.start().url, timeout_s=COMMAND_S_MAX) as client:
             client.open_account("later", "USD")
         assert "only copy of the journals' old frames" in stack.output
-        await_cut(stack, starts=2)
-        stack.stop()
+        stack.stop()  # while the backup service is still starting
         assert "has run since" in stale.refuses_to_start()
 
         assert "has the backup of a wallet" in new.refuses_to_start()

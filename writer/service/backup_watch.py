@@ -26,7 +26,7 @@ _POLL_S: Final = 10.0
 _START_S_MAX: Final = 3.0
 """How long a location that hangs may delay a start."""
 _POLLS_WITHOUT_CUT_MAX: Final = 9
-"""An idle wallet gets a cut every minute."""
+"""Even an idle wallet gets cuts."""
 _POLLS_PER_LISTING: Final = 30
 
 _T = TypeVar("_T")

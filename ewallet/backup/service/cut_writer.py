@@ -18,10 +18,10 @@ from contracts.messages.frames import frame_hash
 from contracts.partitions import partition_title
 from contracts.subjects import API_KEYS_SUBJECT, journal_stream
 from ewallet.backup.service.copier import DIVERGED, JournalCopier, journal_copier
-from ewallet.backup.stored_cuts import Cut, SplitPlan, load_cut, store_cut
+from ewallet.backup.stored_cuts import IDLE_CUT_MS, Cut, SplitPlan, load_cut, store_cut
 from infra.backup.archive import PART_BYTES, Archive, in_archive_thread
 from infra.backup.locations import Location
-from infra.backup.succession import why_stale
+from infra.backup.succession import confirm, why_stale
 from infra.backup.timeline import BrokenSealError, cut_name, cut_numbers, timeline_of
 from infra.broker.port import APPEND_S_MAX, Broker
 from infra.broker.slot_map import read_cluster_version, read_slot_map
@@ -42,8 +42,7 @@ class Limits(NamedTuple):
     """A full cut follows this many incremental ones, which bounds a restore's requests."""
     increment_bytes: int = 4 * PART_BYTES
     """Or it follows this many bytes of them per journal, which bounds a restore's download."""
-    idle_ms: int = 60_000
-    """An idle wallet gets a cut this often, which shows that the location still accepts them."""
+    idle_ms: int = IDLE_CUT_MS
     reads_in_bulk: bool = False
     """Whether to stop consuming between cuts. That saves a wake-up per frame, but takes a new
     consumer per cut, which in a cluster is a write to the Raft log.
@@ -255,6 +254,7 @@ class CutWriter:
         await in_archive_thread(store_cut, self._location, cut, self._secret)
         self.cut = cut
         if cut.base == cut.number:
+            await in_archive_thread(confirm, self._location, cut.timeline, self._secret)
             self._needs_full_cut = False
             self._increment_bytes = 0
             self._oldest_kept = previous.base if previous else 0

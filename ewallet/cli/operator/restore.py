@@ -1,6 +1,5 @@
 """`ewallet restore`, from a backup's location or a backup file."""
 
-import asyncio
 import os
 import time
 from collections.abc import AsyncIterator, Iterable, Mapping
@@ -23,13 +22,14 @@ from ewallet.backup.history import History, proven_ms
 from ewallet.backup.restore import (
     APPEND_TIMEOUT_S,
     Origin,
+    check_stopped,
     check_vacant,
     claim_location,
     continuing,
     hand_over_holes,
 )
 from ewallet.backup.restore_point import hand_over_snapshots, origin_at
-from ewallet.backup.stored_cuts import Cut, choose_timeline, load_cut, read_cut
+from ewallet.backup.stored_cuts import Cut, choose_timeline, read_cut
 from ewallet.backup.stored_history import StoredHistory
 from ewallet.cli.operator.connection import connected, nats_options, run_command
 from ewallet.cli.operator.history import (
@@ -49,17 +49,12 @@ from infra.backup.archive import Archive
 from infra.backup.inventory import describe_missing, missing_parts
 from infra.backup.locations import Location, location_at
 from infra.backup.snapshot_store import SnapshotStore
-from infra.backup.timeline import BrokenSealError, cut_numbers, timelines, timelines_with_cuts
+from infra.backup.timeline import timelines
 from infra.broker.port import Broker, FatalBrokerError
 from infra.runtime.process import FatalError
 from infra.runtime.settings import ServerSettings, read_settings
-from infra.runtime.wall_clock import unix_ms
 from infra.storage.s3 import S3Path
 from writer.config import REPLICAS_MAX
-
-_CLOCK_SKEW_S_MAX: Final = 60.0
-_NEXT_CUT_S_MAX: Final = 3.0
-"""A wallet that takes payments gets a cut every second."""
 
 _say: Final = partial(click.echo, err=True)
 
@@ -271,28 +266,6 @@ def _warn_of_later_parts(source: Archive, cut: Cut) -> None:
                 )
 
 
-def _newest_cuts(location: Location) -> list[Cut]:
-    cuts = []
-    for timeline in timelines_with_cuts(location):
-        with suppress(BrokenSealError):
-            cuts.append(load_cut(location, timeline, cut_numbers(location, timeline)[-1], None))
-    return cuts
-
-
-async def _check_stopped(location: Location) -> None:
-    """Raise FatalError if a wallet that the new one would succeed is taking payments."""
-    before = _newest_cuts(location)
-    age_s = (unix_ms() - max((each.taken_ms for each in before), default=0)) / 1_000
-    if age_s > _CLOCK_SKEW_S_MAX:
-        return
-    await asyncio.sleep(_NEXT_CUT_S_MAX)
-    if [each.tips for each in _newest_cuts(location)] != [each.tips for each in before]:
-        raise FatalError(
-            f"The wallet of {location} is still running, and the new one would replace it. Nothing"
-            " was changed. Stop it first. For a rehearsal, unset EWALLET_BACKUP or name another."
-        )
-
-
 def _warn_of_upgrade(cluster_version: Version) -> None:
     if cluster_version < RELEASE:
         _say(f"warning: this restore finalizes the upgrade from {cluster_version} to {RELEASE}.")
@@ -342,7 +315,7 @@ async def _new_wallet(slots: SlotMap, request: _Request) -> AsyncIterator[_NewWa
     """Connect to servers without a wallet. An embedded one gets its backup and keeps the secret."""
     settings = request.settings
     if settings.backup:
-        await _check_stopped(settings.backup)
+        await check_stopped(settings.backup)
     async with AsyncExitStack() as stack:
         if request.is_embedded:
             folder = DataFolder(request.servers["data_dir"].expanduser().absolute())

@@ -12,10 +12,12 @@ from msgspec.structs import replace
 from contracts.partitions import COORDINATOR
 from ewallet.backup.restore import claim_location
 from ewallet.backup.restore_point import origin_at
+from ewallet.backup.service.cut_writer import CutWriter
 from ewallet.backup.stored_cuts import choose_timeline, store_cut
 from ewallet.host.data_folder import DataFolder, open_data_folder
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
+from infra.backup.timeline import seal
 from infra.runtime.process import FatalError
 from tests.ewallet.backup.archived_wallet import SECRET, ArchivedWallet, new_wallet
 from tests.proxy.world import Services
@@ -138,17 +140,29 @@ async def test_a_huge_claim_is_not_loaded(wallet: ArchivedWallet) -> None:
     assert peak_bytes < 8 * 2**20
 
 
-@pytest.mark.parametrize("forged", ["claim", "cut"])
+@pytest.mark.parametrize("forged", ["claim", "confirmation"])
 async def test_nobody_without_the_secret_can_stop_a_wallet(
     wallet: ArchivedWallet, forged: str
 ) -> None:
     old = wallet.world
     timeline = await restore(wallet, "guessed" if forged == "claim" else SECRET)
     await wallet.back_up()
-    if forged == "cut":
-        (cut,) = wallet.location.path.glob(f"recent/{timeline}/cuts/*")
-        cut.write_bytes(bytes(32) + cut.read_bytes()[32:])
+    name = f"recent/{timeline}/confirmed"
+    key = "guessed" if forged == "confirmation" else SECRET
+    (wallet.location.path / name).write_bytes(seal(key, name, b""))
     await watch(wallet, old).check_start()
+
+
+async def test_a_replaced_wallet_stays_stopped_when_its_successor_gets_a_new_secret(
+    wallet: ArchivedWallet,
+) -> None:
+    old = wallet.world
+    await restore(wallet)
+    await wallet.back_up()
+    async with CutWriter(wallet.world.connect(), wallet.location, "new") as service:
+        await service.advance()
+    with pytest.raises(FatalError, match="has been replaced"):
+        await watch(wallet, old).check_start()
 
 
 @pytest.mark.parametrize("spellings", [("s3://bucket/a", "s3://bucket/a/"), ("disk", "link")])
