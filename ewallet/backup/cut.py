@@ -104,7 +104,8 @@ class WalletHistory(History):
         return SlotMap(self.partition_count)
 
     async def _read(self, progress: Progress) -> AsyncIterator[Frame]:
-        begun_ms, self.last = unix_ms(), dict(self._after)
+        begun_ms = unix_ms()
+        self.last = dict(self._after)
         marks = {each: await self._checked_mark(each) for each in self._partitions}
         leaderless = await self._record_the_time()
         ends = await committed_ends(self._broker, marks)
@@ -233,7 +234,8 @@ class JournalReader:
                 " off responded with stale state. Check the servers and retry; if the error"
                 " persists, stop the wallet and keep a copy of its data."
             )
-        self._end, self._stored_end = max(self._end, end), end
+        self._end = max(self._end, end)
+        self._stored_end = end
 
     def extend_to(self, extent: Extent) -> None:
         """Like `extend`, but for a replicated journal NATS may report less than it holds."""

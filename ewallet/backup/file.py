@@ -175,7 +175,9 @@ class Backup(History):
             kind, body = self._record(file)
             self.header = self._decoded(body if kind == _HEADER else b"", Header)
             checker = SplitChecker(self.header.partitions)
-            tips, counts, ends_with_split = checker.tips, Counter[int](), False
+            tips = checker.tips
+            counts = Counter[int]()
+            ends_with_split = False
             while (record := self._record(file))[0] == _FRAME:
                 partition = int.from_bytes(record[1][: _PARTITION.size])
                 if partition not in tips:

@@ -15,7 +15,8 @@ async def take_backup(
 
     Raise FatalError if the journals contradict each other, and the errors of `History.frames`.
     """
-    counts, outboxes = Counter[int](), Outboxes()
+    counts = Counter[int]()
+    outboxes = Outboxes()
     async for frame in history.frames(progress=progress):
         sink.add(frame.partition, frame.data)
         outboxes.add(frame.partition, frame.content)

@@ -2,7 +2,7 @@
 
     running wallet    ──▶ `cut.WalletHistory` ────────────┐
     backup file       ──▶ `file.Backup` ──────────────────┼─▶ `History.frames()`
-    continuous backup ──▶ `stored_history.StoredHistory` ─┘
+    backup's location ──▶ `stored_history.StoredHistory` ─┘
 
 `ewallet.cli.operator.history` has the command-line options that choose between them.
 """

@@ -13,7 +13,6 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from functools import partial
 from hashlib import sha256
 from typing import Final
 
@@ -164,14 +163,14 @@ async def check_stopped(location: Location) -> None:
 
     One that has stored a split has stopped, although its backup service may run.
     """
-    before = _newest_cuts(location)
-    recent = [each for each in before if each.taken_ms > unix_ms() - _CLOCK_SKEW_MS_MAX]
+    oldest_ms = unix_ms() - _CLOCK_SKEW_MS_MAX
+    recent = [each for each in _newest_cuts(location) if each.taken_ms > oldest_ms]
     if all(each.split for each in recent):
         return
     _log.info("Making sure that the wallet of %s has stopped, for %s s.", location, _SILENCE_S)
     for _ in range(_SILENCE_S):
         await asyncio.sleep(1)
-        if _newest_cuts(location) != before:
+        if any(cut_numbers(location, each.timeline, after=each.number) for each in recent):
             raise FatalError(
                 f"The wallet of {location} is still running, and the new one would replace it."
                 " Nothing was changed. Stop it and its backup service first. For a rehearsal, unset"
@@ -211,7 +210,7 @@ async def continuing(
     firsts = {each: origin.first_in_nats(each)[0] for each in origin.partitions}
     identity = sha256(msgspec.msgpack.encode(origin)).hexdigest()
     revision = await _mark_restoring(broker, identity, firsts)
-    await _copy_parts(origin, source, archive)
+    await _copy_parts(origin, source, archive.location)
     for partition in origin.partitions:
         await _append_first_frame(broker, origin, partition)
         await _begin_archive(broker, origin, archive, partition)
@@ -252,13 +251,12 @@ async def hand_over_holes(
         await in_archive_thread(record_parts, archive, timeline, journals.values(), secret, lost)
 
 
-async def _copy_parts(origin: Origin, source: Archive, archive: Archive) -> None:
+async def _copy_parts(origin: Origin, source: Archive, target: Location) -> None:
     clock = asyncio.get_running_loop().time
     began_s = clock()
     byte_count = 0
     for tail in origin.tails.values():
-        copy = partial(copy_past, source, archive.location, tail.journal, before=tail.first)
-        byte_count += await in_archive_thread(copy)
+        byte_count += await in_archive_thread(copy_past, source, target, tail.journal, tail.first)
     _log.info("journal parts: copied %s bytes in %.2f s", byte_count, clock() - began_s)
 
 

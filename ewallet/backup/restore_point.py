@@ -1,4 +1,4 @@
-"""Finds the point at which to restore a continuous backup, and the snapshots that go with it.
+"""Finds the point at which to restore a backup, and the snapshots that go with it.
 
     snapshot ·········· --until ·········· next snapshot, or the cut
         └───────────── is read and verified ────────┘

@@ -1,4 +1,4 @@
-"""Builds the files of writers and readers from a continuous backup, and publishes them there.
+"""Builds the files of writers and readers from a backup, and publishes them there.
 
     history folder ─▶ load ─▶ replay up to a cut ─▶ snapshot ─▶ publish ─▶ prune
 
@@ -20,8 +20,7 @@ from contracts.messages.frames import frame_hash
 from contracts.partitions import COORDINATOR, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
-from ewallet.backup import stored_cuts
-from ewallet.backup.stored_cuts import Cut, JournalCut
+from ewallet.backup.stored_cuts import Cut, JournalCut, journal_messages
 from infra.backup.locations import Location
 from infra.backup.snapshot_store import Role, SnapshotStore, in_snapshot_thread
 from infra.broker.port import Broker, StoredMessage
@@ -124,7 +123,7 @@ def roles_of(partition: int) -> tuple[Role, ...]:
     return ("writer",) if partition == COORDINATOR else ("writer", "reader")
 
 
-def journal_messages(broker: Broker, partition: int) -> Messages:
+def wallet_messages(broker: Broker, partition: int) -> Messages:
     """Return the messages of a wallet's journal, from its archive and from NATS."""
 
     async def messages(after: int) -> AsyncGenerator[StoredMessage, None]:
@@ -142,10 +141,10 @@ def journal_messages(broker: Broker, partition: int) -> Messages:
 
 
 def stored_messages(location: Location, journal: JournalCut) -> Messages:
-    """Return the messages of a journal in a continuous backup, up to a cut."""
+    """Return the messages of a journal in a backup, up to a cut."""
 
     async def messages(after: int) -> AsyncGenerator[StoredMessage, None]:
-        parts = stored_cuts.journal_messages(location, journal, after + 1)
+        parts = journal_messages(location, journal, after + 1)
         while part := await in_snapshot_thread(lambda: next(parts, None)):
             for message in part:
                 yield message
@@ -234,7 +233,7 @@ async def _compact(files: PartitionStore) -> None:
 
 
 class SnapshotPublisher:
-    """Keeps recent snapshots of all partitions in a continuous backup."""
+    """Keeps recent snapshots of all partitions in a backup."""
 
     def __init__(
         self,

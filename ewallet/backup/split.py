@@ -22,7 +22,7 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
 from ewallet.backup.history import Frame
 from ewallet.backup.service.cut_writer import CutWriter, Limits
-from ewallet.backup.snapshots import advance_writer, journal_messages
+from ewallet.backup.snapshots import advance_writer, wallet_messages
 from ewallet.backup.stored_cuts import Cut, SplitPlan, load_cut, read_cut
 from ewallet.host.split_draft import link_files
 from infra.backup.archive import Archive, in_archive_thread
@@ -160,7 +160,7 @@ class Split:
             elif self.snapshots:
                 journal = (await self.broker.extent(stream)).archived_as
                 await in_snapshot_thread(self.snapshots.fetch, journal, "writer", folder, last)
-            messages = journal_messages(self.broker, partition)
+            messages = wallet_messages(self.broker, partition)
             return await advance_writer(
                 folder, partition, self.former_slots, messages, end.tip, last
             )

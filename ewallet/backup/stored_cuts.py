@@ -1,4 +1,4 @@
-"""The cuts of a continuous backup: where the journals ended, and the messages that no part has yet.
+"""The cuts of a backup: where the journals ended, and the messages that no part has yet.
 
     recent/<timeline>/cuts/000000000301    a full cut: all messages beyond the journals' parts
     recent/<timeline>/cuts/000000000302    an incremental cut: only the messages since 301
@@ -224,7 +224,7 @@ def _from(first: int, messages: Sequence[StoredMessage]) -> Sequence[StoredMessa
 
 def _no_cut_error(location: Location) -> FatalError:
     return FatalError(
-        f"{location} has no continuous backup. Name a backup file, or a location in which the"
+        f"{location} has no backup. Name a backup file, or a location in which the"
         " backup service has stored its first cut."
     )
 

@@ -1,4 +1,4 @@
-"""The history in a continuous backup: the journals' parts, up to a stored cut."""
+"""The history in a backup: the journals' parts, up to a stored cut."""
 
 from collections.abc import AsyncIterator, Sequence
 

@@ -14,12 +14,9 @@ Parts have no MAC. A frame counts only once its chain has reached a trusted one:
 (`is_anchored`), in a sealed cut or manifest, or among a reader's anchors.
 """
 
-import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from contextvars import copy_context
-from functools import partial
-from typing import Final, TypeVar, TypeVarTuple
+from typing import Final
 
 import msgspec
 from msgspec import Struct
@@ -57,13 +54,10 @@ _LISTING_MINUTES: Final = 60
 
 _SIZE_BYTES: Final = 8
 
-_THREADS: Final = DaemonThreads(4, "archive")
+in_archive_thread: Final = DaemonThreads(4, "archive").run
 """A bulkhead: a bucket that hangs must not occupy the threads that write snapshots, or keep a
 stopping process alive. Parts are written atomically, so that work may end at any point.
 """
-
-_T = TypeVar("_T")
-_Ts = TypeVarTuple("_Ts")
 
 
 class _Part(Struct, frozen=True):
@@ -243,12 +237,6 @@ def copy_past(source: Archive, target: Location, journal: str, before: int | Non
     return byte_count
 
 
-async def in_archive_thread(work: Callable[[*_Ts], _T], *arguments: *_Ts) -> _T:
-    """Call a method of `Archive` outside the event loop, like `asyncio.to_thread`."""
-    call = partial(copy_context().run, work, *arguments)
-    return await asyncio.get_running_loop().run_in_executor(_THREADS, call)
-
-
 def _partition_of(journal: str) -> int:
     """Return the partition of a journal's name in the archive."""
     return parse_partition_name(journal.removeprefix(JOURNAL_STREAM_PREFIX).partition("-")[0])
@@ -265,7 +253,8 @@ def _verify(
             f"{partition_title(partition)}: the archived message at stream sequence"
             f" {part[0].sequence - 1} is not a frame. Restore its file from a copy."
         ) from error
-    chain, reached = ChainVerifier(partition, tip, end=part[-1].sequence), None
+    chain = ChainVerifier(partition, tip, end=part[-1].sequence)
+    reached = None
     for message in part:
         for link in chain.verify(message):
             reached = link.message

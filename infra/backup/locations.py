@@ -1,7 +1,7 @@
-"""Where the archive keeps its parts: in a folder, or under a prefix of an S3 bucket.
+"""Where a backup is: in a folder, or under a prefix of an S3 bucket.
 
-Both hold the same bytes under the same names, so any tool can copy an archive from one to the
-other. A continuous backup adds named objects (`infra.backup.timeline`). All calls block.
+Both hold the same bytes under the same names, so any tool can copy a backup from one to the
+other. `infra.backup.timeline` has the layout. All calls block.
 """
 
 import logging
@@ -57,9 +57,6 @@ class Location(Protocol):
 
     def parts(self, journal: str, *, refresh: bool) -> set[int]:
         """Return a journal's parts. Unless `refresh`, other processes' new ones may be missing."""
-
-    def has_journal(self, journal: str) -> bool:
-        """Return whether this location belongs to the journal's archive, unlike an empty disk."""
 
     def prepare(self, journal: str, first: int) -> None:
         """Get ready to store a part. Raise OSError, or FatalBrokerError if older ones are gone."""
@@ -118,13 +115,9 @@ class Folder:
             return set()
         return {int(name) for name in names if name.isdecimal()}
 
-    def has_journal(self, journal: str) -> bool:
-        """See Location."""
-        return (self.path / journal).is_dir()
-
     def prepare(self, journal: str, first: int) -> None:
         """See Location."""
-        if first > 1 and not self.has_journal(journal):
+        if first > 1 and not (self.path / journal).is_dir():
             raise FatalBrokerError(
                 f"{self.path / journal} is missing. Mount its disk. If that disk is new, first copy"
                 " all files of the backup to it"
@@ -217,13 +210,9 @@ class Bucket:
             self._listed[journal] = {int(name) for name in names if name.isdecimal()}
         return self._listed[journal]
 
-    def has_journal(self, journal: str) -> bool:
-        """See Location."""
-        return bool(self.parts(journal, refresh=not self._listed.get(journal)))
-
     def prepare(self, journal: str, first: int) -> None:
         """See Location."""
-        if first > 1 and not self.has_journal(journal):
+        if first > 1 and not self.parts(journal, refresh=not self._listed.get(journal)):
             raise FatalBrokerError(
                 f"{self.prefix / journal} is missing. Correct EWALLET_BACKUP. If that prefix is"
                 " new, first copy all files of the backup to it"
@@ -245,7 +234,8 @@ class Bucket:
 
     def write(self, journal: str, first: _Name, content: Sequence[bytes], *, replace: bool) -> None:
         """See Location. Of several services that find a part missing, only the first stores it."""
-        path, data = self.prefix / journal / str(first), b"".join(map(bytes, stripes(content)))
+        path = self.prefix / journal / str(first)
+        data = b"".join(map(bytes, stripes(content)))
         try:
             with suppress(FileExistsError):
                 path.write_bytes(data, replace=replace)

@@ -1,4 +1,4 @@
-"""The snapshots in a continuous backup, from which writers and readers start without a replay.
+"""The snapshots in a backup, from which writers and readers start without a replay.
 
     recent/snapshots/<journal>/<role>/manifests/<stream sequence>-<id>    a sealed `Manifest`
     recent/snapshots/<journal>/<role>/files/<SHA-256>                     a file of a history folder
@@ -10,20 +10,18 @@ A manifest is stored before its files, and counts once they are all there. That 
 service from pruning the files of an upload in progress. All calls block.
 """
 
-import asyncio
 import logging
 import math
 import re
 from _thread import LockType
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from contextvars import copy_context
-from functools import lru_cache, partial
+from functools import lru_cache
 from hashlib import file_digest, sha256
 from pathlib import Path
 from threading import Lock
 from time import perf_counter  # measures durations for the log; decides nothing
-from typing import BinaryIO, Final, Literal, TypeVar, TypeVarTuple
+from typing import BinaryIO, Final, Literal
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -62,13 +60,10 @@ _NAME: Final = re.compile("files/[0-9a-f]{64}|manifests/[0-9]{16}-[0-9a-f]{16}")
 _MANIFEST_BYTES_MAX: Final = 1_024 * 1_024
 _CHUNK_BYTES: Final = 8 * 1_024 * 1_024
 
-_THREADS: Final = DaemonThreads(4, "snapshots")
+in_snapshot_thread: Final = DaemonThreads(4, "snapshots").run
 """A transfer may take minutes. It must delay neither the archive's threads nor an exit."""
 _DOWNLOADS: Final = WeakValueDictionary[str, LockType]()
 """A file's SHA-256 → the lock of the thread that is fetching it."""
-
-_T = TypeVar("_T")
-_Ts = TypeVarTuple("_Ts")
 
 
 class StoredFile(Struct, frozen=True):
@@ -322,12 +317,6 @@ class SnapshotStore:
         if name not in self._rejected:
             self._rejected.add(name)
             self._on_rejected(f"{self.location}/{error}")
-
-
-async def in_snapshot_thread(work: Callable[[*_Ts], _T], *arguments: *_Ts) -> _T:
-    """Call a method of `SnapshotStore` outside the event loop, like `asyncio.to_thread`."""
-    call = partial(copy_context().run, work, *arguments)
-    return await asyncio.get_running_loop().run_in_executor(_THREADS, call)
 
 
 def _prefix(journal: str, role: Role) -> str:

@@ -1,4 +1,4 @@
-"""The layout of a continuous backup, and the seal that authenticates its objects.
+"""The layout of a backup, and the seal that authenticates its objects.
 
     <location>/EVT_0-1766520000123456789/1          journal parts, as in the archive; kept for ever
     <location>/recent/1766520000123456789/cuts/…    the journals' ends

@@ -1,4 +1,4 @@
-"""Gives a writer or reader without usable files the newest snapshot of the continuous backup."""
+"""Gives a writer or reader without usable files the newest snapshot of the backup."""
 
 import asyncio
 import logging

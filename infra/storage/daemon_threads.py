@@ -1,7 +1,9 @@
 """A thread pool for blocking calls that may hang, and that a process may abandon when it exits."""
 
+import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
+from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
 from threading import Thread
@@ -25,6 +27,11 @@ class DaemonThreads(Executor):
         if self._unstarted:
             self._unstarted.pop().start()
         return future
+
+    async def run(self, work: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+        """Return the result of a call in one of these threads, like `asyncio.to_thread`."""
+        call = partial(copy_context().run, work, *args, **kwargs)
+        return await asyncio.get_running_loop().run_in_executor(self, call)
 
     def _work(self) -> None:
         while True:

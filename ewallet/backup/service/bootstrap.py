@@ -54,7 +54,7 @@ class BackupSettings(FileSettings, ServerSettings):
 
     publishes_snapshots: bool = setting(
         "EWALLET_BACKUP_SNAPSHOTS",
-        "0: store no snapshots in the continuous backup. That saves the service's disk and most of"
+        "0: store no snapshots in the backup. That saves the service's disk and most of"
         " its CPU time, but a restore or a lost disk then takes a full replay.",
         switch,
         default=True,

@@ -130,7 +130,7 @@ async def _verify(
 
 
 async def _stored_snapshots(history: History, source: Mapping[str, Any]) -> SnapshotAudit:
-    """Open the snapshots in the wallet's data folder, and those in its continuous backup."""
+    """Open the snapshots in the wallet's data folder, and those in its backup."""
     raise_open_file_limit(FILES_MAX * (history.partition_count + 1))
     snapshots = SnapshotAudit(await history.first_slots(), history.partition_count)
     location: Location | None

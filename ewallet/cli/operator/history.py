@@ -71,8 +71,8 @@ def history_options(command: Function) -> Function:
     add_backup = click.option(
         "--backup",
         type=PathOrS3(path_type=Path, exists=True),
-        help="Read this backup instead of a running wallet: a file, s3://bucket/key, or the folder"
-        " or prefix of a continuous backup.",
+        help="Read this backup instead of a running wallet: its folder or s3://bucket/prefix, or a"
+        " backup file.",
     )
     return add_backup(TIMELINE(nats_options(command)))
 
@@ -88,7 +88,7 @@ async def opened_history(name: str, source: Mapping[str, Any]) -> AsyncIterator[
     if backup is not None and is_location(backup):
         yield _stored_history(location_at(backup), source.get("timeline"))
     elif source.get("timeline"):
-        raise click.UsageError("--timeline needs a continuous backup in --backup.")
+        raise click.UsageError("--timeline needs a backup's location in --backup.")
     elif backup is not None:
         yield checked_backup(backup)
     else:
@@ -97,7 +97,7 @@ async def opened_history(name: str, source: Mapping[str, Any]) -> AsyncIterator[
 
 
 def is_location(backup: Path | S3Path) -> bool:
-    """Return whether an address names a continuous backup, not a file. Raise S3Error."""
+    """Return whether an address names a location, not a file. Raise S3Error."""
     if isinstance(backup, Path):
         return backup.is_dir()
     if backup.is_prefix:
@@ -124,8 +124,9 @@ def _stored_history(location: Location, timeline: str | None) -> StoredHistory:
 async def opened_wallet(name: str, source: Mapping[str, Any]) -> AsyncIterator[WalletHistory]:
     """Yield the history of the wallet that `nats_options` locate. See `opened_history`."""
     async with AsyncExitStack() as stack:
-        folder, is_stopped = _folder_of(source), not is_running(source)
+        is_stopped = not is_running(source)
         if is_stopped:
+            folder = _folder_of(source)
             binary = os.environ.get("EWALLET_NATS_SERVER") or None
             await stack.enter_async_context(server_on(folder.root, folder.partitions, binary))
         broker = await stack.enter_async_context(connected(name, source))

@@ -1,4 +1,4 @@
-"""A continuous backup in a folder loses and corrupts nothing, whatever happens to its service."""
+"""A backup in a folder loses and corrupts nothing, whatever happens to its service."""
 
 import asyncio
 import os
@@ -366,7 +366,7 @@ async def test_a_forged_archive_that_fences_all_of_nats_is_never_sealed(
 async def test_one_of_several_timelines_must_be_named(
     wallet: GrowingWallet, folder: Folder, tmp_path: Path
 ) -> None:
-    with pytest.raises(FatalError, match="has no continuous backup"):
+    with pytest.raises(FatalError, match="has no backup"):
         choose_timeline(folder, None)
     await follow(wallet, folder, 1)
     timeline = choose_timeline(folder, None)
