@@ -7,6 +7,8 @@
  */
 
 import { isNextSignal } from "./errors.js";
+import { hasType, isRedirect, linesOf, readResponse } from "./http.js";
+import type { HttpRequest, HttpResponse } from "./http.js";
 import { isRetryable } from "./retries.js";
 import type { Schemas } from "./types.js";
 
@@ -32,23 +34,10 @@ const PAUSE_MS = 60_000;
 const JSON_LINES = "application/x-ndjson";
 const PROBLEM_JSON = "application/problem+json";
 
-/** An HTTP request. Its `signal` aborts when the caller stops waiting. */
-export interface HttpRequest {
-  method: string;
-  path: string;
-  headers: Record<string, string>;
-  body: string | null;
-  signal: AbortSignal;
-}
+/** The outcome of a call whose payment no coalesced request has made. */
+const SEND_ALONE = Symbol("send alone");
 
-/** An HTTP response, read in full. */
-export interface HttpResponse {
-  status: number;
-  text: string;
-  isRedirect: boolean;
-  requestId: string | undefined;
-  retryAfter: string | undefined;
-}
+type Outcome = HttpResponse | typeof SEND_ALONE;
 
 type Send = (request: HttpRequest) => Promise<Response>;
 
@@ -58,30 +47,9 @@ interface Call {
   bytes: number;
   /** Sends the coalesced request, if this call is its first. */
   send: Send;
-  /** `undefined` tells the call to send a request of its own. */
-  resolve(response: HttpResponse | undefined): void;
+  resolve(outcome: Outcome): void;
   reject(cause: unknown): void;
   onAbort?: () => void;
-}
-
-export async function readResponse(response: Response): Promise<HttpResponse> {
-  const { status, headers } = response;
-  return {
-    status,
-    text: await response.text(),
-    isRedirect: isRedirect(response),
-    requestId: headers.get("X-Request-Id") ?? undefined,
-    retryAfter: headers.get("Retry-After") ?? undefined,
-  };
-}
-
-/** Browsers hide a redirect's status, and a custom `fetch` may have followed it. */
-function isRedirect({ status, type, redirected }: Response): boolean {
-  return (status >= 300 && status < 400) || type === "opaqueredirect" || redirected;
-}
-
-function hasType({ headers }: Response, type: string): boolean {
-  return headers.get("Content-Type")?.startsWith(type) ?? false;
 }
 
 /**
@@ -123,22 +91,20 @@ export class Coalescer {
     const key = request.path + JSON.stringify(request.headers);
     const queue = this.#queues.get(key) ?? new Queue(this);
     this.#queues.set(key, queue);
-    queue.callCount++;
     try {
       return await queue.attempt(request);
     } finally {
-      queue.callCount--;
-      if (queue.callCount === 0) this.#queues.delete(key);
+      if (queue.isIdle && this.#queues.get(key) === queue) this.#queues.delete(key);
     }
   }
 }
 
 /** The calls in progress that can share a request. */
 class Queue {
-  callCount = 0;
   readonly #coalescer: Coalescer;
   readonly #gathered = new Set<Call>();
   readonly #inFlight = new Set<Call>();
+  #callCount = 0;
   #requestCount = 0;
   #isFlushQueued = false;
   #timer: ReturnType<typeof setTimeout> | undefined;
@@ -147,9 +113,22 @@ class Queue {
     this.#coalescer = coalescer;
   }
 
+  get isIdle(): boolean {
+    return this.#callCount === 0;
+  }
+
   async attempt(request: HttpRequest): Promise<HttpResponse> {
-    const response = this.callCount > 1 ? await this.#coalesce(request) : undefined;
-    if (response) return response;
+    const isAlone = this.isIdle;
+    this.#callCount++;
+    try {
+      const outcome = isAlone ? SEND_ALONE : await this.#coalesce(request);
+      return outcome === SEND_ALONE ? await this.#sendAlone(request) : outcome;
+    } finally {
+      this.#callCount--;
+    }
+  }
+
+  async #sendAlone(request: HttpRequest): Promise<HttpResponse> {
     request.signal.throwIfAborted();
     this.#requestCount++;
     try {
@@ -159,11 +138,11 @@ class Queue {
     }
   }
 
-  async #coalesce(request: HttpRequest): Promise<HttpResponse | undefined> {
+  async #coalesce(request: HttpRequest): Promise<Outcome> {
     const bytes = new TextEncoder().encode(`${request.body}\n`).length;
-    if (bytes > BYTES_MAX) return undefined;
+    if (bytes > BYTES_MAX) return SEND_ALONE;
     let call!: Call;
-    const response = new Promise<HttpResponse | undefined>((resolve, reject) => {
+    const response = new Promise<Outcome>((resolve, reject) => {
       call = { request, bytes, send: inThisContext(this.#coalescer.send), resolve, reject };
     });
     request.signal.addEventListener("abort", () => {
@@ -203,7 +182,7 @@ class Queue {
     this.#isFlushQueued = false;
     for (let calls = this.#nextCalls(); calls.length > 0; calls = this.#nextCalls()) {
       if (calls.length === 1 || this.#coalescer.isPaused) {
-        for (const call of calls) call.resolve(undefined);
+        for (const call of calls) call.resolve(SEND_ALONE);
       } else {
         void this.#send(calls);
       }
@@ -216,7 +195,7 @@ class Queue {
       this.#scheduleFlush();
     }, STALLED_MS);
     this.#requestCount++;
-    await sendCoalesced(this.#coalescer, calls);
+    await new CoalescedRequest(this.#coalescer, calls).run();
     clearTimeout(stalled);
     this.#endRequest();
   }
@@ -238,72 +217,86 @@ class Queue {
   }
 }
 
-/** Send calls in one request, and settle each of them. */
-async function sendCoalesced(coalescer: Coalescer, calls: Call[]): Promise<void> {
-  const unresolved = new Map(calls.entries());
-  const controller = new AbortController();
-  const abortIfAbandoned = () => {
-    for (const call of unresolved.values()) if (!call.request.signal.aborted) return;
-    if (unresolved.size > 0) controller.abort();
-  };
-  const resolveAll = (response: HttpResponse | undefined) => {
-    for (const call of calls) call.resolve(response);
-  };
-  for (const call of calls) call.onAbort = abortIfAbandoned;
-  const first = calls[0]!;
-  const { path, headers } = first.request;
-  try {
-    const response = await first.send({
+/** The request of several calls. */
+class CoalescedRequest {
+  readonly #coalescer: Coalescer;
+  /** The calls without a response, by the index of their line. */
+  readonly #unresolved: Map<number, Call>;
+  readonly #controller = new AbortController();
+
+  constructor(coalescer: Coalescer, calls: Call[]) {
+    this.#coalescer = coalescer;
+    this.#unresolved = new Map(calls.entries());
+    for (const call of calls) call.onAbort = () => this.#abortIfAbandoned();
+  }
+
+  /** Send the request, and settle each of its calls. */
+  async run(): Promise<void> {
+    try {
+      const response = await this.#send();
+      const { status } = response;
+      if (status === 200 && hasType(response, JSON_LINES)) {
+        await this.#readLines(response);
+      } else if (isRetryable(status) && status !== 501) {
+        this.#resolveAll(await readResponse(response));
+      } else {
+        await this.#fallBack(response);
+      }
+    } catch (cause) {
+      this.#controller.abort();
+      // A signal of Next.js belongs to the context of only one call.
+      if (isNextSignal(cause)) this.#resolveAll(SEND_ALONE);
+      else for (const call of this.#unresolved.values()) call.reject(cause);
+    }
+  }
+
+  #send(): Promise<Response> {
+    const calls = [...this.#unresolved.values()];
+    const { request, send } = calls[0]!;
+    return send({
       method: "POST",
-      path: `${path}/coalesced`,
-      headers: { ...headers, "Content-Type": JSON_LINES },
+      path: `${request.path}/coalesced`,
+      headers: { ...request.headers, "Content-Type": JSON_LINES },
       body: calls.map((call) => call.request.body).join("\n"),
-      signal: controller.signal,
+      signal: this.#controller.signal,
     });
-    const { status } = response;
-    if (isRetryable(status) && status !== 501) {
-      resolveAll(await readResponse(response));
-      return;
-    }
-    if (status !== 200 || !hasType(response, JSON_LINES)) {
-      // One key's failure says nothing about the others, but a gateway may deny the path to all.
-      const isAboutKey = (status === 401 || status === 403) && hasType(response, PROBLEM_JSON);
-      if (!isAboutKey) coalescer.pause();
-      const isNothingDone = status >= 300 || isRedirect(response);
-      if (!isNothingDone) throw new Error("the response does not come from a wallet");
-      resolveAll(undefined); // alone they may pass
-      await response.text();
-      return;
-    }
+  }
+
+  async #readLines(response: Response): Promise<void> {
     const requestId = response.headers.get("X-Request-Id") ?? undefined;
     for await (const lines of linesOf(response)) {
       for (const line of lines) {
         const { index, status, headers, body }: Schemas["CoalescedResponse"] = JSON.parse(line);
         const text = JSON.stringify(body);
         const retryAfter = headers["Retry-After"];
-        unresolved.get(index)?.resolve({ status, text, isRedirect: false, requestId, retryAfter });
-        unresolved.delete(index);
+        const call = this.#unresolved.get(index);
+        call?.resolve({ status, text, isRedirect: false, requestId, retryAfter });
+        this.#unresolved.delete(index);
       }
-      abortIfAbandoned();
+      this.#abortIfAbandoned();
     }
-    if (unresolved.size > 0) throw new Error("the response is incomplete");
-  } catch (cause) {
-    controller.abort();
-    if (isNextSignal(cause)) resolveAll(undefined); // it belongs to the context of only one call
-    else for (const call of unresolved.values()) call.reject(cause);
+    if (this.#unresolved.size > 0) throw new Error("the response is incomplete");
   }
-}
 
-/** Yield the complete lines of each chunk of a body, as it arrives. */
-async function* linesOf(response: Response): AsyncGenerator<string[]> {
-  // React Native has no streams.
-  if (!response.body) return yield (await response.text()).split("\n").slice(0, -1);
-  const reader = response.body.getReader();
-  const decoder = new TextDecoder();
-  let incomplete = "";
-  for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
-    const lines = (incomplete + decoder.decode(chunk.value, { stream: true })).split("\n");
-    incomplete = lines.pop()!;
-    yield lines;
+  /** Handle a final response to the request as a whole. Alone, its calls may pass. */
+  async #fallBack(response: Response): Promise<void> {
+    const { status } = response;
+    // One key's failure says nothing about the others, but a gateway may deny the path to all.
+    const isAboutKey = (status === 401 || status === 403) && hasType(response, PROBLEM_JSON);
+    if (!isAboutKey) this.#coalescer.pause();
+    const isNothingDone = status >= 300 || isRedirect(response);
+    if (!isNothingDone) throw new Error("the response does not come from a wallet");
+    this.#resolveAll(SEND_ALONE);
+    await response.text();
+  }
+
+  #resolveAll(outcome: Outcome): void {
+    for (const call of this.#unresolved.values()) call.resolve(outcome);
+  }
+
+  /** Free the connection if only aborted calls still lack a response. */
+  #abortIfAbandoned(): void {
+    for (const call of this.#unresolved.values()) if (!call.request.signal.aborted) return;
+    if (this.#unresolved.size > 0) this.#controller.abort();
   }
 }

@@ -1,7 +1,6 @@
 /** HTTP requests to one wallet: retries, and errors for failed responses. */
 
-import { Coalescer, readResponse } from "./coalescer.js";
-import type { HttpRequest, HttpResponse } from "./coalescer.js";
+import { Coalescer } from "./coalescer.js";
 import {
   RejectedError,
   UnavailableError,
@@ -12,6 +11,8 @@ import {
   isNextSignal,
 } from "./errors.js";
 import type { WalletError } from "./errors.js";
+import { readResponse } from "./http.js";
+import type { HttpRequest, HttpResponse } from "./http.js";
 import { Backoff, isDecision, isRetryable, within } from "./retries.js";
 import type { CallOptions, ClientOptions, Problem, TransferOptions } from "./types.js";
 

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from contextvars import Context, copy_context
 from copy import copy
+from enum import Enum, auto
 from http import HTTPStatus
 from time import monotonic
 from typing import Final
@@ -62,11 +63,16 @@ class _Line(Struct):
 _LINES: Final = msgspec.json.Decoder(_Line)
 
 
+class _Fallback(Enum):
+    """The outcome of a call whose payment no coalesced request has made."""
+
+    SEND_ALONE = auto()
+
+
 class _Call(Struct):
     request: Write
     timeout_s: float
-    response: asyncio.Future[Response | None]
-    """None tells the call to send a request of its own."""
+    response: asyncio.Future[Response | _Fallback]
     context: Context
     """The caller's, from which instrumentation takes headers such as `traceparent`."""
     coalesced: "_CoalescedRequest | None" = None
@@ -106,12 +112,10 @@ class Coalescer:
         queue = self._queues.get(key)
         if queue is None:
             queue = self._queues[key] = _Queue(self)
-        queue.call_count += 1
         try:
             return await queue.attempt(request, timeout_s)
         finally:
-            queue.call_count -= 1
-            if not queue.call_count:
+            if queue.is_idle:
                 del self._queues[key]
 
 
@@ -119,37 +123,52 @@ class _Queue:
     """The calls in progress that can share a request: those of one loop, path and protocol."""
 
     def __init__(self, coalescer: Coalescer) -> None:
-        self.call_count = 0
         self._coalescer = coalescer
         self._loop = asyncio.get_running_loop()
         self._capacity = asyncio.Semaphore(coalescer.calls_max)
         self._gathered = deque[_Call]()
+        self._call_count = 0
         self._request_count = 0
         self._flush_handle: asyncio.Handle | None = None
 
+    @property
+    def is_idle(self) -> bool:
+        return self._call_count == 0
+
     async def attempt(self, request: Write, timeout_s: float) -> Response:
-        transport = self._coalescer.transport
-        if self.call_count > 1:
-            deadline_s = self._loop.time() + timeout_s
-            try:
-                async with asyncio.timeout_at(deadline_s), self._capacity:
-                    response = await self._coalesce(request, timeout_s)
-                if response is not None:
-                    return response
-                timeout_s = deadline_s - self._loop.time()
-                if timeout_s <= 0:  # aiohttp would take that for no timeout
-                    raise TimeoutError  # noqa: TRY301
-            except TimeoutError as error:
-                raise transport.unreachable(error) from error
-            if transport.is_closed:
-                raise UnavailableError(CLOSED)
+        send = self._send_alone if self.is_idle else self._send_with_others
+        self._call_count += 1
+        try:
+            return await send(request, timeout_s)
+        finally:
+            self._call_count -= 1
+
+    async def _send_alone(self, request: Write, timeout_s: float) -> Response:
         self._request_count += 1
         try:
-            return await transport.attempt(request, timeout_s)
+            return await self._coalescer.transport.attempt(request, timeout_s)
         finally:
             self._end_request()
 
-    async def _coalesce(self, request: Write, timeout_s: float) -> Response | None:
+    async def _send_with_others(self, request: Write, timeout_s: float) -> Response:
+        """Share a request if possible, or else send one in the time that is left."""
+        transport = self._coalescer.transport
+        deadline_s = self._loop.time() + timeout_s
+        try:
+            async with asyncio.timeout_at(deadline_s), self._capacity:
+                outcome = await self._coalesce(request, timeout_s)
+        except TimeoutError as error:
+            raise transport.unreachable(error) from error
+        if outcome is not _Fallback.SEND_ALONE:
+            return outcome
+        remaining_s = deadline_s - self._loop.time()
+        if remaining_s <= 0:  # aiohttp would take that for no timeout
+            raise transport.unreachable(TimeoutError())
+        if transport.is_closed:
+            raise UnavailableError(CLOSED)
+        return await self._send_alone(request, remaining_s)
+
+    async def _coalesce(self, request: Write, timeout_s: float) -> Response | _Fallback:
         call = _Call(request, timeout_s, self._loop.create_future(), copy_context())
         self._gathered.append(call)
         if self._flush_handle is None:
@@ -175,7 +194,7 @@ class _Queue:
         self._flush_handle = None
         while calls := self._next_calls():
             if len(calls) == 1:
-                calls[0].response.set_result(None)
+                calls[0].response.set_result(_Fallback.SEND_ALONE)
             else:
                 self._request_count += 1
                 _CoalescedRequest(self._coalescer, calls).task.add_done_callback(self._end_request)
@@ -216,7 +235,7 @@ class _CoalescedRequest:
 
     async def _run(self, first: _Call) -> None:
         if not self._coalescer.is_usable:
-            self._resolve_all(None)
+            self._resolve_all(_Fallback.SEND_ALONE)
             return
         path = f"{first.request.path}/coalesced"
         request = Write("POST", path, b"", _JSON_LINES, first.request.coordination)
@@ -230,14 +249,18 @@ class _CoalescedRequest:
             else:
                 self._coalescer.pause()
                 if status >= HTTPStatus.MULTIPLE_CHOICES:  # nothing was done; alone they may pass
-                    self._resolve_all(None)
+                    self._resolve_all(_Fallback.SEND_ALONE)
 
     async def _body(self) -> AsyncIterator[bytes]:
-        """Yield the body, without the calls that were cancelled while it waited to be sent."""
+        """Yield the body. aiohttp reads it only once there is a connection."""
         self.cancel_if_abandoned()
+        self._withdraw_cancelled()
+        yield b"\n".join([call.request.body for call in self._unresolved.values()])
+
+    def _withdraw_cancelled(self) -> None:
+        """Leave out the calls that were cancelled before they were sent, and renumber the rest."""
         calls = [call for call in self._unresolved.values() if not call.response.cancelled()]
         self._unresolved = dict(enumerate(calls))
-        yield b"\n".join([call.request.body for call in calls])
 
     async def _read_lines(self, response: aiohttp.ClientResponse) -> None:
         request_id = response.headers.get(REQUEST_ID)
@@ -253,10 +276,10 @@ class _CoalescedRequest:
                 call.response.set_result(Response(line.status, body, retry_after_s, request_id))
             self.cancel_if_abandoned()
 
-    def _resolve_all(self, response: Response | None) -> None:
+    def _resolve_all(self, outcome: Response | _Fallback) -> None:
         for call in self._unresolved.values():
             if not call.response.cancelled():
-                call.response.set_result(response)
+                call.response.set_result(outcome)
         self._unresolved.clear()
 
     def _end(self, task: asyncio.Task[None]) -> None:
