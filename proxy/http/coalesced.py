@@ -57,10 +57,13 @@ class CoalescedResponse(TypedDict):
     body: Annotated[dict[str, Any], Meta(description="The payment, or a problem document.")]
 
 
-async def submit_coalesced(app: App, request: Request, pay: Pay) -> StreamedResponse:
+async def submit_coalesced(
+    app: App, request: Request, pay: Pay, line_bytes_max: int
+) -> StreamedResponse:
     """Read the payments, and return a response that makes them while it is sent.
 
-    Raise Problem if the body can't be read, is empty or is too large.
+    Raise Problem if the body can't be read, is empty or is too large. A line of more than
+    `line_bytes_max` fails on its own.
     """
     body = await read_body(
         request.http,
@@ -75,19 +78,20 @@ async def submit_coalesced(app: App, request: Request, pay: Pay) -> StreamedResp
         raise Problem(BODY_TOO_LARGE, _TOO_MANY_LINES)
     if preferences_of(request.http).is_timed:
         request = replace(request, timing=None)  # `Server-Timing` needs one for each payment
-    chunks = _Payments(app, request, pay).run(lines)
+    chunks = _Payments(app, request, pay, line_bytes_max).run(lines)
     return StreamedResponse(JSON_LINES, chunks, _UNBUFFERED, keeps_alive=True)
 
 
 class _Payments:
     """The payments of one coalesced request."""
 
-    def __init__(self, app: App, request: Request, pay: Pay) -> None:
+    def __init__(self, app: App, request: Request, pay: Pay, line_bytes_max: int) -> None:
         connection = request.http.protocol
         assert isinstance(connection, Connection)
         self._app = app
         self._request = request
         self._pay = pay
+        self._line_bytes_max = line_bytes_max
         self._connection = connection
         self._route = request.http.path.removesuffix(SUFFIX)
         self._unfinished_count = 0
@@ -109,9 +113,7 @@ class _Payments:
                 if self._output:
                     yield self._take_output()
             try:
-                if index > 0:  # the request itself was counted as one
-                    quota.check_rate()
-                await quota.acquire_request(queued_until_s - loop.time())
+                await self._admit(index, line, queued_until_s - loop.time())
             except Problem as problem:
                 quota.count_failure()
                 self._finish(index, problem_response(problem))
@@ -120,6 +122,15 @@ class _Payments:
         while self._unfinished_count or self._output:
             await self._has_output.wait()
             yield self._take_output()
+
+    async def _admit(self, index: int, line: bytes, wait_s: float) -> None:
+        """Apply the limits of a single request to a line. Raise Problem if it exceeds one."""
+        quota = self._request.quota
+        if index > 0:  # the request itself was counted as one
+            quota.check_rate()
+        if len(line) > self._line_bytes_max:
+            raise Problem(BODY_TOO_LARGE)
+        await quota.acquire_request(wait_s)
 
     async def _handle_line(self, index: int, line: bytes) -> None:
         quota = self._request.quota

@@ -93,8 +93,6 @@ async def transfer(app: App, request: Request) -> WholeResponse:
 
 
 async def _make_transfer(app: App, request: Request, body: bytes) -> WholeResponse:
-    if len(body) > BODY_BYTES_MAX:  # a line of a coalesced request
-        raise Problem(problems.BODY_TOO_LARGE)
     coordination = _coordination(app, request.http)
     caller = request.identity.caller
     command = await app.gateway.assets.parse(parse_single_transfer, body, coordination, caller)
@@ -143,7 +141,7 @@ async def coalesced_transfers(app: App, request: Request) -> WholeResponse:
     Unlike those of a batch, the transfers are made in any order. Their responses are streamed, one
     per line, as soon as each is known. If the stream ends early, retry the transfers without one.
     """
-    return await submit_coalesced(app, request, _make_transfer)
+    return await submit_coalesced(app, request, _make_transfer, BODY_BYTES_MAX)
 
 
 async def coalesced_transactions(app: App, request: Request) -> WholeResponse:
@@ -152,7 +150,7 @@ async def coalesced_transactions(app: App, request: Request) -> WholeResponse:
     This works like `POST /wallet/transfer/coalesced`, and each line is the body of a
     `POST /wallet/transactions`.
     """
-    return await submit_coalesced(app, request, _make_transaction)
+    return await submit_coalesced(app, request, _make_transaction, TRANSACTION_BYTES_MAX)
 
 
 async def transfer_batch(app: App, request: Request) -> WholeResponse:
