@@ -27,13 +27,13 @@ HASH_PREFIX_BYTES: Final = 4
 TIP_WAIT_MS: Final = 5_000
 """How long a reader holds a `TipQuery`."""
 
+PublicTransfer = TransferStarted | TransferCompleted | TransferRejected
+
 PublicEvent = (
     AccountOpened
     | AccountChanged
     | AssetDefined
-    | TransferStarted
-    | TransferCompleted
-    | TransferRejected
+    | PublicTransfer
     | TransactionBegun
     | TransactionCompleted
     | TransactionRejected

@@ -15,7 +15,14 @@ from contracts.limits import (
     TRANSACTION_TRANSFERS_MAX,
 )
 from contracts.messages.changes import Change, EntryTerms, Kind
-from contracts.messages.commands import NO_LIMITS, AccountStatus, Limits, Refund, Terms
+from contracts.messages.commands import (
+    NO_LIMITS,
+    AccountStatus,
+    Limits,
+    LinkedTransfers,
+    Refund,
+    Terms,
+)
 from contracts.messages.feed import CallerQuery, CallerResponse, FeedQuery, FeedResponse, TipQuery
 from contracts.rejections import Rejection
 
@@ -398,20 +405,10 @@ class StepRecord(Struct, frozen=True, array_like=True):
     reason: Rejection | None
 
 
-class TransferRecord(Struct, frozen=True, array_like=True):
-    """One of a transaction's transfers."""
-
-    from_account_id: str
-    to_account_id: str
-    amount_minor: int
-    currency: str
-    memo: str = ""
-
-
 class TransactionRecord(Struct, frozen=True, array_like=True):
     """What a transaction has in addition to a transfer."""
 
-    transfers: list[TransferRecord]
+    transfers: LinkedTransfers
     """All of them, in the order of the request. The capture of a hold may have only one."""
     hold_id: str = ""
     """The first payer's hold that it captures; empty for none."""

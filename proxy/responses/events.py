@@ -7,8 +7,8 @@ from msgspec import Meta
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from contracts.memos import metadata_of, reference_of
 from contracts.messages import events
-from contracts.messages.commands import LinkedTransfer, Refund
-from contracts.messages.feed import FeedRecord
+from contracts.messages.commands import Refund
+from contracts.messages.feed import FeedRecord, PublicTransfer
 from contracts.money import currency_code, format_amount
 from contracts.timestamps import format_timestamp
 from proxy.problems import BY_REJECTION, RejectionCode
@@ -28,6 +28,7 @@ from proxy.responses.representations import (
     original_of,
     terms_fields,
 )
+from proxy.responses.transactions import leg_of
 
 
 class PartitionRecord(NamedTuple):
@@ -204,10 +205,7 @@ def _account(
     }
 
 
-_Transfer = events.TransferCompleted | events.TransferStarted | events.TransferRejected
-
-
-def _transfer(event: _Transfer, kind: str) -> Fields:
+def _transfer(event: PublicTransfer, kind: str) -> Fields:
     status, code, coordination = "completed", None, None
     if isinstance(event, events.TransferRejected):
         status, code = "rejected", BY_REJECTION[event.reason].code
@@ -217,7 +215,7 @@ def _transfer(event: _Transfer, kind: str) -> Fields:
         "type": f"transfer_{status}",
         "kind": kind,
         "transaction_id": event.transaction_id,
-        **_content(event),
+        **leg_of(event),
         "metadata": metadata_of(event.memo),
         "hold_id": None,
         "code": code,
@@ -243,25 +241,15 @@ def _transaction(
     if len(event.transfers) == 1:
         kind = "capture" if hold_id else "transfer"
         coordination = COORDINATION_NAMES[Coordination.TCC] if status == "started" else None
-        content = _content(event.transfers[0]) | {"coordination": coordination}
+        content: Fields = {**leg_of(event.transfers[0]), "coordination": coordination}
         content |= terms_fields(event.terms, event.transfers[0].currency)
         if code is not None:  # an `up_to` transfer may have failed after it was sized
             content["amount"] = content.get("requested_amount", content["amount"])
         return {"type": f"transfer_{status}", "kind": kind, **shared, **content}
-    transfers: Fields = {"transfers": [*map(_content, event.transfers)], "leg": leg}
+    transfers: Fields = {"transfers": [*map(leg_of, event.transfers)], "leg": leg}
     if isinstance(event.terms, Refund):
         transfers["refund_of"] = original_of(event.terms)
     return {"type": f"transaction_{status}", "kind": "transaction", **shared, **transfers}
-
-
-def _content(transfer: _Transfer | LinkedTransfer) -> Fields:
-    return {
-        "from_account_id": transfer.from_account_id,
-        "to_account_id": transfer.to_account_id,
-        "amount": format_amount(transfer.amount_minor, transfer.currency),
-        "currency": currency_code(transfer.currency),
-        "reference": reference_of(transfer.memo),
-    }
 
 
 def _hold(event: events.HoldPlaced | events.HoldVoided | events.HoldExpired, memo: str) -> Fields:

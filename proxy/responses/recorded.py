@@ -36,7 +36,7 @@ from proxy.responses.representations import (
     terms_fields,
     transfer_fields,
 )
-from proxy.responses.transactions import ONLY_IN_RECORDS, Leg, legs_of
+from proxy.responses.transactions import ONLY_IN_RECORDS, Leg, leg_of
 
 _START = "start"
 
@@ -297,7 +297,7 @@ def transfer_list(found: Sequence[TransferResponse], before: Rank | None) -> Tra
 
 def _summary(transfer: TransferResponse) -> TransferSummary:
     reason, rank = transfer.rejection, transfer.rank
-    legs = legs_of(transfer.transaction.transfers) if transfer.transaction else []
+    legs = [*map(leg_of, transfer.transaction.transfers)] if transfer.transaction else []
     return {
         **_recorded_fields(transfer),
         "transfers": legs if len(legs) > 1 else None,

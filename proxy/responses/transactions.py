@@ -4,14 +4,22 @@ They show the first payer's balance and no other, because the caller may not own
 A transfer that captures a hold or has terms runs as a transaction, but is described as a transfer.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Annotated, Final, Literal, NotRequired, TypedDict
 
 from msgspec import Meta
 
 from contracts.memos import metadata_of, reference_of
-from contracts.messages.commands import LinkedTransfer, Refund, Terms, Transaction, Transfer
-from contracts.messages.queries import Pair, TransferRecord, TransferResponse
+from contracts.messages.commands import (
+    LinkedTransfer,
+    LinkedTransfers,
+    Refund,
+    Terms,
+    Transaction,
+    Transfer,
+)
+from contracts.messages.feed import PublicTransfer
+from contracts.messages.queries import Pair, TransferResponse
 from contracts.messages.results import Result
 from contracts.money import currency_code, format_amount
 from contracts.timestamps import format_timestamp
@@ -130,29 +138,23 @@ class TransactionStarted(_Journaled):
     started_at: Timestamp
 
 
-Transfers = Sequence[LinkedTransfer | TransferRecord]
-
-
-def legs_of(transfers: Transfers) -> list[Leg]:
-    """Describe the transfers of a transaction."""
-    return [
-        {
-            "from_account_id": transfer.from_account_id,
-            "to_account_id": transfer.to_account_id,
-            "amount": format_amount(transfer.amount_minor, transfer.currency),
-            "currency": currency_code(transfer.currency),
-            "reference": reference_of(transfer.memo),
-        }
-        for transfer in transfers
-    ]
+def leg_of(transfer: LinkedTransfer | PublicTransfer) -> Leg:
+    """Describe the content of a transfer."""
+    return {
+        "from_account_id": transfer.from_account_id,
+        "to_account_id": transfer.to_account_id,
+        "amount": format_amount(transfer.amount_minor, transfer.currency),
+        "currency": currency_code(transfer.currency),
+        "reference": reference_of(transfer.memo),
+    }
 
 
 def _fields(
-    transaction_id: str, transfers: Transfers, hold_id: str, terms: Terms | None
+    transaction_id: str, transfers: LinkedTransfers, hold_id: str, terms: Terms | None
 ) -> _Fields:
     fields: _Fields = {
         "transaction_id": transaction_id,
-        "transfers": legs_of(transfers),
+        "transfers": [*map(leg_of, transfers)],
         "metadata": metadata_of(transfers[0].memo),
     }
     if hold_id:
@@ -253,7 +255,7 @@ def transaction_record(
 
 
 def _refunds(
-    transfers: Transfers, paid: Mapping[Pair, int], refunded: Mapping[Pair, int]
+    transfers: LinkedTransfers, paid: Mapping[Pair, int], refunded: Mapping[Pair, int]
 ) -> list[RefundedPair]:
     currencies = {(each.from_account_id, each.to_account_id): each.currency for each in transfers}
     return [

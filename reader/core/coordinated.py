@@ -5,7 +5,6 @@ independent of the commit protocol: `contracts.postings` says what each step doe
 """
 
 from functools import partial
-from itertools import islice
 from typing import Final
 
 from msgspec.structs import replace
@@ -63,10 +62,11 @@ class CoordinatedTransfers:
         """The unfinished branches of both payers and payees."""
         self._accounts = accounts
         self._memtable = memtable
-        self._unfinished: dict[IdempotencyKey, StartedTransfer] = {}
+        self.unfinished: dict[IdempotencyKey, StartedTransfer] = {}
+        """The started transfers without an outcome, oldest first; read-only for callers."""
         for row in state.unfinished:
             key = (accounts.account_ids[row.start.account], row.start.transaction_id)
-            self._unfinished[key] = StartedTransfer(row)
+            self.unfinished[key] = StartedTransfer(row)
 
     @property
     def appliers(self) -> dict[type, Applier]:
@@ -79,22 +79,9 @@ class CoordinatedTransfers:
         }
 
     @property
-    def unfinished_count(self) -> int:
-        """Number of transfers that are started and have no outcome."""
-        return len(self._unfinished)
-
-    def unfinished(self, key: IdempotencyKey) -> StartedTransfer | None:
-        """Return a transfer that is started and has no outcome."""
-        return self._unfinished.get(key)
-
-    @property
     def unfinished_rows(self) -> list[UnfinishedRow]:
         """All unfinished transfers, oldest first."""
-        return [UnfinishedRow(each.start, each.newest) for each in self._unfinished.values()]
-
-    def oldest_unfinished(self, limit: int) -> list[StartedTransfer]:
-        """Return at most `limit` unfinished transfers, oldest first."""
-        return list(islice(self._unfinished.values(), limit))
+        return [UnfinishedRow(each.start, each.newest) for each in self.unfinished.values()]
 
     # --- one event each: see `Applier` ---
 
@@ -119,8 +106,8 @@ class CoordinatedTransfers:
         )
         start = self._add(event, row, context)
         key = (event.from_account_id, event.transaction_id)
-        assert key not in self._unfinished, "an idempotency key is used once"
-        self._unfinished[key] = transfer = StartedTransfer(UnfinishedRow(start, start))
+        assert key not in self.unfinished, "an idempotency key is used once"
+        self.unfinished[key] = transfer = StartedTransfer(UnfinishedRow(start, start))
         transfer.requests.add(context.sender_id, request_number, duplicate=False)
 
     def _transfer_finished(
@@ -131,7 +118,7 @@ class CoordinatedTransfers:
         pending = self._memtable.pending
         pending.sequence_by_key[key] = sequence
         pending.sequences_of[OUTCOMES].append(sequence)
-        requests = self._unfinished.pop(key).requests
+        requests = self.unfinished.pop(key).requests
         requests.resolve(sequence, partial(_outcome_result, outcome), context.results)
 
     def _step_taken(self, event: StepTaken, sequence: int, number: int, context: Context) -> None:
@@ -171,7 +158,7 @@ class CoordinatedTransfers:
         self, event: StepTaken | TransferFinished, sequence: int, context: Context
     ) -> StepRow:
         """Add and return the row of a step of the payer's branch."""
-        transfer = self._unfinished[event.from_account_id, event.transaction_id]
+        transfer = self.unfinished[event.from_account_id, event.transaction_id]
         kind, reason = _DEBIT, 0
         if isinstance(event, TransferFinished):
             kind, reason = _OUTCOME, int(event.reason or 0)

@@ -7,7 +7,6 @@ be undone. A consumer may start anywhere in a journal, so no report depends on a
 
 from collections.abc import Callable, Iterator
 from itertools import count
-from typing import Protocol
 
 from msgspec import Struct
 
@@ -17,24 +16,17 @@ from contracts.messages import events
 from contracts.messages.changes import Kind
 from contracts.messages.feed import FeedRecord, PublicEvent
 from contracts.messages.frames import EventFrame, JournalFrame
-from contracts.messages.queries import TransactionRecord
+from contracts.messages.queries import TransactionRecord, TransferResponse
 from contracts.postings import PAYING_STEPS
 from contracts.rejections import KEY_NOT_CONSUMED
 
-
-class _Content(Protocol):
-    @property
-    def from_account_id(self) -> str: ...
-    @property
-    def to_account_id(self) -> str: ...
-    @property
-    def amount_minor(self) -> int: ...
-    @property
-    def currency(self) -> str: ...
-    @property
-    def transaction_id(self) -> str: ...
-    @property
-    def memo(self) -> str: ...
+_Content = (
+    events.TransferSent
+    | events.TransferReturned
+    | events.CreditApplied
+    | events.StepTaken
+    | TransferResponse
+)
 
 
 class Publisher(Struct, frozen=True):
@@ -44,7 +36,7 @@ class Publisher(Struct, frozen=True):
     """Whether this partition is the driver of a transaction in which it has a share."""
     currency_of: Callable[[str], str]
     """The currency of one of its accounts."""
-    transfer_of: Callable[[IdempotencyKey], _Content]
+    transfer_of: Callable[[IdempotencyKey], TransferResponse]
     """A transfer that one of its accounts has started."""
     transaction_of: Callable[[IdempotencyKey], TransactionRecord]
     """A transaction that it drives."""

@@ -395,7 +395,7 @@ class Projection:
         self, event: TransferAwaited, _sequence: int, request_number: int, context: Context
     ) -> None:
         key = (event.from_account_id, event.transaction_id)
-        transfer = self.coordinated.unfinished(key)
+        transfer = self.coordinated.unfinished.get(key)
         requests = transfer.requests if transfer else self.transactions.requests[key]
         requests.add(context.sender_id, request_number, duplicate=True)
 

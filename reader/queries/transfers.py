@@ -27,6 +27,7 @@ from contracts.messages.queries import (
     RefundedResponse,
     Response,
     StepRecord,
+    TransactionRecord,
     TransferQuery,
     TransferResponse,
     TransfersQuery,
@@ -43,12 +44,12 @@ from reader.core.rows import (
     RejectionRow,
     SettlementRow,
     StepRow,
+    TransactionState,
     TransferRow,
 )
 from reader.queries.history import History
 from reader.queries.lookups import Lookup
 from reader.queries.search import SEARCH_ROWS_MAX, Search
-from reader.queries.transactions import transaction_response, unfinished_transaction
 
 
 class _Settlements:
@@ -127,8 +128,8 @@ class TransferQueryHandler:
 
     def _find(self, key: IdempotencyKey) -> TransferResponse | None:
         if (begun := self._projection.transactions.unfinished.get(key)) is not None:
-            return transaction_response(begun, None, self._partition)
-        transfer = self._projection.coordinated.unfinished(key)
+            return _transaction_response(begun, None, self._partition)
+        transfer = self._projection.coordinated.unfinished.get(key)
         if transfer is not None:
             steps = transfer.start, transfer.newest
             return _step_response(*steps, self._partition, self._accounts, self._history)
@@ -281,22 +282,24 @@ class TransferQueryHandler:
     def unfinished(self, query: UnfinishedQuery) -> UnfinishedResponse:
         """Return the oldest transfers that were started here and have no outcome."""
         limit = min(max(query.limit, 0), PAGE_ENTRIES_MAX)
-        tip, coordinated = self._projection.cursor.tip, self._projection.coordinated
-        outboxes, transactions = self._projection.outboxes, self._projection.transactions.unfinished
-        found = [
-            _unfinished_transfer(transfer.start, transfer.newest, self._accounts)
-            for transfer in coordinated.oldest_unfinished(limit)
-        ]
-        found += (
-            _unsettled_transfer(self._history.transfer_at(sequence), self._accounts)
-            for sequence in outboxes.oldest_unsettled(limit)
-        )
-        found += map(unfinished_transaction, islice(transactions.values(), limit))
+        tip, outboxes = self._projection.cursor.tip, self._projection.outboxes
+        coordinated = self._projection.coordinated.unfinished
+        transactions = self._projection.transactions.unfinished
+        found = []
+        for each in islice(coordinated.values(), limit):
+            started = _step_response(each.start, each.newest, self._partition, self._accounts, None)
+            found.append(_unfinished(started, Step(each.newest.step) if each.newest.step else None))
+        for sequence in outboxes.oldest_unsettled(limit):
+            sent = _sent(self._history.transfer_at(sequence), self._partition, self._accounts)
+            found.append(_unfinished(sent, None))
+        for state in islice(transactions.values(), limit):
+            begun = _transaction_response(state, None, self._partition)
+            found.append(_unfinished(begun, state.last_step))
         return UnfinishedResponse(
             partition=self._partition,
             sequence=tip.sequence,
             at_ms=tip.at_ms,
-            count=coordinated.unfinished_count + outboxes.unsettled_count + len(transactions),
+            count=len(coordinated) + outboxes.unsettled_count + len(transactions),
             transfers=sorted(found, key=attrgetter("started_sequence"))[:limit],
         )
 
@@ -317,7 +320,7 @@ def _outcome_response(
             return _step_response(row, row, partition, accounts, history)
         case PostingsRow():
             assert row.outcome is not None
-            return transaction_response(row.outcome, row, partition)
+            return _transaction_response(row.outcome, row, partition)
 
 
 def _size(row: OutcomeRow) -> int:
@@ -361,33 +364,19 @@ def _step_record(row: StepRow, partition: int) -> StepRecord:
     )
 
 
-def _unfinished_transfer(start: StepRow, newest: StepRow, accounts: Accounts) -> UnfinishedTransfer:
+def _unfinished(transfer: TransferResponse, last_step: Step | None) -> UnfinishedTransfer:
+    """Return a payment's line in the listing of unfinished transfers."""
     return UnfinishedTransfer(
-        from_account_id=accounts.account_ids[start.account],
-        to_account_id=start.counterparty_id,
-        amount_minor=start.amount_minor,
-        currency=accounts.currency(start.account),
-        transaction_id=start.transaction_id,
-        coordination=Coordination(start.coordination),
-        started_sequence=start.sequence,
-        started_at_ms=start.at_ms,
-        last_step=Step(newest.step) if newest.step else None,
-        memo=start.memo,
-    )
-
-
-def _unsettled_transfer(debit: TransferRow, accounts: Accounts) -> UnfinishedTransfer:
-    return UnfinishedTransfer(
-        from_account_id=accounts.account_ids[debit.payer],
-        to_account_id=debit.remote_id,
-        amount_minor=debit.amount_minor,
-        currency=accounts.currency(debit.payer),
-        transaction_id=debit.transaction_id,
-        coordination=Coordination.CHOREOGRAPHY,
-        started_sequence=debit.sequence,
-        started_at_ms=debit.at_ms,
-        last_step=None,
-        memo=debit.memo,
+        from_account_id=transfer.from_account_id,
+        to_account_id=transfer.to_account_id,
+        amount_minor=transfer.amount_minor,
+        currency=transfer.currency,
+        transaction_id=transfer.transaction_id,
+        coordination=transfer.coordination,
+        started_sequence=transfer.sequence,
+        started_at_ms=transfer.at_ms,
+        last_step=last_step,
+        memo=transfer.memo,
     )
 
 
@@ -447,4 +436,34 @@ def _rejected(row: RejectionRow, partition: int) -> TransferResponse:
         memo=row.memo,
         from_account_id=row.payer_id,
         transaction_id=row.transaction_id,
+    )
+
+
+def _transaction_response(
+    state: TransactionState, outcome: PostingsRow | None, partition: int
+) -> TransferResponse:
+    """Return the record of a transaction, in the form of its first transfer.
+
+    `outcome` is None while it is unfinished.
+    """
+    first = state.transfers[0]
+    return TransferResponse(
+        partition=partition,
+        sequence=outcome.sequence if outcome else state.started_sequence,
+        at_ms=outcome.at_ms if outcome else state.started_at_ms,
+        to_account_id=first.to_account_id,
+        amount_minor=first.amount_minor,
+        currency=first.currency,
+        rejection=state.rejection,
+        balance_minor=state.balance_minor,
+        coordination=state.coordination,
+        is_finished=outcome is not None,
+        steps=[],
+        memo=first.memo,
+        from_account_id=first.from_account_id,
+        transaction_id=state.transaction_id,
+        sequences=state.sequences,
+        transaction=TransactionRecord(
+            state.transfers, state.hold_id, state.rejected_index, state.terms
+        ),
     )

@@ -11,7 +11,7 @@ from math import inf
 from random import Random
 from typing import Final
 
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
@@ -39,7 +39,6 @@ from contracts.messages.queries import (
     StepRecord,
     TransactionRecord,
     TransferQuery,
-    TransferRecord,
     TransferResponse,
     UnfinishedQuery,
     UnfinishedResponse,
@@ -303,7 +302,7 @@ class Queries:
             transaction_id=command.transaction_id,
             sequences=ending.sequences,
             transaction=TransactionRecord(
-                [TransferRecord(*astuple(transfer)) for transfer in command.transfers],
+                command.transfers,
                 command.hold_id,
                 None if transaction.fault is None else transaction.fault[1],
                 terms.uncited() if isinstance(terms, Refund) else terms,

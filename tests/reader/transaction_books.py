@@ -32,7 +32,6 @@ from contracts.messages.queries import (
     NotFound,
     Response,
     TransactionRecord,
-    TransferRecord,
     TransferResponse,
     UnfinishedResponse,
     UnfinishedTransfer,
@@ -152,7 +151,6 @@ class TransactionBooks(Books):
         outcome, (start, event) = self.outcome(payer_id, transaction_id), begun
         result, first = self.result(0, (outcome or start).sequence), event.transfers[0]
         hold_id = getattr(getattr(event, "capture", event), "hold_id", "")
-        transfers = [TransferRecord(*astuple(each)) for each in event.transfers]
         is_local = not isinstance(event, TransactionBegun)
         return TransferResponse(
             self.partition,
@@ -170,7 +168,7 @@ class TransactionBooks(Books):
             payer_id,
             transaction_id,
             sequences=result.sequences,
-            transaction=TransactionRecord(transfers, hold_id, result.transfer_index),
+            transaction=TransactionRecord(event.transfers, hold_id, result.transfer_index),
         )
 
     def unfinished_response(self, limit: int, *, tip: int, at_ms: int) -> UnfinishedResponse:

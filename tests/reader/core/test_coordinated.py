@@ -72,7 +72,7 @@ def test_a_payer_has_what_the_step_leaves_it(
         ]
         assert results == ({"p": reported} if reported else {})
         assert columns(desk.projection, "anna") == (posted, held)
-    assert desk.projection.coordinated.unfinished_count == 0
+    assert not desk.projection.coordinated.unfinished
 
 
 @pytest.mark.parametrize(
@@ -176,7 +176,7 @@ def test_a_restart_forgets_the_waiting_requests_and_nothing_else(
     desk.store_pending()
     desk = Desk(tmp_path)
     assert columns(desk.projection, "anna") == before
-    (transfer_,) = desk.projection.coordinated.oldest_unfinished(9)
+    (transfer_,) = desk.projection.coordinated.unfinished.values()
     assert transfer_.newest.step == steps[-1]
     assert desk.take(writer.write([("p2", 1, [out(TCC)])])) == {}
     results = desk.take(writer.write([("w", 1, [on(0)] * (3 - len(steps)))]))
