@@ -3,14 +3,14 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 import numpy as np
 import orjson
 
 from contracts.coordination import Coordination
 from contracts.limits import ARROW_BYTES_MAX, BODY_BYTES_MAX, JSON_BATCH_BYTES_MAX, WAIT_MS_DEFAULT
-from contracts.messages.commands import Caller, Transfer
+from contracts.messages.commands import Caller
 from contracts.money import CurrencyLookup
 from proxy.access.quota import Quota
 from proxy.http.app import App, Request
@@ -37,7 +37,7 @@ from proxy.responses.outcomes import (
 _BODY_TIMEOUT_FACTOR: Final = 6
 """Multiplier of the body timeout for batches, which can be several megabytes."""
 
-YIELD_INTERVAL: Final = 256
+_YIELD_INTERVAL: Final = 256
 """Items that are parsed one by one before yielding to the event loop: about a millisecond."""
 
 _REPLAYS_PER_REQUEST: Final = 100
@@ -50,6 +50,10 @@ _NO_ARROW: Final = (
     " operator to run `pip install pyarrow` with the pip of the wallet's own environment."
 )
 """Goes to clients, so it names no path on the server."""
+
+
+_Command = TypeVar("_Command")
+_Outcome = TypeVar("_Outcome")
 
 
 class _ParsedBatch(NamedTuple):
@@ -127,13 +131,19 @@ async def _read_json(app: App, request: Request, coordination: Coordination) -> 
         transfers = parse_transfers(body, coordination, caller, lookup, is_lines=is_lines)
         if transfers is not None:
             return transfers, {}
-        return await _parse_each(split_items(body, is_lines=is_lines), coordination, caller, lookup)
+        valid, rejected = await parse_each(
+            split_items(body, is_lines=is_lines),
+            lambda item: parse_transfer(item, coordination, caller, lookup),
+            lambda item, problem: rejection_of(transaction_id_in(item), problem),
+        )
+        amounts_minor = [transfer.amount_minor for transfer in valid]
+        return columns_of(valid, amounts_minor, coordination, caller), rejected
 
     transfers, rejected = await app.gateway.assets.parse_async(parse)
     transaction_ids = [*map(bytes.decode, transfers.transaction_ids.tolist())]
 
     def respond(result: OutcomeColumns) -> WholeResponse:
-        outcomes = _in_order(outcomes_of(transaction_ids, result), rejected)
+        outcomes = in_order(outcomes_of(transaction_ids, result), rejected)
         return json_outcomes(outcomes, is_lines=is_lines)
 
     return _ParsedBatch(len(transfers) + len(rejected), transfers, respond)
@@ -173,40 +183,32 @@ def _parse_arrow(
     return _ParsedBatch(len(batch.is_valid), batch.valid, respond)
 
 
-async def _parse_each(
+async def parse_each(
     items: Sequence[bytes],
-    coordination: Coordination,
-    caller: Caller | None,
-    lookup: CurrencyLookup,
-) -> tuple[Transfers, dict[int, TransferOutcome]]:
-    """Parse transfers one by one, yielding to the event loop periodically.
+    parse: Callable[[bytes], _Command],
+    reject: Callable[[bytes, Problem], _Outcome],
+) -> tuple[list[_Command], dict[int, _Outcome]]:
+    """Parse items one by one, yielding to the event loop periodically.
 
-    Return the valid transfers, and rejections of the invalid ones by index.
+    Return the commands of the valid items, and the rejections of the others by index.
     """
-    valid, rejected = list[Transfer](), dict[int, TransferOutcome]()
+    commands: list[_Command] = []
+    rejected: dict[int, _Outcome] = {}
     for index, item in enumerate(items):
-        try:
-            valid.append(_parse(item, coordination, caller, lookup))
-        except Problem as problem:
-            rejected[index] = rejection_of(transaction_id_in(item), problem)
-        if index in rejected or not index % YIELD_INTERVAL:
-            await asyncio.sleep(0)  # also after each invalid transfer, as validation is slow
-    amounts_minor = [transfer.amount_minor for transfer in valid]
-    return columns_of(valid, amounts_minor, coordination, caller), rejected
+        if len(item) > BODY_BYTES_MAX:
+            rejected[index] = reject(item, Problem(BODY_TOO_LARGE))
+        else:
+            try:
+                commands.append(parse(item))
+            except Problem as problem:
+                rejected[index] = reject(item, problem)
+        if index in rejected or not index % _YIELD_INTERVAL:
+            await asyncio.sleep(0)  # also after each invalid item, as validation is slow
+    return commands, rejected
 
 
-def _parse(
-    item: bytes, coordination: Coordination, caller: Caller | None, lookup: CurrencyLookup
-) -> Transfer:
-    if len(item) > BODY_BYTES_MAX:
-        raise Problem(BODY_TOO_LARGE)
-    return parse_transfer(item, coordination, caller, lookup)
-
-
-def _in_order(
-    outcomes: list[TransferOutcome], rejected: Mapping[int, TransferOutcome]
-) -> list[TransferOutcome]:
-    """Merge the outcomes of valid transfers with the rejections, in request order."""
+def in_order(outcomes: list[_Outcome], rejected: Mapping[int, _Outcome]) -> list[_Outcome]:
+    """Merge the outcomes of the valid items with the rejections, in request order."""
     if not rejected:
         return outcomes
     others = iter(outcomes)
