@@ -5,8 +5,9 @@ A field has the same meaning in every path, query string and body, so each has a
 
 import re
 from collections.abc import Callable
-from typing import Annotated, Final, Literal, get_args
+from typing import Annotated, Any, Final, Literal, get_args
 
+import msgspec
 from msgspec import Meta, Struct
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
@@ -176,6 +177,11 @@ ListedHolds = Literal["open", "closed"]
 Sequence = Annotated[int, Meta(ge=1, le=SEQUENCE_MAX)]
 MinSequence = Annotated[int, Meta(ge=0, le=SEQUENCE_MAX)]
 PageLimit = Annotated[int, Meta(ge=1, le=PAGE_ENTRIES_MAX)]
+
+
+def optional(name: str | None = None) -> Any:
+    """Declare a field that may be omitted, but not null. `name` is its name in the API."""
+    return msgspec.field(default=msgspec.UNSET, name=name)
 
 
 class Members(list[tuple[str, object]]):

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from typing import Annotated, Final, Literal
 from urllib.parse import unquote, unquote_plus
 
-from msgspec import UNSET, Meta, Struct, UnsetType, field
+from msgspec import Meta, Struct, field
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from contracts.limits import PAGE_ENTRIES_DEFAULT, REFERENCE_LENGTH_MAX
@@ -37,6 +37,7 @@ from proxy.requests.fields import (
     Sequence,
     Timestamp,
     invalid,
+    optional,
 )
 from proxy.requests.page_tokens import CLOSED_HOLDS, PageToken, entries_listing
 from proxy.requests.validation import Values
@@ -102,13 +103,12 @@ class AccountParameters(Struct, frozen=True, forbid_unknown_fields=True):
     """Parameters for retrieving an account."""
 
     account_id: _Account
-    at_ms: (
-        Annotated[Timestamp, Meta(description="Return the immutable state at this past time.")]
-        | UnsetType
-    ) = field(default=UNSET, name="at")
-    at_sequence: (
-        Annotated[Sequence, Meta(description="Return the state after this sequence.")] | UnsetType
-    ) = field(default=UNSET, name="sequence")
+    at_ms: Annotated[
+        Timestamp, Meta(description="Return the immutable state at this past time.")
+    ] = optional("at")
+    at_sequence: Annotated[Sequence, Meta(description="Return the state after this sequence.")] = (
+        optional("sequence")
+    )
     min_sequence: _MinSequence = 0
     consistency: _Consistency = "linearizable"
 
@@ -117,34 +117,29 @@ class EntriesParameters(Struct, frozen=True, forbid_unknown_fields=True):
     """Parameters for listing statement entries."""
 
     account_id: _Account
-    from_ms: (
-        Annotated[DateOrTimestamp, Meta(description="The first day (UTC) or instant.")] | UnsetType
-    ) = field(default=UNSET, name="from")
-    until_ms: (
-        Annotated[
-            DateOrTimestamp,
-            Meta(
-                description=(
-                    "The last day (UTC) or instant. If it is in the past, the result is immutable."
-                    " A future one means now."
-                )
-            ),
-        ]
-        | UnsetType
-    ) = field(default=UNSET, name="until")
-    counterparty_id: (
-        Annotated[Identifier, Meta(description="List only entries with this other account.")]
-        | UnsetType
-    ) = UNSET
-    direction: (
-        Annotated[EntryDirection, Meta(description="List only debits, or only credits.")]
-        | UnsetType
-    ) = UNSET
+    from_ms: Annotated[DateOrTimestamp, Meta(description="The first day (UTC) or instant.")] = (
+        optional("from")
+    )
+    until_ms: Annotated[
+        DateOrTimestamp,
+        Meta(
+            description=(
+                "The last day (UTC) or instant. If it is in the past, the result is immutable."
+                " A future one means now."
+            )
+        ),
+    ] = optional("until")
+    counterparty_id: Annotated[
+        Identifier, Meta(description="List only entries with this other account.")
+    ] = optional()
+    direction: Annotated[EntryDirection, Meta(description="List only debits, or only credits.")] = (
+        optional()
+    )
     order: Annotated[Order, Meta(description="`desc` is newest first, `asc` oldest first.")] = (
         "desc"
     )
     limit: Annotated[PageLimit, Meta(description="Entries per page.")] = PAGE_ENTRIES_DEFAULT
-    before_entry: _PageToken | UnsetType = field(default=UNSET, name="page_token")
+    before_entry: _PageToken = optional("page_token")
     min_sequence: _MinSequence = 0
     consistency: _Consistency = "linearizable"
 
@@ -153,133 +148,100 @@ class StatementParameters(Struct, frozen=True, forbid_unknown_fields=True):
     """Parameters for downloading a statement."""
 
     account_id: _Account
-    first_ms: (
-        Annotated[
-            DateOrTimestamp,
-            Meta(description="The first day (UTC) or instant. By default, the account's opening."),
-        ]
-        | UnsetType
-    ) = field(default=UNSET, name="from")
-    last_ms: (
-        Annotated[
-            DateOrTimestamp,
-            Meta(description="The last day (UTC) or instant. By default, and at most, now."),
-        ]
-        | UnsetType
-    ) = field(default=UNSET, name="until")
+    first_ms: Annotated[
+        DateOrTimestamp,
+        Meta(description="The first day (UTC) or instant. By default, the account's opening."),
+    ] = optional("from")
+    last_ms: Annotated[
+        DateOrTimestamp,
+        Meta(description="The last day (UTC) or instant. By default, and at most, now."),
+    ] = optional("until")
 
 
 class AccountsParameters(Struct, frozen=True, forbid_unknown_fields=True):
     """Parameters for listing accounts."""
 
-    owner: (
-        Annotated[
-            Owner,
-            Meta(
-                description=(
-                    "List only the accounts of this owner; empty for those without an owner."
-                )
-            ),
-        ]
-        | UnsetType
-    ) = UNSET
-    prefix: (
-        Annotated[IdPrefix, Meta(description="List only ids that start with this prefix.")]
-        | UnsetType
-    ) = UNSET
-    at_ms: (
-        Annotated[
-            Timestamp,
-            Meta(
-                description=(
-                    "List the accounts as they were at this past time, on all pages. Their balances"
-                    " add up to the totals at that time."
-                )
-            ),
-        ]
-        | UnsetType
-    ) = field(default=UNSET, name="at")
+    owner: Annotated[
+        Owner,
+        Meta(description="List only the accounts of this owner; empty for those without an owner."),
+    ] = optional()
+    prefix: Annotated[IdPrefix, Meta(description="List only ids that start with this prefix.")] = (
+        optional()
+    )
+    at_ms: Annotated[
+        Timestamp,
+        Meta(
+            description=(
+                "List the accounts as they were at this past time, on all pages. Their balances"
+                " add up to the totals at that time."
+            )
+        ),
+    ] = optional("at")
     limit: Annotated[PageLimit, Meta(description="Accounts per page.")] = PAGE_ENTRIES_DEFAULT
-    after_account_id: _PageToken | UnsetType = field(default=UNSET, name="page_token")
+    after_account_id: _PageToken = optional("page_token")
     consistency: _Consistency = "linearizable"
 
 
 class TotalsParameters(Struct, frozen=True, forbid_unknown_fields=True):
     """Parameters for retrieving the totals."""
 
-    at_ms: (
-        Annotated[Timestamp, Meta(description="Return the immutable totals at this past time.")]
-        | UnsetType
-    ) = field(default=UNSET, name="at")
+    at_ms: Annotated[
+        Timestamp, Meta(description="Return the immutable totals at this past time.")
+    ] = optional("at")
 
 
 class TransfersParameters(Struct, frozen=True, forbid_unknown_fields=True):
     """Parameters for listing and searching transfers."""
 
-    transaction_id: (
-        Annotated[Identifier, Meta(description="List only payments with this id.")] | UnsetType
-    ) = UNSET
-    searched_reference: (
-        Annotated[
-            str,
-            Meta(
-                description="List only payments in which a transfer has exactly this reference.",
-                extra_json_schema={"minLength": 1, "maxLength": REFERENCE_LENGTH_MAX},
+    transaction_id: Annotated[Identifier, Meta(description="List only payments with this id.")] = (
+        optional()
+    )
+    searched_reference: Annotated[
+        str,
+        Meta(
+            description="List only payments in which a transfer has exactly this reference.",
+            extra_json_schema={"minLength": 1, "maxLength": REFERENCE_LENGTH_MAX},
+        ),
+    ] = optional("reference")
+    searched_metadata: Annotated[
+        dict[str, str],
+        Meta(
+            description=(
+                "List only payments with all of these pairs. Each is a parameter of its own,"
+                " named `metadata.<key>`, as in `metadata.type=payout`."
             ),
-        ]
-        | UnsetType
-    ) = field(default=UNSET, name="reference")
-    searched_metadata: (
-        Annotated[
-            dict[str, str],
-            Meta(
-                description=(
-                    "List only payments with all of these pairs. Each is a parameter of its own,"
-                    " named `metadata.<key>`, as in `metadata.type=payout`."
-                ),
-                examples=[{"metadata.type": "payout"}],  # API explorers would invent invalid names
-                extra_json_schema={"propertyNames": {"pattern": r"^metadata\."}},
-            ),
-        ]
-        | UnsetType
-    ) = field(default=UNSET, name="metadata")
-    is_rejected: (
-        Annotated[
-            Literal["completed", "rejected"],
-            Meta(description="List only payments with this outcome."),
-        ]
-        | UnsetType
-    ) = field(default=UNSET, name="status")
-    from_ms: (
-        Annotated[DateOrTimestamp, Meta(description="The first day (UTC) or instant.")] | UnsetType
-    ) = field(default=UNSET, name="from")
-    until_ms: (
-        Annotated[
-            DateOrTimestamp,
-            Meta(description="The last day (UTC) or instant. Even a past range may gain payments."),
-        ]
-        | UnsetType
-    ) = field(default=UNSET, name="until")
+            examples=[{"metadata.type": "payout"}],  # API explorers would invent invalid names
+            extra_json_schema={"propertyNames": {"pattern": r"^metadata\."}},
+        ),
+    ] = optional("metadata")
+    is_rejected: Annotated[
+        Literal["completed", "rejected"],
+        Meta(description="List only payments with this outcome."),
+    ] = optional("status")
+    from_ms: Annotated[DateOrTimestamp, Meta(description="The first day (UTC) or instant.")] = (
+        optional("from")
+    )
+    until_ms: Annotated[
+        DateOrTimestamp,
+        Meta(description="The last day (UTC) or instant. Even a past range may gain payments."),
+    ] = optional("until")
     limit: Annotated[PageLimit, Meta(description="Transfers per page.")] = PAGE_ENTRIES_DEFAULT
-    before: _PageToken | UnsetType = field(default=UNSET, name="page_token")
+    before: _PageToken = optional("page_token")
     consistency: _Consistency = "linearizable"
 
 
 class EventsParameters(Struct, frozen=True, forbid_unknown_fields=True):
     """Parameters for reading the event feed."""
 
-    cursor: (
-        Annotated[
-            str,
-            Meta(
-                description=(
-                    "`cursor` of the previous page, or `now` to skip all past events. Without it,"
-                    " the feed starts with the wallet's first event."
-                )
-            ),
-        ]
-        | UnsetType
-    ) = UNSET
+    cursor: Annotated[
+        str,
+        Meta(
+            description=(
+                "`cursor` of the previous page, or `now` to skip all past events. Without it,"
+                " the feed starts with the wallet's first event."
+            )
+        ),
+    ] = optional()
     limit: Annotated[PageLimit, Meta(description="Events per page.")] = PAGE_ENTRIES_DEFAULT
 
 
@@ -293,9 +255,9 @@ class PaymentKeyParameters(Struct, frozen=True, forbid_unknown_fields=True):
 class TransferParameters(PaymentKeyParameters, frozen=True, forbid_unknown_fields=True):
     """Parameters for retrieving a transfer or a transaction."""
 
-    at_ms: (
-        Annotated[Timestamp, Meta(description="`final_at` of the transfer's `202`.")] | UnsetType
-    ) = field(default=UNSET, name="final_at")
+    at_ms: Annotated[Timestamp, Meta(description="`final_at` of the transfer's `202`.")] = optional(
+        "final_at"
+    )
     consistency: _Consistency = "linearizable"
 
 
@@ -319,7 +281,7 @@ class HoldsParameters(AccountIdParameters, frozen=True, forbid_unknown_fields=Tr
         ListedHolds, Meta(description="`closed` lists the captured, voided and expired holds.")
     ] = field(default="open", name="status")
     limit: Annotated[PageLimit, Meta(description="Holds per page.")] = PAGE_ENTRIES_DEFAULT
-    after_hold_id: _PageToken | UnsetType = field(default=UNSET, name="page_token")
+    after_hold_id: _PageToken = optional("page_token")
     min_sequence: _MinSequence = 0
     consistency: _Consistency = "linearizable"
 

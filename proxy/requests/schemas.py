@@ -41,6 +41,7 @@ from proxy.requests.fields import (
     Reference,
     Status,
     invalid,
+    optional,
 )
 from proxy.requests.validation import members_of, to_minor, valid_values, validate, validate_body
 
@@ -89,12 +90,12 @@ class OpenAccountRequest(Struct, frozen=True, forbid_unknown_fields=True):
 
     currency: Currency
     overdraft_limit: Annotated[Amount, Meta(description=_LIMIT)] = "0"
-    owner: (
-        Annotated[Owner, Meta(description="The owner's name. Defaults to the caller.")] | UnsetType
-    ) = UNSET
-    max_balance: _MaxBalance | UnsetType = UNSET
-    spending_limit: _SpendingLimit | UnsetType = UNSET
-    metadata: Metadata | UnsetType = UNSET
+    owner: Annotated[Owner, Meta(description="The owner's name. Defaults to the caller.")] = (
+        optional()
+    )
+    max_balance: _MaxBalance = optional()
+    spending_limit: _SpendingLimit = optional()
+    metadata: Metadata = optional()
 
 
 class AccountItem(OpenAccountRequest, frozen=True, kw_only=True):
@@ -112,12 +113,12 @@ class DefineAssetRequest(Struct, frozen=True, forbid_unknown_fields=True):
 class ChangeAccountRequest(Struct, frozen=True, forbid_unknown_fields=True):
     """An account update. Omitted fields are left unchanged, and `metadata` is replaced whole."""
 
-    owner: Owner | UnsetType = UNSET
-    overdraft_limit: Annotated[Amount, Meta(description=_LIMIT)] | UnsetType = UNSET
-    status: Status | UnsetType = UNSET
-    max_balance: _MaxBalance | UnsetType = UNSET
-    spending_limit: _SpendingLimit | UnsetType = UNSET
-    metadata: Metadata | UnsetType = UNSET
+    owner: Owner = optional()
+    overdraft_limit: Annotated[Amount, Meta(description=_LIMIT)] = optional()
+    status: Status = optional()
+    max_balance: _MaxBalance = optional()
+    spending_limit: _SpendingLimit = optional()
+    metadata: Metadata = optional()
 
 
 class SignInRequest(Struct, frozen=True, forbid_unknown_fields=True):

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any, Final
 
-from msgspec import UNSET, Meta, Struct, UnsetType, field
+from msgspec import Meta, Struct
 
 from contracts.coordination import Coordination
 from contracts.limits import TRANSACTION_TRANSFERS_MAX
@@ -30,6 +30,7 @@ from proxy.requests.fields import (
     Timestamp,
     conflict,
     invalid,
+    optional,
 )
 from proxy.requests.schemas import TransferRequest, parse_transfer_fast, pop_memo
 from proxy.requests.validation import members_of, valid_values, validate, validate_body
@@ -54,36 +55,28 @@ class OriginalRequest(Struct, frozen=True, forbid_unknown_fields=True):
 class SingleTransferRequest(TransferRequest, frozen=True, forbid_unknown_fields=True):
     """A transfer. The payer and the transaction id form its permanent idempotency key."""
 
-    hold_id: Annotated[Identifier, Meta(description="The payer's hold to capture.")] | UnsetType = (
-        UNSET
-    )
-    refund_of: OriginalRequest | UnsetType = UNSET
-    force: (
-        Annotated[
-            bool,
-            Meta(
-                description=(
-                    "Debit the payer even if it lacks the funds, is frozen or has reached its"
-                    " spending limit. With `hold_id`, the amount may exceed the hold. It counts"
-                    " against the spending limit or, with `refund_of`, against that payment"
-                    " instead. Requires the `force` scope."
-                )
-            ),
-        ]
-        | UnsetType
-    ) = UNSET
-    up_to: (
-        Annotated[
-            bool,
-            Meta(
-                description=(
-                    "Pay the least of `amount`, the payer's `available` and what is left of its"
-                    " spending limit. The transfer is rejected if that is nothing."
-                )
-            ),
-        ]
-        | UnsetType
-    ) = UNSET
+    hold_id: Annotated[Identifier, Meta(description="The payer's hold to capture.")] = optional()
+    refund_of: OriginalRequest = optional()
+    force: Annotated[
+        bool,
+        Meta(
+            description=(
+                "Debit the payer even if it lacks the funds, is frozen or has reached its"
+                " spending limit. With `hold_id`, the amount may exceed the hold. It counts"
+                " against the spending limit or, with `refund_of`, against that payment"
+                " instead. Requires the `force` scope."
+            )
+        ),
+    ] = optional()
+    up_to: Annotated[
+        bool,
+        Meta(
+            description=(
+                "Pay the least of `amount`, the payer's `available` and what is left of its"
+                " spending limit. The transfer is rejected if that is nothing."
+            )
+        ),
+    ] = optional()
 
 
 class LegRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -104,37 +97,30 @@ class TransactionRequest(Struct, frozen=True, forbid_unknown_fields=True):
         Meta(description="Your idempotency key. It is consumed for every payer."),
     ]
     transfers: Annotated[list[LegRequest], Meta(min_length=1, max_length=TRANSACTION_TRANSFERS_MAX)]
-    hold_id: (
-        Annotated[Identifier, Meta(description="The first payer's hold to capture.")] | UnsetType
-    ) = UNSET
-    refund_of: OriginalRequest | UnsetType = UNSET
-    metadata: Metadata | UnsetType = UNSET
+    hold_id: Annotated[Identifier, Meta(description="The first payer's hold to capture.")] = (
+        optional()
+    )
+    refund_of: OriginalRequest = optional()
+    metadata: Metadata = optional()
 
 
 class HoldRequest(Struct, frozen=True, forbid_unknown_fields=True):
     """Funds to reserve, in the account's currency."""
 
     amount: PositiveAmount
-    currency: (
-        Annotated[
-            Currency,
-            Meta(description="If given, the hold is rejected unless the account is in it."),
-        ]
-        | UnsetType
-    ) = UNSET
-    expires_at_ms: (
-        Annotated[Timestamp, Meta(description="When to release the funds; never if omitted.")]
-        | UnsetType
-    ) = field(default=UNSET, name="expires_at")
+    currency: Annotated[
+        Currency,
+        Meta(description="If given, the hold is rejected unless the account is in it."),
+    ] = optional()
+    expires_at_ms: Annotated[
+        Timestamp, Meta(description="When to release the funds; never if omitted.")
+    ] = optional("expires_at")
     reference: Annotated[Reference, Meta(description="Free text, as in a transfer.")] = ""
-    metadata: Metadata | UnsetType = UNSET
-    replaces: (
-        Annotated[
-            Identifier,
-            Meta(description="An open hold of the account, which is voided if this one is placed."),
-        ]
-        | UnsetType
-    ) = UNSET
+    metadata: Metadata = optional()
+    replaces: Annotated[
+        Identifier,
+        Meta(description="An open hold of the account, which is voided if this one is placed."),
+    ] = optional()
 
 
 def parse_single_transfer(
