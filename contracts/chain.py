@@ -45,12 +45,6 @@ class Chained(Struct, frozen=True):
     tip: Tip
     content: JournalFrame
 
-    @property
-    def frame(self) -> EventFrame:
-        """The frame with one event per transfer. Hot paths use `content`."""
-        content = self.content
-        return content if isinstance(content, EventFrame) else content.expanded()
-
 
 class Unchained(Struct, frozen=True):
     """The reason a frame does not extend the chain."""

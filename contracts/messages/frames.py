@@ -19,7 +19,6 @@ from contracts.limits import (
     STEP_FRAME_STEPS_MAX,
 )
 from contracts.messages.batches import (
-    InvalidBatchError,
     Outcomes,
     ReceivedRange,
     TransferBatch,
@@ -327,15 +326,6 @@ def decode_events(data: bytes) -> JournalFrame:
     if data[:1] == _CREDITS:
         return RECEIVED_BATCH.decode(data)
     return (DECIDED_BATCH if data[:1] == _COLUMNS else EVENT_FRAME).decode(data)
-
-
-def decode_event_frame(data: bytes) -> EventFrame:
-    """Return a frame of a journal with its events one by one. Raise FrameDecodeError."""
-    frame = decode_events(data)
-    try:
-        return frame if isinstance(frame, EventFrame) else frame.expanded()
-    except InvalidBatchError as error:
-        raise FrameDecodeError(f"{type(frame).__name__}: {error}") from error
 
 
 class _Header(Struct, frozen=True, array_like=True):

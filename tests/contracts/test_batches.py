@@ -25,7 +25,6 @@ from contracts.messages.frames import (
     TRANSFER_BATCH,
     DecidedBatch,
     Source,
-    decode_event_frame,
 )
 from contracts.rejections import Rejection
 
@@ -69,10 +68,11 @@ def test_a_decided_batch_is_equivalent_to_a_frame_with_one_event_per_transfer() 
     link = verify_frame(tip, data)
     assert isinstance(link, Chained)
     assert (link.tip.sequence, link.tip.at_ms) == (7, 1_001)
-    assert link.frame == decode_event_frame(data)
-    assert link.frame.sources == [Source("proxy", 7, 1_001, 3)]
-    assert list(link.frame.callers_of_events()) == [ANN] * 3
-    assert link.frame.events == [
+    assert link.content == decided
+    frame = decided.expanded()
+    assert frame.sources == [Source("proxy", 7, 1_001, 3)]
+    assert list(frame.callers_of_events()) == [ANN] * 3
+    assert frame.events == [
         TransferCompleted("ann", "ben", 10, "USD", "t1", "x"),
         TransferRejected("ann", "cat", 2**63 - 1, "USD", "long-id", Rejection.INSUFFICIENT_FUNDS),
         TransferDeduplicated("ben", "3", 3),

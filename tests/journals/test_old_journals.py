@@ -27,10 +27,10 @@ from contracts.messages.events import (
 )
 from contracts.messages.frames import (
     JournalFrame,
-    decode_event_frame,
 )
 from contracts.partitions import all_partitions
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
+from tests.chained_frames import decode_event_frame
 from tests.journals.record import results_of
 from tests.journals.recorded import CODECS, FOLDER, Recording, describe, format_of, read
 from tests.reader.desk import Desk

@@ -13,6 +13,7 @@ from reader.core.rows import AnyRow, row_of
 from reader.core.snapshot import dump_state
 from reader.queries.history import History, store
 from reader.service.flusher import opened
+from tests.chained_frames import decode_event_frame
 
 
 class Desk:
@@ -38,7 +39,7 @@ class Desk:
         tip = self.projection.cursor.tip
         step = verify_frame(tip if tip.sequence else genesis_before(self._partition, data), data)
         assert isinstance(step, Chained), step
-        content = step.frame if self._expands else step.content
+        content = decode_event_frame(data) if self._expands else step.content
         results = self.projection.apply(content, Cursor(step.tip, self._stream_sequence), changes)
         self.batch_results = results.batches
         return results.singles

@@ -15,7 +15,6 @@ from contracts.chain import tip_after
 from contracts.coordination import Coordination
 from contracts.messages.commands import Transfer
 from contracts.messages.events import TransferCompleted, TransferSent, TransferStarted
-from contracts.messages.frames import decode_event_frame
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.subjects import journal_stream
 from infra.broker.port import Broker
@@ -23,6 +22,7 @@ from simulation.__main__ import run_seeds
 from simulation.run import run_seed
 from simulation.splits import UNSPLIT
 from simulation.world import Appended
+from tests.chained_frames import decode_event_frame
 from tests.ewallet.backup.backup_world import by_partition, chained, check_recovers, restored, until
 
 pytestmark = pytest.mark.simulation

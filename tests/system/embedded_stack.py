@@ -20,6 +20,7 @@ from ewallet.nats.configuration import read_urls
 from ewallet.nats.permissions import Role
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
+from tests.chained_frames import decode_event_frame
 from tests.journal_files import Record, block_paths, records_of, stream_folders
 from tests.platforms import children_of, command_of
 from tests.system.commands import environment, run
@@ -156,7 +157,7 @@ class Stack:
             link = verify_frame(tip, data)
             if isinstance(link, Chained):
                 tip = link.tip
-                events += link.frame.events
+                events += decode_event_frame(data).events
         return events
 
     def _wait(self) -> int:

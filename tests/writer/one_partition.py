@@ -26,6 +26,7 @@ from infra.broker.high_water_mark import HighWaterMarkFile
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT
 from infra.storage.partition_store import PartitionStore
 from simulation.broker.broker import MemoryBroker, MemoryServer
+from tests.chained_frames import decode_event_frame
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.leadership.leadership import Leadership
 from writer.service.clock import Clock
@@ -170,7 +171,7 @@ class OnePartition:
             link = verify_frame(tip, message.data)
             if isinstance(link, Chained):
                 tip = link.tip
-                frames.append(link.frame)
+                frames.append(decode_event_frame(message.data))
         return frames
 
     def events(self) -> list[Event]:

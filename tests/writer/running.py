@@ -11,7 +11,7 @@ from typing import Any
 
 from contracts.messages.commands import Command, OpenAccount
 from contracts.messages.events import EpochOpened, Event
-from contracts.messages.frames import COMMAND_FRAME, CommandFrame, decode_event_frame
+from contracts.messages.frames import COMMAND_FRAME, CommandFrame
 from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import (
@@ -23,6 +23,7 @@ from infra.broker.port import BrokerError
 from infra.broker.slot_map import ensure_slot_map
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
 from simulation.broker.broker import MemoryBroker, MemoryServer
+from tests.chained_frames import decode_event_frame
 from writer.bootstrap import Writers, make_writers
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.service.clock import Clock

@@ -31,13 +31,14 @@ from contracts.messages.events import (
     TransferReturned,
     TransferSent,
 )
-from contracts.messages.frames import DECIDED_BATCH, CommandFrame, StepFrame, decode_event_frame
+from contracts.messages.frames import DECIDED_BATCH, CommandFrame, StepFrame
 from contracts.messages.steps import StepMessage, TakeStep, Tick
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
 from ewallet.backup.split import split_frame
+from tests.chained_frames import decode_event_frame
 from tests.transfer_batches import queued
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.accounts.keys import key_of

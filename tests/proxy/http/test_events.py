@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from contracts.limits import PARTITION_COUNT_MAX
 from contracts.messages.events import AccountOpened
 from contracts.messages.feed import Position
-from contracts.messages.frames import EventFrame, decode_event_frame, decode_events
+from contracts.messages.frames import EventFrame, decode_events
 from contracts.money import decimals_of
 from contracts.partitions import all_partitions
 from contracts.subjects import journal_subject
@@ -23,6 +23,7 @@ from ewallet_client import AsyncWalletClient, RejectedError, WalletClient
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
 from proxy.requests.feed_cursor import FeedCursor, parse_feed_cursor
+from tests.chained_frames import decode_event_frame
 from tests.journals.recorded import FOLDER, read
 from tests.proxy.access.issuer import key_for
 from tests.proxy.conftest import HttpWallet, run_wallet

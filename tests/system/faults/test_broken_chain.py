@@ -12,12 +12,13 @@ import aiohttp
 import pytest
 from msgspec import structs
 
-from contracts.messages.frames import EVENT_FRAME, decode_event_frame
+from contracts.messages.frames import EVENT_FRAME
 from contracts.slot_map import SlotMap
 from ewallet.host.data_folder import DataFolder
 from ewallet_client import AsyncWalletClient, UnavailableError
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
+from tests.chained_frames import decode_event_frame
 from tests.system.bank import PATIENT, STALL_S_MAX
 from tests.system.commands import run
 from tests.system.embedded_stack import Stack

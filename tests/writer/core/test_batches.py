@@ -27,12 +27,12 @@ from contracts.messages.frames import (
     CommandFrame,
     DecidedBatch,
     EventFrame,
-    decode_event_frame,
     decode_events,
 )
 from contracts.slot_map import SlotMap
 from infra.storage.sorted_runs import by_fingerprint
 from simulation.checks.states import state_of
+from tests.chained_frames import decode_event_frame
 from tests.strategies import combinations_of, examples
 from tests.transfer_batches import batch_frame_of, outcomes_of, queued
 from tests.writer.stories import outcome

@@ -20,9 +20,9 @@ from contracts.messages.events import (
     TransferDeduplicated,
     TransferDeferred,
 )
-from contracts.messages.frames import decode_event_frame
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
+from tests.chained_frames import decode_event_frame
 from tests.strategies import combinations_of, examples
 from tests.transfer_batches import queued
 from tests.writer.world import Cores, changed, transfer
