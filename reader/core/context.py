@@ -40,6 +40,10 @@ Applier = Callable[[Any, int, int, Context], Result | None]
 """(event, sequence, request number, context) → the result for the event's sender, if any."""
 
 
+def ignore(_event: object, _sequence: int, _number: int, _context: Context) -> None:
+    """Apply an event that changes nothing here, and has no result."""
+
+
 class WaitingRequests:
     """The requests that await one outcome. They are not persisted, because proxies resend them."""
 

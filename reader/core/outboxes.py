@@ -31,7 +31,7 @@ from contracts.postings import READER_OUTBOX_MOVES
 from contracts.rejections import Rejection
 from reader.core.batch_rows import DecidedRows, ReceivedRows
 from reader.core.changes import changes_of
-from reader.core.context import Applier, Context, Results
+from reader.core.context import Applier, Context, Results, ignore
 from reader.core.memtable import Memtable
 from reader.core.rows import (
     NO_ACCOUNT,
@@ -115,7 +115,7 @@ class Outboxes:
             TransferReturned: self._transfer_returned,
             OutboxSettled: self._outbox_settled,
             CreditApplied: self._credit_applied,
-            CreditRejected: self._credit_rejected,
+            CreditRejected: ignore,  # the payer's partition records the outcome
         }
 
     @property
@@ -213,11 +213,6 @@ class Outboxes:
         self, event: CreditApplied, sequence: int, _number: int, context: Context
     ) -> None:
         self._credit(event, sequence, context)
-
-    def _credit_rejected(
-        self, _event: CreditRejected, _sequence: int, _number: int, _context: Context
-    ) -> None:
-        """Do nothing: the payer's partition records the outcome."""
 
     def _transfer_returned(
         self, event: TransferReturned, sequence: int, _number: int, context: Context

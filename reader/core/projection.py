@@ -38,7 +38,7 @@ from reader.core.anchors import Anchors, is_anchor
 from reader.core.assets import asset_appliers
 from reader.core.batch_rows import ColumnarRows, DecidedRows, ReceivedRows, balances_of
 from reader.core.changes import changes_of
-from reader.core.context import Applier, Context, Results
+from reader.core.context import Applier, Context, Results, ignore
 from reader.core.coordinated import CoordinatedTransfers
 from reader.core.directory import Directory
 from reader.core.lineage import Cursor, Lineage
@@ -93,7 +93,7 @@ class Projection:
         # A dict is the fastest way to dispatch on the event's type.
         self._appliers: dict[type, Applier] = {
             EpochOpened: self._epoch_opened,
-            FormatRaised: lambda *_: None,
+            FormatRaised: ignore,
             PartitionSplit: self._partition_split,
             AccountOpened: self._account_opened,
             AccountOpenDeduplicated: self._account_open_deduplicated,
@@ -105,7 +105,7 @@ class Projection:
             TransferForbidden: self._transfer_forbidden,
             TransferDeduplicated: self._transfer_deduplicated,
             TimestampClosed: self._timestamp_closed,
-            TransferDeferred: self._transfer_deferred,
+            TransferDeferred: ignore,  # the batch's result tells the proxy to resend it
             **asset_appliers(self.assets),
             TransferAwaited: self._transfer_awaited,
             **self.outboxes.appliers,
@@ -385,11 +385,6 @@ class Projection:
     ) -> Result:
         reason = Rejection.ACCOUNT_NOT_OWNED
         return Result(request_number, reason, 0, sequence, context.at_ms, duplicate=False)
-
-    def _transfer_deferred(
-        self, _event: TransferDeferred, _sequence: int, _number: int, _context: Context
-    ) -> None:
-        """Do nothing: the batch's result tells the proxy to resend the transfer."""
 
     def _transfer_awaited(
         self, event: TransferAwaited, _sequence: int, request_number: int, context: Context
