@@ -3,14 +3,11 @@
 Most of them use the writer role's password.
 """
 
-import asyncio
-import errno
 import logging
 import os
-import select
 import sys
-from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Coroutine, Mapping
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
@@ -18,8 +15,6 @@ import click
 import uvloop
 
 from contracts.chain import UnsupportedFormatError
-from contracts.limits import PARTITION_COUNT_MAX
-from contracts.subjects import journal_stream
 from ewallet.cli.options import Function, setting
 from ewallet.host.data_folder import DataFolder
 from ewallet.nats.configuration import read_urls
@@ -27,27 +22,20 @@ from ewallet.nats.permissions import Role
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.retrying_broker import RetryingBroker
 from infra.broker.port import (
-    Broker,
     BrokerError,
     FatalBrokerError,
-    JournalLostError,
     NoResponseError,
 )
 from infra.runtime.connection import connect as connect_to
-from infra.runtime.process import FatalError, run_until
-from infra.runtime.settings import JournalSettings, ServerSettings, read_settings
+from infra.runtime.process import FatalError
+from infra.runtime.settings import ServerSettings, read_settings
 from infra.storage.checked_file import CorruptFileError
 
 _DATA_DIR: Final = Path(".ewallet")
-_STDOUT: Final = 1
-_CHECK_S: Final = 0.5
 _OUTAGE_S_MAX: Final = 30.0
 """How long a request waits for a reconnect or an election. NATS drops a client that stalls for 6 s,
 and takes up to 9 s to replace a lost leader.
 """
-_NICENESS: Final = 10
-"""Leaves nine tenths of a busy core to the wallet, should it run on the same machine."""
-
 _T = TypeVar("_T")
 
 
@@ -155,65 +143,3 @@ def exit_fatal(why: str) -> NoReturn:
     """Exit with EX_CONFIG, for an error that retrying would not fix."""
     click.echo(f"ewallet: {why}", err=True)
     sys.exit(os.EX_CONFIG)
-
-
-# --- read-only commands, which use the reader role ---
-
-
-def reader_settings(servers: Mapping[str, Any]) -> JournalSettings:
-    """Return the settings with which a reader of these servers runs. Raise click.UsageError."""
-    try:
-        return read_settings(JournalSettings, environment_of(Role.READER, servers))
-    except FatalError as error:
-        raise click.UsageError(str(error)) from error
-
-
-async def read_as_reader(
-    read: Callable[[Broker], Coroutine[Any, Any, None]],
-    servers: Mapping[str, Any],
-    *,
-    name: str,
-    restart_hint: str,
-) -> None:
-    """Read journals with the reader role's password, at low CPU priority.
-
-    `name` is the connection's name. `restart_hint` says what to do if the wallet restarts.
-    """
-    os.nice(_NICENESS)
-    settings = reader_settings(servers)
-    async with connected(name, servers, Role.READER) as broker:
-        await _check_partition_count(broker, settings.partition_count)
-        disconnect = _watch_for_disconnect(settings, servers, restart_hint)
-        await run_until(asyncio.Event(), disconnect, read(broker))
-
-
-async def _check_partition_count(broker: Broker, partition_count: int) -> None:
-    """Raise FatalError if the wallet has more partitions, which would silently be left out.
-
-    Readers can't read the slot map, because it shares a bucket with the API keys.
-    """
-    if partition_count < PARTITION_COUNT_MAX:
-        with suppress(JournalLostError):
-            await broker.extent(journal_stream(partition_count))
-            raise FatalError(
-                f"The wallet has more partitions than {partition_count}. Set --partitions to their"
-                " number, which `ewallet status` shows."
-            )
-
-
-async def _watch_for_disconnect(
-    settings: JournalSettings, servers: Mapping[str, Any], restart_hint: str
-) -> None:
-    """Raise BrokenPipeError once stdout is closed by its consumer, such as `head`.
-
-    Raise BrokerError once reconnecting is impossible: each `ewallet up` starts NATS with a new port
-    and new passwords.
-    """
-    output = select.poll()
-    output.register(_STDOUT, 0)  # reports only errors
-    while True:
-        if output.poll(0):
-            raise BrokenPipeError(errno.EPIPE, "the output is no longer read")
-        if reader_settings(servers) != settings:
-            raise BrokerError(f"NATS has another address or password now. {restart_hint}")
-        await asyncio.sleep(_CHECK_S)

@@ -4,7 +4,7 @@ import csv
 import os
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from decimal import Decimal
 from io import TextIOWrapper
@@ -15,24 +15,31 @@ from typing import Any, Final, TextIO
 import click
 import msgspec
 
+from contracts.limits import PARTITION_COUNT_MAX
 from contracts.money import ISO_DECIMALS
+from contracts.subjects import journal_stream
 from ewallet.cli.escaping import csv_cell, escape_text, json_line
 from ewallet.cli.operator.connection import (
+    connected,
+    environment_of,
     exit_fatal,
     marks_folder,
     nats_options,
-    read_as_reader,
-    reader_settings,
     run_command,
 )
 from ewallet.cli.operator.history import shown_progress
 from ewallet.cli.options import setting
 from ewallet.cli.tables import render_table
 from ewallet.host.data_folder import new_private_file
+from ewallet.nats.permissions import Role
+from infra.broker.port import Broker, JournalLostError
 from infra.runtime.ownership import SERVICE_FOLDERS, check_owner
 from infra.runtime.packages import install_command
 from infra.runtime.process import FatalError
+from infra.runtime.settings import JournalSettings, read_settings
 
+_NICENESS: Final = 10
+"""Leaves nine tenths of a busy core to the wallet, should it run on the same machine."""
 _EXPLAIN_COLUMNS: Final = ("explain_key", "explain_value")
 
 
@@ -82,28 +89,49 @@ def sql(
             check_owner(path.parent, [path.name, *SERVICE_FOLDERS])
         except FatalError as error:
             exit_fatal(f"{error}\nOr keep the tables outside the data folder, with --database.")
-    partition_count = reader_settings(servers).partition_count
+    partition_count = _partition_count(servers)
     if output is not None and output.resolve() == path.resolve():
         raise click.UsageError("--output must not be the database file.")
+
+    async def catch_up() -> None:
+        async with connected("sql", servers, Role.READER) as broker:
+            await _check_partition_count(broker, partition_count)
+            with shown_progress("reading new events") as progress:
+                data_dir = marks_folder(servers)
+                await copy.catch_up(path, broker, partition_count, data_dir, progress=progress)
+
+    os.nice(_NICENESS)
     try:
         with _private_files():
-            with shown_progress("reading new events") as progress:
-                run_command(
-                    read_as_reader(
-                        lambda broker: copy.catch_up(
-                            path, broker, partition_count, marks_folder(servers), progress=progress
-                        ),
-                        servers,
-                        name="sql",
-                        restart_hint="Start the command again",
-                    )
-                )
+            run_command(catch_up())
             decimals = ISO_DECIMALS | copy.asset_decimals(path)
             with _opened(output) as stream:
                 rows = copy.run_query(path, query)
                 show(rows, stream, decimals, as_csv=as_csv, as_json=as_json)
     except copy.DatabaseError as error:
         raise click.ClickException(escape_text(str(error))) from error  # it may quote values
+
+
+def _partition_count(servers: Mapping[str, Any]) -> int:
+    """Return the number with which a reader of these servers runs. Raise click.UsageError."""
+    try:
+        return read_settings(JournalSettings, environment_of(Role.READER, servers)).partition_count
+    except FatalError as error:
+        raise click.UsageError(str(error)) from error
+
+
+async def _check_partition_count(broker: Broker, partition_count: int) -> None:
+    """Raise FatalError if the wallet has more partitions, which would silently be left out.
+
+    Readers can't read the slot map, because it shares a bucket with the API keys.
+    """
+    if partition_count < PARTITION_COUNT_MAX:
+        with suppress(JournalLostError):
+            await broker.extent(journal_stream(partition_count))
+            raise FatalError(
+                f"The wallet has more partitions than {partition_count}. Set --partitions to their"
+                " number, which `ewallet status` shows."
+            )
 
 
 @contextmanager
