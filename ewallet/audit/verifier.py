@@ -14,7 +14,7 @@ A history with refunds is read a second time, to find their originals.
 import sqlite3
 from array import array
 from collections import defaultdict
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, contextmanager
 from functools import cached_property
 from itertools import chain, repeat
@@ -47,7 +47,6 @@ from ewallet.backup.history import (
     Frame,
     History,
     Progress,
-    SplitChecker,
     no_progress,
 )
 from infra.runtime.process import FatalError
@@ -94,29 +93,6 @@ async def verify(
         result.findings = snapshots.findings
         result.snapshots_compared = snapshots.compared
     return result
-
-
-def verify_frames(
-    partition_count: int, frames: Collection[Frame], checkpoint: Checkpoint | None = None
-) -> Verification:
-    """Verify the chained frames of a consistent cut, in any interleaving between splits.
-
-    `partition_count` is the final one. The module's docstring has the order that splits need.
-    """
-    checker = SplitChecker(partition_count)  # a `History` has its own
-    try:
-        for frame in frames:
-            checker.add(frame)
-        checker.end()
-    except DamagedHistoryError as damage:
-        return Verification([finding_of(damage)])
-    with _opened(checker.slots_at(-1), partition_count, checkpoint) as verifier:
-        for frame in frames:
-            verifier.add(frame)
-        if verifier.needs_originals:
-            for frame in frames:
-                verifier.add_again(frame)
-        return verifier.end()
 
 
 def finding_of(damage: DamagedHistoryError) -> Finding:

@@ -1,7 +1,7 @@
 """Ends a run with the checks of `ewallet verify`, over the journals, archive and snapshots."""
 
 from ewallet.audit.snapshots import SnapshotAudit
-from ewallet.audit.verifier import verify_frames
+from ewallet.audit.verifier import verify
 from ewallet.backup.cut import WalletHistory
 from simulation.audit.books import check
 from simulation.world import World
@@ -13,11 +13,8 @@ async def check_verified(world: World) -> None:
     broker = world.server.connect()
     broker.archive = world.archive
     history = WalletHistory(broker, world.slots.partition_count, close_timeout_s=None)
-    frames = [frame async for frame in history.frames()]
     snapshots = SnapshotAudit(await history.first_slots(), history.partition_count)
     for process in world.processes:
         snapshots.add_data_folder(process.settings.data_dir)
-    for frame in frames:
-        snapshots.add_frame(frame)
-    findings = verify_frames(history.partition_count, frames).findings or snapshots.findings
+    findings = (await verify(history, snapshots=snapshots)).findings
     check(not findings, "; ".join(map(str, findings)))

@@ -1,7 +1,9 @@
 """Honest and forged histories, and what verifying them finds."""
 
+import asyncio
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from itertools import groupby
 from pathlib import Path
 from typing import Any
@@ -24,9 +26,10 @@ from contracts.messages.frames import (
     decode_events,
 )
 from contracts.partitions import all_partitions
-from ewallet.audit.verifier import Verification, verify_frames
+from contracts.slot_map import SlotMap
+from ewallet.audit.verifier import Verification, finding_of, verify
 from ewallet.backup.file import Header
-from ewallet.backup.history import Frame
+from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, SplitChecker
 from ewallet.cli.main import main
 from tests.ewallet.backup.backup_world import Frames, sealed
 
@@ -83,8 +86,34 @@ def linked(frames: Frames) -> Iterator[Frame]:
         yield Frame(partition, link.tip, link.content, data)
 
 
+class _ListedHistory(History):
+    """Frames in the order in which they are given. The constructor raises DamagedHistoryError."""
+
+    complete_ms = 0
+
+    def __init__(self, frames: Frames, partitions: int) -> None:
+        self.partition_count = partitions
+        self._frames = [*linked(frames)]
+        self._splits = SplitChecker(partitions)
+        for frame in self._frames:
+            self._splits.add(frame)
+        self._splits.end()
+
+    async def first_slots(self) -> SlotMap:
+        return self._splits.slots_at(-1)
+
+    async def _read(self, _progress: Progress) -> AsyncIterator[Frame]:
+        for frame in self._frames:
+            yield frame
+
+
 def verified(frames: Frames, partitions: int) -> Verification:
-    return verify_frames(partitions, [*linked(frames)])
+    try:
+        history = _ListedHistory(frames, partitions)
+    except DamagedHistoryError as damage:
+        return Verification([finding_of(damage)])
+    with ThreadPoolExecutor(1) as thread:  # this one may be running an event loop
+        return thread.submit(asyncio.run, verify(history)).result()
 
 
 def places(frames: Frames, partitions: int) -> list[Place]:

@@ -44,13 +44,13 @@ from contracts.messages.events import (
     TransferSent,
 )
 from contracts.slot_map import SlotMap
-from ewallet.audit.verifier import verify, verify_frames
+from ewallet.audit.verifier import verify
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.history import Frame, History, Progress
 from ewallet.cli.operator.report import report_of, report_text
 from infra.runtime.process import FatalError
 from tests.ewallet.audit.consumer_history import DAY_MS
-from tests.ewallet.audit.forgery import Contents, frame_of, places, rechained
+from tests.ewallet.audit.forgery import Contents, frame_of, places, rechained, verified
 from tests.ewallet.audit.forgery import linked as chained
 from tests.ewallet.audit.stories import (
     ANN,
@@ -394,7 +394,7 @@ def test_the_report_lists_lifted_limits_and_accounts_above_their_maximum() -> No
         limited(A),
     ]
     lines = [*tightened, *lifted, paid(5), limited(B, 3), limited(X, 0)]
-    result = verify_frames(2, [*chained(rechained(story(lines)))])
+    result = verified(rechained(story(lines)), 2)
     report = report_of(result, has_readers=False)
     assert report["above_max_balance"]["largest"] == [
         {"account_id": B, "currency": "USD", "max_balance": "0.03", "excess": "0.02"}
