@@ -186,7 +186,7 @@ class FaultSchedule:
         """Return the writer with the most frames in flight."""
         return max(
             self._world.active_writers,
-            key=lambda writer: max((leader.in_flight for leader in writer.leaders), default=0),
+            key=lambda writer: any(each.machine.tip != each.durable for each in writer.leaders),
         )
 
     def _writer(self) -> WriterProcess:

@@ -17,7 +17,7 @@ from simulation.audit.refunds import refundable
 from simulation.checks.changes import Changes
 from simulation.checks.history import check_history
 from simulation.checks.queries import Queries
-from simulation.checks.states import state_of
+from simulation.checks.states import replay, state_of
 from simulation.world import World
 from writer.core.machine import Machine
 from writer.core.partition import Partition
@@ -105,7 +105,7 @@ class FinalChecks:
         if sorted(leader.partition for leader in leaders) != sorted(self._auditor.journals):
             return "a writer is missing"
         for leader in leaders:
-            if leader.in_flight or leader.machine.rules.unfinished_count:
+            if leader.machine.tip != leader.durable or leader.machine.rules.unfinished_count:
                 return f"partition {leader.partition} is not idle"
             if leader.machine.tip.sequence != self._auditor.journals[leader.partition].sequence:
                 self._replace(leader)
@@ -149,7 +149,7 @@ class FinalChecks:
             partition, machine = leader.partition, leader.machine
             replayed = Machine(partition, self._world.slots)
             for message in self._world.server.streams[journal_stream(partition)].messages:
-                replayed.replay(message.data)
+                replay(replayed, message.data)
             check(replayed.tip == machine.tip, f"partition {partition}: the tips differ")
             check(
                 state_of(replayed.rules) == state_of(machine.rules),

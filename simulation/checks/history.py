@@ -11,7 +11,7 @@ from infra.storage.partition_store import PartitionStore
 from infra.storage.sorted_runs import by_fingerprint
 from simulation.audit.books import check
 from simulation.broker.jetstream import Stream
-from simulation.checks.states import state_of
+from simulation.checks.states import replay, state_of
 from writer.core.machine import Machine
 from writer.core.snapshot import load_state
 
@@ -54,7 +54,7 @@ def check_history(folder: Path, journal: Stream, partition: int, slots: SlotMap)
         head = load_state(restored, chunks)
         replayed = Machine(partition, slots)
         for message in journal.messages[: head.stream_sequence]:
-            replayed.replay(message.data)
+            replay(replayed, message.data)
         records = by_fingerprint(replayed.rules.outcomes.begin_flush())
         found = history.find(list(records))
     except CorruptFileError:

@@ -13,7 +13,9 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from contracts.chain import Chained, Unchained, verify_frame
 from contracts.slot_map import SlotMap
+from writer.core.machine import Machine
 
 _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
     {
@@ -100,3 +102,11 @@ def _names(obj: Any) -> Sequence[str]:
         return obj.__struct_fields__
     slots = [name for kind in type(obj).__mro__ for name in getattr(kind, "__slots__", ())]
     return [*slots, *sorted(getattr(obj, "__dict__", ()))]
+
+
+def replay(machine: Machine, data: bytes) -> Chained | Unchained:
+    """Apply a stored frame. One that doesn't continue the chain changes nothing."""
+    link = verify_frame(machine.tip, data)
+    if isinstance(link, Chained):
+        machine.apply(link.content, link.tip)
+    return link

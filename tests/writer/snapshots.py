@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from contracts.chain import Chained
 from contracts.slot_map import SlotMap
+from simulation.checks.states import replay
 from tests.writer.world import Cores
 from writer.core.machine import Machine
 from writer.core.snapshot import dump_state, load_state
@@ -21,7 +22,7 @@ def restored(chunks: list[bytes], partition: int, slots: SlotMap) -> Machine:
 def replayed(world: Cores, partition: int) -> Machine:
     machine = Machine(partition, world.slots)
     for data in world.journals[partition]:
-        assert isinstance(machine.replay(data), Chained)
+        assert isinstance(replay(machine, data), Chained)
     return machine
 
 

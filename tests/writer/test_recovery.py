@@ -25,7 +25,7 @@ from infra.broker.verifier import BrokenChainError
 from infra.runtime.journal_check import JournalMismatchError
 from infra.storage import partition_store
 from infra.storage.partition_store import PartitionStore
-from simulation.checks.states import state_of
+from simulation.checks.states import replay, state_of
 from tests.infra.broker.forged_frames import with_forged_epoch
 from tests.writer.one_partition import DEADLINE_S, OPENINGS, LoneLeadership, OnePartition, transfer
 from writer.core.machine import Machine
@@ -62,7 +62,7 @@ async def worked(world: OnePartition, transfers: int, name: str = "w") -> None:
 def replayed(world: OnePartition) -> Machine:
     machine = Machine(0, world.slots)
     for message in world.server.streams[JOURNAL].messages:
-        machine.replay(message.data)
+        replay(machine, message.data)
     return machine
 
 

@@ -38,6 +38,7 @@ from contracts.protocols import PROTOCOLS
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
 from ewallet.backup.split import split_frame
+from simulation.checks.states import replay
 from tests.chained_frames import decode_event_frame
 from tests.transfer_batches import queued
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
@@ -279,7 +280,7 @@ class Cores:
     def _replayed(self, partition: int) -> Machine:
         machine = Machine(partition, self.slots, self.outbox_capacity, self.owner_limits)
         for data in self.journals[partition]:
-            assert isinstance(machine.replay(data), Chained)
+            assert isinstance(replay(machine, data), Chained)
         return machine
 
     def _lead(self, partition: int, machine: Machine) -> None:

@@ -16,7 +16,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from contracts.chain import Chained, Tip, Unchained, advance_tip, genesis, verify_frame
+from contracts.chain import Tip, advance_tip, genesis
 from contracts.limits import (
     CLOSE_AHEAD_MS_MAX,
     OUTBOX_TRANSFERS_MAX,
@@ -329,18 +329,11 @@ class Machine:
             return Decision(None, self.tip, outgoing)
         return self._chain(frame, RECEIVED_BATCH.encode(frame), outgoing, now_ms)
 
-    def replay(self, data: bytes) -> Chained | Unchained:
-        """Apply a frame of the journal, and assert that its callers were allowed to cause it.
-
-        An unchained frame changes nothing.
-        """
-        link = verify_frame(self.tip, data)
-        if isinstance(link, Chained):
-            self.apply(link.content, link.tip)
-        return link
-
     def apply(self, frame: JournalFrame, tip: Tip) -> None:
-        """Replay a frame that is known to continue the chain. `tip` is the tip after it."""
+        """Replay a frame that continues the chain, and assert that its callers could cause it.
+
+        `tip` is the tip after it.
+        """
         if isinstance(frame, DecidedBatch):
             batches.replay(self.partition, frame)
         elif isinstance(frame, ReceivedBatch):

@@ -104,11 +104,6 @@ class Leader:
         """The epoch that this leader opened."""
         return self.machine.tip.epoch
 
-    @property
-    def in_flight(self) -> int:
-        """Number of frames that are not durable yet: 0 or 1."""
-        return int(self.machine.tip != self.durable)
-
     # --- begin and end ---
 
     async def begin(self, received_ns: int) -> bool:
@@ -330,12 +325,8 @@ class Leader:
         self._high_water_mark.record(decision.tip.sequence, decision.tip.hash, stream_sequence)
 
 
-def _is_batch(queued: Queued) -> bool:
-    return isinstance(queued, QueuedBatch)
-
-
 def _is_batch_or_part(queued: Queued) -> bool:
-    return queued.is_part if isinstance(queued, QueuedFrame) else _is_batch(queued)
+    return queued.is_part if isinstance(queued, QueuedFrame) else isinstance(queued, QueuedBatch)
 
 
 def _is_from_batch(commit_group: CommitGroup) -> bool:

@@ -20,6 +20,7 @@ from ewallet.nats.permissions import Role
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import AppendRejectedError
 from infra.storage.partition_store import history_folder
+from simulation.checks.states import replay
 from tests.connections import connected
 from tests.system.bank import PATIENT, open_accounts
 from tests.system.embedded_stack import Stack
@@ -77,7 +78,7 @@ async def replayed(broker: NatsBroker) -> Machine:
     for sequence in range(1, last + 1):
         message = await broker.stored_message(STREAM, sequence)
         assert message is not None
-        machine.replay(message.data)
+        replay(machine, message.data)
     return machine
 
 

@@ -36,7 +36,7 @@ from contracts.messages.frames import (
 )
 from contracts.messages.steps import Acknowledgement, Credit, CreditRange, Probe, StepMessage
 from contracts.rejections import Rejection
-from simulation.checks.states import state_of
+from simulation.checks.states import replay, state_of
 from tests.strategies import examples
 from tests.transfer_batches import batch_frame_of, queued
 from tests.writer.stories import outcome
@@ -339,7 +339,7 @@ def check_recoverable(world: Cores, partition: int) -> None:
     load_state(restored, dump_state(live, 1))
     replayed = Machine(partition, world.slots)
     for data in world.journals[partition]:
-        replayed.replay(data)
+        replay(replayed, data)
     assert state_of(live.rules) == state_of(replayed.rules) == state_of(restored.rules)
     unsettled = live.partition.layer.keys.claims
     assert unsettled == replayed.partition.layer.keys.claims == restored.partition.layer.keys.claims

@@ -31,7 +31,7 @@ from contracts.messages.frames import (
 )
 from contracts.slot_map import SlotMap
 from infra.storage.sorted_runs import by_fingerprint
-from simulation.checks.states import state_of
+from simulation.checks.states import replay, state_of
 from tests.chained_frames import decode_event_frame
 from tests.strategies import combinations_of, examples
 from tests.transfer_batches import batch_frame_of, outcomes_of, queued
@@ -170,7 +170,7 @@ def test_a_batch_has_the_same_outcomes_as_its_transfers_in_order(
         quick.machine.rules.check()
     replayed = Machine(0, SLOTS)
     for data in quick.journal:
-        assert isinstance(replayed.replay(data), Chained)
+        assert isinstance(replay(replayed, data), Chained)
     check_alike(replayed, quick.machine)
     assert replayed.tip == quick.machine.tip
     quick.write_file()

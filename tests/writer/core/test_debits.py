@@ -9,6 +9,7 @@ from contracts.chain import Chained
 from contracts.messages.commands import Caller, ChangeAccount, Command, OpenAccount, Transfer
 from contracts.messages.frames import EVENT_FRAME, CommandFrame
 from contracts.slot_map import SlotMap
+from simulation.checks.states import replay
 from tests.writer.stories import check
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.machine import Machine, QueuedFrame
@@ -183,8 +184,8 @@ def test_a_journal_with_a_forbidden_debit_is_not_replayed(debit: Command) -> Non
     ]
     *before, paid = [each.data for each in (opened, *decided) if each.data is not None]
     for data in before:
-        follower.replay(data)
+        replay(follower, data)
     forged = EVENT_FRAME.encode(replace(EVENT_FRAME.decode(paid), callers=(BEN,)))
     with pytest.raises(AssertionError, match="event 4 was forbidden"):
-        follower.replay(forged)
-    assert isinstance(follower.replay(paid), Chained)
+        replay(follower, forged)
+    assert isinstance(replay(follower, paid), Chained)

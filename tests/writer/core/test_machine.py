@@ -45,6 +45,7 @@ from contracts.messages.events import (
 from contracts.messages.frames import COMMAND_FRAME, EVENT_FRAME, CommandFrame
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
+from simulation.checks.states import replay
 from tests.strategies import combinations_of, examples
 from tests.writer.stories import outcome
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
@@ -259,7 +260,7 @@ def test_replay_gives_the_same_state_and_tip_as_live(frames: list[list[ClientCom
     machine, written = live(frames)
     replayed = new_machine()
     for events in written:
-        link = replayed.replay(frame_of(events))
+        link = replay(replayed, frame_of(events))
         assert isinstance(link, Chained)
         assert link.tip == events.tip
     assert posted(replayed) == posted(machine)
@@ -298,9 +299,9 @@ def test_frames_of_a_deposed_writer_change_nothing(
         [QueuedFrame(99, CommandFrame("proxy", 999, [OpenAccount("z", "USD", 0)]))], 5_000, {}
     )
     before = posted(machine), machine.tip
-    assert isinstance(machine.replay(frame_of(late)), Unchained)
+    assert isinstance(replay(machine, frame_of(late)), Unchained)
     assert (posted(machine), machine.tip) == before
-    assert isinstance(machine.replay(frame_of(written[-1])), Unchained)
+    assert isinstance(replay(machine, frame_of(written[-1])), Unchained)
 
 
 def test_the_largest_commit_group_fits_into_a_message() -> None:

@@ -28,6 +28,7 @@ from contracts.messages.events import (
 )
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap, slot_of
+from simulation.checks.states import replay
 from tests.writer.world import Cores, transfer
 from writer.core.accounts.ownership import OwnerLimits
 from writer.core.machine import Machine
@@ -180,6 +181,6 @@ def test_a_machine_can_tell_that_a_journal_is_not_its_own() -> None:
     world.split(2)
     misplaced, unsplit = Machine(1, world.slots), Machine(1, SlotMap(2))
     for data in world.journals[0]:
-        misplaced.replay(data)
+        replay(misplaced, data)
     assert not misplaced.has_all_splits
-    assert isinstance(unsplit.replay(world.journals[1][0]), Unchained)
+    assert isinstance(replay(unsplit, world.journals[1][0]), Unchained)

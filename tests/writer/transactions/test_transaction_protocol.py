@@ -34,6 +34,7 @@ from contracts.messages.events import (
 from contracts.messages.frames import EVENT_FRAME, STEP_FRAME, StepFrame
 from contracts.messages.steps import Ping, Pong, PostShare, ReserveShare
 from contracts.rejections import Rejection
+from simulation.checks.states import replay
 from tests.memos import LARGEST_MEMO, LONGEST_REFERENCE
 from tests.writer.snapshots import frozen, restored
 from tests.writer.transactions.market import ANN, BOB, Market, outcome_of
@@ -282,9 +283,9 @@ def test_a_replay_stops_at_a_debit_that_its_caller_was_not_allowed(
     forged = replace(EVENT_FRAME.decode(journal[length]), callers=(BOB,))
     machine = Machine(partition, market.slots)
     for data in journal[:length]:
-        machine.replay(data)
+        replay(machine, data)
     with pytest.raises(AssertionError, match="forbidden to bob"):
-        machine.replay(EVENT_FRAME.encode(forged))
+        replay(machine, EVENT_FRAME.encode(forged))
 
 
 # --- costs ---
