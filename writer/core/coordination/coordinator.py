@@ -8,7 +8,6 @@ exactly the steps it was waiting for.
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
-from typing import assert_never
 
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
@@ -16,17 +15,7 @@ from msgspec.structs import replace
 from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import DESTINATION_TRANSFERS_MAX, DUE_EVENTS_MAX, STEP_RESPONSE_TICKS_MAX
-from contracts.messages.commands import (
-    Caller,
-    ChangeAccount,
-    CloseTimestamp,
-    DefineAsset,
-    OpenAccount,
-    PlaceHold,
-    Transaction,
-    Transfer,
-    VoidHold,
-)
+from contracts.messages.commands import Caller, CloseTimestamp
 from contracts.messages.events import (
     CoordinationBegun,
     CoordinationTimedOut,
@@ -36,23 +25,7 @@ from contracts.messages.events import (
     StepResponseRecorded,
     TimestampClosed,
 )
-from contracts.messages.steps import (
-    Acknowledgement,
-    Coordinate,
-    Credit,
-    CreditRange,
-    Ping,
-    Pong,
-    PostShare,
-    Probe,
-    ReleaseShare,
-    Resend,
-    ReserveShare,
-    ShareResponse,
-    StepResponse,
-    TakeStep,
-    Tick,
-)
+from contracts.messages.steps import Coordinate, StepResponse, TakeStep
 from contracts.partitions import COORDINATOR
 from contracts.postings import account_of
 from contracts.protocols import PROTOCOLS
@@ -133,31 +106,8 @@ class Coordinator:
                 return self._decide_response(message)
             case CloseTimestamp():
                 return TimestampClosed()
-            case (
-                Transfer()
-                | OpenAccount()
-                | ChangeAccount()
-                | DefineAsset()
-                | TakeStep()
-                | Tick()
-                | Ping()
-                | Pong()
-                | Credit()
-                | CreditRange()
-                | Acknowledgement()
-                | Probe()
-                | Resend()
-                | Transaction()
-                | PlaceHold()
-                | VoidHold()
-                | ReserveShare()
-                | PostShare()
-                | ReleaseShare()
-                | ShareResponse()
-            ):
-                return None
             case _:
-                assert_never(message)
+                return None  # it is for an account partition, or the machine handles it
 
     def _decide_response(self, response: StepResponse) -> Event | None:
         """Return the event for a response, or None if it is no longer awaited."""
