@@ -17,6 +17,7 @@ from ewallet.cli.payment_file.columns import BATCH_ROWS, InvalidFileError
 from ewallet.cli.payment_file.loader import CsvOptions, PaymentFile, load
 from ewallet.cli.payment_file.validation import Batch
 from ewallet.cli.requests import EXIT_UNKNOWN_OUTCOME, UnknownOutcomeExit, Wallet
+from ewallet.cli.tables import counted
 from ewallet_client import ArrowTable, AsyncWalletClient, RejectedError
 from ewallet_client._columns import METADATA_PREFIX, with_nested_metadata
 from ewallet_client.errors import describe_problem
@@ -76,7 +77,7 @@ def _check_expected(
 ) -> None:
     if options.expected_count not in {None, file.count}:
         raise InvalidFileError(
-            f"The file has {_count_text(file.count)}, but --expect-count is"
+            f"The file has {counted(file.count, 'transfer')}, but --expect-count is"
             f" {options.expected_count:,}."
         )
     if totals_minor and totals_minor != dict(file.totals_minor):
@@ -90,12 +91,8 @@ def _show_summary(file: PaymentFile, *, as_json: bool) -> None:
     if as_json:
         click.echo(json_line({"count": file.count, "totals": _totals(file.totals_minor)}))
     else:
-        click.echo(f"{_count_text(file.count)}, total {_totals_text(file.totals_minor)}")
+        click.echo(f"{counted(file.count, 'transfer')}, total {_totals_text(file.totals_minor)}")
         click.echo("The file is valid. Nothing was sent.")
-
-
-def _count_text(count: int) -> str:
-    return "1 transfer" if count == 1 else f"{count:,} transfers"
 
 
 def _totals(totals_minor: Mapping[str, int]) -> dict[str, str]:
@@ -163,7 +160,7 @@ class Report:
             click.echo(escape_line(f"{where}: {each['transaction_id']}: {_reason(each)}"))
         if replayed:
             click.echo(
-                f"The wallet had already decided {_count_text(replayed)}, and replayed the"
+                f"The wallet had already decided {counted(replayed, 'transfer')}, and replayed the"
                 " outcome without moving money again. New payments need new transaction ids."
             )
         click.echo(", ".join(self._count_texts()))

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from contracts.limits import ASSET_DECIMALS_MAX
 from contracts.memos import PAIR_SEPARATOR, metadata_of, reference_of
@@ -133,9 +134,7 @@ def _amounts(amounts_minor: pa.Array, context: Context) -> pa.Array:
     if amounts_minor.null_count == 0:
         return _decimals(amounts_minor.to_numpy(), context.factors)
     decimals = _decimals(amounts_minor.fill_null(0).to_numpy(), context.factors)
-    is_null = amounts_minor.is_null().to_numpy(zero_copy_only=False)
-    index_or_null = pa.array(np.arange(count), mask=is_null)
-    return decimals.take(index_or_null)
+    return pc.if_else(amounts_minor.is_valid(), decimals, None)
 
 
 def _decimals(amounts_minor: Numbers, factors: Numbers) -> pa.Array:

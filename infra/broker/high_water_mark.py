@@ -9,8 +9,6 @@ then stale, but never wrong. A corrupt file counts as empty: the other service k
 and each snapshot records the last frame that it includes.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import struct

@@ -4,7 +4,7 @@ A service logs to standard error and prints the line `ready` to standard output 
 It exits with
 
 - 0 after SIGTERM or SIGINT;
-- EXIT_FATAL, after a message that says what to do, if a restart would not help;
+- EX_CONFIG (78), after a message that says what to do, if a restart would not help;
 - 1 otherwise, in which case its supervisor restarts it.
 
 For containers, EWALLET_READY_FILE names a file that a ready service touches every second. Health
@@ -34,9 +34,6 @@ from infra.runtime.logs import report_fatal, set_up_logs
 from infra.runtime.waits import first_of
 
 _log = logging.getLogger(__name__)
-
-EXIT_FATAL: Final = 78
-"""EX_CONFIG of sysexits.h."""
 
 T = TypeVar("T")
 
@@ -136,7 +133,7 @@ def _log_format() -> str | None:
 
 def _report_fatal(name: str, message: str) -> int:
     report_fatal(name, message, _log_format())
-    return EXIT_FATAL
+    return os.EX_CONFIG
 
 
 def raise_open_file_limit(count: int) -> None:

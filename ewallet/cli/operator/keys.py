@@ -28,19 +28,12 @@ _PROPAGATION_S: Final = REFRESH_S + 1
 _HEADER: Final = ("id", "name", "scopes", "created", "expires")
 
 
-class Duration(click.ParamType[int]):
-    """A duration such as 90d, 12h or 30m, converted to seconds."""
-
-    name = "duration"
-
-    def convert(
-        self, value: str | int, param: click.Parameter | None, ctx: click.Context | None
-    ) -> int:
-        """Return the seconds."""
-        found = _DURATION.fullmatch(str(value))
-        if found is None:
-            self.fail(f"{value!r} is not a duration such as 90d, 12h or 30m", param, ctx)
-        return int(found[1]) * _UNITS_S[found[2]]
+def duration(text: str) -> int:
+    """Return the seconds of a duration such as 90d, 12h or 30m. Raise ValueError."""
+    found = _DURATION.fullmatch(text)
+    if found is None:
+        raise ValueError(f"{text!r} is not a duration such as 90d, 12h or 30m")
+    return int(found[1]) * _UNITS_S[found[2]]
 
 
 @click.group()
@@ -63,7 +56,7 @@ def keys() -> None:
     help="A scope to grant. Repeat the option for several scopes.",
 )
 @click.option(
-    "--expires", type=Duration(), help="Time until it expires, such as 90d; never if unset."
+    "--expires", type=duration, help="Time until it expires, such as 90d; never if unset."
 )
 @nats_options
 def create_key(name: str, scopes: tuple[str, ...], expires: int | None, **options: Any) -> None:

@@ -43,8 +43,8 @@ account hash before the stream make it longer."""
 class OverflowBudget:
     """The bytes that the buffers of one connection may keep beyond their own limits."""
 
-    def __init__(self, bytes_max: int = _SHARED_BYTES_MAX) -> None:
-        self.bytes_left = bytes_max
+    def __init__(self) -> None:
+        self.bytes_left = _SHARED_BYTES_MAX
 
 
 class OrderedBuffer:

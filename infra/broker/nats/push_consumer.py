@@ -3,7 +3,6 @@
 Each new push consumer has its own name and inbox, so late messages from an old one are ignored.
 """
 
-import logging
 from contextlib import suppress
 from secrets import token_hex
 from typing import Any, Final
@@ -15,8 +14,6 @@ from infra.broker.nats.buffer import OrderedBuffer
 from infra.broker.nats.streams import JetStreamApi
 from infra.broker.nats.wire import Client
 from infra.broker.port import BrokerError, NoResponseError
-
-_log = logging.getLogger(__name__)
 
 HEARTBEAT_S: Final = 0.2
 """How often a consumer sends a heartbeat while it has nothing to deliver."""
