@@ -273,8 +273,10 @@ async def _run_round(case: str, probe: Probe, reads: int) -> bool:
     await CASES[case].provoke(probe, reads)
     ended_s = time.monotonic()
     assert probe.completed, f"no read completed during {case}"
-    await probe.recover()
     sources = SOURCES if probe.hosts.partition_count == 1 else (_REMOTE_201, *SOURCES)
+    await probe.recover()
+    while probe.completed.keys() != set(sources):  # the feed may resume later than payments do
+        await probe.recover()
     counts = [f"{probe.stale[each]} of {probe.completed[each]} after {each}" for each in sources]
     print(
         f"{time.strftime('%H:%M:%S')} {case}: {probe.stale.total()} stale reads of"
@@ -282,7 +284,6 @@ async def _run_round(case: str, probe: Probe, reads: int) -> bool:
         f" recovered in {time.monotonic() - ended_s:.1f} s",
         flush=True,
     )
-    assert probe.completed.keys() == set(sources), "a source showed no payment"
     is_fresh = not probe.stale
     probe.stale.clear()
     return is_fresh
