@@ -26,12 +26,13 @@ async def show_status(location: Location, secret: str | None) -> bool:
     if secret is None:
         click.echo("warning: without EWALLET_BACKUP_SECRET_FILE nothing is authenticated", err=True)
     successors = {old: each for each in found for old in superseded_by(location, each, secret)}
+    # Release 1.2 didn't record successors, so several of its timelines may lack one.
+    is_ambiguous = len(set(found) - set(successors)) > 1
+    current = "no recorded successor; a restore needs --timeline" if is_ambiguous else "current"
     is_whole = True
     for timeline in found:
         successor = successors.get(timeline)
-        click.echo(
-            f"timeline {timeline}: {f'succeeded by {successor}' if successor else 'current'}"
-        )
+        click.echo(f"timeline {timeline}: {f'succeeded by {successor}' if successor else current}")
         try:
             cut = load_cut(location, timeline, cut_numbers(location, timeline)[-1], secret)
         except BrokenSealError as error:

@@ -20,6 +20,7 @@ from ewallet.backup.service.cut_writer import CutWriter
 from ewallet.backup.service.refill import store_part
 from ewallet.backup.stored_cuts import choose_timeline, store_cut
 from ewallet.backup.stored_history import StoredHistory
+from ewallet.cli.operator.backup_status import show_status
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
 from infra.broker.nats.broker import NatsBroker
@@ -364,7 +365,7 @@ async def test_a_forged_archive_that_fences_all_of_nats_is_never_sealed(
 
 
 async def test_one_of_several_timelines_must_be_named(
-    wallet: GrowingWallet, folder: Folder, tmp_path: Path
+    wallet: GrowingWallet, folder: Folder, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(FatalError, match="has no backup"):
         choose_timeline(folder, None)
@@ -375,3 +376,5 @@ async def test_one_of_several_timelines_must_be_named(
     with pytest.raises(FatalError, match=f"Name one of {timeline}, \\d+ with --timeline"):
         choose_timeline(folder, None)
     assert choose_timeline(folder, timeline) == timeline
+    await show_status(folder, None)
+    assert capsys.readouterr().out.count("a restore needs --timeline") == 2
