@@ -140,11 +140,12 @@ async def introduce(market: Marketplace, url: str) -> None:
         print(f"  {title:<20} {url}/console#/transfers/alice/{key}")
     print(f"\nWatch the payments:    {url}/console")
     print(f"Try the API:           {url}/docs")
-    print("\nA leading writer is killed now and then. Ctrl-C stops, and audits the books.\n")
 
 
 async def keep_killing(market: Marketplace, folder: Path, interval_s: float) -> None:
     """Kill the leader of partition 0, again and again. `ewallet up` restarts it as a standby."""
+    print(f"\n{len(CUSTOMERS)} customers keep paying. A writer is killed every {interval_s:g} s.")
+    print("Ctrl-C stops, and audits the books.\n")
     while True:
         await asyncio.sleep(interval_s)
         leaders = await settled_leaders(market.client)
@@ -182,7 +183,7 @@ async def audit(client: AsyncWalletClient, folder: Path, past: datetime) -> None
     now = await client.account("alice")
     then = await client.account("alice", at=moment)
     print(f"\nalice has {now['balance']} USD. Halfway through, she had {then['balance']} USD.")
-    print("The journals alone give the same answer:")
+    print("The journals alone give the same answer (c0 is the journal of the coordinator):")
     await show(folder, "replay", "--until", moment, timeout_status=1)
     await show(folder, "verify", timeout_status=os.EX_UNAVAILABLE)
 

@@ -297,7 +297,7 @@ def _backup_rows(plan: Plan) -> list[tuple[str, str]]:
     secret = plan.settings.services["EWALLET_BACKUP_SECRET_FILE"]
     if plan.folder.is_copy:
         return []
-    only_copy = ("", "never delete it: it has the only copy of the journals' old frames")
+    only_copy = ("", "keep it: older history is stored only there")
     if plan.has_own_backup:
         return [
             ("backed up to", f"{location}  (survives no loss of this disk: see --backup)"),

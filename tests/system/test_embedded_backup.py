@@ -80,7 +80,7 @@ def test_a_copy_an_empty_wallet_and_a_replaced_one_never_take_the_backup_over(
         ewallet("restore", location, "--data-dir", stale.data, **settings)
         with WalletClient(stack.start().url, timeout_s=COMMAND_S_MAX) as client:
             client.open_account("later", "USD")
-        assert "only copy of the journals' old frames" in stack.output
+        assert "older history is stored only there" in stack.output
         stack.stop()  # while the backup service is still starting
         assert "has run since" in stale.refuses_to_start()
 
