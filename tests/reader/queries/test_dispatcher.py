@@ -212,12 +212,15 @@ def test_history_is_correct_during_flushes_and_compactions(tmp_path: Path) -> No
     issuer = desk.projection.accounts.numbers["issuer"]
     tip = writer.tip.sequence
     entries = writer.books.entries("issuer", tip, None, tip=tip).entries
+    applied = desk.projection.cursor.tip.sequence  # within a frame, the cursor is ahead of the rows
     with _tiny_segments(), ThreadPoolExecutor(3) as threads:
 
         def take_all() -> None:
+            nonlocal applied
             merging = threads.submit(desk.files.merge)
             for number, frame in enumerate(writer.frames[2:]):
                 desk.take(frame)
+                applied = desk.projection.cursor.tip.sequence
                 if number % 3 == 0:
                     desk.begin_flush()
                     flusher = threads.submit(desk.end_flush)
@@ -229,7 +232,7 @@ def test_history_is_correct_during_flushes_and_compactions(tmp_path: Path) -> No
 
         taking = threads.submit(take_all)
         while not taking.done():
-            before = rng.randint(2, desk.projection.cursor.tip.sequence + 1)
+            before = rng.randint(2, applied + 1)
             wanted = [each for each in entries if each.sequence < before][:7]
             page = desk.history.entries_before(issuer, before, 7)
             assert [row.sequence for row in page] == [each.sequence for each in wanted]
