@@ -208,12 +208,12 @@ def slowest_round_trips_us(routez: dict[str, Any]) -> dict[str, int]:
 def damaged_journals(url: str) -> list[str]:
     """Return the journals from which a server lost messages. Blocks. Raise OSError."""
     accounts = fetch(f"{url}/jsz?accounts=1&streams=1&config=1").get("account_details", [])
-    return [
+    return sorted(
         stream["name"]
         for account in accounts
         for stream in account.get("stream_detail", [])
         if stream["name"].startswith(JOURNAL_STREAM_PREFIX) and has_gap(stream)
-    ]
+    )
 
 
 def has_gap(stream: dict[str, Any]) -> bool:
