@@ -106,7 +106,8 @@ def test_commands_show_what_the_wallet_knows(wallet: Stack) -> None:
     transfer = f"transfer bank {far} 1.00 USD --transaction-id t9 --coordination tcc"
     assert "coordination tcc)" in output_of(wallet, transfer)
     steps = output_of(wallet, "transfers show bank t9")
-    assert re.findall(r"^[a-z]+_[a-z]+", steps, re.MULTILINE)[0] == "try_debit"
+    names = re.findall(r"^[a-z]+_[a-z]+", steps, re.MULTILINE)
+    assert set(names[:2]) == {"try_debit", "try_credit"}, "both branches are tried concurrently"
     assert document(wallet, "transfers unfinished")["count"] == 0
     rejected = ewallet(wallet, f"transfer {payee} bank 99.00 USD")
     assert rejected.exit_code == 1
