@@ -18,6 +18,7 @@ import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Collection, MutableMapping
+from contextlib import suppress
 from typing import Any, Final
 
 from contracts.messages.status import Disk, NatsServer
@@ -106,25 +107,27 @@ async def watch_health(
     """
     urls = [url.strip() for url in monitor_urls.split(",")]
     await asyncio.gather(
-        *(_watch(url, problems, servers, syncs=url not in unreachable) for url in urls)
+        *(_watch(url, urls, problems, servers, syncs=url not in unreachable) for url in urls)
     )
 
 
 async def _watch(
     url: str,
+    urls: Collection[str],
     problems: MutableMapping[str, str],
     servers: MutableMapping[str, NatsServer],
     *,
     syncs: bool,
 ) -> None:
     address = urllib.parse.urlsplit(url).netloc
+    peers = [each.rstrip("/") for each in urls if each != url]
     healthy_s = time.monotonic()
     fields = {"role": "nats", "component": url}
     while True:
         syncs = syncs or await _syncs_always(url)
-        problem = await asyncio.to_thread(_diagnose, url.rstrip("/"))
+        problem = await asyncio.to_thread(_diagnose, url.rstrip("/"), peers)
         if problem is not None and url not in problems:  # one late response is no outage
-            problem = await asyncio.to_thread(_diagnose, url.rstrip("/"))
+            problem = await asyncio.to_thread(_diagnose, url.rstrip("/"), peers)
         if problem is not None and problem != problems.get(url):
             event = "changed" if url in problems else "missing"
             _log.warning("%s", problem, extra={"fields": {"event": event, **fields}})
@@ -147,11 +150,11 @@ async def _watch(
         await asyncio.sleep(_CHECK_INTERVAL_S)
 
 
-def _diagnose(url: str) -> str | None:
+def _diagnose(url: str, peers: Collection[str]) -> str | None:
     """Return what is wrong with a server and what to do, or None if it is healthy. Blocks."""
     try:
         fetch(f"{url}/healthz")
-        damaged = damaged_journals(url)
+        damaged = damaged_journals(url, peers)
     except urllib.error.HTTPError as error:
         return (
             f"The NATS server at {url} is not healthy: {_reason(error)}. If this persists, check "
@@ -205,15 +208,32 @@ def slowest_round_trips_us(routez: dict[str, Any]) -> dict[str, int]:
     return slowest
 
 
-def damaged_journals(url: str) -> list[str]:
-    """Return the journals from which a server lost messages. Blocks. Raise OSError."""
+def damaged_journals(url: str, peers: Collection[str] = ()) -> list[str]:
+    """Return the journals from which a server lost messages. Blocks. Raise OSError.
+
+    A lost beginning looks like a truncation, but a truncation is replicated. So a journal is also
+    damaged if all `peers` have older messages. One peer proves nothing, because it may lag.
+    """
+    journals = _journals(url)
+    damaged = {name for name, stream in journals.items() if has_gap(stream)}
+    with suppress(OSError):  # the peer's own check reports that
+        replicas = [_journals(peer) for peer in peers]
+        for name, stream in journals.items():
+            firsts = [each[name]["state"]["first_seq"] if name in each else 0 for each in replicas]
+            if firsts and all(0 < first < stream["state"]["first_seq"] for first in firsts):
+                damaged.add(name)
+    return sorted(damaged)
+
+
+def _journals(url: str) -> dict[str, dict[str, Any]]:
+    """Return a server's view of each journal, by stream name. Blocks. Raise OSError."""
     accounts = fetch(f"{url}/jsz?accounts=1&streams=1&config=1").get("account_details", [])
-    return sorted(
-        stream["name"]
+    return {
+        stream["name"]: stream
         for account in accounts
         for stream in account.get("stream_detail", [])
-        if stream["name"].startswith(JOURNAL_STREAM_PREFIX) and has_gap(stream)
-    )
+        if stream["name"].startswith(JOURNAL_STREAM_PREFIX)
+    }
 
 
 def has_gap(stream: dict[str, Any]) -> bool:

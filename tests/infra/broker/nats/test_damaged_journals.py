@@ -1,6 +1,7 @@
 """A server that lost messages of a journal is found, though it reports itself healthy."""
 
 import asyncio
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -30,6 +31,25 @@ async def test_archived_messages_are_not_missing(tmp_path: Path) -> None:
     with single_server(store) as (url, monitor_url):
         async with connected(url):
             assert await asyncio.to_thread(damaged_journals, monitor_url) == []
+
+
+def test_a_beginning_that_all_peers_have_is_lost_rather_than_archived(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+
+        def server(name: str, first: int | None) -> str:
+            store = tmp_path / name
+            write_journal(store, 0, FRAMES, settings={"deny_purge": False}, truncate_to=first)
+            return stack.enter_context(single_server(store))[1]
+
+        short, also_short = server("a", 3), server("b", 3)
+        whole, also_whole = server("c", None), server("d", None)
+        _, empty = stack.enter_context(single_server(tmp_path / "e"))
+        with single_server(tmp_path / "f") as (_, stopped):
+            pass
+        assert damaged_journals(short, [whole, also_whole]) == [journal_stream(0)]
+        assert damaged_journals(whole, [short, also_whole]) == []
+        for other in (also_short, empty, stopped):
+            assert damaged_journals(short, [whole, other]) == [], "that peer may only lag"
 
 
 @pytest.mark.parametrize("lost", [1, 2])
