@@ -126,7 +126,9 @@ async def _watch(
     while True:
         syncs = syncs or await _syncs_always(url)
         problem = await asyncio.to_thread(_diagnose, url.rstrip("/"), peers)
-        if problem is not None and url not in problems:  # one late response is no outage
+        if problem != problems.get(url):  # one late response is no outage
+            if _LOST_MESSAGES in (problem or problems[url]):  # replicas differ while one lags
+                await asyncio.sleep(_CHECK_INTERVAL_S)
             problem = await asyncio.to_thread(_diagnose, url.rstrip("/"), peers)
         if problem is not None and problem != problems.get(url):
             event = "changed" if url in problems else "missing"
@@ -212,17 +214,24 @@ def damaged_journals(url: str, peers: Collection[str] = ()) -> list[str]:
     """Return the journals from which a server lost messages. Blocks. Raise OSError.
 
     A lost beginning looks like a truncation, but a truncation is replicated. So a journal is also
-    damaged if all `peers` have older messages. One peer proves nothing, because it may lag.
+    damaged if all `peers` have more of it. One peer proves nothing, because it may lag.
     """
     journals = _journals(url)
     damaged = {name for name, stream in journals.items() if has_gap(stream)}
     with suppress(OSError):  # the peer's own check reports that
         replicas = [_journals(peer) for peer in peers]
         for name, stream in journals.items():
-            firsts = [each[name]["state"]["first_seq"] if name in each else 0 for each in replicas]
-            if firsts and all(0 < first < stream["state"]["first_seq"] for first in firsts):
+            if replicas and all(_has_more(each.get(name), stream) for each in replicas):
                 damaged.add(name)
     return sorted(damaged)
+
+
+def _has_more(replica: dict[str, Any] | None, stream: dict[str, Any]) -> bool:
+    """Return whether a replica has all of a stream's messages, and older ones too."""
+    if replica is None or has_gap(replica):
+        return False
+    theirs, ours = replica["state"], stream["state"]
+    return bool(theirs["first_seq"] < ours["first_seq"] and theirs["last_seq"] >= ours["last_seq"])
 
 
 def _journals(url: str) -> dict[str, dict[str, Any]]:

@@ -36,9 +36,10 @@ async def test_archived_messages_are_not_missing(tmp_path: Path) -> None:
 def test_a_beginning_that_all_peers_have_is_lost_rather_than_archived(tmp_path: Path) -> None:
     with ExitStack() as stack:
 
-        def server(name: str, first: int | None) -> str:
+        def server(name: str, first: int | None, count: int = len(FRAMES)) -> str:
             store = tmp_path / name
-            write_journal(store, 0, FRAMES, settings={"deny_purge": False}, truncate_to=first)
+            settings = {"deny_purge": False}
+            write_journal(store, 0, FRAMES[:count], settings=settings, truncate_to=first)
             return stack.enter_context(single_server(store))[1]
 
         short, also_short = server("a", 3), server("b", 3)
@@ -48,8 +49,8 @@ def test_a_beginning_that_all_peers_have_is_lost_rather_than_archived(tmp_path: 
             pass
         assert damaged_journals(short, [whole, also_whole]) == [journal_stream(0)]
         assert damaged_journals(whole, [short, also_whole]) == []
-        for other in (also_short, empty, stopped):
-            assert damaged_journals(short, [whole, other]) == [], "that peer may only lag"
+        for other in (also_short, server("g", None, len(FRAMES) - 1), empty, stopped):
+            assert damaged_journals(short, [whole, other]) == [], "`short` may be the best copy"
 
 
 @pytest.mark.parametrize("lost", [1, 2])
