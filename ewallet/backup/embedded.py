@@ -25,10 +25,10 @@ async def server_on(
 
 @asynccontextmanager
 async def locked_server(
-    binary: Path, folder: DataFolder, lock: int, partitions: int, *, is_durable: bool = True
+    binary: Path, folder: DataFolder, lock: int, partitions: int
 ) -> AsyncIterator[None]:
-    """Like `server_on`, for a caller that holds the `lock`. See `NatsSettings.is_durable`."""
-    program, _ = nats_program(binary, folder, lock, partitions, is_durable=is_durable)
+    """Like `server_on`, for a caller that holds the `lock`."""
+    program, _ = nats_program(binary, folder, lock, partitions)
     server = Child(program)
     running = asyncio.create_task(server.run())
     ready = asyncio.create_task(server.ready.wait())

@@ -45,8 +45,6 @@ from reader.core.lineage import Cursor
 
 _log = logging.getLogger(__name__)
 
-APPEND_TIMEOUT_S: Final = 30.0
-"""A server that has just created all streams may be slow."""
 _RETRY_S: Final = 0.5
 _STALL_S_MAX: Final = 30.0
 """How long appends may keep failing. It outlasts an election."""

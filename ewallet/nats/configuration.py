@@ -34,8 +34,6 @@ class NatsSettings:
     monitor_port: int
     store: Path
     passwords: Mapping[Role, str]
-    is_durable: bool = True
-    """Whether every append is fsynced. Writers refuse to use any other server."""
 
     @property
     def monitor_url(self) -> str:
@@ -65,9 +63,7 @@ def render(settings: NatsSettings, permissions: Mapping[Role, Permissions]) -> s
             "server_name": settings.server_name,
             "listen": f"{HOST}:{settings.port}",
             "http": f"{HOST}:{settings.monitor_port}",
-            **_shared(
-                settings.store, settings.passwords, permissions, is_durable=settings.is_durable
-            ),
+            **_shared(settings.store, settings.passwords, permissions),
         }
     )
 
@@ -123,8 +119,6 @@ def _shared(
     store: Path,
     passwords: Mapping[Role, str],
     permissions: Mapping[Role, Permissions],
-    *,
-    is_durable: bool = True,
 ) -> dict[str, Any]:
     """Return the settings of every server: limits, durability and users."""
     return {
@@ -137,7 +131,7 @@ def _shared(
         # `always`: an acknowledged frame is on disk, not in the page cache.
         "jetstream": {
             "store_dir": str(store),
-            "sync_interval": "always" if is_durable else "2m",
+            "sync_interval": "always",
             "max_memory_store": _QUEUES_BYTES_MAX,
         },
         "accounts": accounts(

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import os
 import secrets
-from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -31,19 +30,14 @@ def new_nats_settings(folder: DataFolder) -> NatsSettings:
 
 
 def nats_program(
-    binary: Path,
-    folder: DataFolder,
-    lock: int,
-    partitions: int,
-    *,
-    is_durable: bool = True,
+    binary: Path, folder: DataFolder, lock: int, partitions: int
 ) -> tuple[Program, NatsSettings]:
     """Write a new configuration, and return the program with its settings.
 
     The server inherits `lock`, the descriptor that `lock_folder` returned.
     """
     record_version(binary, folder)
-    settings = replace(new_nats_settings(folder), is_durable=is_durable)
+    settings = new_nats_settings(folder)
     write_private(folder.nats_configuration, render(settings, permissions_of_roles(partitions)))
 
     async def await_ready(_: asyncio.subprocess.Process) -> bool:

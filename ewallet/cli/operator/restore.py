@@ -20,7 +20,6 @@ from ewallet.backup.embedded import server_on
 from ewallet.backup.file_import import check_restorable, import_file
 from ewallet.backup.history import History, proven_ms
 from ewallet.backup.restore import (
-    APPEND_TIMEOUT_S,
     Origin,
     check_stopped,
     check_vacant,
@@ -324,9 +323,7 @@ async def _new_wallet(slots: SlotMap, request: _Request) -> AsyncIterator[_NewWa
         else:
             settings.required_backup()
             _check_partition_count(slots.partition_count)
-        connecting = connected(
-            "restore", request.servers, replicas=request.replicas, append_timeout_s=APPEND_TIMEOUT_S
-        )
+        connecting = connected("restore", request.servers, replicas=request.replicas)
         broker = await stack.enter_async_context(connecting)
         await check_vacant(broker)
         if request.is_embedded:

@@ -17,7 +17,7 @@ from contracts.limits import PARTITION_COUNT_MAX
 from contracts.slot_map import SlotMap
 from contracts.subjects import LEASES_STREAM
 from ewallet.backup.embedded import locked_server
-from ewallet.backup.restore import APPEND_TIMEOUT_S, claim_location, continuing, hand_over_holes
+from ewallet.backup.restore import claim_location, continuing, hand_over_holes
 from ewallet.backup.restore_point import origin_at
 from ewallet.backup.split import Split, WriterRunningError
 from ewallet.cli.operator.connection import (
@@ -161,8 +161,8 @@ async def _build(
     holes = missing_parts(archive, cut.timeline, journals, secret)
     new = {"data_dir": draft.root, "backup": archive.location}
     async with (
-        locked_server(binary, draft, lock, partition_count, is_durable=False),
-        connected("split", new, append_timeout_s=APPEND_TIMEOUT_S) as broker,
+        locked_server(binary, draft, lock, partition_count),
+        connected("split", new) as broker,
         continuing(broker, origin, archive, archive),
     ):
         await claim_location(broker, archive.location, secret, cut)
