@@ -38,11 +38,13 @@ class Result(NamedTuple):
     minutes: str = ""
 
 
+_FIRST_SEED: Final = int(VERSION.replace(".", "")) * 10_000
+"""Each release gets fresh seeds."""
 _PHASES: Final = ("browser", "s3", "nginx", "chart", "monitoring", "packages", "cluster")
 CHECKS: Final = {
     "gate": Check(".ci/run", quoted_lines=5),
     **{phase: Check(f".ci/run {phase}") for phase in _PHASES},
-    "seeds": Check("make sim SEEDS=1000"),
+    "seeds": Check(f"make sim SEEDS=1000 SEED_START={_FIRST_SEED}"),
     "availability": Check("make availability", quoted_lines=25),
     "stale-reads": Check("make stale-reads", quoted_lines=50),
     "soak": Check("make chaos", quoted_lines=50),
