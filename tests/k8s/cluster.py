@@ -7,6 +7,7 @@ machine can reach. These variables adapt it to that cluster; `{}` stands for the
 - K8S_LOAD_IMAGE: a command that makes the image available to the nodes, such as `docker push {}`
 - K8S_CUT_OFF, K8S_RECONNECT: commands that drop all of a node's network traffic, and restore it
 - K8S_IMAGE (optional): the image to build, by default `ewallet:k8s`
+- EWALLET_PYTHON_IMAGE (optional): its base image, as in the compose file
 - K8S_KEEP (optional): set it to keep the namespace
 """
 
@@ -84,7 +85,9 @@ class Cluster:
     def build(self, source: Path = REPOSITORY, tag_suffix: str = "") -> None:
         """Build the image of a source tree. Later upgrades use it, and that tree's chart."""
         image = os.environ.get("K8S_IMAGE", "ewallet:k8s") + tag_suffix
-        _run("docker", "build", "--quiet", "--target=wallet", "--tag", image, source)
+        base = os.environ.get("EWALLET_PYTHON_IMAGE")
+        options = [f"--build-arg=BASE={base}"] if base else []
+        _run("docker", "build", "--quiet", "--target=wallet", *options, "--tag", image, source)
         _run_variable("K8S_LOAD_IMAGE", image)
         repository, _, tag = image.rpartition(":")
         self.values["image"] = {"repository": repository, "tag": tag}

@@ -29,7 +29,8 @@ SCRAPE: Final = (
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     folder = tmp_path_factory.mktemp
-    with new_cluster(folder("tls"), partitions=1, archive={"url": LOCATION}) as cluster:
+    values = {"partitions": 1, "archive": {"url": LOCATION}, "follower": {**SMALL, "url": LOCATION}}
+    with new_cluster(folder("tls"), **values) as cluster:
         cluster.build(extract_previous_release(folder("previous")), "-previous")
         cluster.install()
         yield cluster
@@ -59,7 +60,8 @@ async def test_the_previous_release_is_upgraded_with_one_stop(
     async with clients.at_work():
         pass
     cluster.build()
-    cluster.values["backup"] = {**SMALL, "location": cluster.values.pop("archive")["url"]}
+    del cluster.values["archive"], cluster.values["follower"]
+    cluster.values["backup"] = {**SMALL, "location": LOCATION}
     with pytest.raises(AssertionError, match="only adjacent minor releases roll"):
         cluster.upgrade()
     cluster.upgrade("run=nats")
