@@ -16,7 +16,7 @@ import pytest
 from obstore.store import S3Store
 
 from ewallet.host.ports import free_loopback_ports
-from infra.storage.s3 import S3Path
+from infra.storage.s3 import S3Path, client
 
 SECRET: Final = "never-in-a-log"  # noqa: S105  # of a throwaway server
 WAIT_S_MAX: Final = 120.0
@@ -107,6 +107,7 @@ def running_seaweed(folder: Path, host: str = "127.0.0.1") -> Iterator[Seaweed]:
             patch.delenv(name)  # never use a developer's own account
         for name, value in server.variables.items():
             patch.setenv(name, value)
+        client.cache_clear()  # a client keeps the address of an earlier server
         try:
             server.start()
             yield server
