@@ -161,14 +161,19 @@ async def serve(stop: asyncio.Event) -> None:
 
 
 async def _connect(settings: WriterSettings, writer_id: str) -> tuple[NatsBroker, Sequence[str]]:
-    """Connect to NATS after verifying that its servers fsync every write.
+    """Connect to NATS, and verify that its servers fsync every write.
 
-    Return the connection and the addresses of the servers that could not be checked yet.
+    Connecting comes first, because it waits for servers that are starting. Return the connection
+    and the addresses of the servers that could not be checked yet.
     """
-    silent = await check_sync_always(settings.nats_monitor_url, settings.replicas)
     broker = await connect(settings, name=writer_id, role="writer", replicas=settings.replicas)
-    broker.waits_for_archive = True
-    await serve_reader_consumers(broker, settings.served)
+    try:
+        silent = await check_sync_always(settings.nats_monitor_url, settings.replicas)
+        broker.waits_for_archive = True
+        await serve_reader_consumers(broker, settings.served)
+    except BaseException:
+        await broker.close()
+        raise
     return broker, silent
 
 

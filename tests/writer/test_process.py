@@ -56,12 +56,13 @@ def test_a_writer_that_waits_for_servers_ends_on_request(tmp_path: Path) -> None
 
 @contextmanager
 def waiting_writer(folder: Path) -> Iterator[tuple[subprocess.Popen[str], NatsCluster]]:
-    """Run a writer with only one of three servers, so its streams have no leaders."""
+    """Start a writer, and then only one of three servers, so its streams have no leaders."""
     servers = NatsCluster(folder, partitions=1)
-    servers.start(0)
     try:
         with started_writer(servers, folder) as writer:
             assert writer.stderr is not None
+            assert any("refused" in line for line in writer.stderr)
+            servers.start(0)
             assert any("waiting for the streams" in line for line in writer.stderr)
             yield writer, servers
     finally:
