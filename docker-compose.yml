@@ -88,6 +88,7 @@ x-writer: &writer
     EWALLET_REPLICAS: "3"
     EWALLET_OWNER_ACCOUNTS: ${EWALLET_OWNER_ACCOUNTS:-} # per owner and partition
     EWALLET_OWNER_HOLDS: ${EWALLET_OWNER_HOLDS:-}
+    TMPDIR: /data # the temporary files of `ewallet verify` grow with the history
 
 x-reader: &reader
   <<: *service

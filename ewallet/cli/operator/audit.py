@@ -9,6 +9,7 @@ import sys
 import traceback
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from errno import ENOSPC
 from pathlib import Path
 from typing import Any, Final
 
@@ -120,6 +121,10 @@ async def _verify(
                 result = await verifier.verify(history, committed, progress, snapshots)
     except DamagedHistoryError as damage:
         return verifier.Verification([verifier.finding_of(damage)])
+    except OSError as error:
+        if error.errno != ENOSPC:
+            raise
+        raise OSError("The temporary folder is full. Set TMPDIR to a larger disk.") from error
     if has_readers and not result.findings:
         async with connected("verify", source, inbox=AUDIT_INBOX) as broker:
             with shown_progress("comparing with the readers") as progress:
