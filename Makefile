@@ -237,6 +237,12 @@ scale: $(DEV)         ## throughput of 1, 2 and 4 groups with the same CPU quota
 	$(BIN)/python -m bench.scale
 	$(BIN)/python -m bench.document
 
+.PHONY: aged
+aged: $(DEV)          ## disk, queries, replays and recovery of wallets with a long history
+	$(BIN)/python -m bench.history
+	$(BIN)/python -m bench.recovery
+	$(BIN)/python -m bench.document
+
 .PHONY: release-check
 release-check: $(DEV) ## every long check that hasn't passed yet, or the named ones: make release-check CHECKS="seeds soak"
 	$(BIN)/python .ci/release_check.py $(CHECKS)

@@ -52,6 +52,7 @@ CHECKS: Final = {
     "cost": Check("make cost", quoted_lines=18),
     "bench": Check("make bench"),
     "scale": Check("make scale"),
+    "aged": Check("make aged"),
 }
 
 
