@@ -22,6 +22,10 @@ _USER_COUNT: Final = 1_000
 _FEES: Final = "fees"
 _HOLD_LIFETIME: Final = timedelta(minutes=1)
 """Holds expire, so that open ones don't look like a memory leak."""
+_IN_FLIGHT_MAX: Final = 1_000
+"""Further requests wait in the client, and that time counts. Docker's proxy for a published port
+exits if it runs out of file descriptors.
+"""
 _BECAUSE_OF_FAULT: Final = UNDONE | {"expiry_in_past"}
 
 
@@ -31,6 +35,7 @@ class Mix:
     def __init__(self, url: str, session: aiohttp.ClientSession, seed: int) -> None:
         self._url = url
         self._session = session
+        self._in_flight = asyncio.Semaphore(_IN_FLIGHT_MAX)
         self._rng = Random(seed)
         self._users = [self._uuid() for _ in range(_USER_COUNT)]
         self._entries = defaultdict[str, list[tuple[str, int]]](list)
@@ -86,7 +91,8 @@ class Mix:
     async def _send(
         self, method: str, path: str, body: Document | None = None
     ) -> tuple[int, Document]:
-        return await send_until_decided(self._session, self._url, method, path, body)
+        async with self._in_flight:
+            return await send_until_decided(self._session, self._url, method, path, body)
 
     async def _get(self, path: str) -> Document:
         status, reply = await self._send("GET", path)
