@@ -291,6 +291,16 @@ class Cluster:
             return max(NATS, key=leaders.count)
         raise AssertionError(self.logs())
 
+    def journal_beginnings(self) -> dict[str, int]:
+        """Return, by stream, the sequence of the oldest message that any NATS server has."""
+        firsts: dict[str, int] = {}
+        for report in self._monitored("/jsz?accounts=1&streams=1"):
+            for account in report.get("account_details", []):
+                for stream in account.get("stream_detail", []):
+                    if first := stream["state"]["first_seq"]:
+                        firsts[stream["name"]] = min(first, firsts.get(stream["name"], first))
+        return firsts
+
     def service_of(self, connection: str) -> str:
         """Return the service whose connection to NATS has this name, such as a writer's id."""
         addresses = {

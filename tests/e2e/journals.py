@@ -14,17 +14,23 @@ _READ: Final = (
     + """
 import json
 import sys
-from contracts.chain import Chained, verify_frame, genesis
+from contracts.chain import Chained, verify_frame, genesis, tip_after
 from contracts.partitions import COORDINATOR
 from contracts.subjects import journal_stream
 
 def read(store, partition):
-    tip, reached, lost, unchained = genesis(partition), 0, 0, 0
+    first = BEGINNINGS.get(journal_stream(partition), 1)
+    tip, reached, lost, unchained = genesis(partition), first - 1, 0, 0
     for folder in stream_folders(store, journal_stream(partition)):
         for path in block_paths(folder):
             for record in records_of(path.read_bytes()):
+                if record.stream_sequence < first:  # truncated, but still in its block
+                    continue
                 lost += record.stream_sequence - reached - 1
                 reached = record.stream_sequence
+                if reached == first > 1:  # a truncation keeps a chained frame
+                    tip = tip_after(record.payload)
+                    continue
                 step = verify_frame(tip, record.payload)
                 if isinstance(step, Chained):
                     tip = step.tip
@@ -76,15 +82,16 @@ class Copy:
     """The sequence of the last event along the chain."""
     hash: str
     lost: int
-    """Messages that are missing before the last one."""
+    """Messages that are missing before the last one, other than those truncated everywhere."""
     unchained: int
     """Frames that a deposed writer left, or that lie behind a damage."""
 
 
 def copies(cluster: Cluster, *servers: str) -> dict[str, dict[str, Copy]]:
     """Return the copies by server and stream. While clients rest, the files hold everything."""
+    program = f"BEGINNINGS = {cluster.journal_beginnings()}\n{_READ}"
     found: dict[str, dict[str, dict[str, Any]]] = json.loads(
-        cluster.python_on_journals(_READ, *servers)
+        cluster.python_on_journals(program, *servers)
     )
     return {
         server: {stream: Copy(**copy) for stream, copy in streams.items()}
