@@ -47,7 +47,7 @@ CHECKS: Final = {
     "seeds": Check(f"make sim SEEDS=1000 SEED_START={_FIRST_SEED}"),
     "availability": Check("make availability", quoted_lines=25),
     "stale-reads": Check("make stale-reads", quoted_lines=50),
-    "soak": Check("make chaos", quoted_lines=50),
+    "soak": Check("make chaos", quoted_lines=57),
     "kubernetes": Check("make k8s"),
     "cost": Check("make cost", quoted_lines=18),
     "bench": Check("make bench"),

@@ -61,7 +61,7 @@ def waiting_writer(folder: Path) -> Iterator[tuple[subprocess.Popen[str], NatsCl
     try:
         with started_writer(servers, folder) as writer:
             assert writer.stderr is not None
-            assert any("refused" in line for line in writer.stderr)
+            assert any("ConnectionRefusedError" in line for line in writer.stderr)
             servers.start(0)
             assert any("waiting for the streams" in line for line in writer.stderr)
             yield writer, servers

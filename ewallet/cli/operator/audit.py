@@ -124,7 +124,7 @@ async def _verify(
     except OSError as error:
         if error.errno != ENOSPC:
             raise
-        raise OSError("The temporary folder is full. Set TMPDIR to a larger disk.") from error
+        raise OSError("The temporary folder is full. Set TMPDIR to a larger one.") from error
     if has_readers and not result.findings:
         async with connected("verify", source, inbox=AUDIT_INBOX) as broker:
             with shown_progress("comparing with the readers") as progress:
