@@ -65,6 +65,7 @@ _STORED: Final = {
     "writers' snapshots": re.compile(r"^\S*writer-.* written in ", re.MULTILINE),
     "readers' flushes": re.compile(r"^\S*reader-.* written in ", re.MULTILINE),
     "published snapshots": re.compile(r"snapshot at sequence \d+ published"),
+    "truncations": re.compile(r"its journal is archived up to"),
 }
 """Log lines that show whether the run included this work."""
 
