@@ -48,7 +48,7 @@ CHECKS: Final = {
     "availability": Check("make availability", quoted_lines=25),
     "stale-reads": Check("make stale-reads", quoted_lines=50),
     "soak": Check("make chaos", quoted_lines=57),
-    "kubernetes": Check("make k8s"),
+    "kubernetes": Check("make k8s", quoted_lines=19),
     "cost": Check("make cost", quoted_lines=18),
     "bench": Check("make bench"),
     "scale": Check("make scale"),
