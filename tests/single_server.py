@@ -36,13 +36,13 @@ def single_server(
     command = (find_nats_server(None), "-c", settings)
     with subprocess.Popen(command, stderr=subprocess.DEVNULL) as process:
         try:
-            until(lambda: process.poll() is not None or _is_listening(port), bool)
+            until(lambda: process.poll() is not None or is_listening(port), bool)
             assert process.returncode is None, f"nats-server exited with {process.returncode}"
             yield Server(f"nats://127.0.0.1:{port}", f"http://127.0.0.1:{monitor_port}")
         finally:
             process.terminate()
 
 
-def _is_listening(port: int) -> bool:
+def is_listening(port: int) -> bool:
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0

@@ -74,8 +74,11 @@ async def check_sync_always(monitor_urls: str, replicas: int = 1) -> list[str]:
 
 
 async def _syncs_always(monitor_url: str) -> bool:
-    """Return whether a server responds. Raise FatalBrokerError if it doesn't always sync."""
-    url = f"{monitor_url.rstrip('/')}/varz"
+    """Return whether a server's JetStream responds. Raise FatalBrokerError unless it always syncs.
+
+    `/varz` won't do: if its first request precedes JetStream's start, it never shows the setting.
+    """
+    url = f"{monitor_url.rstrip('/')}/jsz"
     if not url.startswith("http://"):
         raise FatalBrokerError(f"EWALLET_NATS_MONITOR_URL must be an http:// address, not {url!r}.")
     try:
@@ -83,7 +86,10 @@ async def _syncs_always(monitor_url: str) -> bool:
     except OSError as error:
         _log.warning("%s is not responding and will be retried: %s", url, error)
         return False
-    if not document.get("jetstream", {}).get("config", {}).get("sync_always"):
+    if document.get("disabled"):
+        _log.warning("JetStream is not running at %s, which will be retried.", monitor_url)
+        return False
+    if not document.get("config", {}).get("sync_always"):
         raise FatalBrokerError(
             f"nats-server at {monitor_url} runs without `sync_interval: always`: a power cut would "
             "lose acknowledged transfers. Set it in the server's jetstream block and restart it."

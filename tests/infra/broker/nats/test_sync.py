@@ -1,14 +1,17 @@
 """Every server must fsync before it acknowledges, also one that starts later."""
 
 import asyncio
+import signal
 from pathlib import Path
 
 import pytest
 
 from ewallet.host.ports import free_loopback_ports
-from infra.broker.nats.monitoring import check_sync_always, watch_health
+from ewallet.nats.binary import find_nats_server
+from infra.broker.nats.monitoring import check_sync_always, fetch, watch_health
 from infra.broker.port import BrokerError, FatalBrokerError
-from tests.single_server import single_server
+from tests.polling import until
+from tests.single_server import is_listening, single_server
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
@@ -33,6 +36,31 @@ async def test_an_unreachable_server_is_checked_when_it_returns(tmp_path: Path) 
                 await asyncio.wait_for(watch_health(away, {}, {}, silent), DEADLINE_S)
             with pytest.raises(FatalBrokerError, match="runs without"):
                 await check_sync_always(f"{url},{away}")
+
+
+async def test_a_server_that_was_queried_before_jetstream_started_is_accepted_later(
+    tmp_path: Path,
+) -> None:
+    """A starting server opens its monitoring port first. A reload holds it in that state."""
+    port, monitor_port = free_loopback_ports(2)
+    url = f"http://127.0.0.1:{monitor_port}"
+    settings = tmp_path / "nats.conf"
+    ports = f'listen: "127.0.0.1:{port}"\nhttp: "127.0.0.1:{monitor_port}"\n'
+    jetstream = f'store_dir: "{tmp_path}", sync_interval: always'
+    settings.write_text(f"{ports}jetstream {{ enabled: false, {jetstream} }}")
+    server = await asyncio.create_subprocess_exec(find_nats_server(None), "-c", settings)
+    try:
+        until(lambda: is_listening(port), bool)
+        assert not fetch(f"{url}/varz")["jetstream"]
+        with pytest.raises(BrokerError, match="does not tell"):
+            await check_sync_always(url)
+        settings.write_text(f"{ports}jetstream {{ {jetstream} }}")
+        server.send_signal(signal.SIGHUP)
+        until(lambda: fetch(f"{url}/jsz"), lambda jsz: "disabled" not in jsz)
+        assert await check_sync_always(url) == []
+    finally:
+        server.terminate()
+        await server.wait()
 
 
 async def test_a_server_that_does_not_respond_is_not_trusted() -> None:
