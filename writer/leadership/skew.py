@@ -31,7 +31,8 @@ class SkewMonitor:
         then only slewing towards them from a time that the journals already have.
         """
         (event_ms, wall_ms), received_ms = sent, self.read()[1]
-        wall_ms = min(wall_ms, received_ms)  # it may have been set back since
+        if received_ms < wall_ms:
+            return  # the clock was set back in between, so neither reading is comparable
         self.offset_ms = max(wall_ms - stored_ms, 0) + min(received_ms - stored_ms, 0)
         if event_ms - stored_ms <= AHEAD_MS_MAX:
             self.ahead_ms = 0

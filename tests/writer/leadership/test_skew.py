@@ -8,6 +8,7 @@ import pytest
 from contracts.subjects import journal_stream
 from tests.writer.running import ALL, WriterCluster
 from writer.bootstrap import Writers, writer_status
+from writer.leadership.skew import SkewMonitor
 
 pytestmark = pytest.mark.virtual_time
 
@@ -66,6 +67,15 @@ async def test_a_single_machine_keeps_working_when_its_clock_is_set_back(
         await wallet.until_even()
         wallet.skews_s.update(a=-3_600, nats=-3_600)
         assert await led_after(10, writer) == [len(ALL)]
+
+
+def test_a_late_renewal_from_before_the_clocks_were_set_back_is_no_evidence() -> None:
+    """All clocks go back an hour between its sending and its storage. It returns 3 s later."""
+    stored_ms = 1_700_000_000_000
+    sent_ms = stored_ms + 3_600_000
+    monitor = SkewMonitor(lambda: (sent_ms + 1_500, stored_ms + 3_000))
+    monitor.compare((sent_ms, sent_ms), stored_ms)
+    assert (monitor.ahead_ms, monitor.offset_ms) == (0, 0)
 
 
 async def test_two_writers_outvote_a_slow_clock_of_nats(wallet: WriterCluster) -> None:
