@@ -28,6 +28,8 @@ LINEAGES: Final = {UNSPLIT: 35, (1, 4): 14, (2, 4): 28, (1, 2, 4): 15, (1, 3): 5
 
 _ABRUPT_SHARE: Final = 0.3
 """The share of splits that are first tried without stopping the traffic."""
+_PATIENCE_S: Final = 3.0
+"""How much longer the wallet runs after each further rejection."""
 _COPIED_SHARE: Final = 0.6
 _SECRET: Final = "simulated"  # noqa: S105
 
@@ -46,8 +48,12 @@ class Splitter:
         slots = SlotMap(partition_count, world.slots.partition_counts)
         if self._rng.random() >= _ABRUPT_SHARE:
             await self._drain()
+        patience_s = 0.0
         while (origin := await self._stop(slots)) is None:
             await self._drain()
+            # A coordinator may have work left after every payment has ended.
+            await asyncio.sleep(patience_s)
+            patience_s += _PATIENCE_S
         world.server.on_stored = None
         former = world.processes
         server = world.new_server()

@@ -51,8 +51,12 @@ def test_a_wallet_among_faults_passes_the_audit(seed: int, lineage: tuple[int, .
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seed",
-    [540_611, 540_902],
-    ids=["only a duplicate in a batch has a memo", "a split finds a damaged, unfinished part"],
+    [540_611, 540_902, 2_000_408],
+    ids=[
+        "only a duplicate in a batch has a memo",
+        "a split finds a damaged, unfinished part",
+        "a split waits for a coordinator whose payments have ended",
+    ],
 )
 def test_a_seed_that_found_a_bug_is_clean(seed: int) -> None:
     outcome = run_seed(seed)
