@@ -51,9 +51,8 @@ class Splitter:
         patience_s = 0.0
         while (origin := await self._stop(slots)) is None:
             await self._drain()
-            # A coordinator may have work left after every payment has ended.
+            patience_s += _PATIENCE_S  # a coordinator may have work left after the last outcome
             await asyncio.sleep(patience_s)
-            patience_s += _PATIENCE_S
         world.server.on_stored = None
         former = world.processes
         server = world.new_server()

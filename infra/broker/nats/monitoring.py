@@ -68,7 +68,8 @@ async def check_sync_always(monitor_urls: str, replicas: int = 1) -> list[str]:
     if len(unreachable) == len(urls):
         raise BrokerError(
             f"{monitor_urls} does not tell whether the server syncs always. Set "
-            "EWALLET_NATS_MONITOR_URL to the monitoring address of nats-server (`http: …`)."
+            "EWALLET_NATS_MONITOR_URL to the monitoring address of nats-server (`http: …`). If the "
+            "server has disabled JetStream, check its disk and restart it."
         )
     return unreachable
 
@@ -87,7 +88,6 @@ async def _syncs_always(monitor_url: str) -> bool:
         _log.warning("%s is not responding and will be retried: %s", url, error)
         return False
     if document.get("disabled"):
-        _log.warning("JetStream is not running at %s, which will be retried.", monitor_url)
         return False
     if not document.get("config", {}).get("sync_always"):
         raise FatalBrokerError(
