@@ -46,7 +46,7 @@ CHECKS: Final = {
     **{phase: Check(f".ci/run {phase}") for phase in _PHASES},
     "seeds": Check(f"make sim SEEDS=1000 SEED_START={_FIRST_SEED}"),
     "availability": Check("make availability", quoted_lines=25),
-    "stale-reads": Check("make stale-reads", quoted_lines=50),
+    "stale-reads": Check("make stale-reads"),
     "soak": Check("make chaos", quoted_lines=57),
     "kubernetes": Check("make k8s", quoted_lines=19),
     "cost": Check("make cost", quoted_lines=18),
