@@ -20,8 +20,8 @@ SOON: Final = {"Prefer": "wait=2"}
 """Requests a 202 after two seconds if the outcome is not known."""
 HANG_S: Final = 300.0
 """Hang guard. The time that clients waited is printed at the end."""
-SLOW_ELECTION: Final = LATENCY | {"GET 503", "202"}
-"""A read waits for 10 s and a transfer for 15 s. Raft puts no upper bound on an election."""
+SLOW_ELECTION: Final = LATENCY | {"GET 503"}
+"""A linearizable read waits for 10 s, and the slowest elections take about as long."""
 DEATHS: Final = {
     "NATS server": SLOW_ELECTION,
     "writer": LATENCY,
