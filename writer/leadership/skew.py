@@ -28,7 +28,8 @@ class SkewMonitor:
 
         Delays only make the clocks look slower, so they cause no false alarm. If the wall clock
         agrees with NATS, both were set back together, as on a single machine. The event clock is
-        then only slewing towards them from a time that the journals already have.
+        then only slewing towards them from a time that the journals already have. A step back that
+        is shorter than the renewal's round trip goes unnoticed, and can cause a brief false alarm.
         """
         (event_ms, wall_ms), received_ms = sent, self.read()[1]
         if received_ms < wall_ms:

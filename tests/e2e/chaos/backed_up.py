@@ -37,7 +37,7 @@ class BackedUpHosts(Hosts):
             "READER_ACCESS_KEY_ID": "reader",
             "READER_SECRET_ACCESS_KEY": SECRET,
             "EWALLET_BACKUP": self.location,
-            "EWALLET_JOURNAL_KEEP": "1MB",  # so that an hour truncates each journal several times
+            "EWALLET_JOURNAL_KEEP": "1MB",  # so that truncation begins early in the hour
             "SNAPSHOT_EVENTS": str(snapshot_events),
         }
 

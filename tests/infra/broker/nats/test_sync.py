@@ -41,7 +41,7 @@ async def test_an_unreachable_server_is_checked_when_it_returns(tmp_path: Path) 
 async def test_a_server_that_was_queried_before_jetstream_started_is_accepted_later(
     tmp_path: Path,
 ) -> None:
-    """A starting server opens its monitoring port first. A reload holds it in that state."""
+    """A starting server opens its monitoring port first. Here, a reload starts JetStream."""
     port, monitor_port = free_loopback_ports(2)
     url = f"http://127.0.0.1:{monitor_port}"
     settings = tmp_path / "nats.conf"
