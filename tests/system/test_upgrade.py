@@ -118,7 +118,7 @@ def test_clients_of_an_upgraded_wallet_continue_where_they_were(
     assert backed_up(old_wallet, release / "split.backup").header.cluster_version == RELEASE
 
 
-@pytest.mark.parametrize("release", ["1.1.0", "1.2.0"], indirect=True)
+@pytest.mark.parametrize("release", ["1.1.0", "1.2.0", "2.0.0"], indirect=True)
 def test_the_files_since_1_1_are_used_without_a_full_replay(
     old_wallet: Stack, release: Path
 ) -> None:
