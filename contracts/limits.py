@@ -173,8 +173,8 @@ HELD_REQUESTS_MAX: Final = 4_096
 """Requests that one proxy process holds open at a time. Beyond that it sheds load with 503."""
 
 ELECTION_MS_MAX: Final = 9_500
-"""The longest a NATS cluster takes to replace a dead stream leader. Transfers wait during the
-election, and none may be rejected because of it.
+"""The longest a NATS cluster takes to replace a dead stream leader in one round of voting.
+Transfers wait during the election, and none may be rejected because of it.
 """
 
 WAIT_MS_DEFAULT: Final = 15_000
