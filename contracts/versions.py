@@ -17,7 +17,7 @@ class Version(NamedTuple):
         return f"{self.major}.{self.minor}"
 
 
-RELEASE: Final = Version(2, 0)
+RELEASE: Final = Version(2, 1)
 """The version of this code, and the cluster version of a wallet that it creates."""
 
 OLDEST_COMPATIBLE: Final = Version(2, 0)

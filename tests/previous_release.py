@@ -7,8 +7,8 @@ from typing import Final
 
 import pytest
 
-PREVIOUS_COMMIT: Final = "cdc9b8310ea0817ce2a25cd516c139f7c2f2c5e0"
-"""Release 1.2.0."""
+PREVIOUS_COMMIT: Final = "b7b9eae9565b77fdda125964af5381e8c0dafae7"
+"""Release 2.0.0."""
 
 REPOSITORY: Final = Path(__file__).parents[1]
 
