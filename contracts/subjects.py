@@ -41,6 +41,9 @@ QUEUE_STREAM_PREFIX: Final = "CMD_"
 LEADER_ELECTED: Final = "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED"
 """Prefix of the subjects on which NATS announces a new stream leader; the stream's name follows."""
 
+LAME_DUCK_SUBJECTS: Final = "$SYS.SERVER.*.LAMEDUCK"
+"""On these subjects a NATS server announces that it begins a graceful shutdown."""
+
 _END_PREFIX: Final = "wallet.end."
 
 END_SUBJECTS: Final = f"{_END_PREFIX}*"

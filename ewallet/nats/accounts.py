@@ -12,6 +12,7 @@ from contracts.subjects import (
     AUDIT_INBOX,
     END_SUBJECTS,
     EXIT_SUBJECT,
+    LAME_DUCK_SUBJECTS,
     LEADER_ELECTED,
     REQUESTERS_INBOXES,
     consumer_subject,
@@ -23,6 +24,8 @@ WALLET: Final = "WALLET"
 """Also the folder of the streams in a server's store."""
 REQUESTERS: Final = "ASKERS"
 """The account of readers and proxies. It has no streams; they use those of the other account."""
+_SYSTEM: Final = "$SYS"
+"""NATS's own account. It gets no user, and only tells writers that a server shuts down."""
 
 _COMMANDS: Final = "wallet.cmd.*"
 _REQUESTS: Final = {
@@ -62,8 +65,12 @@ def accounts(users: Mapping[Role, Mapping[str, Any]]) -> dict[str, Any]:
                 *({"service": f"$JS.API.{request}"} for request in _REQUESTS),
                 *({"stream": subject} for subject in _TO_REQUESTERS),
             ],
-            "imports": [_imported("stream", REQUESTERS, subject) for subject in _TO_WALLET],
+            "imports": [
+                *(_imported("stream", REQUESTERS, subject) for subject in _TO_WALLET),
+                _imported("stream", _SYSTEM, LAME_DUCK_SUBJECTS),
+            ],
         },
+        _SYSTEM: {"users": [], "exports": [{"stream": LAME_DUCK_SUBJECTS, "accounts": [WALLET]}]},
         REQUESTERS: {
             "users": [users[Role.READER], users[Role.PROXY]],
             "exports": [{"stream": subject} for subject in _TO_WALLET],

@@ -1,8 +1,8 @@
 """The NATS subjects that each role may publish and subscribe to. All others are denied. Pure.
 
 An attacker with one role's password can't do another role's work. A proxy can't write a journal or
-send a step, and a reader can't send a command. No role can delete, purge or change a stream. There
-is one exception: writers may purge the archived messages of journals.
+send a step, and a reader can't send a command. No role can delete, purge or change a stream, except
+that writers may purge the archived messages of journals, and replace the queues and the leases.
 
 Streams are listed one by one, because a NATS wildcard stands for a whole token.
 """
@@ -86,6 +86,8 @@ def _writer(partitions: Sequence[int]) -> Permissions:
             *(f"$JS.API.STREAM.CREATE.{stream}" for stream in (*streams, *buckets)),
             *_consumer((*streams, subjects.LEASES_STREAM)),
             *(f"$JS.API.STREAM.PURGE.{subjects.journal_stream(partition)}" for partition in led),
+            *(f"$JS.API.STREAM.DELETE.{subjects.queue_stream(partition)}" for partition in led),
+            f"$JS.API.STREAM.DELETE.{subjects.LEASES_STREAM}",
             f"$JS.API.{_READ_WALLET}",
             subjects.SLOT_MAP_SUBJECT,
             subjects.API_KEYS_SUBJECT,  # `ewallet keys` has the writers' password
@@ -99,6 +101,7 @@ def _writer(partitions: Sequence[int]) -> Permissions:
         subscribe=(
             _inbox(Role.WRITER),
             _ELECTIONS,
+            subjects.LAME_DUCK_SUBJECTS,
             subjects.status_subject(Role.WRITER.value),
             subjects.consumer_subject("*"),
             subjects.END_SUBJECTS,

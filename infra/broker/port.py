@@ -186,7 +186,7 @@ class Broker(Protocol):
     async def ensure_streams(
         self, partition_count: int, firsts: Mapping[int, int] | None = None
     ) -> None:
-        """Create any missing journals, queues and key-value buckets.
+        """Create the missing streams. An existing wallet's queues may be left to `restore_queue`.
 
         A wallet exists once it has a slot map. From then on, a missing journal counts as lost and
         is not recreated. Raise FatalBrokerError if a stream is misconfigured.
@@ -195,8 +195,11 @@ class Broker(Protocol):
         """
         ...
 
-    async def restore_queue(self, stream: str) -> None:
-        """Recreate a queue of `ensure_streams` if it was lost with its server."""
+    async def restore_queue(self, stream: str, *, discard: bool = False) -> None:
+        """Recreate a queue, empty, if it was lost or its server is gone. Only its leader may.
+
+        With `discard`, a cluster also replaces a queue that works. Raise BrokerError.
+        """
         ...
 
     async def put(
@@ -227,9 +230,9 @@ class Broker(Protocol):
     ) -> Consumer:
         """Consume a stream in order, from its start or after a given message.
 
-        After a crash, an in-memory stream may lose messages that were already read and reuse their
-        sequences. With `may_rewind` the consumer then restarts from the beginning; without it, the
-        iteration raises FatalBrokerError. Only streams created by `ensure_streams` may rewind.
+        The queues and the leases may be recreated, which loses messages and reuses their
+        sequences. With `may_rewind` the consumer then continues in the new stream, and may skip or
+        repeat messages. Without it, the iteration raises FatalBrokerError.
         """
         ...
 

@@ -14,7 +14,13 @@ import msgspec
 from contracts.slot_map import InvalidSlotMapError, SlotMap
 from contracts.subjects import SLOT_MAP_SUBJECT
 from contracts.versions import RELEASE, UNRECORDED, Version
-from infra.broker.port import AppendRejectedError, Broker, BrokerError, FatalBrokerError
+from infra.broker.port import (
+    AppendRejectedError,
+    Broker,
+    BrokerError,
+    FatalBrokerError,
+    StoredMessage,
+)
 
 RESTORING: Final = b"restoring "
 """Prefix of the restore marker. The backup's seal follows it."""
@@ -74,6 +80,17 @@ async def read_slot_map(broker: Broker) -> SlotMap:
 async def read_cluster_version(broker: Broker) -> Version:
     """Return the version that the wallet has turned on. Raise the errors of `read_slot_map`."""
     return (await _read(broker)).cluster_version
+
+
+def cluster_version_in(slot_map: StoredMessage | None) -> Version:
+    """Return the cluster version in the slot map's value.
+
+    A wallet that is still being created or restored has no slot map, and will get this release's.
+    """
+    if slot_map is not None:
+        with suppress(msgspec.DecodeError):
+            return msgspec.json.decode(slot_map.data, type=_Versioned).cluster_version
+    return RELEASE
 
 
 async def raise_cluster_version(broker: Broker) -> None:

@@ -6,8 +6,15 @@ from functools import partial
 from typing import Final, Self
 
 from contracts.versions import OLDEST_COMPATIBLE, RELEASE, Version
+from infra.broker.nats.broker import NatsBroker
+from infra.broker.nats.transient_streams import convert_streams
 from infra.broker.port import Broker, BrokerError
-from infra.broker.slot_map import ObsoleteReleaseError, raise_cluster_version, read_cluster_version
+from infra.broker.slot_map import (
+    ObsoleteReleaseError,
+    raise_cluster_version,
+    read_cluster_version,
+    read_slot_map,
+)
 from infra.runtime.census import take_census
 from infra.runtime.process import FatalError, retry_until_success
 
@@ -66,7 +73,7 @@ async def _read_compatible(broker: Broker) -> Version:
     return active
 
 
-async def upgrade_stopped_wallet(broker: Broker, monitor_urls: str, own_name: str) -> None:
+async def upgrade_stopped_wallet(broker: NatsBroker, monitor_urls: str, own_name: str) -> None:
     """Turn this release on if the wallet is too old to roll to it. Otherwise do nothing.
 
     It needs a writer's connection, called `own_name`. Raise BrokerError, which says what to do,
@@ -81,6 +88,8 @@ async def upgrade_stopped_wallet(broker: Broker, monitor_urls: str, own_name: st
         raise BrokerError(str(error)) from error
     if obstacles := list(census.obstacles()):
         raise BrokerError(" ".join([_cannot_roll(active), *obstacles]))
+    # First, so that an interruption repeats it. No release that needs the old streams can return.
+    await convert_streams(broker, (await read_slot_map(broker)).partition_count)
     await raise_cluster_version(broker)
     _log.info("The wallet is upgraded from %s: the cluster version is %s.", active, RELEASE)
 

@@ -122,8 +122,9 @@ class MemoryBroker(ArchivedJournals, MemoryMessages):
         """See the port."""
         await self._call(self._ensure_streams, partition_count, firsts or {})
 
-    async def restore_queue(self, stream: str) -> None:
+    async def restore_queue(self, stream: str, *, discard: bool = False) -> None:
         """See the port."""
+        del discard
         await self._call(self._server.restore, stream)
 
     async def put(

@@ -16,7 +16,11 @@ from tests.contracts.wire_format import RECORDING, type_facts, wire_format
 
 RECORDED_RELEASE, *RELEASED = RECORDING.read_text().splitlines()
 
-ADDED: Final[dict[str, str]] = {}
+ADDED: Final[dict[str, str]] = {
+    "subjects.LAME_DUCK_SUBJECTS": "NATS publishes there",
+    "writer may subscribe to $SYS.SERVER.*.LAMEDUCK": "used only after finalization",
+    "writer may publish to $JS.API.STREAM.DELETE.": "used only from finalization on",
+}
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""
 
 GATED: Final[tuple[str, ...]] = ()

@@ -4,42 +4,74 @@ import asyncio
 import json
 import os
 import socket
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
+from typing import TypeVar
 from urllib.parse import urlsplit
 
 import pytest
 from click.testing import CliRunner, Result
 
+from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from contracts.subjects import SLOT_MAP_SUBJECT
 from contracts.versions import RELEASE, Version
 from ewallet.cli.main import main
+from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.retrying_broker import RetryingBroker
+from infra.broker.nats.streams import ensure_stream, leases_config, queue_config
+from infra.broker.nats.transient_streams import as_in_2_0
 from infra.broker.port import BrokerError
-from infra.broker.slot_map import encode_slot_map
+from infra.broker.slot_map import encode_slot_map, raise_cluster_version
 from infra.runtime.cluster_version import upgrade_stopped_wallet
 from tests.nats_cluster import START_S_MAX, NatsCluster, clustered
 from tests.polling import until
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
+T = TypeVar("T")
+
+IN_MEMORY = {"KV_LEASES": ("memory", 3), "CMD_0": ("memory", 3), "CMD_c0": ("memory", 3)}
+CONVERTED = {"KV_LEASES": ("file", 3), "CMD_0": ("memory", 1), "CMD_c0": ("memory", 1)}
+
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[NatsCluster]:
-    """Return servers with a wallet of release 1.2."""
+    """Return servers with a wallet of release 1.2, whose streams are those of 2.0 too."""
 
-    async def create(url: str) -> None:
-        broker = await RetryingBroker.connect(
-            url, name="exited", role="writer", replicas=3, reconnect_timeout_s=START_S_MAX
-        )
+    async def create(broker: NatsBroker) -> None:
         await broker.ensure_streams(1)
         await broker.put(SLOT_MAP_SUBJECT, encode_slot_map(SlotMap(1), Version(1, 2)))
-        await broker.close()
+        for config in (leases_config(3), queue_config(0), queue_config(COORDINATOR)):
+            await broker.api(f"STREAM.DELETE.{config['name']}")
+            await ensure_stream(broker.api, config | as_in_2_0(3))
 
     with clustered(tmp_path, 1) as servers:
-        asyncio.run(create(servers.nats_urls("writer")[0]))
+        as_writer(servers, create)
         yield servers
+
+
+def as_writer(cluster: NatsCluster, work: Callable[[NatsBroker], Awaitable[T]]) -> T:
+    async def run() -> T:
+        broker = await RetryingBroker.connect(
+            cluster.nats_urls("writer")[0],
+            name=f"new@{RELEASE}",
+            role="writer",
+            replicas=3,
+            reconnect_timeout_s=START_S_MAX,
+        )
+        try:
+            return await work(broker)
+        finally:
+            await broker.close()
+
+    return asyncio.run(run())
+
+
+async def layout(broker: NatsBroker) -> dict[str, tuple[str, int]]:
+    """Return the storage and the replica count of the leases and the queues."""
+    configs = [(await broker.api(f"STREAM.INFO.{name}"))["config"] for name in CONVERTED]
+    return {each["name"]: (each["storage"], each["num_replicas"]) for each in configs}
 
 
 def upgrade(cluster: NatsCluster, *words: str) -> Result:
@@ -92,22 +124,36 @@ def test_finalization_needs_to_see_every_nats_server(cluster: NatsCluster) -> No
 def test_a_writer_upgrades_a_wallet_of_1_2_only_once_its_processes_are_gone(
     cluster: NatsCluster,
 ) -> None:
-    async def start_writer() -> None:
-        url = cluster.nats_urls("writer")[0]
-        broker = await RetryingBroker.connect(
-            url, name=f"new@{RELEASE}", role="writer", reconnect_timeout_s=START_S_MAX
-        )
-        try:
-            await upgrade_stopped_wallet(broker, ",".join(cluster.monitor_urls), "new")
-        finally:
-            await broker.close()
+    async def start_writer(broker: NatsBroker) -> None:
+        await upgrade_stopped_wallet(broker, ",".join(cluster.monitor_urls), "new")
 
     with (
         paused_client(cluster.nats_urls("proxy")[1], "old@1.2"),
         pytest.raises(BrokerError, match=r"can't roll .* old at 127\.0\.0\.1 runs 1\.2"),
     ):
-        asyncio.run(start_writer())
+        as_writer(cluster, start_writer)
     shown = until(lambda: upgrade(cluster, "status").stdout, lambda shown: "old at" not in shown)
     assert shown.startswith("cluster version 1.2\n")
-    asyncio.run(start_writer())
+    as_writer(cluster, start_writer)
     assert upgrade(cluster, "status").stdout.startswith(f"cluster version {RELEASE}\n")
+    assert as_writer(cluster, layout) == CONVERTED
+
+
+def test_the_streams_of_2_0_are_converted_by_finalization_and_not_before(
+    cluster: NatsCluster,
+) -> None:
+    async def lead_under_2_0(broker: NatsBroker) -> None:
+        await broker.put(SLOT_MAP_SUBJECT, encode_slot_map(SlotMap(1), Version(2, 0)))
+        await broker.api("STREAM.DELETE.CMD_c0")
+        await broker.ensure_streams(1)
+        for queue in ("CMD_0", "CMD_c0"):
+            await broker.restore_queue(queue, discard=True)
+
+    as_writer(cluster, lead_under_2_0)
+    assert as_writer(cluster, layout) == IN_MEMORY
+
+    as_writer(cluster, raise_cluster_version)  # the first step of an interrupted finalization
+    assert "Finalizing was interrupted" in upgrade(cluster, "status").stdout
+    assert upgrade(cluster, "finalize").exit_code == 0
+    assert as_writer(cluster, layout) == CONVERTED
+    assert "No upgrade is under way" in upgrade(cluster, "status").stdout

@@ -82,7 +82,7 @@ class OnePartition:
         kind: type[Leadership] = Leadership,
     ) -> AsyncIterator[asyncio.Task[None]]:
         """Run a writer that is granted leadership, and yield its task."""
-        leadership = self.leaderships[name] = kind(lambda: None, lambda: False)
+        leadership = self.leaderships[name] = kind(lambda: None, lambda: False, lambda: False)
         leadership.grant()
         with self._high_water_mark(name) as high_water_mark:
             broker = connection or self.server.connect()

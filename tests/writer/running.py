@@ -33,7 +33,7 @@ PARTITIONS = 3
 ALL = all_partitions(PARTITIONS)
 
 
-async def faulty(*_arguments: object) -> None:
+async def faulty(*_arguments: object, **_options: object) -> None:
     """Replace a connection's method with one that always fails."""
     raise BrokerError("not to be had here")
 

@@ -11,6 +11,7 @@ import asyncio
 import logging
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -56,7 +57,9 @@ class Election:
         self._changed = asyncio.Event()
         """Set when this process's state changes, to renew the lease early."""
         self.leaderships = {
-            partition: Leadership(self._changed.set, self._is_isolated)
+            partition: Leadership(
+                self._changed.set, self._is_isolated, partial(self._has_lapsed, partition)
+            )
             for partition in all_partitions
         }
         self._is_leaving = False
@@ -144,6 +147,7 @@ class Election:
         while not self._is_leaving:
             self._changed.clear()
             next_s = loop.time() + _RENEWED_S
+            self._end_lapsed_epochs()
             try:
                 renewal = replace(self.present, sent=self._skew.read())
                 await self._publish(msgspec.json.encode(renewal), _RENEWED_S)
@@ -168,6 +172,21 @@ class Election:
 
     def _is_isolated(self) -> bool:
         return self.leases.is_isolated(self._now_ms())
+
+    def _has_lapsed(self, partition: int) -> bool:
+        return self.leases.has_lapsed(partition, self._now_ms())
+
+    def _end_lapsed_epochs(self) -> None:
+        """Step down where this process has led without a quorum, or was paused, for LAPSE_MS."""
+        for partition, leadership in self.leaderships.items():
+            self.leases.note_epoch(partition, leadership.epoch, self._now_ms())
+            if leadership.epoch and leadership.has_lapsed():
+                _log.warning(
+                    "%s: stepping down, because NATS has long stored no lease",
+                    partition_title(partition),
+                )
+                leadership.epoch = 0  # a renewal with the epoch would hide the lapse from others
+                leadership.withdraw()
 
     def _now_ms(self) -> int:
         return int(asyncio.get_running_loop().time() * 1_000)

@@ -10,9 +10,16 @@ from collections.abc import Callable
 class Leadership:
     """The right to lead one partition."""
 
-    def __init__(self, changed: Callable[[], None], is_isolated: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        changed: Callable[[], None],
+        is_isolated: Callable[[], bool],
+        has_lapsed: Callable[[], bool],
+    ) -> None:
         self.is_isolated = is_isolated
         """Returns whether this process misses its own renewals, so that it may be replaced."""
+        self.has_lapsed = has_lapsed
+        """Returns whether the partition has had no leader for `leases.LAPSE_MS`."""
         self.granted = asyncio.Event()
         self.on_withdrawn: Callable[[], None] | None = None
         """Callback that stops the leader. None while this process is not leading."""

@@ -17,6 +17,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from contracts.limits import WAIT_MS_MAX
 from writer.leadership.skew import Reading
 
 LEASE_RENEWED_MS: Final = 200
@@ -26,6 +27,14 @@ LEASE_MS: Final = 700
 _ISOLATED_MS: Final = 2 * LEASE_RENEWED_MS
 """A writer that has not received its own renewals for this long may be isolated. No live writer's
 lease has expired by then, because its last renewal is at most one interval older.
+"""
+
+LAPSE_MS: Final = WAIT_MS_MAX
+"""A partition's leadership has lapsed once it has had no leader for this long.
+
+Nobody then knows how old the commands in its queue are. A paused NATS server stores those in its
+sockets when it resumes, and dates them then, so they would outlive their `final_at`. A leader would
+have replaced that queue within seconds. After a lapse, the next leader discards the queue.
 """
 
 _IMBALANCE_MIN: Final = 2
@@ -51,6 +60,16 @@ class Renewal(Struct, frozen=True):
     """Its clocks when it sent this renewal."""
 
 
+class _Sighting(Struct, frozen=True):
+    """The latest evidence that a partition had a leader."""
+
+    epoch: int
+    at_ms: float
+
+
+_NEVER: Final = _Sighting(0, -inf)
+
+
 class Leases:
     """One writer's view of all leases."""
 
@@ -62,6 +81,7 @@ class Leases:
         """Expiry time of each of these leases."""
         self.own_renewal_ms = -inf
         """When this writer last received its own renewal."""
+        self._sightings: dict[int, _Sighting] = {}
 
     def renewed(self, writer_id: str, renewal: Renewal, now_ms: int) -> None:
         """Record a writer's renewal."""
@@ -72,6 +92,21 @@ class Leases:
         self.live[writer_id], self._ends_ms[writer_id] = renewal, now_ms + LEASE_MS
         if writer_id == self._own_id:
             self._extend_leases(now_ms)
+        for partition, epoch in renewal.leads.items():
+            self.note_epoch(partition, epoch, now_ms)
+            sighting = self._sightings.get(partition, _NEVER)
+            # The same epoch doesn't end a lapse, because its leader has discarded no queue.
+            if epoch == sighting.epoch and not self.has_lapsed(partition, now_ms):
+                self._sightings[partition] = _Sighting(epoch, now_ms)
+
+    def note_epoch(self, partition: int, epoch: int, now_ms: int) -> None:
+        """Record that an epoch was opened, unless that is known. A new epoch ends a lapse."""
+        if epoch > self._sightings.get(partition, _NEVER).epoch:
+            self._sightings[partition] = _Sighting(epoch, now_ms)
+
+    def has_lapsed(self, partition: int, now_ms: int) -> bool:
+        """Return whether this writer has heard of no leader of a partition for LAPSE_MS."""
+        return now_ms - self._sightings.get(partition, _NEVER).at_ms >= LAPSE_MS
 
     def _extend_leases(self, now_ms: int) -> None:
         """Extend the leases by the time during which this writer missed its own renewals."""

@@ -186,7 +186,7 @@ class Leader:
 
     async def _consume_queue(self, position: Position) -> Consumer:
         stream = queue_stream(self.partition)
-        await self._broker.restore_queue(stream)
+        await self._broker.restore_queue(stream, discard=self._leadership.has_lapsed())
         after = await self._last_taken(position)
         return await self._broker.consume(stream, after=after, may_rewind=True)
 

@@ -12,7 +12,8 @@ from ewallet.cli.operator.connection import connected, environment_of, nats_opti
 from ewallet.cli.options import setting
 from ewallet.cli.tables import render_table
 from ewallet.nats.permissions import Role
-from infra.broker.slot_map import raise_cluster_version, read_cluster_version
+from infra.broker.nats.transient_streams import convert_streams, unconverted_streams
+from infra.broker.slot_map import raise_cluster_version, read_cluster_version, read_slot_map
 from infra.runtime.census import Census, Process, take_census
 from infra.runtime.cluster_version import REFRESH_S
 from infra.runtime.process import FatalError
@@ -56,7 +57,7 @@ def finalize(gone: tuple[str, ...], **servers: Any) -> None:
     """Turn this release's new features on. Afterwards, only a restore rolls it back.
 
     Exits with 78, and changes nothing, while a process or a NATS configuration of another release
-    is in use.
+    is in use. If it is interrupted, run it again.
     """
     run_command(_finalize(gone, servers))
 
@@ -67,12 +68,19 @@ async def _show_status(servers: Mapping[str, Any]) -> None:
         active = await read_cluster_version(broker)
         click.echo(f"cluster version {active}\n")  # deploy/rolling-restart.sh reads this line
         census = await _census(name, servers)
+        slots = await read_slot_map(broker)
+        unconverted = await unconverted_streams(broker, slots.partition_count)
     rows = [_row(each) for each in census.processes]
     click.echo(render_table(_HEADER, rows) + "\n")
     if obstacles := list(census.obstacles()):
         click.echo("\n".join(obstacles))
     elif active < RELEASE:
         click.echo(f"Everything runs {RELEASE}. To turn it on, run `ewallet upgrade finalize`.")
+    elif unconverted:
+        click.echo(
+            f"Finalizing was interrupted, and these streams are still replicated in memory:"
+            f" {', '.join(unconverted)}. Run `ewallet upgrade finalize` again."
+        )
     else:
         click.echo("No upgrade is under way.")
 
@@ -80,7 +88,9 @@ async def _show_status(servers: Mapping[str, Any]) -> None:
 async def _finalize(gone: Collection[str], servers: Mapping[str, Any]) -> None:
     name = _connection_name()
     async with connected(name, servers) as broker:
-        if await read_cluster_version(broker) == RELEASE:
+        partition_count = (await read_slot_map(broker)).partition_count
+        is_raised = await read_cluster_version(broker) == RELEASE
+        if is_raised and not await unconverted_streams(broker, partition_count):
             click.echo(f"The cluster version is {RELEASE} already.")
             return
         census = await _census(name, servers)
@@ -89,6 +99,7 @@ async def _finalize(gone: Collection[str], servers: Mapping[str, Any]) -> None:
                 "\n".join([f"The upgrade to {RELEASE} was not finalized.", *obstacles])
             )
         await raise_cluster_version(broker)
+        await convert_streams(broker, partition_count)
     click.echo(f"The cluster version is {RELEASE}. Services notice it in about {REFRESH_S:.0f} s.")
 
 

@@ -14,13 +14,17 @@ import msgspec
 import nats
 import nats.errors
 
+from contracts.partitions import all_partitions
 from contracts.subjects import (
     JOURNAL_STREAM_PREFIX,
+    LAME_DUCK_SUBJECTS,
     LEADER_ELECTED,
+    LEASES_STREAM,
     SLOT_MAP_SUBJECT,
     WALLET_STREAM,
     inbox_prefix,
     journal_subject_of,
+    queue_stream,
 )
 from infra.broker.archived import ArchivedJournals, JournalArchive
 from infra.broker.nats.appends import Appends
@@ -30,12 +34,12 @@ from infra.broker.nats.monitoring import has_gap
 from infra.broker.nats.ordered_consumer import NatsConsumer
 from infra.broker.nats.streams import (
     check_version,
-    ensure_stream,
-    ensure_streams,
+    ensure_durable_streams,
     is_missing,
     stored_message,
     unix_ns,
 )
+from infra.broker.nats.transient_streams import TransientStreams
 from infra.broker.nats.wire import Client, Message, run_with_timeout, tls_context
 from infra.broker.port import (
     APPEND_S_MAX,
@@ -83,7 +87,8 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         self._server = ""
         """Host and port of the server that the client is or was last connected to."""
         self._lost_s = 0.0
-        self._queue_configs: dict[str, dict[str, Any]] = {}
+        self._transient = TransientStreams(self, replicas)
+        self._follows_lame_ducks = False
 
     @classmethod
     async def connect(
@@ -187,7 +192,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
     ) -> None:
         """See the port."""
         is_new = await self.value(SLOT_MAP_SUBJECT) is None
-        self._queue_configs = await ensure_streams(
+        await ensure_durable_streams(
             self.api,
             partition_count,
             self._replicas,
@@ -195,10 +200,19 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             has_archive=self.has_archive,
             firsts=firsts,
         )
+        await self._transient.ensure(LEASES_STREAM)
+        # In a cluster, a queue's server may be gone. Only the partition's leader replaces it.
+        if is_new or self._replicas == 1:
+            for partition in all_partitions(partition_count):
+                await self._transient.ensure(queue_stream(partition))
 
-    async def restore_queue(self, stream: str) -> None:
-        """See the port. A stream in memory doesn't survive a restart of its server."""
-        await ensure_stream(self.api, self._queue_configs[stream])
+    async def restore_queue(self, stream: str, *, discard: bool = False) -> None:
+        """See the port."""
+        await self._transient.restore(stream, discard=discard)
+        # Not earlier, because the servers of release 2.0 don't permit this subscription.
+        if self._transient.moves_queues and not self._follows_lame_ducks:
+            self._follows_lame_ducks = True
+            await self._client.listen(LAME_DUCK_SUBJECTS, self._on_lame_duck)
 
     async def _consume(
         self, stream: str, *, after: StoredMessage | None, may_rewind: bool = False
@@ -314,10 +328,17 @@ class NatsBroker(ArchivedJournals, NatsMessages):
     def _on_leader_elected(self, message: Message) -> None:
         stream = message.subject.rpartition(".")[2]
         self._appends.note_new_leader(journal_subject_of(stream))
-        self._reset_memory_consumers(stream)
+        self._reset_transient_consumers(stream)
 
-    def _reset_memory_consumers(self, stream: str | None) -> None:
-        """Reset the consumers of one in-memory stream, or of all: it may have lost messages."""
+    def _on_lame_duck(self, message: Message) -> None:
+        """Move the queues off a server that is shutting down, before they stop accepting."""
+        server = msgspec.json.decode(message.data)["name"]
+        for consumer in self._consumers:
+            if self._transient.evacuate(consumer.stream, server):
+                consumer.reset()
+
+    def _reset_transient_consumers(self, stream: str | None) -> None:
+        """Reset the consumers of one transient stream, or of all: it may have been recreated."""
         for consumer in self._consumers:
             if consumer.may_rewind and stream in (None, consumer.stream):
                 consumer.reset()
@@ -352,7 +373,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             extra={"fields": fields},
         )
         self._reconnected.set()
-        self._reset_memory_consumers(None)
+        self._reset_transient_consumers(None)
 
     async def _on_closed(self) -> None:
         self._closed.set()

@@ -18,6 +18,7 @@ from typing import Final
 import nats.errors
 
 from infra.broker.nats.appends import NOTE
+from infra.broker.nats.streams import from_sequence, from_time
 from infra.broker.nats.wire import Client, Message
 from infra.broker.port import BrokerError, FatalBrokerError, NotedMessage, StoredMessage
 
@@ -95,16 +96,22 @@ class OrderedBuffer:
         """Raised by the iteration once the buffer is empty."""
         self._is_closed = False
 
-    def begin(self) -> int:
-        """Expect a new consumer, and return the stream sequence with which it must begin."""
+    def begin(self) -> dict[str, object]:
+        """Expect a new consumer, and return the settings that say where it must start.
+
+        A stream that may rewind is resumed by time. If it was recreated meanwhile, a consumer that
+        resumed by sequence would deliver nothing until the new stream had reached that sequence.
+        """
         self._active.clear()
         self._clear_overflow()
         self._is_dropping = False
         self._consumer_sequence = 0
         self._duplicate = None if self._may_rewind else self.last
         if self.last is None:
-            return 1
-        return self.last.sequence + (self._duplicate is None)
+            return from_sequence(1)
+        if self._may_rewind:
+            return from_time(self.last.at_ns + 1)
+        return from_sequence(self.last.sequence)
 
     def note_activity(self) -> None:
         """Restart the heartbeat timeout: the consumer is alive, or can't deliver right now."""

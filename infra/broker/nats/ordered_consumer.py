@@ -74,8 +74,7 @@ class NatsConsumer:
     async def start(self) -> None:
         """Create the first push consumer. On failure, clean up and raise BrokerError."""
         try:
-            await self._detect_rewind()
-            await self._consumer.make()
+            await self._consumer.make(self._restore)
         except BaseException:
             self._buffer.close()
             await self._consumer.unsubscribe()
@@ -93,7 +92,7 @@ class NatsConsumer:
 
     @property
     def may_rewind(self) -> bool:
-        """Whether the stream is in memory, so that it may lose messages."""
+        """Whether the stream is transient, so that it may lose messages."""
         return self._restore is not None
 
     @property
@@ -154,10 +153,9 @@ class NatsConsumer:
                     if self._buffer.gap_message:
                         _log.error("%s, reading another one", self._buffer.gap_message)
                         self._buffer.gap_message = ""
-                await self._detect_rewind()
                 await self._consumer.drop()
                 self._buffer.needs_consumer.clear()  # not before: the old one still delivers
-                await self._consumer.make()
+                await self._consumer.make(self._restore)
             except FatalBrokerError as error:
                 self._buffer.fail(error)
                 return
@@ -168,17 +166,6 @@ class NatsConsumer:
                 await asyncio.sleep(_RETRY_S)
             else:
                 return
-
-    async def _detect_rewind(self) -> None:
-        """Start a stream that may rewind from its beginning if the last message read is gone."""
-        last = self._buffer.last
-        if last is None or self._restore is None:
-            return
-        there = await self._message_now(self.stream, last.sequence)
-        if there is not None and there.at_ns == last.at_ns:
-            return  # the old consumer may have brought later ones meanwhile
-        _log.warning("%s: the last message read is gone, reading from the start", self.stream)
-        self._buffer.last = None
 
     async def _detect_lag(self) -> None:
         """Replace a push consumer that gets nothing although the stream's leader has more.

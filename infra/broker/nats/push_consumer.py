@@ -3,6 +3,7 @@
 Each new push consumer has its own name and inbox, so late messages from an old one are ignored.
 """
 
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from secrets import token_hex
 from typing import Any, Final
@@ -27,8 +28,10 @@ _CONSUMER_EXISTS: Final = 10148
 """The cluster has accepted an earlier request for this consumer."""
 
 
-def consumer_request(stream: str, name: str, inbox: str, first_sequence: int) -> dict[str, Any]:
-    """Return the request for a consumer that delivers to an inbox.
+def consumer_request(
+    stream: str, name: str, inbox: str, start: Mapping[str, object]
+) -> dict[str, Any]:
+    """Return the request for a consumer that delivers to an inbox, from `start` on.
 
     Each request has a random description, so the cluster rejects a retry immediately instead of
     placing the consumer again, which would cost its servers ten times as much.
@@ -37,8 +40,7 @@ def consumer_request(stream: str, name: str, inbox: str, first_sequence: int) ->
         "name": name,
         "description": token_hex(4),
         "deliver_subject": inbox,
-        "deliver_policy": "by_start_sequence",
-        "opt_start_seq": first_sequence,
+        **start,
         "ack_policy": "none",
         "max_deliver": 1,
         "flow_control": True,
@@ -69,12 +71,13 @@ class PushConsumer:
         """How long an accepted consumer may take to show activity."""
         self._subscription: Subscription | None = None
 
-    async def make(self) -> None:
+    async def make(self, restore: Callable[[], Awaitable[None]] | None) -> None:
         """Create a consumer. Raise BrokerError if the servers can't.
 
         NATS may accept a consumer and place it on a dead or overloaded server, so one that shows no
         activity is replaced, with exponential backoff. With a constant timeout, overloaded servers
-        would get more requests than they can handle and never recover.
+        would get more requests than they can handle and never recover. `restore` is awaited
+        before each retry, because the dead server may have had the stream's only replica.
         """
         self.is_created = False
         while not await self._create():
@@ -82,6 +85,8 @@ class PushConsumer:
             if self._timeout_s >= _TIMEOUT_S_MAX:
                 raise NoResponseError(f"{self._stream} can't be consumed: no server delivers it")
             self._timeout_s *= 2
+            if restore is not None:
+                await restore()
         self._timeout_s = _TIMEOUT_S
         self.is_created = True
 
@@ -90,9 +95,9 @@ class PushConsumer:
         await self.unsubscribe()
         inbox = self._client.new_inbox()
         self.count += 1
-        first_sequence = self._buffer.begin()
+        start = self._buffer.begin()
         self._subscription = await self._client.listen(inbox, self._buffer.receive)
-        response = await self._request(f"{self._name}_{self.count}", inbox, first_sequence)
+        response = await self._request(f"{self._name}_{self.count}", inbox, start)
         error = response.get("error")
         self._buffer.has_replicas = (
             error is not None or "cluster" in response
@@ -103,12 +108,12 @@ class PushConsumer:
             raise BrokerError(f"{self._stream} can't be consumed: {error}")
         return await self._buffer.is_active_within(self._timeout_s)
 
-    async def _request(self, name: str, inbox: str, first_sequence: int) -> dict[str, Any]:
+    async def _request(self, name: str, inbox: str, start: Mapping[str, object]) -> dict[str, Any]:
         """Request a consumer and return the response, retrying during an election."""
         verb = f"CONSUMER.CREATE.{self._stream}.{name}"
         attempts_left = _ATTEMPTS_MAX
         while True:
-            body = consumer_request(self._stream, name, inbox, first_sequence)
+            body = consumer_request(self._stream, name, inbox, start)
             try:
                 return await self._api(verb, body, timeout_s=REQUEST_S)
             except NoResponseError as failure:

@@ -20,6 +20,7 @@ from contracts.subjects import (
 )
 from infra.broker.nats.messages import NatsMessages
 from infra.broker.nats.push_consumer import REQUEST_S, consumer_request
+from infra.broker.nats.streams import from_sequence
 from infra.broker.port import NoResponseError
 
 _Stream = Annotated[str, msgspec.Meta(pattern=rf"^{JOURNAL_STREAM_PREFIX}[0-9]+\Z")]
@@ -57,7 +58,8 @@ async def serve_reader_consumers(broker: NatsMessages, partitions: Iterable[int]
             rejection = f"Invalid consumer request from a reader: {error}"
             return msgspec.json.encode({"error": {"description": rejection}})
         stream, config = request.stream_name, request.config
-        body = consumer_request(stream, config.name, config.deliver_subject, config.opt_start_seq)
+        start = from_sequence(config.opt_start_seq)
+        body = consumer_request(stream, config.name, config.deliver_subject, start)
         subject = f"$JS.API.CONSUMER.CREATE.{stream}.{config.name}"
         try:
             return await broker.request(subject, msgspec.json.encode(body), timeout_s=REQUEST_S)

@@ -12,6 +12,7 @@ from contracts.partitions import all_partitions
 from contracts.subjects import (
     LEASES_STREAM,
     LEASES_SUBJECTS,
+    QUEUE_STREAM_PREFIX,
     WALLET_STREAM,
     WALLET_SUBJECTS,
     journal_stream,
@@ -54,8 +55,8 @@ def journal_config(partition: int, replicas: int, *, may_truncate: bool = False)
     }
 
 
-def queue_config(partition: int, replicas: int) -> dict[str, Any]:
-    """Return the configuration of a queue. It is in memory, because senders resend messages."""
+def queue_config(partition: int) -> dict[str, Any]:
+    """Return the configuration of a queue: one replica in memory, because senders resend."""
     return {
         "name": queue_stream(partition),
         "subjects": queue_subjects(partition),
@@ -66,20 +67,21 @@ def queue_config(partition: int, replicas: int) -> dict[str, Any]:
         "max_bytes": COMMAND_QUEUE_BYTES_MAX,
         "max_msg_size": FRAME_BYTES_MAX,
         "duplicate_window": 100_000_000,  # unused; the minimum that the server accepts
-        "num_replicas": replicas,
+        "num_replicas": 1,
         "allow_direct": False,
     }
 
 
 def leases_config(replicas: int) -> dict[str, Any]:
-    """Return the configuration of the bucket of leases: the last value of each key, in memory.
+    """Return the configuration of the bucket of leases: the last value of each key.
 
-    Values may have a time to live (allow_msg_ttl), so that former writers leave no keys behind.
+    It is on disk only if it is replicated: see `infra.broker.nats.transient_streams`. Values may
+    have a time to live (allow_msg_ttl), so that former writers leave no keys behind.
     """
     return {
         "name": LEASES_STREAM,
         "subjects": [LEASES_SUBJECTS],
-        "storage": "memory",
+        "storage": "memory" if replicas == 1 else "file",
         "retention": "limits",
         "discard": "new",
         "max_msgs_per_subject": 1,
@@ -105,33 +107,27 @@ def wallet_config(replicas: int) -> dict[str, Any]:
     }
 
 
-async def ensure_streams(
+async def ensure_durable_streams(
     api: JetStreamApi,
     partition_count: int,
-    replicas: int = 1,
+    replicas: int,
     *,
-    is_new: bool = True,
-    has_archive: bool = False,
-    firsts: Mapping[int, int] | None = None,
-) -> dict[str, dict[str, Any]]:
-    """Create the missing streams, and return the configurations of those in memory.
+    is_new: bool,
+    has_archive: bool,
+    firsts: Mapping[int, int] | None,
+) -> None:
+    """Check the wallet's bucket and the journals, and create them if the wallet is new.
 
-    Journals are created for a new wallet only. Raise FatalBrokerError if a stream is misconfigured.
+    Raise FatalBrokerError if a stream is misconfigured.
     """
-    leases = leases_config(replicas)
-    await ensure_stream(api, leases)
     await ensure_stream(api, wallet_config(replicas))
-    configs = {LEASES_STREAM: leases}
     for partition in all_partitions(partition_count):
         if is_new or not is_missing(await api(f"STREAM.INFO.{journal_stream(partition)}")):
             config = journal_config(partition, replicas, may_truncate=has_archive)
             if firsts and firsts[partition] > 1:
                 config["first_seq"] = firsts[partition]
-            _check_journal(await ensure_stream(api, config))
-        queue = queue_config(partition, replicas)
-        await ensure_stream(api, queue)
-        configs[queue["name"]] = queue
-    return configs
+            info = await ensure_stream(api, config)
+            _check_journal(info["config"])
 
 
 def is_missing(response: dict[str, Any]) -> bool:
@@ -140,7 +136,7 @@ def is_missing(response: dict[str, Any]) -> bool:
 
 
 async def ensure_stream(api: JetStreamApi, config: dict[str, Any]) -> dict[str, Any]:
-    """Create the stream if it is missing, and return its configuration.
+    """Create the stream if it is missing, and return its information, as STREAM.INFO does.
 
     Raise FatalBrokerError if it has a different replica count, or the servers can't provide that
     many replicas.
@@ -148,18 +144,27 @@ async def ensure_stream(api: JetStreamApi, config: dict[str, Any]) -> dict[str, 
     response = await api(f"STREAM.INFO.{config['name']}")
     if is_missing(response):
         response = await api(f"STREAM.CREATE.{config['name']}", config)
-    error = response.get("error", {})
-    if error.get("err_code") == _NO_CLUSTER:
+    return checked_info(response, config)
+
+
+def checked_info(response: dict[str, Any], config: dict[str, Any]) -> dict[str, Any]:
+    """Return the response about a stream that should have `config`. See `ensure_stream`."""
+    if response.get("error", {}).get("err_code") == _NO_CLUSTER:
         raise FatalBrokerError(
             f"EWALLET_REPLICAS={config['num_replicas']} asks for more copies of each stream than "
             "one nats-server can keep: name a cluster in EWALLET_NATS_URL, or unset it."
         )
-    if error:
-        why = error.get("description")
-        raise BrokerError(f"Stream {config['name']} is not available now: {why}")
-    found: dict[str, Any] = response["config"]
-    _check_replicas(found, config["num_replicas"])
-    return found
+    info = stream_info(response, config["name"])
+    if not config["name"].startswith(QUEUE_STREAM_PREFIX):  # a queue works with any count
+        _check_replicas(info["config"], config["num_replicas"])
+    return info
+
+
+def stream_info(response: dict[str, Any], stream: str) -> dict[str, Any]:
+    """Return the response to STREAM.INFO or STREAM.CREATE. Raise BrokerError if it is an error."""
+    if error := response.get("error"):
+        raise BrokerError(f"Stream {stream} is not available now: {error.get('description')}")
+    return response
 
 
 def _check_journal(config: dict[str, Any]) -> None:
@@ -176,8 +181,9 @@ def _check_replicas(found: dict[str, Any], replicas: int) -> None:
     if kept != replicas:
         raise FatalBrokerError(
             f"Stream {found['name']} has {kept} replicas and EWALLET_REPLICAS is {replicas}. Set "
-            f"EWALLET_REPLICAS={kept}, or change each stream of this wallet first, as an operator: "
-            f"nats stream edit {found['name']} --replicas {replicas}. Then restart the readers."
+            f"EWALLET_REPLICAS={kept}. Or, as an operator, delete {LEASES_STREAM}, and run `nats "
+            f"stream edit <stream> --replicas {replicas}` for {WALLET_STREAM} and each journal. "
+            "Then restart the readers."
         )
 
 
@@ -213,3 +219,15 @@ def unix_ns(rfc3339: str) -> int:
     whole, _, fraction = rfc3339.removesuffix("Z").partition(".")
     seconds = dt.datetime.fromisoformat(f"{whole}+00:00").timestamp()
     return int(seconds) * 1_000_000_000 + int(fraction.ljust(9, "0") or 0)
+
+
+def from_sequence(sequence: int) -> dict[str, object]:
+    """Return the settings of a consumer that starts at this stream sequence."""
+    return {"deliver_policy": "by_start_sequence", "opt_start_seq": sequence}
+
+
+def from_time(at_ns: int) -> dict[str, object]:
+    """Return the settings of a consumer that skips the messages stored before this Unix time."""
+    seconds, fraction = divmod(at_ns, 1_000_000_000)
+    start = f"{dt.datetime.fromtimestamp(seconds, dt.UTC):%Y-%m-%dT%H:%M:%S}.{fraction:09}Z"
+    return {"deliver_policy": "by_start_time", "opt_start_time": start}

@@ -104,12 +104,19 @@ def test_only_writers_may_send_steps_and_only_of_this_wallet() -> None:
     }
 
 
-def test_no_role_may_delete_or_change_a_stream() -> None:
+def test_no_role_may_change_a_stream() -> None:
     for permissions in permissions_of_roles(2).values():
         for subject in permissions.publish:
-            assert not any(
-                verb in subject for verb in ("STREAM.DELETE", "UPDATE", "MSG.DELETE", "RESTORE")
-            )
+            assert not any(verb in subject for verb in ("UPDATE", "MSG.DELETE", "RESTORE"))
+
+
+def test_only_writers_may_delete_a_stream_and_only_queues_and_leases() -> None:
+    deletions = {
+        role: {subject for subject in permissions.publish if "STREAM.DELETE" in subject}
+        for role, permissions in permissions_of_roles(1).items()
+    }
+    transient = {f"$JS.API.STREAM.DELETE.{each}" for each in ("CMD_0", "CMD_c0", "KV_LEASES")}
+    assert deletions == {Role.WRITER: transient, Role.READER: set(), Role.PROXY: set()}
 
 
 def test_only_writers_may_truncate_and_only_journals() -> None:

@@ -53,7 +53,7 @@ async def test_a_consumer_gets_every_key_and_each_change(connect: Connect) -> No
     await consumer.close()
 
 
-async def test_after_missed_changes_a_consumer_gets_every_key_again(connect: Connect) -> None:
+async def test_after_missed_changes_a_consumer_gets_the_keys_that_changed(connect: Connect) -> None:
     """This happens after most disconnects, because leases are renewed all the time."""
     broker, told = await connect(), dict[str, bytes]()
     await broker.put(LEASE, b"w")
@@ -63,7 +63,7 @@ async def test_after_missed_changes_a_consumer_gets_every_key_again(connect: Con
     await before.close()
     await broker.put(lease_subject("w"), b"lives still")
     consumer = await broker.consume(LEASES_STREAM, after=last, may_rewind=True)
-    await _hear(consumer, {}, {LEASE: b"w", lease_subject("w"): b"lives still"})
+    await _hear(consumer, {LEASE: b"w"}, {LEASE: b"w", lease_subject("w"): b"lives still"})
     await consumer.close()
 
 

@@ -13,7 +13,7 @@ from infra.broker.port import APPEND_S_MAX, AppendTimeoutError, NoResponseError
 from tests.writer.running import ALL, PARTITIONS, WriterCluster, faulty, never
 from writer.bootstrap import writer_status
 from writer.leadership.leadership import Leadership
-from writer.leadership.leases import LEASE_RENEWED_MS
+from writer.leadership.leases import LAPSE_MS, LEASE_RENEWED_MS
 
 pytestmark = pytest.mark.virtual_time
 
@@ -24,7 +24,7 @@ def wallet(tmp_path: Path) -> WriterCluster:
 
 
 def test_leadership_that_is_withdrawn_before_its_use_delays_no_other_writer() -> None:
-    leadership = Leadership(lambda: None, lambda: False)
+    leadership = Leadership(lambda: None, lambda: False, lambda: False)
     leadership.grant()
     leadership.withdraw()
     assert not leadership.use()
@@ -167,6 +167,22 @@ async def test_a_standby_takes_over_while_a_leader_recovers(
         assert not led.is_leading.is_set()
         is_over.set()
         await wallet.until_even()
+
+
+@pytest.mark.parametrize(
+    ("outage_ms", "new_epochs"), [(LAPSE_MS - 2_000, 0), (LAPSE_MS + 2_000, 1)]
+)
+async def test_a_leader_keeps_its_epoch_through_an_outage_unless_its_leadership_lapses(
+    wallet: WriterCluster, outage_ms: int, new_epochs: int
+) -> None:
+    async with wallet.writer("a"):
+        await wallet.until_even()
+        before = wallet.epochs()
+        wallet.connections["a"].cut()
+        await asyncio.sleep(outage_ms / 1_000)
+        wallet.connections["a"].reconnect()
+        await asyncio.sleep(10)
+        assert wallet.epochs() == {each: epoch + new_epochs for each, epoch in before.items()}
 
 
 # --- leaders that fail ---

@@ -16,8 +16,7 @@ from contracts.subjects import (
 from infra.broker.nats import ordered_consumer
 from infra.broker.nats import push_consumer as nats_consumer
 from infra.broker.nats.broker import NatsBroker
-from infra.broker.nats.ordered_consumer import NatsConsumer
-from infra.broker.port import BrokerError, NoResponseError, StoredMessage
+from infra.broker.port import BrokerError, NoResponseError
 from tests.connections import DEADLINE_S
 from tests.infra.broker.implementations import over_nats
 
@@ -26,41 +25,18 @@ pytestmark = [pytest.mark.server, pytest.mark.slow]
 COMMANDS = command_subject(0)
 
 
-async def test_messages_that_arrive_during_the_check_for_a_rewind_are_kept(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """After a server stood still, a new consumer is made while the old one still delivers."""
+async def test_a_new_consumer_of_a_queue_continues_after_the_last_message(tmp_path: Path) -> None:
     async with over_nats(tmp_path) as connect:
         broker = await connect()
-        assert isinstance(broker, NatsBroker)
         await broker.ensure_streams(1)
-        stored_message, checked = broker._message_now, asyncio.Event()  # noqa: SLF001  # the race is inside
-
-        async def slowly(stream: str, sequence: int) -> StoredMessage | None:
-            message = await stored_message(stream, sequence)
-            await broker.publish(COMMANDS, b"two")
+        last = None
+        for command in (b"one", b"two", b"three"):
+            await broker.offer(COMMANDS, command)
+            consumer = await broker.consume(queue_stream(0), after=last, may_rewind=True)
             async with asyncio.timeout(DEADLINE_S):
-                while not consumer.backlog:  # noqa: ASYNC110  # no event to await
-                    await asyncio.sleep(0.001)
-            checked.set()
-            return message
-
-        monkeypatch.setattr(broker, "_message_now", slowly)
-        await broker.publish(COMMANDS, b"one")
-        consumer = await broker.consume(queue_stream(0), after=None, may_rewind=True)
-        assert isinstance(consumer, NatsConsumer)
-        async with asyncio.timeout(DEADLINE_S):
-            async for _ in consumer:
-                break
-            consumer.reset()
-            await checked.wait()
-            read: list[int] = []
-            async for messages in consumer:
-                read += [message.sequence for message in messages]
-                if read[-1] == 3:
-                    break
-                await broker.publish(COMMANDS, b"three")
-        assert read == [2, 3]
+                (last,) = await anext(aiter(consumer))
+            assert last.data == command
+            await consumer.close()
 
 
 async def test_a_queue_with_a_new_leader_is_read_from_its_start_if_it_lost_messages(

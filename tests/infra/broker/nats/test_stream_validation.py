@@ -89,7 +89,7 @@ async def test_streams_with_fewer_replicas_than_configured_are_rejected(
     single, triple = connections
     await single.ensure_streams(1)
     with pytest.raises(
-        FatalBrokerError, match="KV_LEASES has 1 replicas and EWALLET_REPLICAS is 3"
+        FatalBrokerError, match="KV_WALLET has 1 replicas and EWALLET_REPLICAS is 3"
     ):
         await triple.ensure_streams(1)
 

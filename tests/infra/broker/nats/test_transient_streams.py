@@ -1,0 +1,140 @@
+"""The queues and the leases of a cluster work while any two of its servers do."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import suppress
+from typing import Final
+
+import pytest
+
+from contracts.subjects import (
+    LAME_DUCK_SUBJECTS,
+    command_subject,
+    lease_subject,
+    queue_stream,
+)
+from infra.broker.nats.broker import NatsBroker
+from infra.broker.port import BrokerError, Consumer
+from tests.connections import connected
+from tests.nats_cluster import RETRY_S, SERVERS, NatsCluster, clustered, leader_of
+from writer.bootstrap import provide
+
+pytestmark = [
+    pytest.mark.server,
+    pytest.mark.faults,
+    pytest.mark.elections,
+    pytest.mark.xdist_group("transient streams"),
+]
+
+HANG_S: Final = 60.0
+QUEUE: Final = queue_stream(0)
+COMMANDS: Final = command_subject(0)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NatsCluster]:
+    with clustered(tmp_path_factory.mktemp("cluster"), partitions=1) as servers:
+        yield servers
+
+
+@pytest.fixture
+async def broker(cluster: NatsCluster) -> AsyncIterator[NatsBroker]:
+    """A writer's connection to three healthy servers, which have an empty queue."""
+    await asyncio.to_thread(cluster.restore)
+    async with connected(",".join(cluster.nats_urls("writer")), replicas=SERVERS) as connection:
+        await provide(connection, 1)
+        await retried(lambda: connection.restore_queue(QUEUE, discard=True))
+        yield connection
+
+
+async def retried(request: Callable[[], Awaitable[object]]) -> None:
+    async with asyncio.timeout(HANG_S):
+        while True:
+            with suppress(BrokerError):
+                await request()
+                return
+            await asyncio.sleep(RETRY_S)
+
+
+async def delivered_until(command: bytes, broker: NatsBroker, consumer: Consumer) -> set[bytes]:
+    """Resend a command until the consumer has it, as a proxy does. Return all that it got."""
+
+    async def resend() -> None:
+        while True:
+            with suppress(BrokerError):
+                await broker.publish(COMMANDS, command)
+            await asyncio.sleep(RETRY_S)
+
+    delivered = set[bytes]()
+    async with asyncio.timeout(HANG_S), asyncio.TaskGroup() as tasks:
+        sender = tasks.create_task(resend())
+        async for messages in consumer:
+            delivered.update(message.data for message in messages)
+            if command in delivered:
+                break
+        sender.cancel()
+    return delivered
+
+
+async def test_they_work_with_one_server_dead_and_another_restarted(
+    cluster: NatsCluster, broker: NatsBroker
+) -> None:
+    consumer = await broker.consume(QUEUE, after=None, may_rewind=True)
+    await delivered_until(b"before", broker, consumer)
+    dead = await leader_of(QUEUE, broker)
+    restarted = (dead + 1) % SERVERS
+    cluster.kill(dead)
+    cluster.kill(restarted)
+    cluster.start(restarted)
+    await provide(broker, 1)  # as a writer that starts now
+    await retried(lambda: broker.put(lease_subject("w"), b"lives"))
+    await delivered_until(b"after", broker, consumer)
+
+
+async def test_a_paused_queue_is_replaced_and_its_commands_are_never_delivered(
+    cluster: NatsCluster, broker: NatsBroker
+) -> None:
+    await broker.offer(COMMANDS, b"stored")
+    paused = await leader_of(QUEUE, broker)
+    cluster.pause(paused)
+    await broker.publish(COMMANDS, b"in a socket")
+    await retried(lambda: broker.restore_queue(QUEUE))
+    consumer = await broker.consume(QUEUE, after=None, may_rewind=True)
+    await asyncio.to_thread(cluster.restore)
+    assert await delivered_until(b"new", broker, consumer) == {b"new"}
+
+
+async def test_a_server_announces_its_shutdown_and_the_queue_moves(
+    cluster: NatsCluster, broker: NatsBroker
+) -> None:
+    consumer = await broker.consume(QUEUE, after=None, may_rewind=True)
+    announced = list[bytes]()
+    await broker.subscribe(LAME_DUCK_SUBJECTS, announced.append)
+    await delivered_until(b"before", broker, consumer)
+    retired = await leader_of(QUEUE, broker)
+    await asyncio.to_thread(cluster.retire, retired)
+    assert [json.loads(each)["name"] for each in announced] == [f"nats-{retired}"]
+    await delivered_until(b"after", broker, consumer)
+
+
+async def test_a_working_queue_is_replaced_only_on_request(broker: NatsBroker) -> None:
+    await broker.offer(COMMANDS, b"old")
+    await broker.restore_queue(QUEUE)
+    assert await broker.last_sequence(QUEUE) == 1
+    await broker.restore_queue(QUEUE, discard=True)
+    assert await broker.last_sequence(QUEUE) == 0
+
+
+async def test_a_consumer_continues_in_a_new_queue_that_has_fewer_messages(
+    broker: NatsBroker,
+) -> None:
+    for _ in range(3):
+        await broker.offer(COMMANDS, b"old")
+    last = await broker.stored_message(QUEUE, 3)
+    await broker.restore_queue(QUEUE, discard=True)
+    await retried(lambda: broker.offer(COMMANDS, b"new"))
+    consumer = await broker.consume(QUEUE, after=last, may_rewind=True)
+    async with asyncio.timeout(HANG_S):
+        messages = await anext(aiter(consumer))
+    assert [message.data for message in messages] == [b"new"]
