@@ -189,6 +189,11 @@ chaos: $(DEV)         ## an hour of the everyday mix and random faults on such a
 availability: $(DEV)  ## bad seconds per fault on such a cluster; needs root: make availability OPTIONS="--faults isolate --trials 1"
 	$(BIN)/python -m tests.e2e.availability $(OPTIONS)
 
+.PHONY: liveness
+liveness: $(DEV)      ## random faults on such a cluster, of which one stays; needs root: make liveness OPTIONS="--liveness 1 --seed 7"
+	$(BIN)/python -m tests.e2e.availability --liveness 30 --partitions 1 --seed 1 $(OPTIONS)
+	$(BIN)/python -m tests.e2e.availability --liveness 30 --partitions 4 --seed 31 $(OPTIONS)
+
 .PHONY: stale-reads
 stale-reads: $(DEV)   ## provoke stale reads on such a cluster, with one and four partitions; needs root and strace
 	$(BIN)/python -m tests.e2e.availability --stale-reads --trials 10 --partitions 1 $(OPTIONS)

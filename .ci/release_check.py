@@ -46,6 +46,7 @@ CHECKS: Final = {
     **{phase: Check(f".ci/run {phase}") for phase in _PHASES},
     "seeds": Check(f"make sim SEEDS=1000 SEED_START={_FIRST_SEED}"),
     "availability": Check("make availability"),
+    "liveness": Check("make liveness"),
     "stale-reads": Check("make stale-reads"),
     "soak": Check("make chaos", quoted_lines=57),
     "kubernetes": Check("make k8s", quoted_lines=19),

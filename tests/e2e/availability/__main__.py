@@ -6,6 +6,7 @@ included. The host's return counts too. The run fails if a balance was stale, if
 not exact, or if a watchdog took out a server without cause.
 
 With --stale-reads it provokes stale reads instead, and counts them. That also needs strace.
+With --liveness it leaves one host down after random faults, and expects the others to serve.
 """
 
 import argparse
@@ -28,6 +29,7 @@ import aiohttp
 from contracts.subjects import journal_stream
 from tests.e2e.availability.host_faults import BATCH_ACCOUNTS, FAULTS, MAY_TAKE_OUT
 from tests.e2e.availability.hosts import HOSTS, Hosts, new_disk
+from tests.e2e.availability.liveness import check_liveness
 from tests.e2e.availability.schedule import ScheduledBank
 from tests.e2e.availability.stale_reads import CASES, count_stale_reads
 from tests.e2e.clients.audit import check_load, check_order
@@ -190,6 +192,8 @@ def main() -> None:
     parser.add_argument("--report", type=Path, default=Path("availability-report.md"))
     parser.add_argument("--stale-reads", nargs="*", choices=CASES, help="by default, all cases")
     parser.add_argument("--reads", type=int, default=2_000, help="per round of the slow flush")
+    parser.add_argument("--liveness", type=int, metavar="ROUNDS")
+    parser.add_argument("--seed", type=int, default=1, help="of the first round of --liveness")
     parser.add_argument("--no-build", action="store_true", help="use the images of EWALLET_TAG")
     arguments = parser.parse_args()
     if lack := missing_for_docker():
@@ -204,7 +208,10 @@ def main() -> None:
             hosts.build()
         undo.callback(hosts.down, forget=True)
         hosts.up()
-        if arguments.stale_reads is None:
+        if arguments.liveness is not None:
+            seeds = range(arguments.seed, arguments.seed + arguments.liveness)
+            asyncio.run(check_liveness(hosts, seeds, arguments.report))
+        elif arguments.stale_reads is None:
             asyncio.run(measure(hosts, arguments))
         else:
             cases = arguments.stale_reads or list(CASES)

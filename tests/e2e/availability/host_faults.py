@@ -37,15 +37,8 @@ def _pause_services(hosts: Hosts, host: int, lasting_s: float) -> None:
 
 
 def _lose_power(hosts: Hosts, host: int, lasting_s: float) -> None:
-    """Disconnect the services before they die, so that no connection is closed."""
-    services = services_on(host)
-    for service in services:
-        hosts.disconnect(service)
-    hosts.stop_hard(*services)
-    time.sleep(lasting_s)
-    for service in services:
-        hosts.connect(service)
-    hosts.start(*services)
+    with hosts.powered_off(host):
+        time.sleep(lasting_s)
 
 
 def _stall(hosts: Hosts, stalled: tuple[int, ...], lasting_s: float) -> None:

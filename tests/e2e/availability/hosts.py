@@ -21,13 +21,16 @@ import nats
 import nats.errors
 from nats.aio.client import Client
 
-from contracts.subjects import JOURNAL_STREAM_PREFIX, journal_stream
+from contracts.partitions import all_partitions
+from contracts.subjects import JOURNAL_STREAM_PREFIX, journal_stream, queue_stream
 from ewallet.nats.configuration import MONITOR_PORT
 from infra.broker.nats.monitoring import fetch
-from tests.e2e.cluster import COMMAND_S_MAX, NATS, SERVICES, START_S_MAX, Cluster
+from tests.e2e.cluster import COMMAND_S_MAX, IMAGE, NATS, SERVICES, START_S_MAX, Cluster
 
 HOSTS: Final = (1, 2, 3)
 _USER: Final = 10001
+_BALLAST_BYTES: Final = 2**31
+"""More than all queues of the rig reserve."""
 _BLOCKS_MAX: Final = 500
 """strace needs the name of each block file, also of future ones. A block has up to 8 MB."""
 _FREEZE: Final = 'fsfreeze -f "$0" || exit; trap "" PIPE; echo; timeout "$1" cat; fsfreeze -u "$0"'
@@ -141,6 +144,53 @@ class Hosts(Cluster):
             yield
 
     @contextmanager
+    def isolated(self, host: int) -> Iterator[None]:
+        """Cut a host off from the others, but not from clients.
+
+        Unlike `dropping`, this has rules only in the host's own containers, so that the others may
+        restart meanwhile.
+        """
+        services = services_on(host)
+        (network,) = json.loads(self._docker("network", "inspect", f"{self.project}_core"))
+        subnet = network["IPAM"]["Config"][0]["Subnet"]
+        own = ",".join(self._addresses(services))
+        with ExitStack() as undo:
+            for container in self._inspect(services):
+                namespace = container["NetworkSettings"]["SandboxKey"]
+                iptables = ("nsenter", f"--net={namespace}", "iptables")
+                for chain, end in (("INPUT", "-s"), ("OUTPUT", "-d")):
+                    _run(*iptables, "-A", chain, end, own, "-j", "ACCEPT")
+                    _run(*iptables, "-A", chain, end, subnet, "-j", "DROP")
+                # A service that exits is restarted in a new namespace.
+                undo.callback(subprocess.call, (*iptables, "-F"), stderr=subprocess.DEVNULL)
+            yield
+
+    @contextmanager
+    def paused(self, host: int) -> Iterator[None]:
+        """Freeze all processes of a host."""
+        self.pause(*services_on(host))
+        yield
+        self.unpause(*services_on(host))
+
+    @contextmanager
+    def powered_off(self, host: int) -> Iterator[None]:
+        """Disconnect a host's services before they die, so that no connection is closed."""
+        services = services_on(host)
+        for service in services:
+            self.disconnect(service)
+        self.stop_hard(*services)
+        yield
+        for service in services:
+            self.connect(service)
+        self.start(*services)
+
+    def empty_volumes(self, *volumes: str) -> None:
+        """Delete all files of stopped services."""
+        mounts = [f"--volume={self.project}_{each}:/empty/{each}" for each in volumes]
+        find = ("/empty", "-mindepth", "2", "-delete")
+        self._docker("run", "--rm", "--network=none", "--entrypoint=find", *mounts, IMAGE, *find)
+
+    @contextmanager
     def slow_flushes(self, host: int, delay_s: float) -> Iterator[None]:
         """Delay each fsync of the journals' block files on a host, but not of its Raft logs."""
         processes = self._docker("top", self._name(f"nats-{host}"), "-o", "pid,comm")
@@ -179,6 +229,7 @@ class Hosts(Cluster):
         """Make a host's NATS server lead the cluster and every stream, or all but the journals."""
         (address,) = self._addresses([f"nats-{host}"])
         async with self._operator("streams") as streams, self._operator("system") as system:
+            await self._move_queues(host, streams)
             while True:
                 report = await _monitor(address, "jsz?streams=1")
                 moves = []
@@ -195,6 +246,33 @@ class Hosts(Cluster):
                     body = {"placement": {"preferred": f"nats-{target}"}}
                     await _try_request(client, f"$JS.API.{verb}", body)
                 await asyncio.sleep(0.5)
+
+    async def _move_queues(self, host: int, operator: Client) -> None:
+        """Delete the queues that have one replica, until their writers recreate them on a host.
+
+        NATS chooses the server with the most unreserved memory, so ballast fills the others.
+        """
+        target = f"nats-{host}"
+        ballast = dict[str, str]()
+        while len(ballast) < len(NATS):
+            name = f"BALLAST_{secrets.token_hex(4)}"
+            config = {"name": name, "storage": "memory", "max_bytes": _BALLAST_BYTES}
+            if created := await _try_request(operator, f"$JS.API.STREAM.CREATE.{name}", config):
+                server = created["cluster"]["leader"]
+                if ballast.setdefault(server, name) != name:
+                    await _try_request(operator, f"$JS.API.STREAM.DELETE.{name}", {})
+        await _try_request(operator, f"$JS.API.STREAM.DELETE.{ballast.pop(target)}", {})
+        for partition in all_partitions(self.partition_count):
+            queue = queue_stream(partition)
+            while True:
+                info = await _try_request(operator, f"$JS.API.STREAM.INFO.{queue}", {})
+                if "config" in info:
+                    if info["config"]["num_replicas"] > 1 or info["cluster"]["leader"] == target:
+                        break
+                    await _try_request(operator, f"$JS.API.STREAM.DELETE.{queue}", {})
+                await asyncio.sleep(0.5)
+        for name in ballast.values():
+            await _try_request(operator, f"$JS.API.STREAM.DELETE.{name}", {})
 
     async def await_successor(self, host: int, streams: Iterable[str]) -> None:
         """Wait until the last server follows other leaders of these streams than the host's."""
@@ -260,6 +338,8 @@ def _streams(jsz: dict[str, Any]) -> list[dict[str, Any]]:
     return [each for account in jsz["account_details"] for each in account.get("stream_detail", [])]
 
 
-async def _try_request(client: Client, subject: str, body: dict[str, Any]) -> None:
+async def _try_request(client: Client, subject: str, body: dict[str, Any]) -> dict[str, Any]:
+    """Return the response, which is empty if none came in time."""
     with suppress(nats.errors.Error):
-        await client.request(subject, json.dumps(body).encode())
+        return dict(json.loads((await client.request(subject, json.dumps(body).encode())).data))
+    return {}

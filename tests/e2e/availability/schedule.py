@@ -36,8 +36,8 @@ class ScheduledBank(PacedBank):
         """Send requests until `is_over`, and wait for their responses."""
         self.waits_s = {}
         began_s = time.monotonic()
-        others = (self._pay, self._list_entries, self._pay, self._list_entries, self._purchase)
-        mix = [kind for other in others for kind in (self._read_balance, other)]
+        others = (self.pay, self._list_entries, self.pay, self._list_entries, self._purchase)
+        mix = [kind for other in others for kind in (self.read_balance, other)]
 
         async def send(number: int, due_s: float) -> None:
             await mix[number % len(mix)](session, f"{self.prefix}-{number}")
@@ -51,7 +51,7 @@ class ScheduledBank(PacedBank):
                 requests.create_task(send(number, due_s))
                 number += 1
 
-    async def _read_balance(self, session: aiohttp.ClientSession, name: str) -> None:
+    async def read_balance(self, session: aiohttp.ClientSession, name: str) -> None:
         account = Random(name).choice(ACCOUNTS)
         while True:
             if await self._read(session, account, self._newest_seen(account)):
@@ -82,5 +82,5 @@ class ScheduledBank(PacedBank):
     async def _purchase(self, session: aiohttp.ClientSession, name: str) -> None:
         await self.market.purchase(session, name, Random(name))
 
-    async def _pay(self, session: aiohttp.ClientSession, name: str) -> None:
+    async def pay(self, session: aiohttp.ClientSession, name: str) -> None:
         await self.make_transfer(session, name, "choreography", Random(name))
