@@ -1,4 +1,4 @@
-"""A cluster is upgraded with one stop, and then restarted under load, as the documents say."""
+"""A cluster rolls to this release under load, back, and forward again, as the documents say."""
 
 import asyncio
 import secrets
@@ -9,7 +9,16 @@ import pytest
 
 from contracts.versions import RELEASE
 from tests.e2e.clients.audit import check
-from tests.e2e.clients.load import LATENCY, STOPPED, UNREACHABLE, Load, PacedBank, connected, loaded
+from tests.e2e.clients.load import (
+    CLIENTS,
+    LATENCY,
+    STOPPED,
+    UNREACHABLE,
+    Load,
+    PacedBank,
+    connected,
+    loaded,
+)
 from tests.e2e.cluster import (
     TAG,
     WORKING_TREE,
@@ -17,6 +26,7 @@ from tests.e2e.cluster import (
     Cluster,
     missing_for_docker,
 )
+from tests.e2e.faults import RUN_S_MAX
 from tests.polling import until
 from tests.previous_release import extract_previous_release
 from tests.s3.seaweed import new_prefix
@@ -65,18 +75,33 @@ async def run_in(cluster: Cluster, service: str, *command: str) -> str:
     return await asyncio.to_thread(cluster.run_in, service, *command)
 
 
-async def upgrade_with_a_stop(cluster: Cluster) -> None:
-    cluster.checkout = WORKING_TREE
-    running = cluster.containers()
-    with pytest.raises(AssertionError, match=f"the image is {RELEASE}. Nothing was replaced"):
-        cluster.replace()
-    assert cluster.containers() == running
-    cluster.down()
-    cluster.up()
+async def roll(cluster: Cluster, load: Load, checkout: Checkout) -> None:
+    cluster.checkout = checkout
+    before = await asyncio.to_thread(cluster.containers)
+    await replace(cluster, load, errors=UNREACHABLE | STOPPED)
+    assert not before & await asyncio.to_thread(cluster.containers)
+
+
+async def finalize(cluster: Cluster, load: Load) -> None:
+    cost = load.bank.count("finalized")
+    await run_in(cluster, "writer-1", "ewallet", "upgrade", "finalize")
+    await load.settle()
+    assert cost.seen == LATENCY
     status = await run_in(cluster, "writer-1", "ewallet", "upgrade", "status")
     assert status.startswith(f"cluster version {RELEASE}\n")
     assert "No upgrade is under way" in status
-    assert "is not used" not in cluster.logs_since(0), "writers and readers keep their files"
+
+
+async def serve_with_two_servers(cluster: Cluster, load: Load) -> None:
+    """Kill one NATS server and restart another, which stops a wallet of 2.0."""
+    load.bank.count("nats-1 killed, and nats-2 restarted")
+    await asyncio.to_thread(cluster.stop_hard, "nats-1", "nats-2")
+    await asyncio.to_thread(cluster.start, "nats-2")
+    before = len(load.bank.reported)
+    async with asyncio.timeout(RUN_S_MAX):
+        await load.bank.reach(before + 10 * CLIENTS)
+    await asyncio.to_thread(cluster.start, "nats-1")
+    await asyncio.to_thread(cluster.await_ready)
 
 
 async def replace_readers_with_a_slow_rebuild(cluster: Cluster, load: Load) -> None:
@@ -91,26 +116,24 @@ async def replace_readers_with_a_slow_rebuild(cluster: Cluster, load: Load) -> N
         await run_in(cluster, "reader-1", "rm", "-r", "/data/history", "/data/hold")
 
 
-async def test_a_cluster_is_upgraded_with_one_stop_and_then_rolls_under_load(
-    old_cluster: Cluster, bucket_access: dict[str, str]
+async def test_a_cluster_rolls_forward_and_back_and_is_cured_by_finalization(
+    old_cluster: Cluster, previous: Checkout, bucket_access: dict[str, str]
 ) -> None:
-    """The rolling restart also adds a continuous backup."""
+    """The last roll also moves the backup to a bucket."""
     cluster = old_cluster
     books = PacedBank(cluster.url)
     await open_accounts(cluster.url)
-    async with connected() as session, loaded(books, session) as load:
-        await load.settle()
-
-    await upgrade_with_a_stop(cluster)
-
     async with connected() as session:
         async with loaded(books, session) as load:
+            await roll(cluster, load, WORKING_TREE)
+            assert "is not used" not in cluster.logs_since(0), "services keep their files"
             await replace_readers_with_a_slow_rebuild(cluster, load)
+            await roll(cluster, load, previous)
             cluster.files = (*cluster.files, "deploy/backup.yml")
             cluster.variables = bucket_access | {"EWALLET_BACKUP": str(new_prefix())}
-            before = await asyncio.to_thread(cluster.containers)
-            await replace(cluster, load, errors=UNREACHABLE | STOPPED)
-            assert not before & await asyncio.to_thread(cluster.containers)
+            await roll(cluster, load, WORKING_TREE)
+            await finalize(cluster, load)
+            await serve_with_two_servers(cluster, load)
         await check(session, books)
     cluster.await_snapshots()
     cluster.verify()
