@@ -48,6 +48,17 @@ def _stall(hosts: Hosts, stalled: tuple[int, ...], lasting_s: float) -> None:
         time.sleep(lasting_s)
 
 
+def _throttle_disk(hosts: Hosts, host: int, lasting_s: float) -> None:
+    with hosts.throttled_disk(host, writes_per_s=10):
+        time.sleep(lasting_s)
+
+
+def _fill_disk(hosts: Hosts, host: int, lasting_s: float) -> None:
+    with hosts.disks[host].full():
+        time.sleep(lasting_s)
+    hosts.restart(f"nats-{host}")  # as the runbook says, because it doesn't recover by itself
+
+
 def _drop(hosts: Hosts, host: int, others: list[int], share: float, lasting_s: float) -> None:
     with hosts.dropping(host, others, share):
         time.sleep(lasting_s)
@@ -112,6 +123,8 @@ FAULTS: Final[dict[str, Callable[[Hosts, int, float], None]]] = {
     "power-loss": _lose_power,
     "roll-nats": lambda hosts, _host, _s: hosts.replace(*NATS),
     "stall-disk": lambda hosts, host, s: _stall(hosts, (host,), s),
+    "slow-disk": _throttle_disk,
+    "full-disk": _fill_disk,
     "isolate": lambda hosts, host, s: _drop(hosts, host, _others(host), 1, s),
     "cut-link": lambda hosts, host, s: _drop(hosts, host, _others(host)[:1], 1, s),
     "cut-route": lambda hosts, host, s: _cut_routes(hosts, host, _others(host)[:1], s),
@@ -127,6 +140,7 @@ FAULTS: Final[dict[str, Callable[[Hosts, int, float], None]]] = {
 MAY_TAKE_OUT: Final = frozenset(
     {
         "stall-disk",
+        "slow-disk",
         "isolate",
         "cut-link",
         "cut-route",

@@ -9,6 +9,7 @@ import json
 import os
 import re
 import secrets
+import shutil
 import subprocess
 from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
@@ -67,6 +68,18 @@ class Disk:
             assert freezer.stdout is not None
             assert freezer.stdout.readline(), f"{self.mount} could not be frozen"
             yield
+
+    @contextmanager
+    def full(self) -> Iterator[None]:
+        """Leave no free space on it."""
+        ballast = self.mount / "ballast"
+        try:
+            with ballast.open("wb") as file, suppress(OSError):  # it keeps what it could allocate
+                os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(self.mount).total)
+            assert shutil.disk_usage(self.mount).free == 0, f"{self.mount} could not be filled"
+            yield
+        finally:
+            ballast.unlink()
 
 
 @contextmanager
@@ -211,6 +224,28 @@ class Hosts(Cluster):
             output = trace.read().decode()
         assert "DELAYED" in output, f"no flush was delayed: {output}"
         print(f"{output.count('DELAYED')} flushes were delayed.", flush=True)
+
+    @contextmanager
+    def throttled_disk(self, host: int, writes_per_s: int) -> Iterator[None]:
+        """Limit the writes of a host's NATS container to its disk, with cgroup v1 or v2."""
+        (container,) = self._inspect([f"nats-{host}"])
+        cgroups = Path(f"/proc/{container['State']['Pid']}/cgroup").read_text()
+        paths = dict(line.split(":", 2)[1:] for line in cgroups.splitlines())
+        number = Path(self.disks[host].device).stat().st_rdev
+        device = f"{os.major(number)}:{os.minor(number)}"
+        if "blkio" in paths:
+            control = Path(f"/sys/fs/cgroup/blkio{paths['blkio']}/blkio.throttle.write_iops_device")
+            limited = f"{device} {writes_per_s}"
+            unlimited = f"{device} 0"
+        else:
+            control = Path(f"/sys/fs/cgroup{paths['']}/io.max")
+            limited = f"{device} wiops={writes_per_s}"
+            unlimited = f"{device} wiops=max"
+        control.write_text(limited)
+        try:
+            yield
+        finally:
+            control.write_text(unlimited)
 
     def limit_cpu(self, service: str, cores: float) -> None:
         self._docker("update", f"--cpus={cores}", self._name(service))
