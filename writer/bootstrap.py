@@ -29,6 +29,7 @@ from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.monitoring import check_sync_always, watch_health
 from infra.broker.nats.reader_consumers import serve_reader_consumers
+from infra.broker.nats.stream_leaders import LeaderWatch
 from infra.broker.port import Broker
 from infra.broker.slot_map import ensure_slot_map
 from infra.runtime.cluster_version import ClusterVersion, upgrade_stopped_wallet
@@ -119,7 +120,11 @@ async def serve(stop: asyncio.Event) -> None:
     writer_id = f"writer-{secrets.token_hex(6)}"
     name_process(writer_id)
     broker, silent = await unless_stopped(stop, _connect(settings, writer_id))
+    leaders = LeaderWatch(settings.nats_monitor_url)
+    watching = asyncio.create_task(leaders.run())
     try:
+        status = StatusServer(writer_id, settings.served, leaders)
+        await broker.serve(status_subject("writer"), status.respond)
         backup = BackupWatch(broker, *settings.required_backup())
         await unless_stopped(stop, retry_until_success(broker, backup.check_start, "the streams"))
         slots = await unless_stopped(stop, provide(broker, settings.partition_count))
@@ -138,8 +143,9 @@ async def serve(stop: asyncio.Event) -> None:
                 needs_callers=settings.has_authentication,
                 owner_limits=OwnerLimits(settings.owner_accounts_max, settings.owner_holds_max),
             )
-            await serve_status(broker, writers)
+            status.writers = writers
             works = (
+                _join(watching),
                 until_closed(broker),
                 cluster_version.follow(broker),
                 backup.run(slots.partition_count, writers.nats_errors),
@@ -157,6 +163,7 @@ async def serve(stop: asyncio.Event) -> None:
         await announce_damage(broker, writer_id, error)
         raise
     finally:
+        watching.cancel()
         await broker.close()
 
 
@@ -237,19 +244,28 @@ def make_writers(
     return writers
 
 
-async def serve_status(broker: Broker, writers: Writers) -> None:
-    """Serve status requests for this writer."""
+class StatusServer:
+    """Responds to a writer's status requests, also while it waits for its streams at startup."""
 
-    async def respond(request: bytes) -> bytes:
-        status = writer_status(writers)
-        if request == WITH_METRICS:
-            process, offset_ms = writers.shared.monitor.report(), writers.election.clock_offset_ms
-            status = replace(
-                status, metrics=WriterMetrics(process, offset_ms, writers.nats_servers)
-            )
-        return encode_status(status)
+    def __init__(self, writer_id: str, served: Collection[int], leaders: LeaderWatch) -> None:
+        self.writers: Writers | None = None
+        """None until the process has started."""
+        self._starting = WriterStatus(writer_id, [], [], serves=sorted(served))
+        self._leaders = leaders
 
-    await broker.serve(status_subject("writer"), respond)
+    async def respond(self, request: bytes) -> bytes:
+        """Return the encoded status."""
+        status = self._starting
+        if self.writers is not None:
+            status = writer_status(self.writers)
+            if request == WITH_METRICS:
+                status = replace(status, metrics=_writer_metrics(self.writers))
+        return encode_status(replace(status, leaderless_streams=self._leaders.leaderless))
+
+
+def _writer_metrics(writers: Writers) -> WriterMetrics:
+    process = writers.shared.monitor.report()
+    return WriterMetrics(process, writers.election.clock_offset_ms, writers.nats_servers)
 
 
 def writer_status(writers: Writers) -> WriterStatus:
@@ -294,6 +310,10 @@ def _coordinator_status(leader: Leader) -> WriterCoordinator:
         unfinished=leader.machine.rules.unfinished_count,
         oldest_started_at_ms=leader.machine.rules.oldest_started_at_ms,
     )
+
+
+async def _join(task: asyncio.Task[None]) -> None:
+    await task
 
 
 async def _leave(stop: asyncio.Event, writers: Writers) -> None:

@@ -36,6 +36,14 @@ class NatsServer(Struct, frozen=True):
     """By peer name, the latest round-trip time of the slowest connection to that server."""
 
 
+class LeaderlessStream(Struct, frozen=True, order=True):
+    """A replicated NATS stream that has no leader, and so stores nothing."""
+
+    name: str
+    needs_all_servers: bool
+    """Whether it is in memory, as in release 2.0. An empty replica votes only with all others."""
+
+
 class ProcessMetrics(Struct, frozen=True):
     """What every process measures. Counts and histograms begin when it starts."""
 
@@ -134,6 +142,8 @@ class WriterStatus(Struct, frozen=True, tag="writer"):
     metrics: WriterMetrics | None = None
     has_quorum: bool = False
     """Whether NATS has just stored the writer's lease, which takes a quorum of its servers."""
+    leaderless_streams: list[LeaderlessStream] = []
+    """A writer reports these even while they keep it from starting."""
 
 
 class ReaderPartition(Struct, frozen=True):

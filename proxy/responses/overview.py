@@ -1,11 +1,12 @@
 """The status of the wallet: the writer and readers of each partition, and what is missing."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Annotated, Final, Literal, TypedDict
 
 from msgspec import Meta, Struct
 
 from contracts.messages.status import (
+    LeaderlessStream,
     ProxyStatus,
     ReaderStatus,
     ServiceStatus,
@@ -313,7 +314,9 @@ def is_ready(overview: Overview) -> bool:
 
 
 _COORDINATOR: Final = "coordinator"
-_STOPPING: Final = frozenset({"not_connected", "no_writer", "no_reader", "jwks_unavailable"})
+_STOPPING: Final = frozenset(
+    {"not_connected", "no_stream_leader", "no_writer", "no_reader", "jwks_unavailable"}
+)
 
 _DETAILS: Final = {
     "not_connected": "This proxy has no connection to NATS. Check that NATS runs.",
@@ -322,8 +325,17 @@ _DETAILS: Final = {
     "quarantined": "Its journal is damaged, or a bug stopped it. The writers' logs say what to do.",
 }
 
+_DETAILS_WITHOUT_LEADER: Final = {
+    "no_writer": "It has no writer, and can't get one while a NATS stream has no leader.",
+    "no_reader": "It has no reader. One that is starting waits while a NATS stream has no leader.",
+}
+"""These replace the advice to check a process, which would mislead."""
+
+_WITHOUT_ADDRESSES: Final = (*_DETAILS, "no_stream_leader")
+"""The codes whose details any client may see."""
+
 PROBLEM_CODES: Final = (
-    *_DETAILS,
+    *_WITHOUT_ADDRESSES,
     "server_unhealthy",
     "clock_skew",
     "low_memory",
@@ -338,7 +350,8 @@ _SEE_STATUS: Final = "`ewallet status` says more, with a key that has the scope 
 def without_addresses(missing: Sequence[FieldProblem]) -> list[FieldProblem]:
     """Redact the problems for any client to see, since NATS faults name internal servers."""
     return [
-        each if each["code"] in _DETAILS else {**each, "detail": _SEE_STATUS} for each in missing
+        each if each["code"] in _WITHOUT_ADDRESSES else {**each, "detail": _SEE_STATUS}
+        for each in missing
     ]
 
 
@@ -376,6 +389,11 @@ def _missing_parts(
         missing.append(
             _missing(_COORDINATOR, "quarantined" if COORDINATOR in quarantined else "no_writer")
         )
+    leaderless = {stream for each in writers for stream in each.leaderless_streams}
+    if leaderless:
+        for each in missing:
+            each["detail"] = _DETAILS_WITHOUT_LEADER.get(each["code"], each["detail"])
+        missing.insert(0, _no_stream_leader(leaderless))
     faults = {("nats", "server_unhealthy", fault) for each in writers for fault in each.nats_errors}
     faults |= {("clock", "clock_skew", each.clock_error) for each in writers if each.clock_error}
     if status.is_full:
@@ -383,6 +401,23 @@ def _missing_parts(
     for field, code, detail in sorted(faults):
         missing.append({"field": field, "code": code, "detail": detail})
     return missing
+
+
+def _no_stream_leader(streams: Collection[LeaderlessStream]) -> FieldProblem:
+    names = ", ".join(sorted({each.name for each in streams}))
+    if all(each.needs_all_servers for each in streams):
+        advice = (
+            "Until the upgrade from 2.0 is finalized, the queues and the leases are replicated in"
+            " memory, and after a restart they elect a leader only when all three NATS servers run."
+            " Start all three. Then run `ewallet upgrade finalize`, after which two suffice."
+        )
+    else:
+        advice = (
+            "An election takes about 10 s. If this lasts longer, check that two of the three NATS"
+            " servers run, reach each other, and have free disk space."
+        )
+    detail = f"NATS has no leader for {names}. {advice}"
+    return {"field": "nats", "code": "no_stream_leader", "detail": detail}
 
 
 def _too_full(status: GatewayStatus) -> str:

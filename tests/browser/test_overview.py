@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 import pytest
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Page, Route, expect
 
 from tests.browser.browsing import WAIT_MS, Visit
 from tests.browser.wallet import BrowsedWallet
@@ -65,6 +65,21 @@ def test_health_is_shown_in_words_with_the_start_of_an_outage(
     with wallet.no_proxy():
         expect(health).to_contain_text("The wallet is not responding This is the last known state.")
     expect(health).to_contain_text("Working normally")
+
+
+def test_a_stream_without_a_leader_is_shown_as_the_cause(visit: Visit) -> None:
+    cause = {"field": "nats", "code": "no_stream_leader", "detail": "NATS has no leader for CMD_0."}
+    effect = {"field": "partition.0", "code": "no_writer", "detail": "It has no writer."}
+
+    def add_problems(route: Route) -> None:
+        route.fulfill(json=route.fetch().json() | {"missing": [cause, effect]})
+
+    page = visit.go()
+    page.route("**/wallet/status", add_problems)
+    expect(page.get_by_role("heading", level=1)).to_contain_text(
+        "a NATS stream has no leader NATS has no leader for CMD_0."
+    )
+    page.unroute_all(behavior="ignoreErrors")
 
 
 def test_metrics_are_shown_and_survive_a_reload(visit: Visit, wallet: BrowsedWallet) -> None:

@@ -20,6 +20,8 @@ ADDED: Final[dict[str, str]] = {
     "subjects.LAME_DUCK_SUBJECTS": "NATS publishes there",
     "writer may subscribe to $SYS.SERVER.*.LAMEDUCK": "used only after finalization",
     "writer may publish to $JS.API.STREAM.DELETE.": "used only from finalization on",
+    "WriterStatus.leaderless_streams": "An old proxy ignores it, and an old writer reports none.",
+    "LeaderlessStream": "It occurs only in `WriterStatus.leaderless_streams`.",
 }
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""
 

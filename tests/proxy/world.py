@@ -15,13 +15,15 @@ from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import (
     queue_stream,
+    status_subject,
 )
 from infra.backup.archive import Archive
+from infra.broker.nats.stream_leaders import LeaderWatch
 from infra.runtime.settings import JournalSettings
 from proxy.gateway.gateway import Gateway
 from reader.bootstrap import serve_on
 from simulation.broker.broker import MemoryBroker, MemoryServer
-from writer.bootstrap import make_writers, serve_status
+from writer.bootstrap import StatusServer, make_writers
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.service.clock import Clock
 
@@ -92,7 +94,9 @@ class Services:
                 clock=Clock(self._passed_ns, lambda: self._wall_ns() + int(skew_s * 1e9)),
                 outbox_capacity=self.outbox_capacity,
             )
-            await serve_status(connection, writers)
+            status = StatusServer(writers.shared.writer_id, (), LeaderWatch(""))
+            status.writers = writers
+            await connection.serve(status_subject("writer"), status.respond)
             for work in writers.works():
                 await works.enter_async_context(running(work))
             for leadership in writers.election.leaderships.values():

@@ -43,18 +43,27 @@ function stopped({ missing, is_connected: isConnected, partitions }, problems) {
   if (!isConnected) {
     return { tone: "bad", title: "Transfers have stopped", detail: missing[0].detail };
   }
+  const leaderless = missing.find(({ code }) => code === "no_stream_leader");
+  if (leaderless) {
+    const when = sinceText(problems, leaderless);
+    return { tone: "bad", title: `Transfers stopped${when}: a NATS stream has no leader`, detail: leaderless.detail };
+  }
   const stops = missing.filter(({ field, code }) => field.startsWith("partition.") && code in STOPPING);
   if (stops.length === 0) return null;
-  const [{ field, code }] = stops;
+  const [{ code }] = stops;
   const [lack, detail] = STOPPING[code];
   const alike = stops.filter((each) => each.code === code);
   const names = alike.map((each) => each.field.replace("partition.", "")).join(", ");
   const where = alike.length > 1 ? `partitions ${names} have` : `partition ${names} has`;
-  const since = problems.get(`${field} ${code}`);
-  const when = since ? ` since ${clock(new Date(since)).slice(0, 5)}` : "";
+  const when = sinceText(problems, stops[0]);
   const who = new Set(stops.map((each) => each.field)).size === partitions.length
     ? "Transfers" : "Some transfers";
   return { tone: "bad", title: `${who} stopped${when}: ${where} ${lack}`, detail };
+}
+
+function sinceText(problems, { field, code }) {
+  const since = problems.get(`${field} ${code}`);
+  return since ? ` since ${clock(new Date(since)).slice(0, 5)}` : "";
 }
 
 /** Return how many transfers have no outcome yet. */

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contracts.messages.status import (
+    LeaderlessStream,
     ReaderPartition,
     ReaderStatus,
     WriterCoordinator,
@@ -17,6 +18,7 @@ from proxy.responses.overview import (
     is_ready,
     partition_overviews,
     wallet_overview,
+    without_addresses,
 )
 
 PARTITION_COUNT = 2
@@ -152,6 +154,18 @@ def test_a_nats_server_that_does_not_work_is_reported_once_and_leaves_the_wallet
     found = overview(writers, [ReaderStatus("r", [followed(0), followed(1)])])
     assert found["missing"] == [{"field": "nats", "code": "server_unhealthy", "detail": detail}]
     assert is_ready(found)
+
+
+def test_a_stream_without_a_leader_is_named_to_any_client_and_the_wallet_is_not_ready() -> None:
+    queue = LeaderlessStream("CMD_0", needs_all_servers=True)
+    writers = [
+        WriterStatus(name, [led(0, 1), led(1, 1)], [run()], leaderless_streams=[queue])
+        for name in "ab"
+    ]
+    found = overview(writers, BOTH_FOLLOWED)
+    assert (is_ready(found), named(found)) == (False, [("nats", "no_stream_leader")])
+    (shown,) = without_addresses(found["missing"])
+    assert shown["detail"].startswith("NATS has no leader for CMD_0. ")
 
 
 def test_a_wrong_time_of_new_events_is_reported_and_leaves_the_wallet_ready() -> None:
