@@ -34,6 +34,8 @@ class NatsServer(Struct, frozen=True):
     """JetStream's storage limit, and what is left of it."""
     round_trips_us: dict[str, Count] = {}
     """By peer name, the latest round-trip time of the slowest connection to that server."""
+    fsync_us: Count | None = None
+    """How long a write and its fsync take on the server's disk, if its watchdog reports that."""
 
 
 class LeaderlessStream(Struct, frozen=True, order=True):

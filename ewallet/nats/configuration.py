@@ -48,7 +48,6 @@ class NatsSettings:
 CLIENT_PORT: Final = 4222
 MONITOR_PORT: Final = 8222
 ROUTE_PORT: Final = 6222
-WATCHDOG_PORT: Final = 6223
 _ROUTE_USER: Final = "route"
 
 

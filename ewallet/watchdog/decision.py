@@ -63,11 +63,13 @@ class Health(Struct, frozen=True):
 
 
 class Report(Struct, frozen=True):
-    """A watchdog's response to another. It crosses releases, so new fields need defaults."""
+    """What a watchdog serves on its port. It crosses releases, so new fields need defaults."""
 
     own: Health
     heard: dict[str, Health]
     """What other watchdogs have just reported, for a peer that can't reach them."""
+    fsync_us: int | None = None
+    """The mean time of a write and its fsync in the latest burst. Writers export it as a metric."""
 
 
 class Evidence(Struct, frozen=True, kw_only=True):

@@ -37,6 +37,9 @@ _ESTABLISHED_S: Final = 10.0
 """A younger route is not reported. A returning server connects to its peers one after the other,
 which would look like a cut link to the last one.
 """
+_BURST_INTERVAL_S: Final = 5.0
+_BURST_WRITES: Final = 4
+"""An idle disk that is throttled to a few writes a second would pass a single write at once."""
 _UNHEARD_S: Final = 60.0
 _REPORT_BYTES_MAX: Final = 65_536
 _PROBE_FILE: Final = "watchdog-probe"
@@ -55,6 +58,7 @@ class Probes:
         self._monitor_url = monitor_url
         self._syncing_since_s = inf
         self._synced_at_s = -inf
+        self._fsync_us: int | None = None
         self._healthy_at_s = -inf
         self._routes = (-inf, dict[str, float]())
         """When the routes were listed, and since when each server has had one."""
@@ -71,6 +75,7 @@ class Probes:
     def start(self, listener: socket.socket) -> None:
         """Probe, and send a report on each connection to `listener`, until the process exits."""
         _repeat(self._sync, _INTERVAL_S)
+        _repeat(self._time_burst, _BURST_INTERVAL_S)
         _repeat(self._list_routes, _INTERVAL_S)
         _repeat(self._check_health, _HEALTH_INTERVAL_S)
         _repeat(partial(self._respond, listener), 0.001)
@@ -122,15 +127,25 @@ class Probes:
     def _sync(self) -> None:
         began_s = self._syncing_since_s = time.monotonic()
         try:
-            descriptor = os.open(self._store / _PROBE_FILE, os.O_WRONLY | os.O_CREAT, 0o600)
-            try:
-                os.write(descriptor, b"\n")
-                sync_file(descriptor)
-            finally:
-                os.close(descriptor)
+            self._write_durably()
             self._synced_at_s = began_s
         finally:
             self._syncing_since_s = inf
+
+    def _time_burst(self) -> None:
+        began_s = time.monotonic()
+        for _ in range(_BURST_WRITES):
+            self._write_durably()
+        mean_s = (time.monotonic() - began_s) / _BURST_WRITES
+        self._fsync_us = round(mean_s * 1e6)
+
+    def _write_durably(self) -> None:
+        descriptor = os.open(self._store / _PROBE_FILE, os.O_WRONLY | os.O_CREAT, 0o600)
+        try:
+            os.write(descriptor, b"\n")
+            sync_file(descriptor)
+        finally:
+            os.close(descriptor)
 
     def _list_routes(self) -> None:
         began_s = time.monotonic()
@@ -189,7 +204,7 @@ class Probes:
             own = Health(is_healthy, self._fresh_routes(_ESTABLISHED_S))
             heard = {peer: report.own for peer, report in self._fresh_reports().items()}
             connection.settimeout(_FRESH_S)
-            connection.sendall(msgspec.json.encode(Report(own, heard)))
+            connection.sendall(msgspec.json.encode(Report(own, heard, self._fsync_us)))
 
 
 def _is_fresh(at_s: float) -> bool:

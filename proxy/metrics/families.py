@@ -254,6 +254,15 @@ _PROCESSES: Final = (
         " Absent without a route.",
     ),
     Family(
+        "ewallet_nats_fsync_seconds",
+        "gauge",
+        ("server",),
+        samples.nats_fsyncs,
+        "Time of a write and fsync on a NATS server's disk, as its watchdog finds it every 5 s.",
+        "The mean of four in a row, so that a throttled disk shows even while it is idle. Absent"
+        " unless a writer reaches the watchdog, on port 6223 of the host in `server`.",
+    ),
+    Family(
         "ewallet_problems",
         "gauge",
         ("code",),

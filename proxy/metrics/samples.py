@@ -303,6 +303,18 @@ def nats_round_trips(scrape: Scrape) -> Samples:
         yield labels, round_trip_us / 1e6
 
 
+def nats_fsyncs(scrape: Scrape) -> Samples:
+    slowest_us: dict[str, int] = {}
+    for writer in scrape.status.writers:
+        if writer.metrics is None:
+            continue
+        for address, server in writer.metrics.nats_servers.items():
+            if server.fsync_us is not None:
+                slowest_us[address] = max(slowest_us.get(address, 0), server.fsync_us)
+    for address, fsync_us in slowest_us.items():
+        yield (address,), fsync_us / 1e6
+
+
 def problems(scrape: Scrape) -> Samples:
     counts = dict.fromkeys(PROBLEM_CODES, 0) | Counter(each["code"] for each in scrape.problems)
     for code, count in counts.items():

@@ -20,6 +20,7 @@ ADDED: Final[dict[str, str]] = {
     "subjects.LAME_DUCK_SUBJECTS": "NATS publishes there",
     "writer may subscribe to $SYS.SERVER.*.LAMEDUCK": "used only after finalization",
     "writer may publish to $JS.API.STREAM.DELETE.": "used only from finalization on",
+    "NatsServer.fsync_us": "An old proxy ignores it, and without it no sample is exported.",
     "WriterStatus.leaderless_streams": "An old proxy ignores it, and an old writer reports none.",
     "LeaderlessStream": "It occurs only in `WriterStatus.leaderless_streams`.",
 }

@@ -13,6 +13,7 @@ import http.client
 import json
 import logging
 import re
+import socket
 import time
 import urllib.error
 import urllib.parse
@@ -21,6 +22,9 @@ from collections.abc import Collection, MutableMapping
 from contextlib import suppress
 from typing import Any, Final
 
+import msgspec
+
+from contracts.histogram import Count
 from contracts.messages.status import Disk, NatsServer
 from contracts.subjects import JOURNAL_STREAM_PREFIX
 from infra.broker.port import BrokerError, FatalBrokerError
@@ -28,6 +32,10 @@ from infra.storage.integrity import Fault, count_fault
 
 _log = logging.getLogger(__name__)
 
+WATCHDOG_PORT: Final = 6223
+"""Where the watchdog of a cluster's server responds to each connection with a report in JSON."""
+
+_REPORT_BYTES_MAX: Final = 65_536
 _TIMEOUT_S: Final = 2.0
 _CHECK_INTERVAL_S: Final = 5.0
 """Time between two checks of a server."""
@@ -125,7 +133,7 @@ async def _watch(
     *,
     syncs: bool,
 ) -> None:
-    address = urllib.parse.urlsplit(url).netloc
+    location = urllib.parse.urlsplit(url)
     peers = [each.rstrip("/") for each in urls if each != url]
     healthy_s = time.monotonic()
     fields = {"role": "nats", "component": url}
@@ -154,7 +162,10 @@ async def _watch(
             healthy_s = time.monotonic()
         disk = await asyncio.to_thread(_storage, url.rstrip("/"))
         round_trips = await asyncio.to_thread(_round_trips, url.rstrip("/"))
-        servers[address] = NatsServer(problem is None, disk, round_trips)
+        fsync_us = None
+        if peers and location.hostname:  # a single server has no watchdog
+            fsync_us = await asyncio.to_thread(read_fsync_us, location.hostname, WATCHDOG_PORT)
+        servers[location.netloc] = NatsServer(problem is None, disk, round_trips, fsync_us)
         await asyncio.sleep(_CHECK_INTERVAL_S)
 
 
@@ -192,6 +203,23 @@ def _storage(url: str) -> Disk | None:
     except (OSError, KeyError, TypeError, ValueError):
         return None
     return Disk(max(size - used, 0), size) if size > 0 else None
+
+
+class _WatchdogReport(msgspec.Struct):
+    fsync_us: Count | None = None
+
+
+def read_fsync_us(host: str, port: int) -> int | None:
+    """Return how long a watchdog finds that an fsync takes, or None if it doesn't say. Blocks."""
+    try:
+        with (
+            socket.create_connection((host, port), _TIMEOUT_S) as connection,
+            connection.makefile("rb") as stream,
+        ):
+            report = msgspec.json.decode(stream.read(_REPORT_BYTES_MAX), type=_WatchdogReport)
+    except (OSError, ValueError, msgspec.DecodeError):
+        return None
+    return report.fsync_us
 
 
 def _round_trips(url: str) -> dict[str, int]:

@@ -18,8 +18,9 @@ import aiohttp
 
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
-from ewallet.nats.configuration import ROUTE_PORT, WATCHDOG_PORT
+from ewallet.nats.configuration import ROUTE_PORT
 from ewallet_client import AsyncWalletClient
+from infra.broker.nats.monitoring import WATCHDOG_PORT
 from tests.e2e.availability.hosts import Hosts, services_on
 from tests.e2e.clients.load import connected
 from tests.e2e.cluster import NATS

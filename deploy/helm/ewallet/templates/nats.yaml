@@ -155,7 +155,7 @@ spec:
       {{- include "ewallet.selector" $part | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: 4222}, {port: 8222}]
+    - ports: [{port: 4222}, {port: 6223}, {port: 8222}]
       from:
         - podSelector:
             matchLabels:
@@ -163,7 +163,7 @@ spec:
         {{- range .Values.nats.networkPolicy.extraClients }}
         - {{ toJson . }}
         {{- end }}
-    - ports: [{port: 6222}, {port: 6223}]
+    - ports: [{port: 6222}]
       from:
         - podSelector:
             matchLabels:
