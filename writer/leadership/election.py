@@ -22,6 +22,7 @@ from contracts.messages.frames import DECODE_ERRORS
 from contracts.partitions import partition_title
 from contracts.subjects import LEASES_STREAM, lease_subject
 from infra.broker.port import APPEND_S_MAX, Broker, BrokerError, NoResponseError, StoredMessage
+from infra.runtime.process import retry_until_success
 from writer.leadership.leadership import Leadership
 from writer.leadership.leases import LEASE_RENEWED_MS, Leases, Renewal
 from writer.leadership.skew import SkewMonitor
@@ -66,7 +67,8 @@ class Election:
 
     async def run(self) -> None:
         """Renew the lease, and acquire and hand over partitions, until cancelled."""
-        consumer = await self._broker.consume(LEASES_STREAM, after=None, may_rewind=True)
+        consume = partial(self._broker.consume, LEASES_STREAM, after=None, may_rewind=True)
+        consumer = await retry_until_success(self._broker, consume, "the leases")
         try:
             async with asyncio.TaskGroup() as works:
                 works.create_task(self._renew())
