@@ -213,6 +213,10 @@ class Cluster:
         self._run("deploy/new-disk.sh", server, timeout_s=START_S_MAX)
         self._start_helper()
 
+    def take_out(self, server: str) -> None:
+        """Stop the host of a NATS server, as the runbook describes. Fail if that is refused."""
+        self._run("deploy/take-out.sh", server, timeout_s=START_S_MAX)
+
     def left_to_do(self) -> list[str]:
         """Return what `docker compose up` would do to services now."""
         plan = "docker compose --dry-run up --detach --no-build 2>&1"

@@ -71,6 +71,34 @@ async def test_a_machine_may_die_with_all_that_is_on_it(
     await check(session, books)
 
 
+async def test_of_two_hosts_that_are_taken_out_at_once_only_one_stops(
+    cluster: Cluster, session: aiohttp.ClientSession, books: PacedBank
+) -> None:
+    def take_out(host: int) -> bool:
+        try:
+            cluster.take_out(f"nats-{host}")
+        except AssertionError as failure:
+            if "nothing was stopped" not in str(failure):
+                raise
+            return False
+        return True
+
+    before = cluster.containers()
+    async with asyncio.timeout(HANG_S), loaded(books, session, "a host is taken out") as load:
+        is_out = {1: False, 2: False}
+        while not any(is_out.values()):  # Docker may not have found all services healthy yet
+            outcomes = await asyncio.gather(*(asyncio.to_thread(take_out, each) for each in is_out))
+            is_out = dict(zip(is_out, outcomes, strict=True))
+        (host,) = (each for each in is_out if is_out[each])
+        services = [each for each in SERVICES if each.endswith(f"-{host}")]
+        assert await asyncio.to_thread(take_out, host), "a second call succeeds too"
+        assert len(before - await asyncio.to_thread(cluster.containers)) == len(services)
+        await load.settle()
+        await asyncio.to_thread(cluster.start, *services)
+        await asyncio.to_thread(cluster.await_ready)
+    await check(session, books)
+
+
 async def test_nothing_is_lost_when_everything_dies_at_once_and_gets_new_containers(
     cluster: Cluster, session: aiohttp.ClientSession, books: PacedBank
 ) -> None:
