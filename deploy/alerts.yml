@@ -5,6 +5,7 @@
 # `max by (job, namespace, ...)`. These two labels identify a wallet; `namespace` may be absent.
 groups:
   - name: ewallet
+    interval: 10s # Prometheus's default of a minute would double the time until a slow host is named
     rules:
       # --- availability ---
 
@@ -142,15 +143,38 @@ groups:
 
       - alert: EwalletNatsServerSlow
         # A slow server finds all its peers slow, so only one that all others find slow is named.
+        # It must also be ten times as slow as the median server, because overload slows them all.
         expr: |
           min by (job, namespace, peer) (
-            max by (job, namespace, server, peer) (quantile_over_time(0.75, ewallet_nats_round_trip_seconds[2m]))
+            max by (job, namespace, server, peer) (quantile_over_time(0.75, ewallet_nats_round_trip_seconds[30s]))
           ) > 0.1
-        for: 2m
+          > on (job, namespace) group_left ()
+          10 * quantile by (job, namespace) (0.5, min by (job, namespace, peer) (
+            max by (job, namespace, server, peer) (quantile_over_time(0.75, ewallet_nats_round_trip_seconds[30s]))
+          ))
+        for: 30s
         labels: {severity: critical}
         annotations:
           summary: The NATS server {{ $labels.peer }} is slow, or its host loses packets.
           runbook_url: docs/operate/runbook.md#ewalletnatsserverslow
+
+      - alert: EwalletNatsDiskSlow
+        # Compared with the median server too. `peer` is the server's host name, so that one receiver
+        # can handle both alerts.
+        expr: |
+          label_replace(
+            max by (job, namespace, server) (quantile_over_time(0.5, ewallet_nats_fsync_seconds[30s])) > 0.05
+            > on (job, namespace) group_left ()
+            5 * quantile by (job, namespace) (0.5,
+              max by (job, namespace, server) (quantile_over_time(0.5, ewallet_nats_fsync_seconds[30s]))
+            ),
+            "peer", "$1", "server", "(.+):[0-9]+"
+          )
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: The disk of the NATS server {{ $labels.peer }} takes {{ $value | humanizeDuration }} for each write.
+          runbook_url: docs/operate/runbook.md#ewalletnatsdiskslow
 
       - alert: EwalletStandbyLost
         # Only if the partition had a leader and a standby at once. A sole writer also stands by, briefly.

@@ -14,7 +14,7 @@ LINK = re.compile(r"\]\(([^)#:]+)(#[^)]+)?\)")
 BROKEN_STRING = re.compile(r'"\n\s*f?"')
 """Matches the break where a string literal continues on the next line."""
 CODE_SPAN = re.compile(r"`([^`]+)`")
-COMMAND = re.compile(r"(\.venv/bin/)?ewallet |docker |kubectl |date |make |GET |\d{3} ")
+COMMAND = re.compile(r"(\.venv/bin/)?ewallet |deploy/|docker |kubectl |date |make |GET |\d{3} ")
 """Matches the runbook's commands, requests and responses. Its other phrases are log lines."""
 
 

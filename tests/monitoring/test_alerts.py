@@ -7,6 +7,7 @@ fires in the end. Values are in promtool's expanding notation, one sample every 
 
 import json
 from dataclasses import dataclass, field, replace
+from itertools import permutations
 from pathlib import Path
 from typing import Final
 
@@ -138,7 +139,39 @@ BACKUP_LAGGING: Final = Alert(
     {"job": "wallet-backup"},
 )
 
+SLOW_SERVER: Final = Alert(
+    "EwalletNatsServerSlow", "The NATS server b is slow, or its host loses packets.", {"peer": "b"}
+)
+SLOW_DISK: Final = Alert(
+    "EwalletNatsDiskSlow",
+    "The disk of the NATS server b takes 100ms for each write.",
+    {"peer": "b", "server": "b:8222"},
+)
+
+
+def _round_trips(*, of_b: str, others: str) -> dict[str, str]:
+    """Return the series of the routes from and to the server b, and of those between a and c."""
+    return {
+        f'ewallet_nats_round_trip_seconds{{server="{server}:8222",peer="{peer}"}}': (
+            of_b if "b" in (server, peer) else others
+        )
+        for server, peer in permutations("abc", 2)
+    }
+
+
+def _fsyncs(*, of_b: str, others: str) -> dict[str, str]:
+    return {
+        f'ewallet_nats_fsync_seconds{{server="{server}:8222"}}': of_b if server == "b" else others
+        for server in "abc"
+    }
+
+
 QUIET: Final = [
+    Case("overload slows one server most", _round_trips(of_b="0.3x24", others="0.05x24")),
+    Case("the whole network is slow", _round_trips(of_b="0.3x24", others="0.3x24")),
+    Case("one server is in a distant zone", _round_trips(of_b="0.03x24", others="0.001x24")),
+    Case("all disks are slow, and one most", _fsyncs(of_b="0.3x24", others="0.1x24")),
+    Case("one disk is older", _fsyncs(of_b="0.02x24", others="0.001x24")),
     Case("one snapshot fails", {}, others={BACKUP_LAG: "1x24", SNAPSHOT_FAILURES: "0x9 1x14"}),
     Case(
         "the backup service restarts and catches up",
@@ -361,18 +394,10 @@ FIRING: Final = [
     ),
     Case(
         "a host loses packets, so its NATS server also finds the others slow",
-        {
-            f'ewallet_nats_round_trip_seconds{{server="{server}:8222",peer="{peer}"}}': (
-                "0.001x9 0.2x14" if "b" in (server, peer) else "0.001x24"
-            )
-            for server, peer in ("ab", "ac", "ba", "bc", "ca", "cb")
-        },
-        Alert(
-            "EwalletNatsServerSlow",
-            "The NATS server b is slow, or its host loses packets.",
-            {"peer": "b"},
-        ),
+        _round_trips(of_b="0.001x9 0.2x14", others="0.001x24"),
+        SLOW_SERVER,
     ),
+    Case("one disk is throttled", _fsyncs(of_b="0.002x9 0.1x14", others="0.002x24"), SLOW_DISK),
     Case(
         "leaders keep changing",
         {EPOCH: "1x18 2+1x5"},
@@ -416,7 +441,7 @@ def _selector(name: str, labels: dict[str, str]) -> str:
     return name.replace("{", "{" + pairs + ",")
 
 
-def _unit_test(case: Case, end: str = END) -> dict[str, object]:
+def _unit_test(case: Case, end: str = END, interval: str = "30s") -> dict[str, object]:
     """Return a case in the format of promtool."""
     series = [
         {"series": _selector(name, case.wallet | {"instance": proxy}), "values": values}
@@ -438,12 +463,12 @@ def _unit_test(case: Case, end: str = END) -> dict[str, object]:
         {"eval_time": end, "alertname": name, "exp_alerts": alerts}
         for name, alerts in expected.items()
     ]
-    return {"interval": "30s", "input_series": series, "alert_rule_test": checks}
+    return {"interval": interval, "input_series": series, "alert_rule_test": checks}
 
 
 def _check(test: dict[str, object], folder: Path) -> None:
     rules = [str(DEPLOY / "alerts.yml")]
-    suite = {"rule_files": rules, "evaluation_interval": "30s", "tests": [test]}
+    suite = {"rule_files": rules, "evaluation_interval": test["interval"], "tests": [test]}
     (folder / "test.yml").write_text(json.dumps(suite))
     promtool("test", "rules", folder / "test.yml")
 
@@ -462,6 +487,15 @@ def test_an_integrity_fault_is_reported_for_an_hour(tmp_path: Path) -> None:
     series = UNSCRAPED | {CONNECTED: "1x150", FAULTS: "0x9 1x140"}
     _check(_unit_test(Case("within the hour", series, FAULT), "64m"), tmp_path)
     _check(_unit_test(Case("after it", series), "66m"), tmp_path)
+
+
+@pytest.mark.parametrize("interval", ["10s", "15s"])
+def test_a_slow_host_is_named_within_a_minute(interval: str, tmp_path: Path) -> None:
+    lossy = _round_trips(of_b="0.001 0.2x9", others="0.001x9")
+    throttled = _fsyncs(of_b="0.002 0.1x9", others="0.002x9")
+    for series, alert in [(lossy, SLOW_SERVER), (throttled, SLOW_DISK)]:
+        case = Case("it began after the first scrape", IDLE | {TIME: "_x24"} | series, alert)
+        _check(_unit_test(case, "60s", interval), tmp_path)
 
 
 def test_every_alert_has_a_case_in_which_it_fires() -> None:

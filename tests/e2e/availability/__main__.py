@@ -45,9 +45,8 @@ from tests.system.watcher import Watcher
 BEFORE_S: Final = 1.0
 AFTER_S: Final = 10.0
 """The load continues for an election timeout after all services are ready again."""
-SLOW_S: Final = 0.1
-"""The threshold of the alert EwalletNatsServerSlow."""
 _ROUND_TRIP: Final = re.compile(r'_round_trip_seconds\{(.*peer="([^"]+)".*)\} (\S+)')
+_FSYNC: Final = re.compile(r'_fsync_seconds\{server="([^"]+):\d+"\} (\S+)')
 
 
 @dataclass
@@ -62,15 +61,24 @@ class Trial:
     taken_out: int = 0
     round_trips_s: dict[tuple[str, str], list[float]] = field(default_factory=dict)
     """Samples by peer and series."""
+    fsyncs_s: dict[str, list[float]] = field(default_factory=dict)
+    """Samples by server."""
 
     @property
     def slow_servers(self) -> list[str]:
-        """The servers that met the alert's condition during the fault."""
+        """The servers that met the condition of EwalletNatsServerSlow, over the whole fault."""
         quartiles_s = defaultdict[str, list[float]](list)
         for (peer, _), samples in self.round_trips_s.items():
             if len(samples) > 1:
                 quartiles_s[peer].append(quantiles(samples, method="inclusive")[2])
-        return sorted(peer for peer, each in quartiles_s.items() if min(each) > SLOW_S)
+        fastest_s = {peer: min(each) for peer, each in quartiles_s.items()}
+        return _outliers(fastest_s, threshold_s=0.1, factor=10)
+
+    @property
+    def slow_disks(self) -> list[str]:
+        """The servers that met the condition of EwalletNatsDiskSlow, over the whole fault."""
+        medians_s = {server: median(samples) for server, samples in self.fsyncs_s.items()}
+        return _outliers(medians_s, threshold_s=0.05, factor=5)
 
     async def time_silences(self, watcher: Watcher) -> None:
         while True:
@@ -86,8 +94,19 @@ class Trial:
             await asyncio.sleep(3)
             with suppress(aiohttp.ClientError, TimeoutError):
                 async with session.get(f"{url}/metrics") as response:
-                    for series, peer, value in _ROUND_TRIP.findall(await response.text()):
-                        self.round_trips_s.setdefault((peer, series), []).append(float(value))
+                    text = await response.text()
+                for series, peer, value in _ROUND_TRIP.findall(text):
+                    self.round_trips_s.setdefault((peer, series), []).append(float(value))
+                for server, value in _FSYNC.findall(text):
+                    self.fsyncs_s.setdefault(server, []).append(float(value))
+
+
+def _outliers(times_s: dict[str, float], *, threshold_s: float, factor: int) -> list[str]:
+    """Return the servers that exceed both the threshold and `factor` times the median server."""
+    if not times_s:
+        return []
+    limit_s = max(threshold_s, factor * median(times_s.values()))
+    return sorted(server for server, time_s in times_s.items() if time_s > limit_s)
 
 
 async def run_trial(
@@ -133,7 +152,7 @@ async def run_trial(
         f" {books.bad_seconds}, longest wait {trial.longest_s:.1f} s, WebSockets silent for"
         f" {trial.silence_s:.1f} s, {trial.stale_reads} stale reads, {trial.taken_out} taken out,"
         f" {elections} elections of journal 0, slow {trial.slow_servers},"
-        f" retried {dict(books.errors)}",
+        f" slow disks {trial.slow_disks}, retried {dict(books.errors)}",
         flush=True,
     )
     return trial
