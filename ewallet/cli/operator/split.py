@@ -220,7 +220,7 @@ async def _renewal_count(broker: Broker) -> int:
     """Return how many leases have been stored. Every running writer adds five a second."""
     try:
         return await broker.last_sequence(LEASES_STREAM)
-    except JournalLostError:  # one server keeps it in memory, and no writer has run since NATS started
+    except JournalLostError:  # a single server loses it in a restart, until a writer runs
         return 0
 
 

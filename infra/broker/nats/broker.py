@@ -155,7 +155,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
                 f"No NATS server responds at {where}, or the password is wrong ({reason!r}). Start"
                 " the wallet or its NATS servers, or correct EWALLET_NATS_URL."
             ) from error
-        check_version(client.connected_server_version)
+        check_version(client.connected_server_version, replicas)
         broker._note_server()
         await broker._appends.start()
         await broker._listen_for_responses()

@@ -16,7 +16,7 @@ from typing import Final
 import nats.errors
 
 from infra.broker.nats.buffer import OrderedBuffer, OverflowBudget
-from infra.broker.nats.push_consumer import HEARTBEAT_S, PushConsumer
+from infra.broker.nats.push_consumer import HEARTBEAT_S, PushConsumer, Restore
 from infra.broker.nats.streams import JetStreamApi, stored_message
 from infra.broker.nats.wire import Client
 from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
@@ -55,7 +55,7 @@ class NatsConsumer:
         *,
         budget: OverflowBudget,
         after: StoredMessage | None,
-        restore: Callable[[], Awaitable[None]] | None,
+        restore: Restore | None,
         on_close: Callable[["NatsConsumer"], None],
     ) -> None:
         """Consume a stream that must not vanish or rewind, unless `restore` can recreate it."""

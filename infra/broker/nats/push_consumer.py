@@ -3,10 +3,10 @@
 Each new push consumer has its own name and inbox, so late messages from an old one are ignored.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from secrets import token_hex
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import nats.errors
 from nats.aio.subscription import Subscription
@@ -26,6 +26,13 @@ _TIMEOUT_S: Final = 0.25
 _TIMEOUT_S_MAX: Final = 8.0
 _CONSUMER_EXISTS: Final = 10148
 """The cluster has accepted an earlier request for this consumer."""
+
+
+class Restore(Protocol):
+    """Recreates a transient stream if it was lost. See `Broker.restore_queue`."""
+
+    async def __call__(self, *, discard: bool = False) -> None:
+        """With `discard`, replace it even if it responds. Raise BrokerError."""
 
 
 def consumer_request(
@@ -71,22 +78,26 @@ class PushConsumer:
         """How long an accepted consumer may take to show activity."""
         self._subscription: Subscription | None = None
 
-    async def make(self, restore: Callable[[], Awaitable[None]] | None) -> None:
+    async def make(self, restore: Restore | None) -> None:
         """Create a consumer. Raise BrokerError if the servers can't.
 
         NATS may accept a consumer and place it on a dead or overloaded server, so one that shows no
         activity is replaced, with exponential backoff. With a constant timeout, overloaded servers
-        would get more requests than they can handle and never recover. `restore` is awaited
-        before each retry, because the dead server may have had the stream's only replica.
+        would get more requests than they can handle and never recover.
+
+        The stream's only replica may be on the failed server, so `restore` is awaited before each
+        retry. A server whose disk has failed still accepts messages in memory, but creates no
+        consumer, so the stream is discarded once the backoff has reached its limit.
         """
         self.is_created = False
         while not await self._create():
             await self.unsubscribe()
-            if self._timeout_s >= _TIMEOUT_S_MAX:
-                raise NoResponseError(f"{self._stream} can't be consumed: no server delivers it")
-            self._timeout_s *= 2
+            is_exhausted = self._timeout_s >= _TIMEOUT_S_MAX
+            self._timeout_s = min(2 * self._timeout_s, _TIMEOUT_S_MAX)
             if restore is not None:
-                await restore()
+                await restore(discard=self._timeout_s >= _TIMEOUT_S_MAX)
+            if is_exhausted:
+                raise NoResponseError(f"{self._stream} can't be consumed: no server delivers it")
         self._timeout_s = _TIMEOUT_S
         self.is_created = True
 

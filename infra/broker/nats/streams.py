@@ -25,6 +25,8 @@ from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
 API_TIMEOUT_S: Final = 5.0
 
 SERVER_VERSION_MIN: Final = (2, 12)
+CLUSTERED_SERVER_VERSION_MIN: Final = (2, 15, 1)
+"""Older servers may keep placing a new queue on a dead server, for three minutes."""
 
 NO_MESSAGE: Final = 10037
 NO_SUCH_STREAM: Final = 10059
@@ -187,18 +189,19 @@ def _check_replicas(found: dict[str, Any], replicas: int) -> None:
         )
 
 
-def check_version(version: ServerVersion) -> None:
+def check_version(version: ServerVersion, replicas: int = 1) -> None:
     """Raise FatalBrokerError for a server that is too old, or whose version is unknown."""
-    least = ".".join(map(str, SERVER_VERSION_MIN))
+    minimum = SERVER_VERSION_MIN if replicas == 1 else CLUSTERED_SERVER_VERSION_MIN
+    least = ".".join(map(str, minimum))
     try:
-        found = version.major, version.minor
+        found = version.major, version.minor, version.patch
     except ValueError as error:
         raise FatalBrokerError(
             f"nats-server's version {error}: install {least} or newer."
         ) from None
-    if found < SERVER_VERSION_MIN:
+    if found < minimum:
         raise FatalBrokerError(
-            f"nats-server {found[0]}.{found[1]} is too old: install {least} or newer."
+            f"nats-server {'.'.join(map(str, found))} is too old: install {least} or newer."
         )
 
 

@@ -128,7 +128,7 @@ class TransientStreams:
             server = info.get("cluster", {}).get("leader")
             _log.info("%s: the queue was recreated on the NATS server %s", stream, server)
             return info
-        raise NoResponseError(f"{stream} doesn't respond, and NATS has no quorum to replace it")
+        raise NoResponseError(f"{stream} doesn't respond, and NATS can't replace it now")
 
     async def _probe(self, subject: str) -> None:
         """Ask a queue for a response. Raise NoResponseError, whose cause tells why there is none.
@@ -160,10 +160,12 @@ async def convert_streams(connection: NatsMessages, partition_count: int) -> Non
     """
     wallet = stream_info(await connection.api(f"STREAM.INFO.{WALLET_STREAM}"), WALLET_STREAM)
     replicas = wallet["config"]["num_replicas"]
-    for stream in await unconverted_streams(connection, partition_count):
-        if not await _delete(connection, stream):
-            raise NoResponseError(f"NATS did not confirm the deletion of {stream}. Try again.")
-        await ensure_stream(connection.api, _config_of(stream, replicas))
+    # A writer that has just read the old cluster version may recreate a stream in memory.
+    while streams := await unconverted_streams(connection, partition_count):
+        for stream in streams:
+            if not await _delete(connection, stream):
+                raise NoResponseError(f"NATS did not confirm the deletion of {stream}. Try again.")
+            await ensure_stream(connection.api, _config_of(stream, replicas))
 
 
 def as_in_2_0(replicas: int) -> dict[str, Any]:

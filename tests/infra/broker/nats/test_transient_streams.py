@@ -4,7 +4,7 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 import pytest
 
@@ -138,3 +138,20 @@ async def test_a_consumer_continues_in_a_new_queue_that_has_fewer_messages(
     async with asyncio.timeout(HANG_S):
         messages = await anext(aiter(consumer))
     assert [message.data for message in messages] == [b"new"]
+
+
+async def test_a_queue_that_responds_but_starts_no_consumer_is_replaced(
+    broker: NatsBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A server whose disk has failed no longer applies the metadata log."""
+    await broker.offer(COMMANDS, b"old")
+    request = broker.request
+
+    async def failing(subject: str, data: bytes, **options: Any) -> bytes:
+        if ".CONSUMER.CREATE." in subject and await broker.last_sequence(QUEUE):
+            return b'{"error": {"err_code": 10148}}'  # the metadata leader has accepted it
+        return await request(subject, data, **options)
+
+    monkeypatch.setattr(broker, "request", failing)
+    consumer = await broker.consume(QUEUE, after=None, may_rewind=True)
+    assert await delivered_until(b"new", broker, consumer) == {b"new"}

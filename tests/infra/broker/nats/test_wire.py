@@ -268,3 +268,10 @@ async def test_a_connection_attempt_that_swallows_its_cancellation_ends() -> Non
 def test_a_server_that_is_too_old_or_of_unknown_version_is_rejected(version: str) -> None:
     with pytest.raises(FatalBrokerError, match=r"install 2\.\d+ or newer"):
         check_version(ServerVersion(version))
+
+
+def test_a_cluster_needs_a_server_that_places_no_queue_on_a_dead_one() -> None:
+    check_version(ServerVersion("2.15.0"))
+    check_version(ServerVersion("2.15.1"), replicas=3)
+    with pytest.raises(FatalBrokerError, match=r"2\.15\.0 is too old: install 2\.15\.1"):
+        check_version(ServerVersion("2.15.0"), replicas=3)
