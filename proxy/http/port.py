@@ -9,13 +9,21 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable, Sequence
-from contextlib import suppress
-from typing import Final, cast
+from contextlib import closing, suppress
+from typing import Final
 
 from proxy.http.certificate import Certificate
 from proxy.http.server import HttpServer
 
 _BACKLOG: Final = 1_024
+
+ACCEPTS_MAX: Final = 64
+"""Connections accepted per iteration of the event loop. Beyond the server's limit, each needs a
+spare file descriptor until it is rejected.
+"""
+
+_ACCEPT_RETRY_S: Final = 0.1
+"""How long accepting pauses when the process is out of file descriptors or memory."""
 
 HANDSHAKES_MAX: Final = 1_000
 """Limit on concurrent TLS handshakes. Beyond it, the oldest one is aborted."""
@@ -37,10 +45,6 @@ class Handshakes:
         self._certificate = certificate
         self._tasks: dict[asyncio.Task[None], None] = {}
         """Pending handshakes, oldest first."""
-
-    def __call__(self) -> asyncio.Protocol:
-        """Return the asyncio protocol for a newly accepted connection."""
-        return _Accepted(self.begin)
 
     def begin(self, client: socket.socket) -> None:
         """Begin the handshake with a client."""
@@ -71,35 +75,27 @@ class Handshakes:
             )
 
 
-class _Accepted(asyncio.Protocol):
-    """Takes over the socket before the event loop reads from it.
+class OpenPort:
+    """A listening HTTP server. Call `close` to shut it down.
 
-    The loop could perform the handshake itself, but would not reveal which clients are stalled.
+    It accepts connections itself, because uvloop accepts only one per iteration of the event loop.
+    A busy proxy's iterations are long, so a health check would wait for seconds behind a burst of
+    new clients.
     """
 
-    def __init__(self, begin: Callable[[socket.socket], None]) -> None:
-        self._begin = begin
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        with suppress(OSError):  # out of file descriptors
-            self._begin(transport.get_extra_info("socket").dup())
-        cast(asyncio.Transport, transport).abort()  # closes only its own copy of the socket
-
-
-class OpenPort:
-    """A listening HTTP server. Call `close` to shut it down."""
-
     def __init__(
-        self, server: HttpServer, listening: asyncio.Server, handshakes: Handshakes | None
+        self, server: HttpServer, sockets: Sequence[socket.socket], handshakes: Handshakes | None
     ) -> None:
-        self._server = server
-        self._listening = listening
-        self._handshakes = handshakes
-
-    @property
-    def sockets(self) -> Sequence[socket.socket]:
+        self.sockets = sockets
         """The listening sockets; empty after `close`."""
-        return self._listening.sockets
+        self._server = server
+        self._handshakes = handshakes
+        self._loop = asyncio.get_running_loop()
+        self._connecting: set[asyncio.Task[None]] = set()
+        for listening in sockets:
+            listening.setblocking(False)  # noqa: FBT003  # positional-only
+            listening.listen(_BACKLOG)
+            self._watch(listening)
 
     async def close(self) -> None:
         """Stop accepting connections, respond to every transfer, and close all connections.
@@ -107,32 +103,48 @@ class OpenPort:
         This takes half a second, even if requests are still waiting for results. Thousands of final
         responses, or incomplete bodies, may add two seconds.
         """
-        loop = asyncio.get_running_loop()
-        for client in self._close_listening():
-            if self._handshakes is None:
-                await loop.connect_accepted_socket(self._server, client)
-            else:
-                self._handshakes.begin(client)
+        for listening in self.sockets:
+            # Closing would reset the connections that the kernel has already accepted.
+            self._accept(listening, count_max=2 * _BACKLOG)
+            self._loop.remove_reader(listening.fileno())
+            listening.close()
+        self.sockets = ()
+        if self._connecting:
+            await asyncio.wait(self._connecting)
         if self._handshakes is not None:
             await self._handshakes.end()
         await self._server.end()
 
-    def _close_listening(self) -> list[socket.socket]:
-        """Stop listening, and return the connections that the kernel has already accepted.
+    def _watch(self, listening: socket.socket) -> None:
+        if listening in self.sockets:
+            self._loop.add_reader(listening.fileno(), self._accept, listening, ACCEPTS_MAX)
 
-        Closing the socket would reset them, so a duplicate keeps it open until the backlog is
-        drained.
-        """
-        copies = [socket.socket(fileno=os.dup(sock.fileno())) for sock in self.sockets]
-        self._listening.close()
-        clients = []
-        for copy in copies:
-            with copy, suppress(BlockingIOError):
-                while True:
-                    client, _ = copy.accept()
-                    client.setblocking(False)  # noqa: FBT003  # positional-only
-                    clients.append(client)
-        return clients
+    def _accept(self, listening: socket.socket, count_max: int) -> None:
+        for _ in range(count_max):
+            try:
+                client, _address = listening.accept()
+            except BlockingIOError:
+                return
+            except ConnectionAbortedError:
+                continue
+            except OSError:  # the socket stays readable, so the loop would spin
+                self._loop.remove_reader(listening.fileno())
+                self._loop.call_later(_ACCEPT_RETRY_S, self._watch, listening)
+                return
+            self._begin(client)
+
+    def _begin(self, client: socket.socket) -> None:
+        client.setblocking(False)  # noqa: FBT003  # positional-only
+        if self._handshakes is not None:
+            self._handshakes.begin(client)
+            return
+        task = asyncio.create_task(self._connect(client))
+        self._connecting.add(task)
+        task.add_done_callback(self._connecting.discard)
+
+    async def _connect(self, client: socket.socket) -> None:
+        with suppress(OSError):  # disconnected
+            await self._loop.connect_accepted_socket(self._server, client)
 
 
 async def listen(
@@ -146,14 +158,19 @@ async def listen(
 
     Serve HTTPS if a certificate is given. The host `::` stands for all IPv6 and IPv4 addresses.
     """
-    loop = asyncio.get_running_loop()
     handshakes = None if certificate is None else Handshakes(server, certificate)
-    accept = handshakes or server
+    return OpenPort(server, await _bind(host, port), handshakes)
+
+
+async def _bind(host: str, port: int) -> list[socket.socket]:
+    """Return a bound socket for each address of a host."""
     if host == "::":  # the loop's own socket would serve only IPv6
-        listening = await loop.create_server(accept, sock=_on_all_addresses(port), backlog=_BACKLOG)
-    else:
-        listening = await loop.create_server(accept, host, port, reuse_port=True, backlog=_BACKLOG)
-    return OpenPort(server, listening, handshakes)
+        return [_on_all_addresses(port)]
+    bound = await asyncio.get_running_loop().create_server(
+        asyncio.Protocol, host, port, reuse_port=True, start_serving=False
+    )
+    with closing(bound):
+        return [socket.socket(fileno=os.dup(each.fileno())) for each in bound.sockets]
 
 
 def _on_all_addresses(port: int) -> socket.socket:
