@@ -49,7 +49,13 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
-{{/* Once a process is ready, its event loop touches the file every second. */}}
+{{/* Once a process is ready, its event loop touches the file every second. This probe passes if
+it has done so within the given number of seconds. */}}
+{{- define "ewallet.heartbeatWithin" -}}
+exec:
+  command: [sh, -c, "find /run/ewallet/ready -newermt '{{ . }} seconds ago' | grep -q ."]
+{{- end }}
+
 {{- define "ewallet.readyFileProbes" -}}
 startupProbe:
   exec:
@@ -58,13 +64,11 @@ startupProbe:
   timeoutSeconds: 5
   failureThreshold: 1000000000 # no limit: rebuilding takes as long as the journals need
 readinessProbe:
-  exec:
-    command: [sh, -c, "find /run/ewallet/ready -newermt '5 seconds ago' | grep -q ."]
+  {{- include "ewallet.heartbeatWithin" 5 | nindent 2 }}
   periodSeconds: 5
   timeoutSeconds: 5
 livenessProbe:
-  exec:
-    command: [sh, -c, "find /run/ewallet/ready -newermt '60 seconds ago' | grep -q ."]
+  {{- include "ewallet.heartbeatWithin" 60 | nindent 2 }}
   periodSeconds: 20
   timeoutSeconds: 10
 {{- end }}

@@ -1,6 +1,6 @@
 {{- $name := include "ewallet.name" . }}
 {{- $tls := .Values.proxy.tls.existingSecret }}
-{{- $env := dict "EWALLET_HTTP_HOST" (.Values.proxy.listenAddress | default "::") "EWALLET_HTTP_DRAIN_S" (int .Values.proxy.drainSeconds) }}
+{{- $env := dict "EWALLET_HTTP_HOST" (.Values.proxy.listenAddress | default "::") "EWALLET_HTTP_DRAIN_S" (int .Values.proxy.drainSeconds) "EWALLET_READY_FILE" "/run/ewallet/ready" }}
 {{- if $tls }}
   {{- $env = merge $env (dict "EWALLET_TLS_CERT" "/secrets/https/tls.crt" "EWALLET_TLS_KEY" "/secrets/https/tls.key") }}
 {{- end }}
@@ -11,8 +11,7 @@
   {{- $hosts := printf "%[1]s,%[1]s.%[2]s,%[1]s.%[2]s.svc,%[1]s.%[2]s.svc.cluster.local" $name .Release.Namespace }}
   {{- $env = merge $env (dict "EWALLET_INSECURE" "1" "EWALLET_HTTP_HOSTS" $hosts) }}
 {{- end }}
-{{- $part := dict "root" . "component" "proxy" "env" $env }}
-{{- $probe := printf "httpGet: {path: /healthz, port: api, scheme: %s}" (include "ewallet.scheme" . | upper) -}}
+{{- $part := dict "root" . "component" "proxy" "env" $env -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -40,30 +39,34 @@ spec:
           resources: {{ toJson .Values.proxy.resources }}
           ports:
             - {name: api, containerPort: 8080}
-          # A proxy opens its port once it has reached NATS and loaded the API keys. No probe uses
-          # /readyz, which describes the whole wallet: one partition's failover would take every
-          # proxy out of the Service.
+          # A proxy opens its port once it has reached NATS and loaded the API keys.
           startupProbe:
-            {{ $probe }}
+            httpGet: {path: /healthz, port: api, scheme: {{ include "ewallet.scheme" . | upper }}}
             periodSeconds: 1
             timeoutSeconds: 3
             failureThreshold: 600
+          # The other probes only check that the event loop runs, because Kubernetes would remove
+          # even the last proxy. /healthz gets 503 at the connection limit, and /readyz during any
+          # partition's failover.
           readinessProbe:
-            {{ $probe }}
+            {{- include "ewallet.heartbeatWithin" 5 | nindent 12 }}
             periodSeconds: 3
-            timeoutSeconds: 3
-          livenessProbe:
-            {{ $probe }}
-            periodSeconds: 10
             timeoutSeconds: 5
-            failureThreshold: 6
+            failureThreshold: 2
+          livenessProbe:
+            {{- include "ewallet.heartbeatWithin" 30 | nindent 12 }}
+            periodSeconds: 10
+            timeoutSeconds: 10
           volumeMounts:
             {{- include "ewallet.mounts" . | nindent 12 }}
+            - {name: run, mountPath: /run/ewallet}
             {{- if $tls }}
             - {name: https, mountPath: /secrets/https, readOnly: true}
             {{- end }}
       volumes:
         {{- include "ewallet.volumes" $part | nindent 8 }}
+        - name: run
+          emptyDir: {medium: Memory, sizeLimit: 1Mi}
         {{- if $tls }}
         - name: https
           secret: {secretName: {{ $tls }}, defaultMode: 0440}
