@@ -27,7 +27,7 @@ from typing import Final
 import aiohttp
 
 from contracts.subjects import journal_stream
-from tests.e2e.availability.host_faults import BATCH_ACCOUNTS, FAULTS, MAY_TAKE_OUT
+from tests.e2e.availability.host_faults import BATCH_ACCOUNTS, FAULTS, MAY_TAKE_OUT, ON_REQUEST
 from tests.e2e.availability.hosts import HOSTS, Hosts, new_disk
 from tests.e2e.availability.liveness import check_liveness
 from tests.e2e.availability.schedule import ScheduledBank
@@ -203,7 +203,7 @@ async def measure(hosts: Hosts, arguments: argparse.Namespace) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="make availability", description=__doc__)
-    usual = [fault for fault in FAULTS if fault != "saturate"]
+    usual = [fault for fault in FAULTS if fault not in ON_REQUEST]
     parser.add_argument("--faults", nargs="+", choices=FAULTS, default=usual)
     parser.add_argument("--trials", type=int, default=3)
     parser.add_argument("--partitions", type=int, default=1)

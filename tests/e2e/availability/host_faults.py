@@ -1,5 +1,6 @@
 """The benchmark's faults. Each hits one host for some seconds, and returns once it has ended."""
 
+import asyncio
 import json
 import secrets
 import time
@@ -11,6 +12,7 @@ from typing import Final
 
 from ewallet.nats.configuration import ROUTE_PORT
 from tests.e2e.availability.hosts import HOSTS, Hosts, services_on
+from tests.e2e.availability.overload import TOLERATED, send_transfers
 from tests.e2e.cluster import COMMAND_S_MAX, NATS
 
 BATCH_ACCOUNTS: Final = ("batch-a", "batch-b")
@@ -114,6 +116,16 @@ def _send_batches(port: int, ends_s: float) -> int:
     return decided
 
 
+def _overload(hosts: Hosts, _: int, lasting_s: float) -> None:
+    queues = hosts.queue_creation_times()
+    assert queues, "no server reports a queue"
+    outcomes = asyncio.run(send_transfers(hosts.port, lasting_s))
+    print(f"The overload's outcomes: {dict(outcomes)}", flush=True)
+    assert outcomes["201"], "no transfer got through"
+    assert outcomes.keys() <= TOLERATED, f"busy was taken for down: {outcomes}"
+    assert hosts.queue_creation_times() == queues, "a queue was recreated"
+
+
 FAULTS: Final[dict[str, Callable[[Hosts, int, float], None]]] = {
     "control": lambda _hosts, _host, s: time.sleep(s),
     "kill-services": lambda hosts, host, s: _kill(hosts, services_on(host)[1:], s),
@@ -134,8 +146,12 @@ FAULTS: Final[dict[str, Callable[[Hosts, int, float], None]]] = {
     "starve-nats": _starve,
     "stall-all-disks": lambda hosts, _, s: _stall(hosts, HOSTS, s),
     "saturate": _saturate,
+    "overload": _overload,
 }
 """By name. The services are a host's writer, reader and proxy, all at once."""
+
+ON_REQUEST: Final = frozenset({"saturate", "overload"})
+"""These take all the CPU, so they run only if they are named."""
 
 MAY_TAKE_OUT: Final = frozenset(
     {

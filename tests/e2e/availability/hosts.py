@@ -23,7 +23,12 @@ import nats.errors
 from nats.aio.client import Client
 
 from contracts.partitions import all_partitions
-from contracts.subjects import JOURNAL_STREAM_PREFIX, journal_stream, queue_stream
+from contracts.subjects import (
+    JOURNAL_STREAM_PREFIX,
+    QUEUE_STREAM_PREFIX,
+    journal_stream,
+    queue_stream,
+)
 from ewallet.nats.configuration import MONITOR_PORT
 from infra.broker.nats.monitoring import fetch
 from tests.e2e.cluster import COMMAND_S_MAX, IMAGE, NATS, SERVICES, START_S_MAX, Cluster
@@ -249,6 +254,15 @@ class Hosts(Cluster):
 
     def limit_cpu(self, service: str, cores: float) -> None:
         self._docker("update", f"--cpus={cores}", self._name(service))
+
+    def queue_creation_times(self) -> dict[tuple[str, str], str]:
+        """Return when each command queue was created, by server and stream."""
+        times = {}
+        for server, address in zip(NATS, self._addresses(NATS), strict=True):
+            for stream in _streams(fetch(f"http://{address}:{MONITOR_PORT}/jsz?streams=1")):
+                if stream["name"].startswith(QUEUE_STREAM_PREFIX):
+                    times[server, stream["name"]] = stream["created"]
+        return times
 
     @asynccontextmanager
     async def _operator(self, user: str) -> AsyncIterator[Client]:
