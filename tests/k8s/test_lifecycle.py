@@ -4,6 +4,7 @@ The tests run in this order on one wallet, whose bucket is on this machine. `Cli
 the balances and statements of all earlier loads too.
 """
 
+import asyncio
 import re
 import time
 from collections.abc import Iterator
@@ -12,7 +13,7 @@ from typing import Final
 import pytest
 
 from contracts.slot_map import SlotMap
-from contracts.versions import RELEASE
+from contracts.versions import OLDEST_COMPATIBLE, RELEASE
 from tests.k8s.clients import Clients
 from tests.k8s.cluster import LOCATION, SMALL, Cluster, new_cluster
 from tests.polling import until
@@ -29,7 +30,7 @@ SCRAPE: Final = (
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     folder = tmp_path_factory.mktemp
-    values = {"partitions": 1, "archive": {"url": LOCATION}, "follower": {**SMALL, "url": LOCATION}}
+    values = {"partitions": 1, "backup": {**SMALL, "location": LOCATION}}
     with new_cluster(folder("tls"), **values) as cluster:
         cluster.build(extract_previous_release(folder("previous")), "-previous")
         cluster.install()
@@ -54,21 +55,29 @@ def check_started_from_snapshots(cluster: Cluster) -> None:
         assert re.search(r"fetched \d+ bytes", cluster.kubectl("logs", pod)), pod
 
 
-async def test_the_previous_release_is_upgraded_with_one_stop(
+async def upgrade_status(cluster: Cluster) -> str:
+    return await asyncio.to_thread(cluster.ewallet, "upgrade", "status")
+
+
+async def test_the_previous_release_rolls_under_load_and_is_finalized(
     cluster: Cluster, clients: Clients
 ) -> None:
-    async with clients.at_work():
-        pass
     cluster.build()
-    del cluster.values["archive"], cluster.values["follower"]
-    cluster.values["backup"] = {**SMALL, "location": LOCATION}
-    with pytest.raises(AssertionError, match="only adjacent minor releases roll"):
-        cluster.upgrade()
-    cluster.upgrade("run=nats")
-    cluster.upgrade()
-    assert cluster.ewallet("upgrade", "status").startswith(f"cluster version {RELEASE}\n")
-    async with clients.at_work():
-        pass
+    pods = cluster.pod_ids()
+    async with clients.at_work() as work:
+        _, rolling = clients.count("the previous release is upgraded")
+        await asyncio.to_thread(cluster.upgrade)
+        await work.settle()
+        status = await upgrade_status(cluster)
+        assert status.startswith(f"cluster version {OLDEST_COMPATIBLE}\n")
+
+        _, finalizing = clients.count("the upgrade is finalized")
+        await asyncio.to_thread(cluster.ewallet, "upgrade", "finalize")
+        await work.settle()
+    assert not rolling.errors
+    assert not finalizing.errors
+    assert not pods & cluster.pod_ids()
+    assert (await upgrade_status(cluster)).startswith(f"cluster version {RELEASE}\n")
 
 
 async def test_the_bucket_and_its_secret_restore_a_deleted_namespace(
