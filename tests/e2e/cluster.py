@@ -406,7 +406,7 @@ class Cluster:
 
     def backup_lag_s(self) -> float:
         """Scrape the backup service from another container."""
-        metrics = self.run_in("nats-1", *_BACKUP_METRICS)
+        metrics = self.run_in("nats-3", *_BACKUP_METRICS)
         (lag_s,) = re.findall(r"^ewallet_backup_lag_seconds (.+)$", metrics, re.MULTILINE)
         return float(lag_s)
 
