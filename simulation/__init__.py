@@ -4,6 +4,8 @@ The real writer, reader and proxy code (everything but the HTTP edge) runs on an
 virtual time, against an in-memory JetStream whose network drops, duplicates, delays and reorders
 messages. Processes are crashed, paused, isolated and replaced, the broker crashes, and clocks are
 skewed and jump. About two runs in three also split the wallet, some of them twice.
+In half of the runs, one writer, one reader and one proxy then stay out, and the wallet must make
+progress without them.
 All randomness derives from one seed, and the same seed produces byte-identical journals.
 
     loop            virtual time; a hang is an error
@@ -17,6 +19,7 @@ All randomness derives from one seed, and the same seed produces byte-identical 
     clients/        send transfers, batches, transactions and holds; follow balances and the feed
     audit/          a naive model that checks every event, and keeps its own books
     checks/         compare responses, queries, searches, live changes and processes with the books
+                    `liveness` expects progress while processes stay out
     cases           hard cases that must be covered
     run             runs one seed
     trace           the log that a failed run prints

@@ -36,6 +36,7 @@ OLD_ID: Final = "transaction id found in a file"
 ARCHIVE_READ: Final = "journal read from the archive"
 SLOW_FLUSH: Final = "journal's leader has stored less than it committed"
 DEPOSED_SERVER: Final = "journal's deposed leader still responds"
+LOST_IN_FLIGHT: Final = "processes lost for good with payments in flight"
 
 UNDECIDED_TAKEOVER: Final = "new driver of an undecided transaction"
 DECIDED_TAKEOVER: Final = "new driver of a decided transaction"
@@ -155,6 +156,7 @@ REQUIRED: Final = (
     WHOLE_JOURNAL,
     SLOW_FLUSH,
     DEPOSED_SERVER,
+    LOST_IN_FLIGHT,
     UNDECIDED_TAKEOVER,
     DECIDED_TAKEOVER,
     SHARE_TAKEOVER,

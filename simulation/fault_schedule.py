@@ -180,7 +180,7 @@ class FaultSchedule:
         else:
             self._world.isolate(writer, outage_s)
         loop = asyncio.get_running_loop()
-        loop.call_later(self._rng.random() * outage_s, self._world.start_rival, writer)
+        loop.call_later(self._rng.random() * outage_s, self._world.start_peer, writer)
 
     def _busiest_writer(self) -> WriterProcess:
         """Return the writer with the most frames in flight."""

@@ -21,6 +21,7 @@ from simulation.audit.auditor import Auditor
 from simulation.audit.books import InvariantError, check
 from simulation.checks.changes import Changes
 from simulation.checks.finish import FinalChecks
+from simulation.checks.liveness import Liveness
 from simulation.checks.queries import Queries
 from simulation.checks.responses import Responses
 from simulation.checks.verification import check_verified
@@ -37,6 +38,7 @@ from simulation.world import Appended, World
 
 _TIME_MAX_S: Final = 3_600.0
 _SETTLING_S_MAX: Final = 120.0
+_LIVENESS_SHARE: Final = 0.5
 
 _T = TypeVar("_T")
 
@@ -122,7 +124,7 @@ class _Run:
             world, workload, self._auditor.books, self._queries, Random(f"{seed} clients")
         )
         self._splitter = Splitter(world, self._auditor.books, Random(f"{seed} splits"))
-        self._work: list[asyncio.Task[None]] = []
+        self._work: list[asyncio.Task[object]] = []
         """The clients' tasks."""
         self._violated: asyncio.Future[None] = loop.create_future()
         self._handler = TraceHandler(world.trace)
@@ -169,7 +171,10 @@ class _Run:
             following.cancel()
         self._work.append(self._start(self._send_tries()))
         await self._fault_schedule.run(faults_s)
+        if self._rng.random() < _LIVENESS_SHARE:
+            self._work.append(self._start(self._check_liveness()))
         await self._settle(asyncio.gather(*self._work))
+        self._world.bring_back()
         await self._reach_cases()
         finish = FinalChecks(
             self._world, self._auditor, self._queries, Random(f"{self._seed} finish")
@@ -180,15 +185,20 @@ class _Run:
         await check_verified(self._world)
         self._responses.check_rejected(self._clients.only_rejected)
 
+    async def _check_liveness(self) -> None:
+        rng = Random(f"{self._seed} liveness")
+        await Liveness(self._world, self._auditor.books, self._clients, self._queries, rng).check()
+
     async def _settle(self, work: Awaitable[object]) -> None:
         """Await work that must end soon, because the faults are over."""
         try:
             async with asyncio.timeout(_SETTLING_S_MAX):
                 await work
         except TimeoutError:
+            in_flight = self._auditor.books.in_flight()
             raise InvariantError(
                 f"{self._clients.waiting} commands, a batch or a split have no outcome "
-                f"{_SETTLING_S_MAX} s after the faults"
+                f"{_SETTLING_S_MAX} s after the faults; in flight: {in_flight}"
             ) from None
 
     async def _split_after(self, share: float, partition_count: int) -> None:
@@ -211,10 +221,10 @@ class _Run:
         while self._workload.left > left:  # noqa: ASYNC110  # so the moment is a random one
             await asyncio.sleep(0.05 * self._rng.random())
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def _start(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
         """Start a task whose failure ends the run."""
 
-        def note_end(task: asyncio.Task[None]) -> None:
+        def note_end(task: asyncio.Task[object]) -> None:
             if not task.cancelled() and (error := task.exception()):
                 self._violate(InvariantError("".join(traceback.format_exception(error))))
 

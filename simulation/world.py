@@ -7,6 +7,7 @@ elect their leaders themselves.
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
+from enum import Enum
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -81,6 +82,14 @@ class _WatchedArchive(Archive, frozen=True, kw_only=True):
         return super().messages(journal, first)
 
 
+class Outage(Enum):
+    """How a process is taken out."""
+
+    KILLED = "killed"
+    PAUSED = "paused"
+    ISOLATED = "isolated"
+
+
 class Appended:
     """A message that a stream has stored."""
 
@@ -127,6 +136,8 @@ class World:
         self._seed = seed
         self.folder = folder
         self._stopped: Sequence[Process] = ()
+        self._out: dict[Process, Outage] = {}
+        """The processes that stay out until `bring_back`."""
         self.archive = self._make_archive(folder, Random(f"{seed} archive"))
         self.deploy(self.new_server(), slots)
 
@@ -179,7 +190,7 @@ class World:
 
     @property
     def processes(self) -> list[Process]:
-        """Return all processes, running or not."""
+        """Return all processes, running or not, in pairs that can do each other's work."""
         return [*self.writers, *self.readers, *self.proxies]
 
     @property
@@ -191,6 +202,11 @@ class World:
     def active_writers(self) -> list[WriterProcess]:
         """Return the writers that should run; together they can lead all partitions."""
         return [writer for writer in self.writers if writer in self._wanted]
+
+    @property
+    def routed_proxies(self) -> list[ProxyProcess]:
+        """Return the proxies that get requests. The load balancer avoids one that stays out."""
+        return [proxy for proxy in self.proxies if proxy not in self._out]
 
     @property
     def missing_cases(self) -> list[str]:
@@ -213,15 +229,45 @@ class World:
         for process in self._wanted:
             self._start(process)
 
-    def start_rival(self, old: WriterProcess) -> None:
-        """Start the other writer of a pair, while `old` may still be running."""
-        if old not in self.writers:  # the wallet was split meanwhile
+    def start_peer(self, process: Process) -> None:
+        """Start the other process of a pair, while `process` may still be running."""
+        processes = self.processes
+        if process not in processes:  # the wallet was split meanwhile
             return
-        rival = self._other(old)
-        if not rival.is_alive:
-            if rival not in self._wanted:
-                self._wanted.append(rival)
-            self._start(rival)
+        index = processes.index(process)
+        peer = processes[index - 1 if index % 2 else index + 1]
+        if not peer.is_alive:
+            if peer not in self._wanted:
+                self._wanted.append(peer)
+            self._start(peer)
+
+    def take_out(self, process: Process, outage: Outage) -> None:
+        """Kill, pause or isolate a process, and don't restart it, until `bring_back`."""
+        if not process.is_alive:
+            outage = Outage.KILLED
+        self.faults[f"{process.role} stays {outage.value}"] += 1
+        self.trace.record(f"{process.name} stays {outage.value}")
+        self._out[process] = outage
+        match outage:
+            case Outage.KILLED:
+                self.crash(process)
+            case Outage.PAUSED:
+                self._loop.pause(process.connection)
+            case Outage.ISOLATED:
+                process.isolate()
+
+    def bring_back(self) -> None:
+        """Restart, resume or reconnect the processes that were taken out."""
+        out, self._out = self._out, {}
+        for process, outage in out.items():
+            self.trace.record(f"{process.name} is no longer {outage.value}")
+            if not process.is_alive:
+                self._start_later(process)
+            elif outage is Outage.PAUSED:
+                self._loop.resume(process.connection)
+            else:
+                assert process.connection is not None
+                process.heal(process.connection)
 
     def crash(self, process: Process) -> None:
         """Kill a process, and restart it after a delay if it should be running."""
@@ -284,7 +330,7 @@ class World:
             process.connection.session.delay(self.now_s() + for_s)
             if self._rng.random() < 0.5:  # otherwise only its messages stall
                 self._loop.pause(process.connection)
-                self._loop.call_later(for_s, self._loop.resume, process.connection)
+                self._loop.call_later(for_s, self._end_pause, process, process.connection)
 
     def lag(self, stream: str, for_s: float, rng: Random, *, is_deposed: bool) -> None:
         """Let the server that leads a replicated journal, or used to, fall behind for `for_s`."""
@@ -338,6 +384,10 @@ class World:
     def _violate(self, message: str) -> None:
         self.on_violation(InvariantError(message))
 
+    def _end_pause(self, process: Process, connection: object) -> None:
+        if self._out.get(process) is not Outage.PAUSED:
+            self._loop.resume(connection)
+
     def _named(self, name: str) -> str:
         """Return a name that nothing had before the latest split."""
         return f"{name}-of-{self.slots.partition_count}" if self.slots.former_counts else name
@@ -363,7 +413,8 @@ class World:
             self.trace.record(f"{file.relative_to(folder.parent)} is {how}")
 
     def _start(self, process: Process) -> None:
-        if not process.is_alive and process in self._wanted and process not in self._stopped:
+        is_kept_down = process in self._stopped or process in self._out
+        if not process.is_alive and process in self._wanted and not is_kept_down:
             self.trace.record(f"start of {process.name}")
             try:
                 process.start()
@@ -424,11 +475,6 @@ class World:
             process.outbox_capacity = self.outbox_capacity
             process.wall_ns = partial(self._skewed_ns, self._skews.choice(_SKEWS_MS))
         return first, second
-
-    def _other(self, writer: WriterProcess) -> WriterProcess:
-        """Return the other process of a pair."""
-        first, second = next(pair for pair in self._pairs if writer in pair)
-        return second if writer is first else first
 
     def now_ms(self) -> int:
         """Return the machines' wall clock in Unix milliseconds."""

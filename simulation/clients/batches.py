@@ -169,7 +169,7 @@ class BatchClient:
 
     async def _attempt(self, batch: list[Transfer]) -> dict[Transfer, int]:
         """Send a batch to one proxy, and return the outcome codes that it reports."""
-        proxy = self._rng.choice(self._world.proxies)
+        proxy = self._rng.choice(self._world.routed_proxies)
         if not proxy.is_alive or proxy.gateway is None:
             return {}
         amounts = [transfer.amount_minor for transfer in batch]

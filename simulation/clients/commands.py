@@ -87,9 +87,9 @@ class Clients:
             for _ in range(count):
                 clients.create_task(self.work())
 
-    async def send_all(self, commands: Iterable[Command]) -> None:
-        """Send commands at the same time, and wait for their outcomes."""
-        await asyncio.gather(*map(self._send, commands))
+    async def send_all(self, commands: Iterable[Command]) -> list[Result]:
+        """Send commands at the same time, and return their outcomes."""
+        return await asyncio.gather(*map(self._send, commands))
 
     async def _sell(self) -> None:
         for commands in seller_rounds(self._rng):
@@ -135,7 +135,7 @@ class Clients:
 
     async def _settings_sequence(self, account_id: str) -> int:
         """Query the sequence of an account's latest settings. Return 0 if it is unavailable."""
-        gateway = self._rng.choice(self._world.proxies).gateway
+        gateway = self._rng.choice(self._world.routed_proxies).gateway
         if gateway is None:
             return 0
         try:
@@ -146,7 +146,7 @@ class Clients:
 
     async def _read_balance(self, account_id: str) -> None:
         """Query a present and a past balance in one frame. Processes that are down fail both."""
-        gateway = self._rng.choice(self._world.proxies).gateway
+        gateway = self._rng.choice(self._world.routed_proxies).gateway
         at_ms = self._world.now_ms() - self._rng.choice((0, 100, 5_000))
         queries = AccountQuery(account_id, at_ms), AccountQuery(account_id)
         if gateway is not None:
@@ -173,7 +173,7 @@ class Clients:
 
     async def _read_totals(self) -> None:
         """Query the totals once, now or at a random recent timestamp."""
-        gateway = self._rng.choice(self._world.proxies).gateway
+        gateway = self._rng.choice(self._world.routed_proxies).gateway
         at_ms = self._rng.choice((None, self._world.now_ms() - self._rng.randint(-500, 3_000)))
         if gateway is not None:
             try:
@@ -183,7 +183,7 @@ class Clients:
 
     async def _search(self) -> None:
         """Search for payments once."""
-        if (gateway := self._rng.choice(self._world.proxies).gateway) is not None:
+        if (gateway := self._rng.choice(self._world.routed_proxies).gateway) is not None:
             try:
                 await self._queries.searches.try_search(gateway)
             except InvariantError as violation:
@@ -210,7 +210,7 @@ class Clients:
 
     async def _attempt(self, command: Command) -> Result | None:
         """Send a command to one proxy, and return the outcome if it responds with one."""
-        proxy = self._rng.choice(self._world.proxies)
+        proxy = self._rng.choice(self._world.routed_proxies)
         if not proxy.is_alive or proxy.gateway is None:
             return None
         proxy_id = proxy.proxy_id

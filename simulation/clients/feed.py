@@ -33,7 +33,7 @@ class FeedConsumer:
 
     async def read(self) -> bool:
         """Read one page if a proxy can. Return whether that was the last."""
-        proxy = self._rng.choice(self._world.proxies)
+        proxy = self._rng.choice(self._world.routed_proxies)
         if not proxy.is_alive or proxy.gateway is None:
             return False
         cursor = self._cursor or proxy.gateway.feed.start()

@@ -35,7 +35,7 @@ class Watcher:
         """Watch accounts that exist, through any proxy, until cancelled."""
         while True:
             await asyncio.sleep(self._rng.random())
-            proxy = self._rng.choice(self._world.proxies)
+            proxy = self._rng.choice(self._world.routed_proxies)
             if not proxy.is_alive or (watches := proxy.watches) is None:
                 continue
             self._left = asyncio.Event()

@@ -64,6 +64,7 @@ class Workload:
 
     def __init__(self, rng: Random, slots: SlotMap, now_ms: Callable[[], int]) -> None:
         self._rng = rng
+        self._slots = slots
         self._is_authenticated = rng.random() < 0.7
         # Forks replay what they inherit, so a run with splits costs more per command.
         self._left = rng.choice((30, 50, 100) if slots.former_counts else (36, 70, 140))
@@ -115,7 +116,7 @@ class Workload:
 
     def credit(self, payee: str) -> ClientCommand:
         """Return a transfer to an account through an outbox, which doesn't wait for its lock."""
-        home = next(at for (at, _), account_id in self._ids.items() if account_id == payee)
+        home = self._slots.partition_of(payee)
         payer_at = self._rng.choice([each for each in self._partitions if each != home])
         self._spend(1)
         transaction_id = f"t{next(self._numbers)}"
