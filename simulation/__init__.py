@@ -4,14 +4,16 @@ The real writer, reader and proxy code (everything but the HTTP edge) runs on an
 virtual time, against an in-memory JetStream whose network drops, duplicates, delays and reorders
 messages. Processes are crashed, paused, isolated and replaced, the broker crashes, and clocks are
 skewed and jump. About two runs in three also split the wallet, some of them twice.
-In half of the runs, one writer, one reader and one proxy then stay out, and the wallet must make
-progress without them.
+A queue's only server is isolated or paused, and returns with its old copy and delayed commands.
+In half of the runs, one writer, one reader and one proxy stay out after the other faults, and the
+wallet must make progress without them.
 All randomness derives from one seed, and the same seed produces byte-identical journals.
 
     loop            virtual time; a hang is an error
     broker/         the in-memory broker; the tests use it too, so this module imports nothing
     network_model   message delay and loss
     fault_schedule  injected faults
+    queue_outage    the one fault that outlasts `final_at`
     splits          which partitions a wallet has in turn, and the operator who splits it
     threads         background file work, with crash points
     world           the broker, the processes and their supervisor

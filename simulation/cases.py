@@ -36,6 +36,8 @@ OLD_ID: Final = "transaction id found in a file"
 ARCHIVE_READ: Final = "journal read from the archive"
 SLOW_FLUSH: Final = "journal's leader has stored less than it committed"
 DEPOSED_SERVER: Final = "journal's deposed leader still responds"
+OLD_QUEUE: Final = "old queue stores a message after it was replaced"
+BEYOND_FINAL_AT: Final = "queue's server away for longer than final_at"
 LOST_IN_FLIGHT: Final = "processes lost for good with payments in flight"
 
 UNDECIDED_TAKEOVER: Final = "new driver of an undecided transaction"
@@ -156,6 +158,8 @@ REQUIRED: Final = (
     WHOLE_JOURNAL,
     SLOW_FLUSH,
     DEPOSED_SERVER,
+    OLD_QUEUE,
+    BEYOND_FINAL_AT,
     LOST_IN_FLIGHT,
     UNDECIDED_TAKEOVER,
     DECIDED_TAKEOVER,

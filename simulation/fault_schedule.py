@@ -53,6 +53,7 @@ class FaultSchedule:
             (4, self._depose),
             (2, self._crash_server),
             (2, self._lose_queue_leader),
+            (3, self._lose_queue_server),
             (2, self._jump_clock),
             (1, self._duplicate_frame),
             (2, self._duplicate_steps),
@@ -160,6 +161,16 @@ class FaultSchedule:
     def _lose_queue_leader(self) -> None:
         partition = self._rng.choice(all_partitions(self._world.slots.partition_count))
         self._world.lose_queue_leader(partition, self._length_s(_OUTAGE_S))
+
+    def _lose_queue_server(self) -> None:
+        """Sometimes the leader is deposed too, and stays attached to the old copy of the queue."""
+        partition = self._rng.choice(all_partitions(self._world.slots.partition_count))
+        is_paused = self._rng.random() < 0.5
+        self._world.lose_queue_server(partition, self._length_s(_OUTAGE_S), is_paused=is_paused)
+        for writer in self._world.active_writers:
+            is_leader = any(leader.partition == partition for leader in writer.leaders)
+            if is_leader and self._rng.random() < 0.3:
+                self._depose(writer)
 
     def _lag(self, stream: str) -> None:
         is_deposed = self._rng.random() < 0.5

@@ -32,6 +32,7 @@ from simulation.clients.watcher import Watcher
 from simulation.clients.workload import Workload
 from simulation.fault_schedule import FaultSchedule
 from simulation.loop import DeadlockError, PausingLoop, TimeLimitError
+from simulation.queue_outage import outlast_final_at
 from simulation.splits import LINEAGES, Splitter
 from simulation.trace import TraceHandler
 from simulation.world import Appended, World
@@ -39,6 +40,8 @@ from simulation.world import Appended, World
 _TIME_MAX_S: Final = 3_600.0
 _SETTLING_S_MAX: Final = 120.0
 _LIVENESS_SHARE: Final = 0.5
+_LONG_OUTAGE_SHARE: Final = 0.1
+"""The share of clusters in which a queue's server stays away for longer than `final_at`."""
 
 _T = TypeVar("_T")
 
@@ -171,6 +174,9 @@ class _Run:
             following.cancel()
         self._work.append(self._start(self._send_tries()))
         await self._fault_schedule.run(faults_s)
+        if self._world.server.is_replicated and self._rng.random() < _LONG_OUTAGE_SHARE:
+            self._work.append(self._start(self._clients.send_all(self._workload.tries())))
+            await outlast_final_at(self._world, Random(f"{self._seed} queue outage"))
         if self._rng.random() < _LIVENESS_SHARE:
             self._work.append(self._start(self._check_liveness()))
         await self._settle(asyncio.gather(*self._work))

@@ -34,6 +34,7 @@ from simulation.cases import (
     ARCHIVE_READ,
     DEPOSED_SERVER,
     OLD_ID,
+    OLD_QUEUE,
     RECOVERED,
     REQUIRED_PER_RUN,
     SLOW_FLUSH,
@@ -93,12 +94,16 @@ class Outage(Enum):
 class Appended:
     """A message that a stream has stored."""
 
-    __slots__ = ("at_s", "message", "stream")
+    __slots__ = ("at_s", "message", "received_at_s", "stream")
 
-    def __init__(self, stream: str, message: StoredMessage, at_s: float) -> None:
+    def __init__(
+        self, stream: str, message: StoredMessage, at_s: float, received_at_s: float | None = None
+    ) -> None:
         self.stream = stream
         self.message = message
         self.at_s = at_s
+        self.received_at_s = at_s if received_at_s is None else received_at_s
+        """Earlier than `at_s` if the message waited in the socket of a paused server."""
 
 
 class World:
@@ -231,11 +236,10 @@ class World:
 
     def start_peer(self, process: Process) -> None:
         """Start the other process of a pair, while `process` may still be running."""
-        processes = self.processes
-        if process not in processes:  # the wallet was split meanwhile
+        if process not in self.processes:  # the wallet was split meanwhile
             return
-        index = processes.index(process)
-        peer = processes[index - 1 if index % 2 else index + 1]
+        index = self.processes.index(process)
+        peer = self.processes[index - 1 if index % 2 else index + 1]
         if not peer.is_alive:
             if peer not in self._wanted:
                 self._wanted.append(peer)
@@ -289,8 +293,10 @@ class World:
         self.is_server_down = True
         for process in self.alive:
             process.isolate(arriving=0)
-        queues = map(queue_stream, all_partitions(self.slots.partition_count))
-        self.server.crash([*queues, LEASES_STREAM], self.network_model)
+        in_memory = [*map(queue_stream, all_partitions(self.slots.partition_count))]
+        if not self._is_replicated:
+            in_memory.append(LEASES_STREAM)
+        self.server.crash(in_memory, self.network_model)
         asyncio.get_running_loop().call_later(down_s, self._start_server)
 
     def lose_queue_leader(self, partition: int, for_s: float) -> None:
@@ -301,6 +307,14 @@ class World:
             self.trace.record(f"{stream} without a leader, for {for_s:.3f} s")
             leaderless.add(stream)
             asyncio.get_running_loop().call_later(for_s, leaderless.discard, stream)
+
+    def lose_queue_server(self, partition: int, for_s: float, *, is_paused: bool) -> None:
+        """In a cluster, pause or isolate the only server of a queue for `for_s`."""
+        stream = queue_stream(partition)
+        if self.server.begin_absence(stream, for_s, is_paused=is_paused):
+            fault = "queue's server paused" if is_paused else "queue's server isolated"
+            self.faults[fault] += 1
+            self.trace.record(f"{fault}: {stream}, for {for_s:.3f} s")
 
     def delay_steps(self, partition: int, for_s: float) -> None:
         """Leave a queue without a leader, and keep its first steps back until `release_steps`."""
@@ -489,6 +503,7 @@ class World:
     def _note_stored(self, stream: Stream, message: StoredMessage) -> None:
         if not stream.subjects:
             return  # keys and leases move no money
+        self.cases[OLD_QUEUE] += stream is not self.server.streams.get(stream.name)
         for writer in self.writers:
             for leader in writer.leaders:
                 if journal_stream(leader.partition) == stream.name:
@@ -497,7 +512,8 @@ class World:
 
     def announce(self, stream: str, message: StoredMessage) -> None:
         """Pass a stored message to the listeners."""
-        appended = Appended(stream, message, self.now_s())
+        received_at_s = self.server.received_at_s.get(message.data)
+        appended = Appended(stream, message, self.now_s(), received_at_s)
         for listener in self.listeners:
             listener(appended)
 

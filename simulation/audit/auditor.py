@@ -53,6 +53,8 @@ from contracts.messages.events import (
     StepResponseRecorded,
     StepTaken,
     TimestampClosed,
+    TransactionBegun,
+    TransactionCompleted,
     TransactionFinished,
     TransferAwaited,
     TransferCompleted,
@@ -113,6 +115,16 @@ _EFFECTS: Final = (
     HoldPlaced,
     HoldVoided,
 )
+_EXECUTIONS: Final = (
+    *_EFFECTS,
+    AccountOpened,
+    AssetDefined,
+    TransactionBegun,
+    TransactionCompleted,
+)
+
+FINAL_AFTER_S: Final = 165.0
+"""The `final_at` of a `202` is this far ahead. A proxy sends no copy after its `202`."""
 
 
 class Auditor:
@@ -136,6 +148,8 @@ class Auditor:
         self._outboxes = Outboxes(self.books, self._branches, self.journals, cases)
         self._outboxes.capacity = outbox_capacity
         self._commands: dict[tuple[str, int], Command] = {}
+        self._sent_at_s: dict[tuple[str, int], float] = {}
+        """Proxy id and request number to the time at which the request last reached a server."""
         self._splits = Splits(self.books, self._outboxes, self.journals, cases)
         self._holds = Holds(self.books, self.phantoms, cases)
         self._transactions = Transactions(self.books, self.phantoms, cases)
@@ -188,6 +202,7 @@ class Auditor:
             commands = transfers_of(frame) if isinstance(frame, TransferBatch) else frame.commands
             for number, command in enumerate(commands, frame.first_number):
                 self._commands[frame.sender_id, number] = command
+                self._sent_at_s[frame.sender_id, number] = appended.received_at_s
                 self._note_debits(command)
 
     def _fork(self, partition: int) -> Journal:
@@ -245,6 +260,7 @@ class Auditor:
                 )
                 event, caller = next(events)
                 self._take_event(event, caller, position)
+                self._check_final_at(event, position, appended.at_s)
                 if self.books.former_slots:
                     self._splits.count_cases(event, position, is_batch=stored is not frame)
                 self.stored_at_s[journal.partition, sequence] = appended.at_s
@@ -278,6 +294,14 @@ class Auditor:
             command = None if transaction is None else transaction.command
         requester = command.caller if isinstance(command, ClientCommand) else None
         check(caller == requester, f"requested by {requester}, but attributed to {caller}")
+
+    def _check_final_at(self, event: Event, position: Position, at_s: float) -> None:
+        """Check that a request executes before the earliest `final_at` that it may have got."""
+        sent_at_s = self._sent_at_s.get((position.sender_id, position.number))
+        if sent_at_s is not None and isinstance(event, _EXECUTIONS):
+            age_s = at_s - sent_at_s
+            if age_s > FINAL_AFTER_S:
+                raise InvariantError(f"{event} executed after its final_at, at age {age_s:.0f} s")
 
     def _decided(self, event: Event, position: Position) -> None:
         if not position.sender_id and isinstance(event, TimestampClosed):

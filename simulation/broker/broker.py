@@ -124,8 +124,7 @@ class MemoryBroker(ArchivedJournals, MemoryMessages):
 
     async def restore_queue(self, stream: str, *, discard: bool = False) -> None:
         """See the port."""
-        del discard
-        await self._call(self._server.restore, stream)
+        await self._call(partial(self._server.restore, stream, discard=discard))
 
     async def put(
         self,

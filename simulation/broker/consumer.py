@@ -39,6 +39,8 @@ class MemoryConsumer:
         self._arrived = asyncio.Event()
         self._error: BrokerError | None = None
         self._is_closed = False
+        self._silent_session: TcpConnection | None = None
+        """The session on which heartbeats were missed, until the client reacts to that."""
 
     @property
     def backlog(self) -> int:
@@ -53,6 +55,7 @@ class MemoryConsumer:
                     raise self._error
                 if self._is_closed:
                     return
+                self._reattach_if_silent()
                 self._arrived.clear()
                 await self._arrived.wait()
             messages = self._buffer[:_YIELDED_MESSAGES_MAX]
@@ -77,14 +80,15 @@ class MemoryConsumer:
             self._server.restore(self._name)
         stream = self._server.stream(self._name)
         stream.reject_truncated(1 if self._last is None else self._last.sequence)
-        if self._last is not None and not stream.holds(self._last):
-            if not self._may_rewind:
-                raise FatalBrokerError(
-                    f"{self._name} no longer holds message {self._last.sequence}"
-                )
-            self._last = None
+        if self._last is None:
+            self._sent_sequence = 0
+        elif stream.holds(self._last):
+            self._sent_sequence = self._last.sequence
+        elif self._may_rewind:
+            self._sent_sequence = stream.sequence_at(self._last.at_ns)
+        else:
+            raise FatalBrokerError(f"{self._name} no longer holds message {self._last.sequence}")
         self._session, self._stream = session, stream
-        self._sent_sequence = 0 if self._last is None else self._last.sequence
         stream.consumers.append(self)
         self.deliver()
 
@@ -106,7 +110,7 @@ class MemoryConsumer:
 
     def deliver(self) -> None:
         """See `StreamConsumer`."""
-        if self._stream is None or self._session is None:
+        if self._stream is None or self._session is None or self._stream.is_away:
             return
         messages = self._stream.messages_after(self._sent_sequence)
         if messages:
@@ -119,6 +123,18 @@ class MemoryConsumer:
             self.reattach(self._session)
 
     # --- at the client ---
+
+    def miss_heartbeats(self, stream: Stream) -> None:
+        """See `StreamConsumer`."""
+        if stream is self._stream:
+            self._silent_session = self._session
+            self._arrived.set()
+
+    def _reattach_if_silent(self) -> None:
+        """Called by the client's task, so a paused process stays attached to the old stream."""
+        session, self._silent_session = self._silent_session, None
+        if session is not None:
+            session.up.send(self.reattach, session)
 
     def _arrive(self, session: TcpConnection, messages: list[StoredMessage]) -> None:
         if session is self._session:

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Protocol
+from typing import Final, Protocol
 
 from contracts.subjects import JOURNAL_STREAM_PREFIX, SLOT_MAP_SUBJECT, WALLET_STREAM
 from infra.broker.port import (
@@ -27,6 +27,9 @@ from simulation.broker.link import DelayedActions, NetworkModel
 
 Settle = Callable[[int | BrokerError], None]
 
+_SILENCE_S: Final = 1.0
+"""How long a consumer takes to notice that its stream is gone."""
+
 
 class StreamConsumer(Protocol):
     """A consumer of a stream."""
@@ -37,6 +40,10 @@ class StreamConsumer(Protocol):
 
     def rewind(self) -> None:
         """Reattach after the stream has lost messages."""
+        ...
+
+    def miss_heartbeats(self, stream: "Stream") -> None:
+        """Let the client notice that a stream is silent, if it is still attached to that one."""
         ...
 
 
@@ -69,14 +76,23 @@ class Stream:
     committed: int = 0
     """Sequence of the last conditional append that became durable."""
     lag: Lag | None = None
+    expired: int = 0
+    """Sequence of the last message that a queue has deleted because of its age."""
+    is_away: bool = False
+    """Whether the only server of this queue is isolated or paused."""
 
     def messages_after(self, sequence: int) -> list[StoredMessage]:
         """Return the messages after a sequence; for a bucket (no subjects), each key's last one."""
-        messages = self.messages[sequence:]
+        messages = self.messages[max(sequence, self.expired) :]
         if self.subjects:
             return messages
         last = {message.subject: message for message in messages}
         return sorted(last.values(), key=lambda message: message.sequence)
+
+    def sequence_at(self, at_ns: int) -> int:
+        """Return the sequence before the first message that was stored after a time."""
+        later = (each.sequence - 1 for each in self.messages if each.at_ns > at_ns)
+        return next(later, len(self.messages))
 
     def reject_truncated(self, sequence: int) -> None:
         """Raise JournalTruncatedError if a message was moved to the archive."""
@@ -134,10 +150,19 @@ class JetStream:
             del self._by_subject[subject]
         stream.notify()
 
-    def restore(self, name: str) -> None:
-        """Recreate a stream that existed before."""
+    def restore(self, name: str, *, discard: bool = False) -> None:
+        """Recreate a stream that existed before. See `Broker.restore_queue`."""
+        old = self.streams.get(name)
+        if old is not None and (old.is_away or (discard and self.is_replicated)):
+            self.lose_stream(name)
+            self.fall_silent(old)
         if name not in self.streams:
             self.add_stream(name, *self._subjects[name])
+
+    def fall_silent(self, stream: Stream) -> None:
+        """Let a stream's consumers miss its heartbeats."""
+        for consumer in stream.consumers:
+            asyncio.get_running_loop().call_later(_SILENCE_S, consumer.miss_heartbeats, stream)
 
     def lose_tail(self, name: str, count: int) -> None:
         """Delete the last messages of a stream, whose sequences will be used again."""
@@ -163,7 +188,7 @@ class JetStream:
     def stored_message(self, name: str, sequence: int) -> StoredMessage | None:
         """Return a message of a stream, None if there is none. Raise JournalTruncatedError."""
         stream = self.stream(name)
-        if not 1 <= sequence <= len(stream.messages):
+        if not stream.expired < sequence <= len(stream.messages):
             return None
         stream.reject_truncated(sequence)
         return stream.messages[sequence - 1].without_note()
@@ -224,7 +249,9 @@ class JetStream:
     def _accepting_stream(self, subject: str) -> Stream | None:
         """Return the stream that accepts messages on a subject now, if there is one."""
         stream = self._by_subject.get(subject)
-        return None if stream is None or stream.name in self.leaderless else stream
+        if stream is None or stream.is_away or stream.name in self.leaderless:
+            return None
+        return stream
 
     def put(self, name: str, subject: str, data: bytes, expected: int | None) -> int:
         """Store the value of a bucket's key, and return its revision.

@@ -1,21 +1,41 @@
 """The server of a simulation run: it injects the faults of NATS, and checks reported ends."""
 
+import asyncio
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from random import Random
 from typing import Final
 
+from contracts.limits import COMMAND_AGE_MS_MAX
 from contracts.subjects import END_SUBJECTS, JOURNAL_STREAM_PREFIX
+from infra.broker.port import NoResponseError, StoredMessage
 from simulation.broker.broker import MemoryServer
-from simulation.broker.jetstream import Lag
+from simulation.broker.jetstream import Lag, Stream
 from simulation.broker.link import TcpConnection
 from simulation.broker.messages import OpenRequest
 
 _LATE_MAX: Final = 3
 _END_PREFIX: Final = END_SUBJECTS.removesuffix("*")
+_ROUTE_TIMEOUT_S: Final = 3.0
+"""How long messages still reach a server that is away, and the old queue of one that is back."""
+
+
+@dataclass(eq=False)
+class _Absence:
+    """A queue whose only server is isolated or paused, or has just returned."""
+
+    queue: Stream
+    is_paused: bool
+    reachable_until_s: float
+    in_sockets: list[tuple[str, bytes]] = field(default_factory=list)
+    """The subjects and data that a paused server reads when it resumes."""
 
 
 class WatchedServer(MemoryServer):
-    """A server that keeps what its leaderless queues lose, so that it can arrive late instead."""
+    """A server whose queues expire messages, and may be leaderless or away.
+
+    It keeps some of what a leaderless queue loses, so that it can arrive late instead.
+    """
 
     def __init__(
         self, now_ns: Callable[[], int], violate: Callable[[str], None], *, is_replicated: bool
@@ -26,13 +46,78 @@ class WatchedServer(MemoryServer):
         self._violate = violate
         self.first_lost: dict[str, list[bytes]] = {}
         """For the subjects that are watched, the first few messages that no stream accepted."""
+        self.received_at_s: dict[bytes, float] = {}
+        """When each message for a queue last reached a server, which may have been paused."""
+        self._absences: list[_Absence] = []
 
     def store(self, subject: str, data: bytes) -> None:
         """See JetStream."""
         lost = self.first_lost.get(subject)
         if lost is not None and len(lost) < _LATE_MAX and self._accepting_stream(subject) is None:
             lost.append(data)
+        if subject in self._by_subject:
+            self.received_at_s[data] = asyncio.get_running_loop().time()
+        for absence in self._reached_absences(subject):
+            if absence.is_paused:
+                absence.in_sockets.append((subject, data))
+            else:
+                self._store(absence.queue, subject, data)
         super().store(subject, data)
+
+    def offer(self, subject: str, data: bytes) -> None:
+        """See JetStream. An isolated or replaced queue acknowledges messages too."""
+        absences = self._reached_absences(subject)
+        if not absences:
+            super().offer(subject, data)
+            return
+        self.store(subject, data)
+        if self._accepting_stream(subject) is None and all(each.is_paused for each in absences):
+            raise NoResponseError(f"the server of {subject} is paused")
+
+    def begin_absence(self, name: str, for_s: float, *, is_paused: bool) -> bool:
+        """Isolate or pause the only server of a cluster's queue. Return whether that was possible.
+
+        The server returns after `for_s` with its copy, even if the queue was replaced meanwhile.
+        """
+        queue = self.streams.get(name)
+        if not self.is_replicated or queue is None or queue.is_away:
+            return False
+        loop = asyncio.get_running_loop()
+        absence = _Absence(queue, is_paused, loop.time() + _ROUTE_TIMEOUT_S)
+        self._absences.append(absence)
+        queue.is_away = True
+        self.fall_silent(queue)
+        loop.call_later(for_s, self._end_absence, absence)
+        return True
+
+    def _end_absence(self, absence: _Absence) -> None:
+        loop, queue = asyncio.get_running_loop(), absence.queue
+        queue.is_away = False
+        absence.is_paused = False
+        for subject, data in absence.in_sockets:
+            self._store(queue, subject, data)
+        for consumer in list(queue.consumers):
+            consumer.deliver()
+        if queue is self.streams.get(queue.name):
+            self._absences.remove(absence)
+        else:
+            absence.reachable_until_s = loop.time() + _ROUTE_TIMEOUT_S
+            loop.call_later(_ROUTE_TIMEOUT_S, self._absences.remove, absence)
+
+    def _reached_absences(self, subject: str) -> list[_Absence]:
+        now_s = asyncio.get_running_loop().time()
+        return [
+            each
+            for each in self._absences
+            if subject in each.queue.subjects and now_s < each.reachable_until_s
+        ]
+
+    def _store(self, stream: Stream, subject: str, data: bytes, note: str = "") -> StoredMessage:
+        message = super()._store(stream, subject, data, note)
+        if stream.subjects and not stream.name.startswith(JOURNAL_STREAM_PREFIX):
+            loop = asyncio.get_running_loop()
+            loop.call_later(COMMAND_AGE_MS_MAX / 1_000, _expire, stream, message)
+        return message
 
     def begin_lag(self, name: str, rng: Random, *, is_deposed: bool) -> bool:
         """Freeze one replica of a journal until `end_lag`. Return whether that was possible.
@@ -65,3 +150,9 @@ class WatchedServer(MemoryServer):
 
             request.on_response = check
         super().route(requester, request, subject, data)
+
+
+def _expire(queue: Stream, message: StoredMessage) -> None:
+    """Delete a queue's messages up to this one, unless a crash has lost it."""
+    if queue.holds(message):
+        queue.expired = max(queue.expired, message.sequence)

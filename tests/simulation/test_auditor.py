@@ -36,7 +36,7 @@ from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
 from ewallet.backup.split import split_frame
-from simulation.audit.auditor import Auditor
+from simulation.audit.auditor import FINAL_AFTER_S, Auditor
 from simulation.audit.books import InvariantError
 from simulation.audit.branches import content_of
 from simulation.run import run_seed
@@ -240,6 +240,16 @@ def head(
 
 def driver(event: ShareReserved | SharePosted | ShareReleased) -> int:
     return SLOTS.partition_of(event.from_account_id)
+
+
+def test_a_command_that_executes_after_its_final_at_is_caught() -> None:
+    def audit() -> None:
+        auditor = Auditor(SLOTS, Counter(), OUTBOX_TRANSFERS_MAX)
+        for each in stored(SEEDS[0]):
+            auditor.take(Appended(each.stream, each.message, each.at_s, each.at_s - FINAL_AFTER_S))
+
+    with pytest.raises(InvariantError, match="after its final_at"):
+        audit()
 
 
 @cache
