@@ -92,6 +92,8 @@ class Leases:
         self.live[writer_id], self._ends_ms[writer_id] = renewal, now_ms + LEASE_MS
         if writer_id == self._own_id:
             self._extend_leases(now_ms)
+        if self.is_isolated(now_ms):
+            return  # the renewal may have waited in a backlog, so its leader may be long gone
         for partition, epoch in renewal.leads.items():
             self.note_epoch(partition, epoch, now_ms)
             sighting = self._sightings.get(partition, _NEVER)

@@ -42,6 +42,7 @@ from writer.core.machine import (
     QueuedFrame,
 )
 from writer.core.rules import Outgoing
+from writer.leadership.leases import LAPSE_MS
 from writer.service.queue import (
     CommitGroup,
     Queued,
@@ -96,6 +97,8 @@ class Leader:
         self._read_lease = ReadLease(
             context.shared.clock.stopwatch_ns, self._woken, context.leadership.is_isolated
         )
+        self._running_ns = context.shared.clock.stopwatch_ns()
+        """When this leader last knew that its process was running, by the clock's stopwatch."""
         self._end_requests: SubjectSubscription | None = None
         """Set if the journal is replicated. Otherwise readers ask NATS where it ends."""
 
@@ -120,6 +123,7 @@ class Leader:
             await self._outlast_read_lease(received_ns)
         if self._is_withdrawn:
             return False  # opening an epoch would needlessly fence the new leader
+        self._check_not_paused()
         shared.clock.note_journal(machine.tip.at_ms)
         opened = machine.open_epoch(shared.writer_id, shared.fresh_key(), shared.clock.now_ms())
         assert opened.data is not None, "an epoch is an event"
@@ -182,6 +186,17 @@ class Leader:
         self._is_withdrawn = True
         self._woken.set()
 
+    def _check_not_paused(self) -> None:
+        """Raise BrokerError after a pause in which buffered commands may have passed `final_at`.
+
+        The election ends such an epoch too, but its task may not be the first to resume.
+        """
+        now_ns = self._shared.clock.stopwatch_ns()
+        paused_ms = (now_ns - self._running_ns) // 1_000_000
+        if paused_ms >= LAPSE_MS:
+            raise BrokerError(f"this process was paused for {paused_ms // 1_000} s")
+        self._running_ns = now_ns
+
     # --- the queue ---
 
     async def _consume_queue(self, position: Position) -> Consumer:
@@ -225,6 +240,7 @@ class Leader:
         """Send ticks while the state machine needs them, because it has no timers."""
         while True:
             await asyncio.sleep(TICK_MS / 1_000)  # noqa: TID251  # the state machine's timer
+            self._check_not_paused()
             if self.machine.needs_ticks and self._broker.is_connected:
                 self._is_tick_due = True
                 self._woken.set()
@@ -235,6 +251,7 @@ class Leader:
         """Decide one commit group at a time, each after the preceding events are durable."""
         hops = self._shared.monitor.hops
         while commit_group := await self._next_commit_group():
+            self._check_not_paused()
             taken_us, taken_s = unix_us(), perf_counter()
             if queued_ns := queued_since_ns(commit_group):
                 hops["queue"].observe(taken_us - queued_ns // 1_000)

@@ -258,5 +258,6 @@ def test_leadership_lapses_after_a_minute_without_a_leader(
     """`claims` has the time and the epoch of each renewal."""
     leases = all_heard("b", a=renewal_of(ALL, ()))
     for at_ms, epoch in claims:
+        leases.renewed("b", renewal_of(ALL, ()), at_ms)
         leases.renewed("a", renewal_of(ALL, [0], epoch), at_ms)
     assert leases.has_lapsed(0, now_ms) == has_lapsed
