@@ -159,8 +159,8 @@ groups:
           runbook_url: docs/operate/runbook.md#ewalletnatsserverslow
 
       - alert: EwalletNatsDiskSlow
-        # Compared with the median server too. `peer` is the server's host name, so that one receiver
-        # can handle both alerts.
+        # The disk must be five times as slow as the median, because overload slows them all. `peer` is
+        # the server's host name, so that one receiver can handle this alert and the previous one.
         expr: |
           label_replace(
             max by (job, namespace, server) (quantile_over_time(0.5, ewallet_nats_fsync_seconds[30s])) > 0.05

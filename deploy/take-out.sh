@@ -13,14 +13,14 @@ nats-[123]) ;;
 esac
 host=${1#nats-}
 
-refuse() {
+reject() {
     echo "take-out: $* So host $host may be needed, and nothing was stopped." >&2
     exit 1
 }
 
 # The kernel releases the lock however this script ends. Locking the folder needs no write access.
 exec 9<.
-flock 9
+flock -w 300 9 || reject "Another call is still running."
 
 # Docker's verdict on a NATS server may be 25 s old, so the server is asked.
 has_caught_up() {
@@ -63,10 +63,10 @@ if [ -z "$running" ]; then
     exit 0
 fi
 for service in $own; do
-    echo "$others" | grep -q "^${service%-*}-" || refuse "No other host has a ${service%-*}."
+    echo "$others" | grep -q "^${service%-*}-" || reject "No other host has a ${service%-*}."
 done
 for other in $others; do
-    becomes_healthy "$other" || refuse "$other is not healthy."
+    becomes_healthy "$other" || reject "$other is not healthy."
 done
 
 # The services go first, because a writer needs NATS to hand over its partitions.

@@ -29,7 +29,7 @@ from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.monitoring import check_sync_always, watch_health
 from infra.broker.nats.reader_consumers import serve_reader_consumers
-from infra.broker.nats.stream_leaders import LeaderWatch
+from infra.broker.nats.stream_leaders import StreamLeaderWatch
 from infra.broker.port import Broker
 from infra.broker.slot_map import ensure_slot_map
 from infra.runtime.cluster_version import ClusterVersion, upgrade_stopped_wallet
@@ -120,10 +120,10 @@ async def serve(stop: asyncio.Event) -> None:
     writer_id = f"writer-{secrets.token_hex(6)}"
     name_process(writer_id)
     broker, silent = await unless_stopped(stop, _connect(settings, writer_id))
-    leaders = LeaderWatch(settings.nats_monitor_url)
-    watching = asyncio.create_task(leaders.run())
+    stream_leaders = StreamLeaderWatch(settings.nats_monitor_url)
+    watching = asyncio.create_task(stream_leaders.run())
     try:
-        status = StatusServer(writer_id, settings.served, leaders)
+        status = StatusServer(writer_id, settings.served, stream_leaders)
         await broker.serve(status_subject("writer"), status.respond)
         backup = BackupWatch(broker, *settings.required_backup())
         await unless_stopped(stop, retry_until_success(broker, backup.check_start, "the streams"))
@@ -247,11 +247,13 @@ def make_writers(
 class StatusServer:
     """Responds to a writer's status requests, also while it waits for its streams at startup."""
 
-    def __init__(self, writer_id: str, served: Collection[int], leaders: LeaderWatch) -> None:
+    def __init__(
+        self, writer_id: str, served: Collection[int], stream_leaders: StreamLeaderWatch
+    ) -> None:
         self.writers: Writers | None = None
         """None until the process has started."""
         self._starting = WriterStatus(writer_id, [], [], serves=sorted(served))
-        self._leaders = leaders
+        self._stream_leaders = stream_leaders
 
     async def respond(self, request: bytes) -> bytes:
         """Return the encoded status."""
@@ -260,7 +262,7 @@ class StatusServer:
             status = writer_status(self.writers)
             if request == WITH_METRICS:
                 status = replace(status, metrics=_writer_metrics(self.writers))
-        return encode_status(replace(status, leaderless_streams=self._leaders.leaderless))
+        return encode_status(replace(status, leaderless_streams=self._stream_leaders.leaderless))
 
 
 def _writer_metrics(writers: Writers) -> WriterMetrics:

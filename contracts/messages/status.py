@@ -43,7 +43,7 @@ class LeaderlessStream(Struct, frozen=True, order=True):
 
     name: str
     needs_all_servers: bool
-    """Whether it is in memory, as in release 2.0. An empty replica votes only with all others."""
+    """Whether it is in memory, as in 2.0. After a restart, an election needs all servers."""
 
 
 class ProcessMetrics(Struct, frozen=True):

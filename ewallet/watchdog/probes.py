@@ -20,7 +20,7 @@ import msgspec
 
 from ewallet.nats.configuration import ROUTE_PORT
 from ewallet.watchdog.decision import Evidence, Health, Report
-from infra.broker.nats.monitoring import fetch
+from infra.broker.nats.monitoring import REPORT_BYTES_MAX, fetch
 from infra.storage.checked_file import sync_file
 
 _log = logging.getLogger(__name__)
@@ -41,7 +41,6 @@ _BURST_INTERVAL_S: Final = 5.0
 _BURST_WRITES: Final = 4
 """An idle disk that is throttled to a few writes a second would pass a single write at once."""
 _UNHEARD_S: Final = 60.0
-_REPORT_BYTES_MAX: Final = 65_536
 _PROBE_FILE: Final = "watchdog-probe"
 
 
@@ -58,7 +57,9 @@ class Probes:
         self._monitor_url = monitor_url
         self._syncing_since_s = inf
         self._synced_at_s = -inf
-        self._fsync_us: int | None = None
+        self._bursting_since_s = inf
+        self._burst_s: float | None = None
+        """How long the last burst of writes took; None if it failed."""
         self._healthy_at_s = -inf
         self._routes = (-inf, dict[str, float]())
         """When the routes were listed, and since when each server has had one."""
@@ -133,11 +134,22 @@ class Probes:
             self._syncing_since_s = inf
 
     def _time_burst(self) -> None:
-        began_s = time.monotonic()
-        for _ in range(_BURST_WRITES):
-            self._write_durably()
-        mean_s = (time.monotonic() - began_s) / _BURST_WRITES
-        self._fsync_us = round(mean_s * 1e6)
+        began_s = self._bursting_since_s = time.monotonic()
+        try:
+            for _ in range(_BURST_WRITES):
+                self._write_durably()
+            self._burst_s = time.monotonic() - began_s
+        except OSError:
+            self._burst_s = None
+        finally:
+            self._bursting_since_s = inf
+
+    def _fsync_us(self) -> int | None:
+        """Return the mean time of a write in the last burst, or in a slower one that still runs."""
+        if self._burst_s is None:
+            return None
+        burst_s = max(self._burst_s, time.monotonic() - self._bursting_since_s)
+        return round(burst_s / _BURST_WRITES * 1e6)
 
     def _write_durably(self) -> None:
         descriptor = os.open(self._store / _PROBE_FILE, os.O_WRONLY | os.O_CREAT, 0o600)
@@ -183,7 +195,7 @@ class Probes:
             socket.create_connection(self._peers[peer], _FRESH_S) as connection,
             connection.makefile("rb") as stream,
         ):
-            report = msgspec.json.decode(stream.read(_REPORT_BYTES_MAX), type=Report)
+            report = msgspec.json.decode(stream.read(REPORT_BYTES_MAX), type=Report)
         self._reports[peer] = began_s, report
 
     def _warn_if_blind(self) -> None:
@@ -204,7 +216,7 @@ class Probes:
             own = Health(is_healthy, self._fresh_routes(_ESTABLISHED_S))
             heard = {peer: report.own for peer, report in self._fresh_reports().items()}
             connection.settimeout(_FRESH_S)
-            connection.sendall(msgspec.json.encode(Report(own, heard, self._fsync_us)))
+            connection.sendall(msgspec.json.encode(Report(own, heard, self._fsync_us())))
 
 
 def _is_fresh(at_s: float) -> bool:

@@ -196,9 +196,10 @@ class Broker(Protocol):
         ...
 
     async def restore_queue(self, stream: str, *, discard: bool = False) -> None:
-        """Recreate a queue, empty, if it was lost or its server is gone. Only its leader may.
+        """Recreate a queue, empty, if it was lost or its server is gone. Raise BrokerError.
 
-        With `discard`, a cluster also replaces a queue that works. Raise BrokerError.
+        Only the partition's leader may call this. With `discard`, a cluster also replaces a queue
+        that works.
         """
         ...
 

@@ -88,7 +88,7 @@ async def upgrade_stopped_wallet(broker: NatsBroker, monitor_urls: str, own_name
         raise BrokerError(str(error)) from error
     if obstacles := list(census.obstacles()):
         raise BrokerError(" ".join([_cannot_roll(active), *obstacles]))
-    # First, so that an interruption repeats it. No release that needs the old streams can return.
+    # Convert before raising the version, so that an interrupted upgrade converts again.
     await convert_streams(broker, (await read_slot_map(broker)).partition_count)
     await raise_cluster_version(broker)
     _log.info("The wallet is upgraded from %s: the cluster version is %s.", active, RELEASE)

@@ -6,6 +6,7 @@ if too many handshakes are pending.
 """
 
 import asyncio
+import logging
 import os
 import socket
 from collections.abc import Callable, Sequence
@@ -14,6 +15,8 @@ from typing import Final
 
 from proxy.http.certificate import Certificate
 from proxy.http.server import HttpServer
+
+_log = logging.getLogger(__name__)
 
 _BACKLOG: Final = 1_024
 
@@ -92,6 +95,8 @@ class OpenPort:
         self._handshakes = handshakes
         self._loop = asyncio.get_running_loop()
         self._connecting: set[asyncio.Task[None]] = set()
+        self._is_exhausted = False
+        """Whether the last attempt to accept lacked a file descriptor or memory."""
         for listening in sockets:
             listening.setblocking(False)  # noqa: FBT003  # positional-only
             listening.listen(_BACKLOG)
@@ -127,10 +132,14 @@ class OpenPort:
                 return
             except ConnectionAbortedError:
                 continue
-            except OSError:  # the socket stays readable, so the loop would spin
+            except OSError as error:  # the socket stays readable, so the loop would spin
+                if not self._is_exhausted:
+                    _log.warning("Can't accept connections: %s. Check the process's limits.", error)
+                self._is_exhausted = True
                 self._loop.remove_reader(listening.fileno())
                 self._loop.call_later(_ACCEPT_RETRY_S, self._watch, listening)
                 return
+            self._is_exhausted = False
             self._begin(client)
 
     def _begin(self, client: socket.socket) -> None:

@@ -18,7 +18,7 @@ from contracts.subjects import (
     status_subject,
 )
 from infra.backup.archive import Archive
-from infra.broker.nats.stream_leaders import LeaderWatch
+from infra.broker.nats.stream_leaders import StreamLeaderWatch
 from infra.runtime.settings import JournalSettings
 from proxy.gateway.gateway import Gateway
 from reader.bootstrap import serve_on
@@ -94,7 +94,7 @@ class Services:
                 clock=Clock(self._passed_ns, lambda: self._wall_ns() + int(skew_s * 1e9)),
                 outbox_capacity=self.outbox_capacity,
             )
-            status = StatusServer(writers.shared.writer_id, (), LeaderWatch(""))
+            status = StatusServer(writers.shared.writer_id, (), StreamLeaderWatch(""))
             status.writers = writers
             await connection.serve(status_subject("writer"), status.respond)
             for work in writers.works():

@@ -184,7 +184,7 @@ class Election:
             self.leases.note_epoch(partition, leadership.epoch, self._now_ms())
             if leadership.epoch and leadership.has_lapsed():
                 _log.warning(
-                    "%s: stepping down, because NATS has long stored no lease",
+                    "%s: stepping down, because this writer's lease was not renewed for a minute",
                     partition_title(partition),
                 )
                 leadership.epoch = 0  # a renewal with the epoch would hide the lapse from others

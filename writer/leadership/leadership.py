@@ -19,7 +19,7 @@ class Leadership:
         self.is_isolated = is_isolated
         """Returns whether this process misses its own renewals, so that it may be replaced."""
         self.has_lapsed = has_lapsed
-        """Returns whether the partition has had no leader for `leases.LAPSE_MS`."""
+        """Returns whether this process has seen no leader in the last `leases.LAPSE_MS`."""
         self.granted = asyncio.Event()
         self.on_withdrawn: Callable[[], None] | None = None
         """Callback that stops the leader. None while this process is not leading."""

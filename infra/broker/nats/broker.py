@@ -210,7 +210,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         """See the port."""
         await self._transient.restore(stream, discard=discard)
         # Not earlier, because the servers of release 2.0 don't permit this subscription.
-        if self._transient.moves_queues and not self._follows_lame_ducks:
+        if self._transient.has_unreplicated_queues and not self._follows_lame_ducks:
             self._follows_lame_ducks = True
             await self._client.listen(LAME_DUCK_SUBJECTS, self._on_lame_duck)
 
@@ -334,7 +334,8 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         """Move the queues off a server that is shutting down, before they stop accepting."""
         server = msgspec.json.decode(message.data)["name"]
         for consumer in self._consumers:
-            if self._transient.evacuate(consumer.stream, server):
+            if self._transient.is_on(consumer.stream, server):
+                self._transient.discard(consumer.stream)
                 consumer.reset()
 
     def _reset_transient_consumers(self, stream: str | None) -> None:

@@ -34,8 +34,8 @@ _log = logging.getLogger(__name__)
 
 WATCHDOG_PORT: Final = 6223
 """Where the watchdog of a cluster's server responds to each connection with a report in JSON."""
+REPORT_BYTES_MAX: Final = 65_536
 
-_REPORT_BYTES_MAX: Final = 65_536
 _TIMEOUT_S: Final = 2.0
 _CHECK_INTERVAL_S: Final = 5.0
 """Time between two checks of a server."""
@@ -216,7 +216,7 @@ def read_fsync_us(host: str, port: int) -> int | None:
             socket.create_connection((host, port), _TIMEOUT_S) as connection,
             connection.makefile("rb") as stream,
         ):
-            report = msgspec.json.decode(stream.read(_REPORT_BYTES_MAX), type=_WatchdogReport)
+            report = msgspec.json.decode(stream.read(REPORT_BYTES_MAX), type=_WatchdogReport)
     except (OSError, ValueError, msgspec.DecodeError):
         return None
     return report.fsync_us

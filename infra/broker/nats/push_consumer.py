@@ -92,11 +92,12 @@ class PushConsumer:
         self.is_created = False
         while not await self._create():
             await self.unsubscribe()
-            is_exhausted = self._timeout_s >= _TIMEOUT_S_MAX
+            was_last_attempt = self._timeout_s >= _TIMEOUT_S_MAX
             self._timeout_s = min(2 * self._timeout_s, _TIMEOUT_S_MAX)
             if restore is not None:
-                await restore(discard=self._timeout_s >= _TIMEOUT_S_MAX)
-            if is_exhausted:
+                has_longest_timeout = self._timeout_s >= _TIMEOUT_S_MAX
+                await restore(discard=has_longest_timeout)
+            if was_last_attempt:
                 raise NoResponseError(f"{self._stream} can't be consumed: no server delivers it")
         self._timeout_s = _TIMEOUT_S
         self.is_created = True

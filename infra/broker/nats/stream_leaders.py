@@ -13,7 +13,7 @@ from infra.broker.nats.monitoring import fetch
 _CHECK_INTERVAL_S: Final = 2.0
 
 
-class LeaderWatch:
+class StreamLeaderWatch:
     """The streams for which no responding server knows a leader."""
 
     def __init__(self, monitor_urls: str) -> None:

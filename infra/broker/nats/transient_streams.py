@@ -36,7 +36,7 @@ from infra.broker.slot_map import cluster_version_in
 _log = logging.getLogger(__name__)
 
 _IN_MEMORY: Final = Version(2, 0)
-"""The cluster version under which both are replicated in memory. Older ones upgrade with a stop."""
+"""The cluster version whose queues and leases are replicated in memory. Older ones don't roll."""
 _PARTITIONS: Final = {queue_stream(each): each for each in all_partitions(PARTITION_COUNT_MAX)}
 _PROBE_HEADERS: Final = {"Nats-Expected-Stream": "none"}
 """A stream rejects a message with these headers, so a probe gets a response but stores nothing."""
@@ -54,7 +54,7 @@ class TransientStreams:
         """`replicas` is the replication factor of the wallet's journals."""
         self._connection = connection
         self._replicas = replicas
-        self.moves_queues = False
+        self.has_unreplicated_queues = False
         """Whether the wallet is known to be a cluster whose queues have one replica."""
         self._servers: dict[str, str] = {}
         """Queue → the name of its server, as of the last `restore`."""
@@ -68,20 +68,21 @@ class TransientStreams:
     async def restore(self, stream: str, *, discard: bool = False) -> None:
         """Like `ensure`, but also replace a queue whose server is gone. See `restore_queue`."""
         config = await self._config(stream)
-        if stream == LEASES_STREAM or not self.moves_queues:
+        if stream == LEASES_STREAM or not self.has_unreplicated_queues:
             await ensure_stream(self._connection.api, config)
             return
         if discard:
-            self._discarded.add(stream)
+            self.discard(stream)
         info = await self._reach_or_replace(config)
         self._servers[stream] = info.get("cluster", {}).get("leader", "")
 
-    def evacuate(self, stream: str, server: str) -> bool:
-        """Return whether a queue is on this server. If so, the next `restore` replaces it."""
-        if self._servers.get(stream) != server:
-            return False
+    def is_on(self, stream: str, server: str) -> bool:
+        """Return whether a stream is a queue that was last seen on this server."""
+        return self._servers.get(stream) == server
+
+    def discard(self, stream: str) -> None:
+        """Make the next `restore` replace a queue, even if it responds."""
         self._discarded.add(stream)
-        return True
 
     async def _config(self, stream: str) -> dict[str, Any]:
         """Return the configuration that the cluster version calls for. Raise BrokerError.
@@ -89,11 +90,11 @@ class TransientStreams:
         Until the version has risen, it is read each time. With an old value, a writer could
         recreate in memory what `convert_streams` has just deleted.
         """
-        if self._replicas > 1 and not self.moves_queues:
+        if self._replicas > 1 and not self.has_unreplicated_queues:
             slot_map = await self._connection.value(SLOT_MAP_SUBJECT)
-            self.moves_queues = cluster_version_in(slot_map) != _IN_MEMORY
+            self.has_unreplicated_queues = cluster_version_in(slot_map) != _IN_MEMORY
         config = _config_of(stream, self._replicas)
-        if self.moves_queues:
+        if self.has_unreplicated_queues:
             return config
         return config | as_in_2_0(self._replicas)
 
@@ -161,11 +162,14 @@ async def convert_streams(connection: NatsMessages, partition_count: int) -> Non
     wallet = stream_info(await connection.api(f"STREAM.INFO.{WALLET_STREAM}"), WALLET_STREAM)
     replicas = wallet["config"]["num_replicas"]
     # A writer that has just read the old cluster version may recreate a stream in memory.
-    while streams := await unconverted_streams(connection, partition_count):
+    for _ in range(_ATTEMPTS_MAX):
+        streams = await unconverted_streams(connection, partition_count)
+        if not streams:
+            return
         for stream in streams:
-            if not await _delete(connection, stream):
-                raise NoResponseError(f"NATS did not confirm the deletion of {stream}. Try again.")
-            await ensure_stream(connection.api, _config_of(stream, replicas))
+            if await _delete(connection, stream):
+                await ensure_stream(connection.api, _config_of(stream, replicas))
+    raise NoResponseError(f"NATS did not replace {', '.join(streams)}. Check it, and try again.")
 
 
 def as_in_2_0(replicas: int) -> dict[str, Any]:
