@@ -214,7 +214,7 @@ class Cluster:
         self._start_helper()
 
     def take_out(self, server: str) -> None:
-        """Stop the host of a NATS server, as the runbook describes. Fail if that is refused."""
+        """Stop the host of a NATS server, as the runbook describes. Fail if that is rejected."""
         self._run("deploy/take-out.sh", server, timeout_s=START_S_MAX)
 
     def left_to_do(self) -> list[str]:

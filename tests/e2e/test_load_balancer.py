@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.server]
 
 CHECKS: Final = ("/healthz", "/quorumz", "/readyz")
 LASTING: Final = 6
-"""So many unanswered checks of `/healthz` outlast the load balancer's patience."""
+"""So many unanswered checks of `/healthz` outlast the load balancer's timeouts."""
 
 
 class Backend:
