@@ -44,9 +44,10 @@ x-settings: &settings
   EWALLET_LOG_FORMAT: ${EWALLET_LOG_FORMAT:-text}
 
 # The volume `backup` survives no loss of this machine. Name a folder of user 10001 on another disk in
-# EWALLET_BACKUP_FOLDER, or use a bucket with deploy/backup.yml.
+# EWALLET_BACKUP_FOLDER, or use a bucket with deploy/backup.yml. Until then, NATS keeps the whole journal.
 x-backup: &backup
   EWALLET_BACKUP: ${EWALLET_BACKUP:-/backup}
+  EWALLET_BACKUP_CHOICE: ${EWALLET_BACKUP:-${EWALLET_BACKUP_FOLDER:-default}}
   EWALLET_BACKUP_SECRET_FILE: /run/secrets/backup-secret
   EWALLET_ARCHIVE: ${EWALLET_ARCHIVE:-${ARCHIVE_1:-}} # of 1.x; services then say what replaces it
 x-backup-volume: &backup_volume "${EWALLET_BACKUP_FOLDER:-backup}:/backup"
@@ -283,6 +284,6 @@ volumes:
   writer-2:
   reader-1: # statements; rebuilt from the journals
   reader-2:
-  backup: # also the only copy of the frames that NATS has truncated
+  backup: # the default location; a copy, unless the wallet was restored, split or truncated
   backup-service: # the snapshots and segments that it uploads; fetched again if lost
   prometheus: # 15 days of metrics

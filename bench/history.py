@@ -29,10 +29,11 @@ from bench.rig.wallet import run_ewallet
 from bench.settings import BenchError, past_sizes, read_settings, take_no_arguments
 from contracts.memos import memo_of
 from contracts.messages.queries import TransfersQuery, TransfersResponse
-from ewallet.backup.snapshots import advance_reader, advance_writer, stored_messages
+from ewallet.backup.snapshots import advance_snapshot, roles_of, stored_messages
 from ewallet.backup.stored_cuts import Cut, choose_timeline, read_cut
 from infra.backup.locations import Folder
 from infra.storage.partition_store import PartitionStore, history_folder, snapshot_files
+from reader.core.lineage import Cursor
 from reader.core.memtable import Memtable
 from reader.core.projection import Projection
 from reader.queries.history import History
@@ -133,14 +134,14 @@ def _queries(aged: AgedWallet) -> dict[str, float]:
 
 def _rereads(aged: AgedWallet, cut: Cut) -> dict[str, float]:
     used = {}
-    for role, advance in (("writer", advance_writer), ("reader", advance_reader)):
+    for role in roles_of(0):
         before_us = used_us(os.getpid())
         for partition in range(aged.partitions):
             journal = cut.journals[partition]
             messages = stored_messages(Folder(aged.backup), journal)
-            end = journal.tip, journal.stream_sequence
+            end = Cursor(journal.tip, journal.stream_sequence)
             with tempfile.TemporaryDirectory(dir=aged.folder) as name:
-                asyncio.run(advance(Path(name), partition, cut.slots, messages, *end))
+                asyncio.run(advance_snapshot(Path(name), role, partition, cut.slots, messages, end))
         used[f"a {role}'s full replay"] = used_us(os.getpid()) - before_us
     secret = {"EWALLET_BACKUP_SECRET_FILE": str(aged.secret_file)}
     for command in ("replay", "verify"):

@@ -26,6 +26,9 @@ SLOT_MAP_SUBJECT: Final = "$KV.WALLET.slot-map"
 API_KEYS_SUBJECT: Final = "$KV.WALLET.api-keys"
 """The key of the list of API keys."""
 
+BASE_SUBJECT: Final = "$KV.WALLET.backup-base"
+"""The key of `Base.digest`, if the wallet's history begins at a base."""
+
 LEASES_STREAM: Final = "KV_LEASES"
 """Stream of the key-value bucket `LEASES`: the running writers, and what each leads."""
 
@@ -62,14 +65,19 @@ REQUESTERS_INBOXES: Final = (f"{inbox_prefix('proxy')}.", READERS_INBOX)
 """Prefixes of the subjects on which services respond to proxies and readers."""
 
 AUDIT_INBOX: Final = f"{inbox_prefix('writer')}.audit"
-"""The inbox on which readers respond to `ewallet verify`, which has the writers' password. No
-writer subscribes to it, and no response from JetStream goes there.
+"""The inbox on which readers respond to those who have the writers' password, such as `ewallet
+verify`. No response from JetStream goes there, so a reader can't forge one.
 """
 
 
 def lease_subject(writer_id: str) -> str:
     """Return the key that a writer renews while it runs."""
     return f"$KV.LEASES.writer.{writer_id}"
+
+
+def snapshot_subject(role: str) -> str:
+    """Return the subject on which all processes of a role are asked for their local snapshots."""
+    return f"wallet.snapshot.{role}"
 
 
 def command_subject(partition: int) -> str:

@@ -113,11 +113,13 @@ async def _open_partition(
     folder = history_folder(settings.data_dir, number, ROLE)
     open_files = partial(Partition, number, folder, shared, high_water_mark)
     partition = await asyncio.to_thread(open_files)
-    if partition.flusher.stored_sequence or settings.backup_secret is None:
+    if settings.backup_secret is None:
         return partition
-    fetch = partial(fetch_snapshot, shared.broker, settings, number, "reader", folder)
-    await retry_until_success(shared.broker, fetch, f"the journal {journal_stream(number)}")
-    return await asyncio.to_thread(open_files)
+    present = partition.flusher.stream_sequence
+    fetch = partial(fetch_snapshot, shared.broker, settings, number, "reader", folder, present)
+    if await retry_until_success(shared.broker, fetch, f"the journal {journal_stream(number)}"):
+        return await asyncio.to_thread(open_files)
+    return partition
 
 
 def _process_name() -> str:

@@ -34,6 +34,7 @@ from infra.broker.port import Broker
 from infra.broker.slot_map import ensure_slot_map
 from infra.runtime.cluster_version import ClusterVersion, upgrade_stopped_wallet
 from infra.runtime.connection import connect
+from infra.runtime.local_snapshots import SnapshotServer
 from infra.runtime.logs import name_process
 from infra.runtime.memory import memory_percent
 from infra.runtime.monitor import announce_damage
@@ -56,7 +57,7 @@ from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.leadership.election import Election
 from writer.leadership.skew import SkewMonitor
-from writer.service.archiver import Archiver
+from writer.service.archiver import Archiver, OldestSnapshots
 from writer.service.backup_watch import BackupWatch
 from writer.service.clock import Clock
 from writer.service.group_commit import GroupCommit
@@ -79,6 +80,7 @@ class Writers(Struct, frozen=True):
     nats_errors: dict[str, str] = {}
     """Problems with the NATS servers and the backup, as messages for the status report."""
     archive: Archive | None = None
+    backup_secret: str | None = None
     nats_servers: dict[str, NatsServer] = {}
 
     def works(self) -> list[Coroutine[Any, Any, None]]:
@@ -92,9 +94,19 @@ class Writers(Struct, frozen=True):
             for writer in self.all_partitions
         )
         shared = self.shared
-        works = [shared.clock.run(), self.election.run(), shared.steps.run(), *contained]
+        snapshots = SnapshotServer(shared.broker, "writer", shared.writer_id, self._running)
+        works = [shared.clock.run(), self.election.run(), shared.steps.run(), snapshots.run()]
+        works += contained
         if self.archive is not None:
-            archiver = Archiver(shared.broker, self.archive, self.nats_errors, shared.slots)
+            oldest = OldestSnapshots(shared.broker, self._own_snapshot)
+            archiver = Archiver(
+                shared.broker,
+                self.archive,
+                self.nats_errors,
+                shared.slots,
+                secret=self.backup_secret,
+                is_in_snapshots=oldest.include,
+            )
             works += [
                 archiver.run(
                     lambda: [each.partition for each in self.all_partitions if each.leader]
@@ -102,6 +114,14 @@ class Writers(Struct, frozen=True):
                 archiver.check(shared.clock.now_ms),
             ]
         return works
+
+    def _running(self, partition: int) -> PartitionWriter | None:
+        running = (each for each in self.all_partitions if each.is_running)
+        return next((each for each in running if each.partition == partition), None)
+
+    def _own_snapshot(self, partition: int) -> int:
+        writer = self._running(partition)
+        return writer.stream_sequence if writer else 0
 
     async def leave(self) -> None:
         """Hand over all partitions, and only then write their last snapshots."""
@@ -226,7 +246,14 @@ def make_writers(
     election = Election(broker, writer_id, sorted(led), SkewMonitor(shared.clock.read))
     restore_lock = asyncio.Lock()
     quarantine = Quarantine([partition for partition in led if partition != COORDINATOR] or led)
-    writers = Writers(shared, election, quarantine, [], archive=settings.archive)
+    writers = Writers(
+        shared,
+        election,
+        quarantine,
+        [],
+        archive=settings.archive,
+        backup_secret=settings.backup_secret,
+    )
     for partition, leadership in election.leaderships.items():
         path = high_water_mark_path(settings.data_dir, partition, name)
         high_water_mark = stack.enter_context(closing(HighWaterMarkFile(path)))

@@ -48,7 +48,8 @@ class WriterSettings(JournalSettings):
     )
     journal_keep: dict[str, int] | None = setting(
         "EWALLET_JOURNAL_KEEP",
-        "What stays in NATS of each journal: 10GB, 90d, … The newest 16 MB if unset.",
+        "What stays in NATS of each journal: 10GB, 90d, … If unset, the newest 16 MB, or all of it"
+        " with a default backup.",
         _parse_retention,
         default=None,
     )
@@ -70,4 +71,8 @@ def read_writer_settings(environment: Mapping[str, str]) -> WriterSettings:
     """Read the settings. Raise FatalError, naming the variable, if one is invalid."""
     settings = read_settings(WriterSettings, environment)
     archive, _ = settings.required_backup()
-    return replace(settings, archive=structs.replace(archive, **(settings.journal_keep or {})))
+    if settings.journal_keep:
+        archive = structs.replace(archive, **settings.journal_keep)
+    elif settings.has_default_backup:
+        archive = structs.replace(archive, keeps_all=True)
+    return replace(settings, archive=archive)

@@ -28,12 +28,14 @@ from typing import Final
 
 from contracts.chain import Tip, genesis, genesis_before, only_closes, split_in
 from contracts.messages.commands import CloseTimestamp
-from contracts.messages.frames import COMMAND_FRAME, CommandFrame
+from contracts.messages.frames import COMMAND_FRAME, CommandFrame, decode_events, frame_hash
 from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, journal_stream
 from contracts.versions import Version
 from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, SplitChecker
+from infra.backup.base import Base, JournalBase, journal_base
+from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.committed_end import committed_ends
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import APPEND_S_MAX, Broker, Extent, StoredMessage
@@ -66,14 +68,18 @@ class WalletHistory(History):
         close_timeout_s: float | None = CLOSE_TIMEOUT_S,
         after: Mapping[int, Link] | None = None,
         partitions: Collection[int] | None = None,
+        base: Base | None = None,
+        store: SnapshotStore | None = None,
     ) -> None:
         """The journals must reach the high-water marks in `data_dir`.
 
         Writers are asked to record the time, so that an idle wallet's history is complete through
         the present. With a `close_timeout_s` of None they are not, which the readers' password
         requires; nor may it read the coordinator, so it names its `partitions`. `after` has the
-        frames after which to resume.
+        frames after which to resume. Without them, it begins at the `base`, which `store` has.
         """
+        self.base = base
+        self._store = store
         self.partition_count = partition_count
         self.complete_ms = unix_ms() + _CLOCK_SKEW_MS_MAX
         self._after = after or {}
@@ -97,6 +103,8 @@ class WalletHistory(History):
 
     async def first_slots(self) -> SlotMap:
         """See History. The first fork's number is the original number of partitions."""
+        if self.base:
+            return self.base.slots
         for partition in range(1, self.partition_count):
             first = await self._broker.stored_message(journal_stream(partition), 1)
             if first and genesis_before(partition, first.data) != genesis(partition):
@@ -113,16 +121,17 @@ class WalletHistory(History):
             journals = []
             for partition, mark in marks.items():
                 end = max(ends[partition], mark.stream_sequence if mark else 0)
-                last = self.last.get(partition)
+                last = self.last.get(partition) or await self._base_frame(partition)
                 consumer = await self._broker.consume(
                     journal_stream(partition), after=last.message if last else None
                 )
                 stack.push_async_callback(consumer.close)
                 journals.append(JournalReader(partition, consumer, last, end, mark))
+                if partition not in self.last:
+                    self._note_start(journals[-1], last)
                 journals[-1].extend_to(await self._broker.extent(journal_stream(partition)))
-            checker = SplitChecker(
-                self.partition_count, {n: at.tip for n, at in self._after.items()}
-            )
+            resumed = {partition: link.tip for partition, link in self._after.items()}
+            checker = SplitChecker(self.partition_count, self.first_tips | resumed)
             may_close = self._close_timeout_s is not None
             order = consistent_cut(self._broker, journals, may_close=may_close)
             async for frame in own_frames(journals, order, checker, progress, self.last):
@@ -134,6 +143,22 @@ class WalletHistory(History):
             )
             for journal in journals:
                 await self._reach_nats(journal)
+
+    async def _base_frame(self, partition: int) -> Link | None:
+        start = journal_base(self.base, partition)
+        if not start.stream_sequence:
+            return None
+        stream = journal_stream(partition)
+        message = await self._broker.stored_message(stream, start.stream_sequence)
+        return base_frame(partition, start, message)
+
+    def _note_start(self, journal: "JournalReader", base_link: Link | None) -> None:
+        """Note that a journal is read from its base, so that a later reading resumes there."""
+        if base_link is None:
+            return
+        journal.is_inherited = journal.partition not in self.first_tips
+        if not journal.is_inherited:
+            self.last[journal.partition] = base_link
 
     async def _reach_nats(self, journal: "JournalReader") -> None:
         """Read beyond the cut until NATS vouches for the chain, or raise DamagedHistoryError."""
@@ -170,6 +195,14 @@ class WalletHistory(History):
 
     async def _end_of(self, partition: int) -> int:
         return await self._broker.last_sequence(journal_stream(partition))
+
+
+def base_frame(partition: int, start: JournalBase, message: StoredMessage | None) -> Link:
+    """Return the frame of a base, given the message at its place. Raise DamagedHistoryError."""
+    tip = start.snapshots[0].tip
+    if message is None or frame_hash(message.data) != tip.hash:
+        raise _damaged(partition, BrokenChainError(partition, tip.sequence, "it lacks the base"))
+    return Link(tip, decode_events(message.data), message)
 
 
 async def close_timestamp(broker: Broker, partition: int, earliest_ms: int) -> None:

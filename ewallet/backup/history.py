@@ -9,6 +9,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Mapping
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from contracts.chain import Tip, genesis, split_in
@@ -18,6 +19,8 @@ from contracts.messages.frames import JournalFrame
 from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.timestamps import format_timestamp
+from infra.backup.base import ADVICE, Base, journal_base
+from infra.backup.snapshot_store import Role, SnapshotStore, in_snapshot_thread
 from infra.runtime.process import FatalError
 
 _LACKS_SPLIT: Final = "the journal lacks the record of a split"
@@ -194,6 +197,30 @@ class History(ABC):
     """Where the journals end. For a running wallet they are known only after the last frame."""
     event_count: int
     """Known only after the last frame. Inherited events count once."""
+    base: Base | None = None
+    """Where the history begins, if the events before that are lost."""
+    _store: SnapshotStore | None = None
+    """Has the files of the `base`."""
+
+    @property
+    def first_tips(self) -> dict[int, Tip]:
+        """Where the journals are at the `base`. It is empty if the history is whole."""
+        journals = self.base.journals.items() if self.base else ()
+        return {partition: each.snapshots[0].tip for partition, each in journals if each.snapshots}
+
+    async def fetch_base(self, partition: int, role: Role, folder: Path) -> None:
+        """Put a snapshot of the `base` into a history folder, if that journal has one.
+
+        Raise DamagedHistoryError or OSError.
+        """
+        manifest = journal_base(self.base, partition).snapshot(role)
+        if manifest is None:
+            return
+        assert self._store is not None  # noqa: S101 - it comes with the base
+        if not await in_snapshot_thread(self._store.download, manifest, folder):
+            evidence = f"a file of the base in {manifest.prefix} is damaged or missing"
+            message = f"{self._store.location}: {evidence}. Restore it from a copy. {ADVICE}"
+            raise DamagedHistoryError(None, None, evidence, message)
 
     async def frames(
         self, until_ms: int | None = None, progress: Progress = no_progress
@@ -202,7 +229,7 @@ class History(ABC):
 
         Each journal is in order. Different journals are interleaved roughly by time, so an effect
         may come shortly before its cause. Skip the frames after `until_ms`, but verify them too.
-        Each call reads from the beginning.
+        Each call reads from the beginning, which is after the `base` if there is one.
 
         Every event comes once: a fork's frames begin with its split, because its parent has the
         past that they share. The frames of a split are consecutive, in descending order of their
@@ -214,6 +241,9 @@ class History(ABC):
         """
         self.check_covers(until_ms)
         tips = {each: genesis(each) for each in all_partitions(self.partition_count)}
+        tips |= self.first_tips
+        if self.base and until_ms is not None:
+            check_begun(until_ms, self.base.at_ms)
         event_count = 0
         async for frame in self._read(progress):
             tips[frame.partition] = frame.tip

@@ -11,7 +11,7 @@ without it.
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from hashlib import sha256
 from typing import Final
@@ -24,13 +24,15 @@ from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, SLOT_MAP_SUBJECT, journal_stream, journal_subject
 from contracts.versions import RELEASE
+from ewallet.backup.base import record_base
 from ewallet.backup.stored_cuts import IDLE_CUT_MS, Cut, JournalCut, load_cut
 from infra.backup.archive import Archive, copy_past, in_archive_thread
-from infra.backup.inventory import record_parts
+from infra.backup.base import Base, journal_base
 from infra.backup.lineage import Parent
 from infra.backup.locations import Location
-from infra.backup.succession import claim
-from infra.backup.timeline import BrokenSealError, cut_numbers, timeline_of, timelines
+from infra.backup.snapshot_store import SnapshotStore, in_snapshot_thread
+from infra.backup.succession import claim, family_of, superseded_by
+from infra.backup.timeline import BrokenSealError, cut_numbers, timelines, timelines_with_cuts
 from infra.broker.port import (
     AppendRejectedError,
     AppendTimeoutError,
@@ -39,6 +41,7 @@ from infra.broker.port import (
     StoredMessage,
 )
 from infra.broker.slot_map import RESTORING, encode_slot_map
+from infra.runtime.backup_check import wallet_timeline
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
 from reader.core.lineage import Cursor
@@ -145,24 +148,53 @@ def _lacking_error(archive: Archive, journal: str, sequence: int) -> FatalError:
     )
 
 
-async def check_past(source: Archive, origin: Origin) -> None:
+async def check_past(source: Archive, origin: Origin, base: Base | None = None) -> None:
     """Raise FatalError or BrokerError unless an archive has both ends of each journal's past.
 
-    The parts in between are left to the scrub and to `ewallet verify`.
+    The parts in between are left to `infra.backup.inventory`.
     """
-    for tail in origin.tails.values():
-        for sequence in (1, tail.first - 1) if tail.first > 1 else ():
+    for partition, tail in origin.tails.items():
+        oldest = journal_base(base, partition).first_part
+        if oldest >= tail.first:
+            continue
+        for sequence in (oldest, tail.first - 1):
             if not await in_archive_thread(source.messages, tail.journal, sequence):
                 raise _lacking_error(source, tail.journal, sequence)
 
 
-async def check_stopped(location: Location) -> None:
-    """Raise FatalError if a wallet in a location is still storing cuts, as even an idle one does.
+def timelines_to_supersede(
+    location: Location, split_parent: str | None, *, may_supersede: bool
+) -> list[str]:
+    """Return the timelines that a new wallet in a location replaces. Blocks.
+
+    `split_parent` is the timeline whose split it completes, if any. Raise FatalError if it would
+    stop any other wallet, unless the operator has said that it `may_supersede`.
+    """
+    owners = timelines_with_cuts(location)
+    if split_parent in owners:
+        successors = [
+            each for each in owners if split_parent in superseded_by(location, each, None)
+        ]
+        if not successors:
+            return family_of(location, split_parent)
+    if owners and not may_supersede:
+        raise FatalError(
+            f"The new wallet would take over {location}, and the wallet that is backed up there"
+            " would stop for good, even if it has payments that its backup lacks. Nothing was"
+            " changed. To replace that wallet, make sure that it has stopped, and add --supersede."
+            " To rehearse, unset EWALLET_BACKUP, or in a cluster name an empty location: the new"
+            " wallet then gets a copy of the past, and the old one keeps running."
+        )
+    return timelines(location)
+
+
+async def check_stopped(location: Location, superseded: Collection[str]) -> None:
+    """Raise FatalError if one of these timelines is still storing cuts, as even an idle one does.
 
     One that has stored a split has stopped, although its backup service may run.
     """
     oldest_ms = unix_ms() - _CLOCK_SKEW_MS_MAX
-    recent = [each for each in _newest_cuts(location) if each.taken_ms > oldest_ms]
+    recent = [each for each in _newest_cuts(location, superseded) if each.taken_ms > oldest_ms]
     if all(each.split for each in recent):
         return
     _log.info("Making sure that the wallet of %s has stopped, for %s s.", location, _SILENCE_S)
@@ -176,9 +208,9 @@ async def check_stopped(location: Location) -> None:
             )
 
 
-def _newest_cuts(location: Location) -> list[Cut]:
+def _newest_cuts(location: Location, wanted: Collection[str]) -> list[Cut]:
     cuts = []
-    for timeline in timelines(location):
+    for timeline in wanted:
         for number in cut_numbers(location, timeline)[-1:]:
             with suppress(BrokenSealError):
                 cuts.append(load_cut(location, timeline, number, None))
@@ -194,21 +226,20 @@ async def check_vacant(broker: Broker) -> None:
 
 @asynccontextmanager
 async def continuing(
-    broker: Broker, origin: Origin, source: Archive, archive: Archive, *, has_holes: bool = False
+    broker: Broker, origin: Origin, source: Archive, archive: Archive, base: Base | None = None
 ) -> AsyncIterator[None]:
     """Create a wallet in an empty broker. Services may start once the block has ended.
 
     `source` has the old journals' parts, and `archive` is the new wallet's. Parts are copied only
     where the two differ. Raise FatalError if the broker holds other data. After a BrokerError,
-    OSError or crash, calling again with the same origin resumes. Unless the operator accepts that
-    the source `has_holes`, raise FatalError if it lacks an end of a journal's past.
+    OSError or crash, calling again with the same origin resumes. With a `base`, the past
+    begins there, and the block must call `hand_over_base`.
     """
-    if not has_holes:
-        await check_past(source, origin)
+    await check_past(source, origin, base)
     firsts = {each: origin.first_in_nats(each)[0] for each in origin.partitions}
     identity = sha256(msgspec.msgpack.encode(origin)).hexdigest()
     revision = await _mark_restoring(broker, identity, firsts)
-    await _copy_parts(origin, source, archive.location)
+    await _copy_parts(origin, source, archive.location, base)
     for partition in origin.partitions:
         await _append_first_frame(broker, origin, partition)
         await _begin_archive(broker, origin, archive, partition)
@@ -221,40 +252,43 @@ async def continuing(
 
 
 async def claim_location(
-    broker: Broker, location: Location, secret: str, source: Cut | None = None
+    broker: Broker,
+    location: Location,
+    secret: str,
+    superseded: Collection[str],
+    source: Cut | None = None,
 ) -> None:
-    """Make a new wallet the successor of those in its location. Call it within `continuing`.
+    """Make a new wallet the successor of some timelines. Call it within `continuing`.
 
     `source` is the cut that was restored, unless that was a file.
     """
-    timeline = timeline_of((await broker.extent(journal_stream(0))).archived_as)
+    timeline = await wallet_timeline(broker)
     restored = {source.timeline: source.length} if source else {}
-    await in_archive_thread(claim, location, timeline, secret, restored)
+    await in_archive_thread(claim, location, timeline, secret, superseded, restored)
 
 
-async def hand_over_holes(
-    broker: Broker, origin: Origin, holes: Sequence[tuple[str, int]], archive: Archive, secret: str
+async def hand_over_base(
+    broker: Broker, base: Base | None, source: Archive, archive: Archive, secret: str
 ) -> None:
-    """Record the old journals' `missing_parts` as the new ones'. Call it within `continuing`."""
-    journals = {}
-    lost = []
-    for partition in origin.partitions:
-        name = journals[partition] = (await broker.extent(journal_stream(partition))).archived_as
-        tail = origin.tail_of(partition)
-        lost += [
-            (name, first) for old, first in holes if old == tail.journal and first < tail.first
-        ]
-    if lost:
-        timeline = timeline_of(journals[0])
-        await in_archive_thread(record_parts, archive, timeline, journals.values(), secret, lost)
+    """Let a new wallet's history begin at the old one's base. Call it within `continuing`."""
+    if base is None:
+        return
+    old_store = SnapshotStore(source.location)
+    new_store = SnapshotStore(archive.location)
+    for manifest in base.snapshots:
+        await in_snapshot_thread(old_store.copy, manifest, new_store)
+    await record_base(broker, archive, base, secret)
 
 
-async def _copy_parts(origin: Origin, source: Archive, target: Location) -> None:
+async def _copy_parts(origin: Origin, source: Archive, target: Location, base: Base | None) -> None:
     clock = asyncio.get_running_loop().time
     began_s = clock()
     byte_count = 0
-    for tail in origin.tails.values():
-        byte_count += await in_archive_thread(copy_past, source, target, tail.journal, tail.first)
+    for partition, tail in origin.tails.items():
+        oldest = journal_base(base, partition).first_part
+        byte_count += await in_archive_thread(
+            copy_past, source, target, tail.journal, oldest, tail.first
+        )
     _log.info("journal parts: copied %s bytes in %.2f s", byte_count, clock() - began_s)
 
 

@@ -7,29 +7,36 @@ Journal parts are not authenticated. A frame in one counts only once its hash ch
 tip that the secret vouches for.
 """
 
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing
+from collections.abc import Sequence
 from pathlib import Path
 
-from contracts.chain import genesis
+from contracts.chain import genesis, tip_after
 from contracts.messages.frames import frame_hash
-from contracts.partitions import all_partitions
+from contracts.partitions import all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
+from ewallet.backup.base import Draft
 from ewallet.backup.history import IncompleteHistoryError, check_begun
-from ewallet.backup.restore import Origin, Tail, tail_at
+from ewallet.backup.restore import Origin, tail_at
 from ewallet.backup.snapshots import links_between, roles_of, stored_messages
 from ewallet.backup.stored_cuts import Cut, JournalCut
 from infra.backup.archive import Archive, in_archive_thread
+from infra.backup.base import Base, journal_base
+from infra.backup.inventory import Hole
 from infra.backup.locations import Location
-from infra.backup.snapshot_store import Manifest, Role, SnapshotStore, in_snapshot_thread
+from infra.backup.snapshot_store import Manifest, SnapshotStore, in_snapshot_thread
 from infra.broker.port import Broker
+from infra.runtime.process import FatalError
 from infra.storage.partition_store import history_folder
 from reader.core.lineage import Cursor
 
 
 async def origin_at(
-    location: Location, cut: Cut, snapshots: SnapshotStore | None, until_ms: int | None = None
+    location: Location,
+    cut: Cut,
+    snapshots: SnapshotStore | None,
+    until_ms: int | None = None,
+    base: Base | None = None,
 ) -> Origin:
     """Return the wallet as it was at a stored cut with its split, or at an earlier timestamp.
 
@@ -39,7 +46,7 @@ async def origin_at(
     slots = cut.slots
     ends = {number: Cursor(each.tip, each.stream_sequence) for number, each in cut.journals.items()}
     if until_ms is not None:
-        ends = await _ends_at(location, cut, snapshots, until_ms)
+        ends = await _ends_at(location, cut, snapshots, until_ms, base)
         # Until a split, its first fork has the same frames as partition 0.
         while slots.former_counts and ends[slots.former_counts[-1]].tip == ends[0].tip:
             slots = SlotMap.of(slots.former_counts)
@@ -53,18 +60,21 @@ async def origin_at(
 
 
 async def _ends_at(
-    location: Location, cut: Cut, snapshots: SnapshotStore | None, until_ms: int
+    location: Location, cut: Cut, snapshots: SnapshotStore | None, until_ms: int, base: Base | None
 ) -> dict[int, Cursor]:
     """Return each journal's last frame at or before a timestamp."""
     if until_ms > cut.complete_ms:
         raise IncompleteHistoryError(until_ms, cut.complete_ms)
+    if base:
+        check_begun(until_ms, base.at_ms)
     first_ms = cut.complete_ms
     ends = {}
     for partition, journal in cut.journals.items():
-        manifests: Sequence[Manifest] = ()
+        oldest = journal_base(base, partition).snapshot("writer")
+        manifests: Sequence[Manifest] = [oldest] if oldest else ()
         if snapshots:
             manifests = await in_snapshot_thread(
-                snapshots.manifests, journal.name, "writer", journal.stream_sequence
+                snapshots.manifests, journal.name, "writer", journal.stream_sequence, oldest
             )
         start, end = _around(until_ms, journal, manifests)
         if start:
@@ -96,33 +106,91 @@ def _around(
     return None, end
 
 
+async def draft_base(  # noqa: PLR0917
+    cut: Cut,
+    origin: Origin,
+    holes: Sequence[Hole],
+    base: Base | None,
+    snapshots: SnapshotStore | None,
+    scratch: Path,
+) -> Draft:
+    """Build a base at the origin, for a backup with holes before it. This writes only `scratch`.
+
+    `base` is the one that the backup has. Raise FatalError if no snapshot follows a hole, and the
+    errors of `Draft.advance`.
+    """
+    slots = SlotMap.of(origin.slots.former_counts) if origin.split_frames else origin.slots
+    if snapshots is None:
+        raise _no_snapshot_error(holes[0].partition)
+    draft = Draft(scratch, slots)
+    for partition, tail in origin.tails.items():
+        start = journal_base(base, partition)
+        after_holes = [
+            each.next_part for each in holes if each.partition == partition and each.is_part
+        ]
+        first_part = max([start.first_part, *after_holes])
+        for role in roles_of(partition):
+            manifests = await in_snapshot_thread(
+                snapshots.manifests, tail.journal, role, tail.last, start.snapshot(role)
+            )
+            usable = [each for each in manifests if each.stream_sequence >= first_part]
+            folder = draft.folder(partition, role)
+            fetched = await in_snapshot_thread(snapshots.fetch, usable, folder)
+            if fetched is None and first_part > 1:
+                raise _no_snapshot_error(partition)
+        draft.add(partition, tail.journal, first_part)
+    ends = {
+        partition: Cursor(tip_after(tail.messages[-1].data), tail.last)
+        for partition, tail in origin.tails.items()
+        if tail.messages
+    }
+    await draft.advance(ends, lambda each: stored_messages(snapshots.location, cut.journals[each]))
+    return draft
+
+
+def _no_snapshot_error(partition: int) -> FatalError:
+    return FatalError(
+        f"{partition_title(partition)} has no authentic snapshot after the lost part, so no wallet"
+        " can start from this backup. Nothing was changed. Find that part in a copy or an earlier"
+        " version. If the old wallet still has its data, start it, and run `ewallet backup base`."
+    )
+
+
 async def hand_over_snapshots(
-    broker: Broker, origin: Origin, source: SnapshotStore, target: SnapshotStore | Path
+    broker: Broker,
+    origin: Origin,
+    source: SnapshotStore,
+    target: SnapshotStore | Path,
+    base: Base | None = None,
 ) -> list[int]:
     """Put the newest usable snapshots into the new wallet's backup, or into its data folder.
 
-    Call it within `continuing`. Return the partitions that lack one. Raise OSError or BrokerError.
+    Call it within `continuing`. Return the partitions that lack one, even in the `base`. Raise
+    OSError or BrokerError.
     """
     lacking = set()
     for partition in origin.partitions:
         tail = origin.tail_of(partition)
+        base_sequence = journal_base(base, partition).stream_sequence
         for role in roles_of(partition):
-            async with aclosing(_usable(broker, source, partition, tail, role)) as manifests:
-                async for manifest in manifests:
-                    if await in_snapshot_thread(_hand_over, manifest, partition, source, target):
-                        break
-                else:
+            found = await in_snapshot_thread(source.manifests, tail.journal, role, tail.last)
+            for manifest in found:
+                is_usable = manifest.stream_sequence > base_sequence and await _is_in_journal(
+                    broker, partition, manifest
+                )
+                if is_usable and await in_snapshot_thread(
+                    _hand_over, manifest, partition, source, target
+                ):
+                    break
+            else:
+                if not base_sequence:
                     lacking.add(partition)
     return sorted(lacking)
 
 
-async def _usable(
-    broker: Broker, source: SnapshotStore, partition: int, tail: Tail, role: Role
-) -> AsyncGenerator[Manifest, None]:
-    for manifest in await in_snapshot_thread(source.manifests, tail.journal, role, tail.last):
-        message = await broker.stored_message(journal_stream(partition), manifest.stream_sequence)
-        if message is not None and frame_hash(message.data) == manifest.tip.hash:
-            yield manifest
+async def _is_in_journal(broker: Broker, partition: int, manifest: Manifest) -> bool:
+    message = await broker.stored_message(journal_stream(partition), manifest.stream_sequence)
+    return message is not None and frame_hash(message.data) == manifest.tip.hash
 
 
 def _hand_over(

@@ -21,6 +21,7 @@ from contracts.partitions import COORDINATOR, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
 from ewallet.backup.stored_cuts import Cut, JournalCut, journal_messages
+from infra.backup.base import Base, JournalBase, journal_base
 from infra.backup.locations import Location
 from infra.backup.snapshot_store import Role, SnapshotStore, in_snapshot_thread
 from infra.broker.port import Broker, StoredMessage
@@ -128,8 +129,12 @@ def wallet_messages(broker: Broker, partition: int) -> Messages:
 
     async def messages(after: int) -> AsyncGenerator[StoredMessage, None]:
         stream = journal_stream(partition)
-        last = await broker.stored_message(stream, after) if after else None
-        consumer = await broker.consume(stream, after=last)
+        # A consumer starts after a message, and the one before the first wanted may be lost.
+        first = await broker.stored_message(stream, after + 1)
+        if first is None:
+            return
+        yield first
+        consumer = await broker.consume(stream, after=first)
         try:
             async for chunk in consumer:
                 for message in chunk:
@@ -165,12 +170,20 @@ async def advance_writer(  # noqa: PLR0917
     return core.machine
 
 
-async def advance_reader(  # noqa: PLR0917
-    folder: Path, partition: int, slots: SlotMap, messages: Messages, tip: Tip, end: int
+async def advance_snapshot(  # noqa: PLR0917
+    folder: Path, role: Role, partition: int, slots: SlotMap, messages: Messages, end: Cursor
 ) -> None:
-    """Like `advance_writer`, for a reader's files."""
-    core = await asyncio.to_thread(_Reader, folder, partition, slots)
-    await _advance(core, partition, messages, Cursor(tip, end))
+    """Like `advance_writer`, for either role's files."""
+    try:
+        core = await asyncio.to_thread(_CORES[role], folder, partition, slots)
+        await _advance(core, partition, messages, end)
+    finally:
+        collect_garbage()
+
+
+def snapshot_cursor(folder: Path, role: Role, partition: int, slots: SlotMap) -> Cursor:
+    """Load a history folder, and return its position: the start if it is unusable. Blocks."""
+    return _CORES[role](folder, partition, slots).cursor
 
 
 async def _advance(
@@ -259,15 +272,22 @@ class SnapshotPublisher:
         """Return whether `publish` has anything to do. The cut need not have its messages."""
         return any(each.stream_sequence and self._is_due(each) for each in cut.journals.values())
 
-    async def publish(self, cut: Cut) -> None:
-        """Publish the snapshots that are due at a stored cut.
+    def forget(self) -> None:
+        """Make all snapshots due, because the location may have lost them."""
+        self._published.clear()
+
+    async def publish(self, cut: Cut, base: Base | None = None) -> None:
+        """Publish the snapshots that are due at a stored cut, of a wallet with this `base`.
 
         Raise OSError, BrokerError, CorruptFileError or FatalError. The call may be repeated.
         """
         for partition, journal in cut.journals.items():
             if journal.stream_sequence and self._is_due(journal):
+                start = journal_base(base, partition)
+                if journal.stream_sequence < start.stream_sequence:
+                    continue  # the base is newer than this cut
                 for role in roles_of(partition):
-                    await self._publish(cut, partition, role)
+                    await self._publish(cut, partition, role, start)
                 self._published[journal.name] = Cursor(journal.tip, journal.stream_sequence)
 
     def _is_due(self, journal: JournalCut) -> bool:
@@ -279,11 +299,11 @@ class SnapshotPublisher:
         due = events_between_snapshots(self._due_events, self._account_counts[journal.name])
         return replay_cost(events, frames) >= due
 
-    async def _publish(self, cut: Cut, partition: int, role: Role) -> None:
+    async def _publish(self, cut: Cut, partition: int, role: Role, start: JournalBase) -> None:
         journal = cut.journals[partition]
         folder = history_folder(self._data_dir, partition, role)
         try:
-            await self._build(cut, partition, role, folder)
+            await self._build(cut, partition, role, folder, start)
         finally:
             collect_garbage()
         end = journal.tip, journal.stream_sequence
@@ -305,14 +325,19 @@ class SnapshotPublisher:
                 error,
             )
 
-    async def _build(self, cut: Cut, partition: int, role: Role, folder: Path) -> None:
+    async def _build(
+        self, cut: Cut, partition: int, role: Role, folder: Path, start: JournalBase
+    ) -> None:
         journal = cut.journals[partition]
         end = Cursor(journal.tip, journal.stream_sequence)
         open_core = partial(_CORES[role], folder, partition, cut.slots)
         core = await asyncio.to_thread(open_core)
-        if not core.cursor.stream_sequence:
-            fetch = self._snapshots.fetch
-            await in_snapshot_thread(fetch, journal.name, role, folder, end.stream_sequence)
+        if core.cursor.stream_sequence < max(start.stream_sequence, 1):
+            store = self._snapshots
+            manifests = await in_snapshot_thread(
+                store.manifests, journal.name, role, end.stream_sequence, start.snapshot(role)
+            )
+            await in_snapshot_thread(store.fetch, manifests, folder)
             core = await asyncio.to_thread(open_core)
         await _compact(core.files)
         messages = stored_messages(self._snapshots.location, journal)

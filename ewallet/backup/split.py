@@ -21,16 +21,17 @@ from contracts.partitions import COORDINATOR, partition_name, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
 from ewallet.backup.history import Frame
-from ewallet.backup.service.cut_writer import CutWriter, Limits
-from ewallet.backup.snapshots import advance_writer, wallet_messages
-from ewallet.backup.stored_cuts import Cut, SplitPlan, load_cut, read_cut
+from ewallet.backup.service.cut_writer import CutWriter, Limits, check_may_store
+from ewallet.backup.service.refill import refill
+from ewallet.backup.snapshots import advance_writer, snapshot_cursor, wallet_messages
+from ewallet.backup.stored_cuts import Cut, SplitPlan, base_of, read_cut
 from ewallet.host.split_draft import link_files
 from infra.backup.archive import Archive, in_archive_thread
-from infra.backup.locations import Location
+from infra.backup.base import Base, JournalBase, journal_base
 from infra.backup.snapshot_store import SnapshotStore, in_snapshot_thread
-from infra.backup.timeline import BrokenSealError, cut_numbers, timeline_of
 from infra.broker.port import Broker
 from infra.broker.verifier import foreign_journal_error
+from infra.runtime.backup_check import holes_message
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
 from infra.storage.partition_store import SNAPSHOT
@@ -85,39 +86,42 @@ class Split:
     async def store(self, archive: Archive, secret: str) -> Cut:
         """Bring the stopped wallet's backup up to date, and return its last cut, with the split."""
         location = archive.location
-        timeline = timeline_of((await self.broker.extent(journal_stream(0))).archived_as)
-        await in_archive_thread(_check_secret, location, timeline, secret)
+        journal = (await self.broker.extent(journal_stream(0))).archived_as
+        await in_archive_thread(check_may_store, location, journal, secret)
         limits = Limits(part_bytes=archive.part_bytes)
         cuts = CutWriter(
             self.broker, location, secret, archive=archive, data_dir=self.data_dir, limits=limits
         )
         async with cuts:
-            last = await _last_cut(cuts)
+            last = await cuts.catch_up()
+            if holes := await refill(self.broker, archive, last, secret):
+                raise FatalError(f"The wallet was not split. {holes_message(location, holes)}")
+            base = await in_archive_thread(base_of, location, last, secret)
             ends = {n: Cursor(each.tip, each.stream_sequence) for n, each in last.journals.items()}
             is_renewal = self.slots == last.slots
-            frames = [] if is_renewal else await self.frames(ends)
+            frames = [] if is_renewal else await self.frames(ends, base)
             cuts.plan(SplitPlan(self.slots, {each.partition: each.data for each in frames}))
-            await _last_cut(cuts)
-        cut = await in_archive_thread(read_cut, location, timeline, secret)
+            await cuts.catch_up()
+        cut = await in_archive_thread(read_cut, location, last.timeline, secret)
         if cut.split is None:
             raise WriterRunningError
         return cut
 
-    async def frames(self, ends: Mapping[int, Cursor]) -> list[Frame]:
+    async def frames(self, ends: Mapping[int, Cursor], base: Base | None = None) -> list[Frame]:
         """Return the frames that follow the journals' ends, in the order of `History.frames`."""
         ends = {partition: end for partition, end in ends.items() if end.stream_sequence}
         if not all(each in ends for each in range(self.former_slots.partition_count)):
             raise FatalError(
                 "A partition has never had a leader. Start the wallet once, and retry."
             )
-        await self._check_settled(ends)
+        await self._check_settled(ends, base)
         # Later than every event, so that no timestamp has a part of the split.
         at_ms = max(self.now_ms(), *(end.tip.at_ms + 1 for end in ends.values()))
         partitions = reversed(range(self.slots.partition_count))
         events = (PartitionSplit(each, self.slots.partition_counts) for each in partitions)
         return [split_frame(event, ends[event.parent].tip, at_ms) for event in events]
 
-    async def _check_settled(self, ends: Mapping[int, Cursor]) -> None:
+    async def _check_settled(self, ends: Mapping[int, Cursor], base: Base | None) -> None:
         """Raise FatalError unless the writers' states have nothing in flight, and agree."""
         partitions = range(self.former_slots.partition_count)
         started = coordinated = 0
@@ -125,7 +129,7 @@ class Split:
         sent = dict[tuple[int, int], int]()
         received = dict[tuple[int, int], int]()
         for partition, end in ends.items():
-            machine = await self._machine_at(partition, end)
+            machine = await self._machine_at(partition, end, journal_base(base, partition))
             if not machine.has_all_splits:
                 raise foreign_journal_error(partition, end.tip.sequence)
             if partition == COORDINATOR:
@@ -148,7 +152,7 @@ class Split:
                     " data."
                 )
 
-    async def _machine_at(self, partition: int, end: Cursor) -> Machine:
+    async def _machine_at(self, partition: int, end: Cursor, start: JournalBase) -> Machine:
         """Load the newest writer's snapshot into the scratch folder, and replay the rest."""
         stream = journal_stream(partition)
         last = end.stream_sequence
@@ -157,15 +161,27 @@ class Split:
         try:
             if local := self._local_history(partition):
                 link_files(local, folder)
-            elif self.snapshots:
+            if self.snapshots and not (local and await self._reaches(folder, partition, start)):
                 journal = (await self.broker.extent(stream)).archived_as
-                await in_snapshot_thread(self.snapshots.fetch, journal, "writer", folder, last)
+                manifests = await in_snapshot_thread(
+                    self.snapshots.manifests, journal, "writer", last, start.snapshot("writer")
+                )
+                await in_snapshot_thread(self.snapshots.fetch, manifests, folder)
             messages = wallet_messages(self.broker, partition)
             return await advance_writer(
                 folder, partition, self.former_slots, messages, end.tip, last
             )
         finally:
             shutil.rmtree(self.scratch, ignore_errors=True)
+
+    async def _reaches(self, folder: Path, partition: int, start: JournalBase) -> bool:
+        """Return whether a replay leads on from a folder's snapshot, which may predate the base."""
+        if not start.stream_sequence:
+            return True
+        cursor = await in_snapshot_thread(
+            snapshot_cursor, folder, "writer", partition, self.former_slots
+        )
+        return cursor.stream_sequence >= start.stream_sequence
 
     def _local_history(self, partition: int) -> Path | None:
         """Return the history folder of the writer that took the latest snapshot."""
@@ -175,25 +191,6 @@ class Split:
         found = self.data_dir.glob(f"history/{name}-*/{SNAPSHOT}")
         writers = [path for path in found if path.parent.name != f"{name}-reader"]
         return max(writers, key=lambda path: path.stat().st_mtime).parent if writers else None
-
-
-def _check_secret(location: Location, timeline: str, secret: str) -> None:
-    """Raise FatalError for another secret, whose claim the old wallet and restores would ignore."""
-    for number in cut_numbers(location, timeline)[-1:]:
-        try:
-            load_cut(location, timeline, number, secret)
-        except BrokenSealError as error:
-            raise FatalError(
-                f"{location}/{error}. The wallet was not split. Set EWALLET_BACKUP_SECRET_FILE as"
-                " for the wallet. If it is right, start the wallet once, which stores a new cut."
-            ) from error
-
-
-async def _last_cut(cuts: CutWriter) -> Cut:
-    while not await cuts.advance():
-        pass  # the backup service was faster
-    assert cuts.cut is not None  # noqa: S101 - `advance` has stored or adopted one
-    return cuts.cut
 
 
 def split_frame(event: PartitionSplit, parent_tip: Tip, at_ms: int) -> Frame:

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 import msgspec
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from contracts.chain import Tip
@@ -19,6 +19,8 @@ from contracts.slot_map import SlotMap
 from contracts.versions import RELEASE, Version
 from ewallet.backup.history import DamagedHistoryError
 from infra.backup.archive import Archive
+from infra.backup.base import Base, journal_base, read_base
+from infra.backup.inventory import StoredEnd
 from infra.backup.locations import Location
 from infra.backup.succession import superseded_by
 from infra.backup.timeline import (
@@ -73,7 +75,7 @@ class Cut(Struct, frozen=True):
     """A consistent cut of a wallet's journals. See `ewallet.backup.cut`."""
 
     number: int
-    base: int
+    full_number: int = field(name="base")
     """The number of the full cut on which this one builds. A full cut has its own."""
     slots: SlotMap
     cluster_version: Version
@@ -100,6 +102,11 @@ class Cut(Struct, frozen=True):
     def length(self) -> int:
         """See `infra.backup.succession`."""
         return sum(journal.stream_sequence for journal in self.journals.values())
+
+    @property
+    def stored_ends(self) -> dict[int, StoredEnd]:
+        """How far each journal's parts must reach."""
+        return {n: StoredEnd(each.name, each.archived) for n, each in self.journals.items()}
 
     def since(self, previous: "Cut") -> "Cut":
         """Return this cut without the messages that the previous one covers."""
@@ -136,7 +143,7 @@ def load_cut(location: Location, timeline: str, number: int, secret: str | None)
     if (
         0 not in cut.journals
         or cut.timeline != timeline
-        or not 0 < cut.base <= cut.number == number
+        or not 0 < cut.full_number <= cut.number == number
     ):
         raise BrokenSealError(f"{name} has the content of another cut")
     if cut.cluster_version > RELEASE:
@@ -157,9 +164,9 @@ def read_cut(location: Location, timeline: str, secret: str | None) -> Cut:
     while True:
         number = numbers[-1]
         try:
-            base = number = load_cut(location, timeline, number, secret).base
-            cut = load_cut(location, timeline, base, secret)
-            for number in range(base + 1, numbers[-1] + 1):
+            full = number = load_cut(location, timeline, number, secret).full_number
+            cut = load_cut(location, timeline, full, secret)
+            for number in range(full + 1, numbers[-1] + 1):
                 cut = cut.followed_by(load_cut(location, timeline, number, secret))
         except FileNotFoundError:
             numbers = cut_numbers(location, timeline, after=numbers[-1])
@@ -171,6 +178,21 @@ def read_cut(location: Location, timeline: str, secret: str | None) -> Cut:
             raise _unusable_error(location, str(error)) from error
         else:
             return cut
+
+
+def base_of(location: Location, cut: Cut, secret: str | None) -> Base | None:
+    """Return the base of a cut's history, if it has one. Raise OSError.
+
+    Raise FatalError if the base is newer, so that nothing leads to the cut.
+    """
+    base = read_base(location, cut.timeline, secret)
+    for partition, journal in cut.journals.items():
+        if journal.stream_sequence < journal_base(base, partition).stream_sequence:
+            raise FatalError(
+                f"{location} has no cut since its base. Start the wallet's backup service, or run"
+                " `ewallet backup base` again."
+            )
+    return base
 
 
 def choose_timeline(location: Location, wanted: str | None, secret: str | None = None) -> str:

@@ -1,10 +1,11 @@
 """The history in a backup: the journals' parts, up to a stored cut."""
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing
 
 from contracts.partitions import all_partitions, partition_title
 from contracts.slot_map import SlotMap
-from ewallet.backup.cut import JournalReader, by_time, own_frames
+from ewallet.backup.cut import JournalReader, base_frame, by_time, own_frames
 from ewallet.backup.history import (
     DamagedHistoryError,
     Frame,
@@ -15,7 +16,9 @@ from ewallet.backup.history import (
 )
 from ewallet.backup.stored_cuts import Cut, journal_messages
 from infra.backup.archive import in_archive_thread
+from infra.backup.base import Base, journal_base
 from infra.backup.locations import Location
+from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.port import FatalBrokerError, StoredMessage
 from infra.runtime.process import FatalError
 
@@ -26,8 +29,10 @@ class StoredHistory(History):
     Parts have no MAC: the cut vouches for them once their chains have reached its tips.
     """
 
-    def __init__(self, location: Location, cut: Cut) -> None:
-        """`cut` comes from `read_cut`."""
+    def __init__(self, location: Location, cut: Cut, base: Base | None = None) -> None:
+        """`cut` comes from `read_cut`, and `base` from `base_of`."""
+        self.base = base
+        self._store = SnapshotStore(location)
         self.location = location
         self.cut = cut
         self.partition_count = cut.slots.partition_count
@@ -41,16 +46,13 @@ class StoredHistory(History):
 
     async def first_slots(self) -> SlotMap:
         """See History."""
-        return SlotMap(self.cut.slots.partition_counts[0])
+        return self.base.slots if self.base else SlotMap(self.cut.slots.partition_counts[0])
 
     async def _read(self, progress: Progress) -> AsyncIterator[Frame]:
         ends = self.cut.journals
-        journals = {
-            each: JournalReader(each, self._messages(each), None, ends[each].stream_sequence, None)
-            for each in all_partitions(self.partition_count)
-        }
+        journals = {each: await self._reader(each) for each in all_partitions(self.partition_count)}
         readers = list(journals.values())
-        checker = SplitChecker(self.partition_count)
+        checker = SplitChecker(self.partition_count, self.first_tips)
         try:
             async for frame in own_frames(readers, by_time(readers), checker, progress, {}):
                 yield frame
@@ -61,10 +63,24 @@ class StoredHistory(History):
                 evidence = "the hash chain does not lead to the end that the cut records"
                 raise self._damaged(partition, journal.tip.sequence, evidence)
 
-    async def _messages(self, partition: int) -> AsyncIterator[Sequence[StoredMessage]]:
+    async def _reader(self, partition: int) -> JournalReader:
+        start = journal_base(self.base, partition)
+        after = None
+        if start.stream_sequence:
+            async with aclosing(self._messages(partition, start.stream_sequence)) as parts:
+                message, *_ = await anext(parts)
+            after = base_frame(partition, start, message)
+        messages = self._messages(partition, start.stream_sequence + 1)
+        end = self.cut.journals[partition].stream_sequence
+        reader = JournalReader(partition, messages, after, end, None)
+        reader.is_inherited = after is not None and partition not in self.first_tips
+        return reader
+
+    async def _messages(
+        self, partition: int, first: int
+    ) -> AsyncGenerator[Sequence[StoredMessage], None]:
         journal = self.cut.journals[partition]
-        parts = journal_messages(self.location, journal)
-        first = 1
+        parts = journal_messages(self.location, journal, first)
         try:
             while messages := await in_archive_thread(lambda: next(parts, ())):
                 first += len(messages)

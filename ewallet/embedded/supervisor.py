@@ -6,7 +6,7 @@ have ended.
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from ewallet.host.child import Child
@@ -27,7 +27,7 @@ class Children:
 
 
 async def supervise(
-    children: Children, stop: asyncio.Event, when_ready: Callable[[], None]
+    children: Children, stop: asyncio.Event, when_ready: Callable[[], Awaitable[None]]
 ) -> bool:
     """Run the children until `stop` is set. Return False if one had to be killed.
 
@@ -37,7 +37,7 @@ async def supervise(
     stop_requested = asyncio.create_task(stop.wait())
     try:
         if await _start(children, stop_requested):
-            when_ready()
+            await when_ready()
             await asyncio.wait(
                 {stop_requested, *children.tasks.values()}, return_when="FIRST_COMPLETED"
             )

@@ -19,7 +19,7 @@ from typing import Final
 import click
 import uvloop
 
-from contracts.partitions import divide_into_groups, format_ranges
+from contracts.partitions import all_partitions, divide_into_groups, format_ranges
 from contracts.subjects import SLOT_MAP_SUBJECT, journal_stream
 from ewallet.embedded.supervisor import Children, supervise
 from ewallet.host.child import Child, Program
@@ -29,18 +29,26 @@ from ewallet.nats.binary import find_nats_server, version_of
 from ewallet.nats.configuration import NatsSettings
 from ewallet.nats.permissions import Role
 from ewallet.nats.server import nats_program
-from infra.backup.archive import UNTRUNCATABLE, Archive, in_archive_thread
+from infra.backup.archive import UNTRUNCATABLE, in_archive_thread
+from infra.backup.locations import Folder
+from infra.backup.succession import why_stranger
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import BrokerError, FatalBrokerError
 from infra.broker.slot_map import raise_cluster_version
+from infra.runtime.backup_check import backup_fault
 from infra.runtime.logs import report_fatal, set_up_logs
+from infra.runtime.ownership import check_owner
 from infra.runtime.process import FatalError
+from infra.runtime.settings import ServerSettings, read_settings
 from proxy.config import ProxySettings, read_proxy_settings
 from proxy.http.certificate import read_certificate
 
 _LOG = logging.getLogger("ewallet")
 
 _RETRY_S: Final = 1.0
+_BACKUP_CHECK_S_MAX: Final = 3.0
+"""How long a slow bucket may delay the line `ready`."""
+_NOT_BACKED_UP: Final = "NOT BACKED UP"
 
 _OVERRIDDEN: Final = {
     "EWALLET_NATS_URL": "",
@@ -80,6 +88,8 @@ class Plan:
     nats_version: str
     server: Program
     nats: NatsSettings
+    location_record: Mapping[Path, str]
+    """The data folder's, from before this start."""
 
     @property
     def has_own_backup(self) -> bool:
@@ -118,17 +128,7 @@ async def _run(settings: UpSettings) -> bool:
             f"The data folder {settings.data_dir.absolute()} can't be used: {error}. Free up disk "
             "space, or make sure that it and its files belong to the user who runs this."
         ) from error
-    probe = asyncio.create_task(_probe_archive(plan.proxy.archive))
-    try:
-        return await supervise(children, stop, lambda: _announce(plan, children))
-    finally:
-        probe.cancel()
-
-
-async def _probe_archive(archive: Archive | None) -> None:
-    """Show at once what the backup service only logs. A slow bucket must not delay the start."""
-    if archive and (fault := await in_archive_thread(archive.probe)):
-        _LOG.warning("%s", fault)
+    return await supervise(children, stop, lambda: _announce(plan, children))
 
 
 async def _preflight(settings: UpSettings) -> Plan:
@@ -144,7 +144,11 @@ async def _preflight(settings: UpSettings) -> Plan:
     folder = open_data_folder(settings.data_dir)
     lock = await lock_folder(folder)  # held until this process ends
     http_port = reserve_http_port(proxy.host, settings.http_port)
-    settings = replace(settings, services=folder.provide_backup(settings.services))
+    location_record = folder.location_record()
+    services = folder.provide_backup(settings.services)
+    is_default = services["EWALLET_BACKUP"] == str(folder.backup)
+    services["EWALLET_BACKUP_CHOICE"] = "default" if is_default else ""
+    settings = replace(settings, services=services)
     if folder.is_copy:
         _LOG.warning("%s", folder.copy_warning)
     server, nats = nats_program(binary, folder, lock, partitions)
@@ -158,6 +162,7 @@ async def _preflight(settings: UpSettings) -> Plan:
         nats_version=str(version_of(binary)),
         server=server,
         nats=nats,
+        location_record=location_record,
     )
 
 
@@ -213,7 +218,7 @@ async def _await_upgraded(plan: Plan, server: asyncio.subprocess.Process) -> boo
 
 async def _finalize_upgrade(nats: NatsSettings) -> None:
     """No older process can be connected, because the passwords are new at every start."""
-    broker = await NatsBroker.connect(nats.url(Role.WRITER), name="up", role=Role.WRITER.value)
+    broker = await _connect(nats)
     try:
         if await broker.value(SLOT_MAP_SUBJECT) is not None:
             await raise_cluster_version(broker)
@@ -221,6 +226,10 @@ async def _finalize_upgrade(nats: NatsSettings) -> None:
                 _LOG.warning("%s", UNTRUNCATABLE)
     finally:
         await broker.close()
+
+
+async def _connect(nats: NatsSettings) -> NatsBroker:
+    return await NatsBroker.connect(nats.url(Role.WRITER), name="up", role=Role.WRITER.value)
 
 
 def _service(plan: Plan, role: Role, name: str, serves: str = "") -> Program:
@@ -270,7 +279,7 @@ async def await_ready_line(process: asyncio.subprocess.Process) -> bool:
     return False
 
 
-def _announce(plan: Plan, children: Children) -> None:
+async def _announce(plan: Plan, children: Children) -> None:
     """Print all addresses and paths, and last the line `ready`.
 
     The terminal may be closed by now, as after `nohup`.
@@ -284,7 +293,7 @@ def _announce(plan: Plan, children: Children) -> None:
         ("NATS", f"127.0.0.1:{plan.nats.port}, monitoring {plan.nats.monitor_url}"),
         ("NATS server", f"{plan.nats_binary} {plan.nats_version}"),
         *((child.program.name, _process_and_log(child)) for child in children.tasks),
-        *_backup_rows(plan),
+        *await _backup_rows(plan),
     ]
     with suppress(OSError):
         for title, text in rows:
@@ -292,22 +301,52 @@ def _announce(plan: Plan, children: Children) -> None:
         click.echo(f"ready: {url}  (docs at /docs)")
 
 
-def _backup_rows(plan: Plan) -> list[tuple[str, str]]:
+async def _backup_rows(plan: Plan) -> list[tuple[str, str]]:
+    """Say that the wallet is backed up only if a look at its location shows no fault."""
     location = plan.settings.services["EWALLET_BACKUP"]
-    secret = plan.settings.services["EWALLET_BACKUP_SECRET_FILE"]
     if plan.folder.is_copy:
-        return []
+        return [(_NOT_BACKED_UP, "this data folder is a copy of another one")]
+    try:
+        async with asyncio.timeout(_BACKUP_CHECK_S_MAX):
+            fault, is_truncated = await _check_backup(plan)
+    except TimeoutError:
+        return [("backup", f"{location}  (no response yet: see `ewallet status`)")]
+    except (FatalError, BrokerError, OSError) as error:
+        fault = f"The backup can't be stored: {str(error).removesuffix('.')}."
+        is_truncated = False
+    if fault:
+        _LOG.warning("The wallet is not backed up. %s", fault)
+        return [(_NOT_BACKED_UP, fault)]
     only_copy = ("", "keep it: older history is stored only there")
     if plan.has_own_backup:
-        return [
-            ("backed up to", f"{location}  (survives no loss of this disk: see --backup)"),
-            only_copy,
-        ]
+        row = ("backed up to", f"{location}  (survives no loss of this disk: see --backup)")
+        return [row, only_copy] if is_truncated else [row]
+    secret = plan.settings.services["EWALLET_BACKUP_SECRET_FILE"]
     return [
         ("backed up to", location),
         only_copy,
         ("its secret", f"{secret}  (keep a copy outside this machine and its backup)"),
     ]
+
+
+async def _check_backup(plan: Plan) -> tuple[str, bool]:
+    """Return the backup's fault or "", and whether NATS lacks the beginning of a journal."""
+    settings = read_settings(ServerSettings, {**plan.settings.services, **_OVERRIDDEN})
+    archive, secret = settings.required_backup()
+    location = archive.location
+    broker = await _connect(plan.nats)
+    try:
+        extents = [await broker.extent(journal_stream(n)) for n in all_partitions(plan.partitions)]
+        if reason := await in_archive_thread(why_stranger, location, extents[0].archived_as):
+            plan.folder.reset_location_record(plan.location_record)
+            return reason, False
+        await in_archive_thread(location.probe)
+        if isinstance(location, Folder):
+            check_owner(location.path, ())
+        fault = await backup_fault(broker, archive, secret, plan.partitions)
+    finally:
+        await broker.close()
+    return fault, any(each.first > 1 for each in extents)
 
 
 def _process_and_log(child: Child) -> str:

@@ -14,6 +14,7 @@
 - sql.duckdb, sql.duckdb.parquet/: the tables that `ewallet sql` queries; rebuilt if missing
 - logs/: one file for each child process
 - split.draft/, split.committed/: the new wallet of `ewallet split`, until it is in place
+- base.draft/: the snapshots that `ewallet backup base` is about to store
 - before-split-<partitions>/: the data folder as it was before a split, for a rollback
 """
 
@@ -55,6 +56,7 @@ class DataFolder:
         self.backup_secret = root / "backup-secret"
         self.history = root / "history"
         self.high_water_marks = root / "high-water-marks"
+        self.base_draft = root / "base.draft"
         self.split_draft = root / "split.draft"
         self.committed_split = root / "split.committed"
 
@@ -129,10 +131,27 @@ class DataFolder:
     def _record_location(self, address: str) -> None:
         """Record a location outside this folder, and become its owner unless it has one."""
         recorded = self.with_backup({})["EWALLET_BACKUP"]
-        if _canonical(address) != _canonical(recorded) or not self.backup_owner.exists():
+        if not self.is_backed_up_to(address) or not self.backup_owner.exists():
             write_private(self.backup_owner, self._identity)
         if address != recorded:
             write_private(self.backup_location, address)
+
+    def is_backed_up_to(self, address: str) -> bool:
+        """Return whether a location is the one with which this wallet was last started."""
+        return _canonical(address) == _canonical(self.with_backup({})["EWALLET_BACKUP"])
+
+    def location_record(self) -> dict[Path, str]:
+        """Return what `provide_backup` has recorded, for `reset_location_record`."""
+        paths = filter(Path.exists, [self.backup_location, self.backup_owner])
+        return {path: path.read_text() for path in paths}
+
+    def reset_location_record(self, record: Mapping[Path, str]) -> None:
+        """Forget a location that has turned out to be another wallet's."""
+        for path in (self.backup_location, self.backup_owner):
+            if path in record:
+                write_private(path, record[path])
+            else:
+                path.unlink(missing_ok=True)
 
     def before_split(self, partitions: int) -> Path:
         """The folder that keeps the wallet as it was with this number of partitions."""

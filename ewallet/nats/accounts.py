@@ -16,6 +16,7 @@ from contracts.subjects import (
     LEADER_ELECTED,
     REQUESTERS_INBOXES,
     consumer_subject,
+    snapshot_subject,
     status_subject,
 )
 from ewallet.nats.permissions import API_PREFIX, Role
@@ -46,6 +47,7 @@ _TO_REQUESTERS: Final = (
     *(f"{inbox}>" for inbox in REQUESTERS_INBOXES),
     f"{LEADER_ELECTED}.*",
     _QUERIES,
+    snapshot_subject(Role.READER.value),
     EXIT_SUBJECT,
 )
 

@@ -91,7 +91,10 @@ def _writer(partitions: Sequence[int]) -> Permissions:
             f"$JS.API.{_READ_WALLET}",
             subjects.SLOT_MAP_SUBJECT,
             subjects.API_KEYS_SUBJECT,  # `ewallet keys` has the writers' password
+            subjects.BASE_SUBJECT,
             subjects.LEASES_SUBJECTS,
+            subjects.snapshot_subject(Role.WRITER.value),
+            subjects.snapshot_subject(Role.READER.value),
             subjects.EXIT_SUBJECT,
             *_RESPONSES,
             # Backups and audits ask the leaders where the journals end.
@@ -103,6 +106,7 @@ def _writer(partitions: Sequence[int]) -> Permissions:
             _ELECTIONS,
             subjects.LAME_DUCK_SUBJECTS,
             subjects.status_subject(Role.WRITER.value),
+            subjects.snapshot_subject(Role.WRITER.value),
             subjects.consumer_subject("*"),
             subjects.END_SUBJECTS,
         ),
@@ -135,6 +139,7 @@ def _reader(partitions: Sequence[int]) -> Permissions:
             _inbox(Role.READER),
             _ELECTIONS,
             subjects.status_subject(Role.READER.value),
+            subjects.snapshot_subject(Role.READER.value),
             *(subjects.query_subject(partition) for partition in partitions),
             *(subjects.query_all_subject(partition) for partition in partitions),
             *(subjects.listen_subject(partition) for partition in partitions),

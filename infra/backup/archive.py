@@ -27,14 +27,13 @@ from contracts.partitions import parse_partition_name, partition_title
 from contracts.slot_map import NEVER_SPLIT, SlotMap
 from contracts.subjects import JOURNAL_STREAM_PREFIX
 from infra.backup.lineage import Parent, lineage, store_lineage
-from infra.backup.locations import Bucket, Location
+from infra.backup.locations import Location
 from infra.backup.timeline import timeline_of
 from infra.broker.port import FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier
 from infra.storage.checked_file import CheckedContent, CorruptFileError, MissingFileError
 from infra.storage.daemon_threads import DaemonThreads
 from infra.storage.integrity import Fault, count_fault
-from infra.storage.s3 import S3Error
 
 PART_BYTES: Final = 8 * 1_024 * 1_024
 """Size at which a part is full. It must never change, because several services may store the same
@@ -80,6 +79,8 @@ class Archive(Struct, frozen=True):
     keep_days: int = 0
     """Events this many days older than the newest one, or less, also stay in NATS."""
     part_bytes: int = PART_BYTES
+    keeps_all: bool = False
+    """Whether NATS truncates nothing, so that the archive is only a copy."""
 
     def messages(self, journal: str, first: int) -> Sequence[StoredMessage]:
         """Return the messages from stream sequence `first` to the end of their part.
@@ -97,7 +98,7 @@ class Archive(Struct, frozen=True):
             tried = start
             failure = None
             try:
-                if messages := self._read(owners[start], start)[first - start :]:
+                if messages := self.part(owners[start], start)[first - start :]:
                     return messages
             except FatalBrokerError as error:
                 failure = error
@@ -123,8 +124,10 @@ class Archive(Struct, frozen=True):
         _store(self.location, journal, messages)
 
     def begin(self, journal: str, parents: Sequence[Parent], part: Sequence[StoredMessage]) -> None:
-        """Store the lineage and the first part of a journal that continues others. See `store`."""
-        store_lineage(self.location, journal, parents)
+        """Like `store`, for a part whose predecessors are lost, or are those of some `parents`."""
+        self.location.prepare(journal, 1)
+        if parents:
+            store_lineage(self.location, journal, parents)
         _store(self.location, journal, part)
 
     def parts(self, journal: str) -> dict[int, str]:
@@ -157,41 +160,35 @@ class Archive(Struct, frozen=True):
                 return parent.last_shared
         return 0
 
-    def probe(self) -> str:
-        """Return why a bucket would not accept a new part, or "" if it would."""
-        try:
-            if isinstance(self.location, Bucket):
-                self.location.probe()
-        except S3Error as error:
-            return f"The backup can't be stored: {error}."
-        return ""
-
     def check(
-        self, journal: str, minute: int, slots: SlotMap = NEVER_SPLIT
+        self, journal: str, minute: int, slots: SlotMap = NEVER_SPLIT, first_part: int = 1
     ) -> StoredMessage | None:
         """Scrub the parts due in this minute: read them, repair them, verify the chain.
 
+        Parts before `first_part` are no longer needed: see `JournalBase`.
         If the newest part was due, return its last message. No later part vouches for that message,
         so the caller compares it with NATS. Raise UnsupportedFormatError, ArchiveUnavailableError,
         or FatalBrokerError if a part is corrupt or missing, or the chain is broken.
         """
-        owners = self._parts(journal, refresh=minute % _LISTING_MINUTES == 0)
-        parts = sorted(owners)
+        owners = self._parts(journal, first_part, refresh=minute % _LISTING_MINUTES == 0)
+        parts = sorted(each for each in owners if each >= first_part)
         newest = None
         for at in range(minute % _MONTH_MINUTES, len(parts), _MONTH_MINUTES):
             first = parts[at]
             with suppress(OSError):
                 self.location.drop_cache(owners[first], first)
-            before = self._read(owners[parts[at - 1]], parts[at - 1])[-1] if at else None
-            expected = 1 if before is None else before.sequence + 1
-            owner = owners.get(expected) or self._owner_of(journal, expected)
-            messages = self._read(owner, expected)  # raises FatalBrokerError if a part is missing
-            _verify(_partition_of(journal), slots, before, messages)
+            before = self.part(owners[parts[at - 1]], parts[at - 1])[-1] if at else None
+            expected = first_part if before is None else before.sequence + 1
+            owner = owners.get(expected) or self.owner_of(journal, expected)
+            messages = self.part(owner, expected)  # raises FatalBrokerError if a part is missing
+            follows_lost_part = before is None and first_part > 1
+            if not follows_lost_part:
+                _verify(_partition_of(journal), slots, before, messages)
             if first == parts[-1]:
                 newest = messages[-1]
         return newest
 
-    def _owner_of(self, journal: str, first: int) -> str:
+    def owner_of(self, journal: str, first: int) -> str:
         """Return the journal or ancestor that should store a part."""
         ancestors = [each.journal for each in self.lineage(journal) if first < each.first_own]
         return ancestors[-1] if ancestors else journal
@@ -205,7 +202,8 @@ class Archive(Struct, frozen=True):
                 owners |= {first: parent.journal for first in parts if first < parent.first_own}
         return owners
 
-    def _read(self, journal: str, first: int) -> list[StoredMessage]:
+    def part(self, journal: str, first: int) -> list[StoredMessage]:
+        """Return a journal's own part. Raise the errors of `messages`, also if it is gone."""
         try:
             return _read(self.location, journal, first)
         except (CorruptFileError, OSError) as error:
@@ -217,11 +215,13 @@ class Archive(Struct, frozen=True):
             ) from error
 
 
-def copy_past(source: Archive, target: Location, journal: str, before: int | None = None) -> int:
+def copy_past(
+    source: Archive, target: Location, journal: str, first_part: int = 1, before: int | None = None
+) -> int:
     """Copy a journal's lineage and the parts that `target` lacks, inherited ones first.
 
-    Leave out the parts from stream sequence `before` on. Return the number of bytes of the copied
-    frames. Raise the errors of `Archive.messages` and `Archive.store`.
+    Copy only those from stream sequence `first_part` on that begin `before` another. Return the
+    number of bytes of their frames. Raise the errors of `Archive.messages` and `Archive.store`.
     """
     if parents := source.lineage(journal):
         store_lineage(target, journal, parents)
@@ -229,7 +229,8 @@ def copy_past(source: Archive, target: Location, journal: str, before: int | Non
     present = {owner: target.parts(owner, refresh=True) for owner in set(owners.values())}
     byte_count = 0
     for first, owner in sorted(owners.items()):
-        if first not in present[owner] and (before is None or first < before):
+        is_wanted = first >= first_part and (before is None or first < before)
+        if is_wanted and first not in present[owner]:
             messages = source.messages(owner, first)
             target.prepare(owner, 1)
             _store(target, owner, messages)

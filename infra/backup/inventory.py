@@ -1,83 +1,206 @@
-"""The parts that a timeline's journals have had, so that one listing finds those that are gone.
+"""Finds the holes in a backup, usually from listings alone.
 
-A part's name has only its first stream sequence, so a listing alone shows no hole. The backup
-service therefore keeps a sealed inventory, which only grows. Its name is its number of parts.
+A part's name has only its first stream sequence, so a listing shows neither a gap nor a file that
+was copied in half. The backup service therefore reads each file once, and notes in a sealed
+inventory where it ends. A file is read again only if its size or its time has changed.
 
-All calls block, and raise OSError and the errors of `Archive.parts`.
+All calls block, and raise OSError and the errors of `Archive.lineage`.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import Final
+from functools import partial
+from typing import Final, NamedTuple
 
 import msgspec
 
 from infra.backup.archive import Archive
+from infra.backup.base import Base, JournalBase, journal_base
+from infra.backup.locations import Stat
+from infra.backup.snapshot_store import StoredFile, is_intact
 from infra.backup.timeline import BrokenSealError, recent, seal, unseal
+from infra.broker.port import FatalBrokerError
 
 _NAMES_SHOWN: Final = 10
-
-Parts = dict[str, set[int]]
-"""A journal's `Extent.archived_as` → the first stream sequences of parts, with inherited ones."""
+_DIGITS: Final = 12
 
 
-def missing_parts(
-    archive: Archive, timeline: str, journals: Iterable[str], secret: str | None
-) -> list[tuple[str, int]]:
-    """Return the journal and the first stream sequence of each part that is known to be gone."""
-    known = _load(archive, timeline, secret)
-    missing = []
-    for journal in journals:
-        listed = archive.parts(journal).keys()
-        expected = known.get(journal, set()) | ({1} if listed else set())
-        missing += [(journal, first) for first in sorted(expected - listed)]
-    return missing
+class StoredEnd(NamedTuple):
+    """How far a journal's parts must reach."""
+
+    journal: str
+    """The journal's `Extent.archived_as`."""
+    stream_sequence: int
+    """0 if it needs no part."""
 
 
-def describe_missing(missing: Iterable[tuple[str, int]]) -> str:
-    """Return the names of the first few `missing_parts`, for a message."""
-    names = [f"{journal}/{first}" for journal, first in missing]
+class Hole(NamedTuple):
+    """A file that a restore needs, and that is missing or damaged."""
+
+    name: str
+    partition: int
+    first: int
+    """The first stream sequence that is lost. For a file of the base, that of the base."""
+    next_part: int
+    """The stream sequence at which stored frames continue."""
+    is_part: bool = True
+
+
+class _Entry(NamedTuple):
+    """What a file was like when it was read."""
+
+    stat: Stat
+    is_intact: bool
+    last: int = 0
+    """For an intact part, its last stream sequence."""
+
+
+class Inventory:
+    """The files of one timeline that have been read."""
+
+    def __init__(self, archive: Archive, timeline: str, secret: str | None) -> None:
+        """Load the newest authentic inventory. Without one, every file counts as unread."""
+        self._archive = archive
+        self._location = archive.location
+        self._timeline = timeline
+        self._number = 0
+        """The highest number that an undamaged inventory has, even one with an earlier secret."""
+        self._stored = self._load(secret)
+        self._entries: dict[str, _Entry] = {}
+        """By name, the files that the last search for holes came across."""
+
+    def holes(
+        self, ends: Mapping[int, StoredEnd], base: Base | None, *, may_read: bool = True
+    ) -> list[Hole]:
+        """Return what is lost between the base and these ends, which are given by partition.
+
+        Unless it `may_read`, this trusts a file that is unread, or has kept its size.
+        """
+        holes: list[Hole] = []
+        for partition, end in ends.items():
+            start = journal_base(base, partition)
+            holes += self._holes_in_parts(partition, start.first_part, end, may_read=may_read)
+        for partition, start in base.journals.items() if base else ():
+            holes += self._holes_in_base(partition, start, may_read=may_read)
+        return holes
+
+    def store(self, secret: str) -> None:
+        """Store what `holes` has learned, if that is anything."""
+        if self._entries != self._stored:
+            self._store(self._timeline, self._entries, secret)
+
+    def hand_over(self, timeline: str, secret: str) -> None:
+        """Give what is known to a timeline that inherits these files in the same location."""
+        if entries := self._stored | self._entries:
+            self._store(timeline, entries, secret)
+
+    def _store(self, timeline: str, entries: Mapping[str, _Entry], secret: str) -> None:
+        prefix = _prefix(timeline)
+        newest = f"{self._number + 1:0{_DIGITS}}"
+        name = f"{prefix}/{newest}"
+        with suppress(FileExistsError):  # another service was faster
+            self._location.create(name, seal(secret, name, msgspec.msgpack.encode(entries)))
+        for each in self._location.names(prefix):
+            if each < newest:
+                with suppress(OSError):  # the pruning of cuts reports a missing permission
+                    self._location.delete(f"{prefix}/{each}")
+
+    def _holes_in_parts(
+        self, partition: int, first: int, end: StoredEnd, *, may_read: bool
+    ) -> Iterator[Hole]:
+        parts = self._listed_parts(end.journal, first)
+        starts = iter(sorted(parts))
+        while first <= end.stream_sequence:
+            next_part = next((each for each in starts if each > first), end.stream_sequence + 1)
+            if first not in parts:
+                name = f"{self._archive.owner_of(end.journal, first)}/{first}"
+                yield Hole(name, partition, first, next_part)
+                first = next_part
+                continue
+            owner, stat = parts[first]
+            name = f"{owner}/{first}"
+            read = partial(self._read_part, owner, first, stat)
+            entry = self._entry(name, stat, read if may_read else None)
+            if entry and not entry.is_intact:
+                yield Hole(name, partition, first, next_part)
+            elif entry and entry.last + 1 < next_part:
+                lost = entry.last + 1
+                if lost <= end.stream_sequence:
+                    name = f"{self._archive.owner_of(end.journal, lost)}/{lost}"
+                    yield Hole(name, partition, lost, next_part)
+            first = next_part
+
+    def _holes_in_base(
+        self, partition: int, start: JournalBase, *, may_read: bool
+    ) -> Iterator[Hole]:
+        for manifest in start.snapshots:
+            stats = self._location.stats(manifest.prefix)
+            for file in manifest.files:
+                name = manifest.name_of(file)
+                stat = stats.get(name.removeprefix(f"{manifest.prefix}/"))
+                is_lost = stat is None or stat.size_bytes != file.size_bytes
+                if stat and not is_lost:
+                    read = partial(self._read_file, name, file, stat)
+                    entry = self._entry(name, stat, read if may_read else None)
+                    is_lost = entry is not None and not entry.is_intact
+                if is_lost:
+                    at = start.stream_sequence
+                    yield Hole(name, partition, at, at + 1, is_part=False)
+
+    def _listed_parts(self, journal: str, needed: int) -> dict[int, tuple[str, Stat]]:
+        """Return each part's first stream sequence → its journal or ancestor, and its file."""
+        parts = self._own_parts(journal)
+        if min(parts, default=needed + 1) > needed:
+            for parent in self._archive.lineage(journal):
+                inherited = self._own_parts(parent.journal).items()
+                parts |= {first: each for first, each in inherited if first < parent.first_own}
+        return parts
+
+    def _own_parts(self, journal: str) -> dict[int, tuple[str, Stat]]:
+        stats = self._location.stats(journal)
+        return {int(name): (journal, stat) for name, stat in stats.items() if name.isdecimal()}
+
+    def _entry(self, name: str, stat: Stat, read: Callable[[], _Entry] | None) -> _Entry | None:
+        """Return what is known of a file, or None if that would take a `read`."""
+        entry = self._entries.get(name) or self._stored.get(name)
+        if entry and entry.stat == stat and (entry.is_intact or read is None):
+            self._entries[name] = entry
+            return entry
+        if read is not None:
+            self._entries[name] = read()
+            return self._entries[name]
+        if entry is None or not entry.is_intact:  # a damaged file may have been replaced
+            return None
+        return entry._replace(is_intact=entry.stat.size_bytes == stat.size_bytes)
+
+    def _read_part(self, journal: str, first: int, stat: Stat) -> _Entry:
+        try:
+            last = self._archive.part(journal, first)[-1].sequence
+        except FatalBrokerError:
+            return _Entry(stat, is_intact=False)
+        return _Entry(stat, is_intact=True, last=last)
+
+    def _read_file(self, name: str, file: StoredFile, stat: Stat) -> _Entry:
+        return _Entry(stat, is_intact(self._location, name, file))
+
+    def _load(self, secret: str | None) -> dict[str, _Entry]:
+        prefix = _prefix(self._timeline)
+        for each in reversed(self._location.names(prefix)):
+            name = f"{prefix}/{each}"
+            with suppress(FileNotFoundError, BrokenSealError, ValueError):
+                data = self._location.get(name)
+                unseal(None, name, data)
+                self._number = max(self._number, int(each))
+                return msgspec.msgpack.decode(unseal(secret, name, data), type=dict[str, _Entry])
+        return {}
+
+
+def describe_holes(holes: Iterable[Hole]) -> str:
+    """Return the names of the first few holes, for a message."""
+    names = list(dict.fromkeys(each.name for each in holes))  # forks share their parent's
     shown = ", ".join(names[:_NAMES_SHOWN])
     return shown if len(names) <= _NAMES_SHOWN else f"{shown} and {len(names) - _NAMES_SHOWN} more"
 
 
-def record_parts(
-    archive: Archive,
-    timeline: str,
-    journals: Iterable[str],
-    secret: str,
-    lost: Iterable[tuple[str, int]] = (),
-) -> None:
-    """Add the parts that are stored now to the inventory, and those that are known to be `lost`."""
-    known = _load(archive, timeline, secret)
-    parts = {each: known.get(each, set()) | archive.parts(each).keys() for each in journals}
-    for journal, first in lost:
-        parts[journal].add(first)
-    count = sum(map(len, parts.values()))
-    if count == sum(map(len, known.values())):
-        return
-    location = archive.location
-    prefix = _prefix(timeline)
-    newest = f"{count:012}"
-    name = f"{prefix}/{newest}"
-    with suppress(FileExistsError):  # another service was faster
-        location.create(name, seal(secret, name, msgspec.msgpack.encode(parts)))
-    for older in location.names(prefix):
-        if older < newest:
-            with suppress(OSError):  # the pruning of cuts reports a missing permission
-                location.delete(f"{prefix}/{older}")
-
-
-def _load(archive: Archive, timeline: str, secret: str | None) -> Parts:
-    """Return the newest authentic inventory, or an empty one."""
-    prefix = _prefix(timeline)
-    for each in reversed(archive.location.names(prefix)):
-        name = f"{prefix}/{each}"
-        with suppress(FileNotFoundError, BrokenSealError, msgspec.DecodeError):
-            content = unseal(secret, name, archive.location.get(name))
-            return msgspec.msgpack.decode(content, type=Parts)
-    return {}
-
-
 def _prefix(timeline: str) -> str:
-    return f"{recent(timeline)}/parts"
+    return f"{recent(timeline)}/inventory"

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from io import BytesIO
 from pathlib import Path
-from typing import BinaryIO, Final, Protocol, TypeVar
+from typing import BinaryIO, Final, NamedTuple, Protocol, TypeVar
 
 from infra.broker.port import ArchiveUnavailableError, FatalBrokerError
 from infra.storage.checked_file import (
@@ -46,6 +46,14 @@ _PROBE_CONTENT: Final = b"`ewallet up` stores this to test the bucket. It may be
 _T = TypeVar("_T")
 _Name = int | str
 """A part's first stream sequence, or the name of another checked file of its journal."""
+
+
+class Stat(NamedTuple):
+    """What a listing says of a file. Any change of the file changes it."""
+
+    size_bytes: int
+    modified_s: int
+    """Unix time."""
 
 
 class Location(Protocol):
@@ -79,6 +87,9 @@ class Location(Protocol):
     def names(self, prefix: str, after: str = "") -> list[str]:
         """Return the sorted names at any depth below a prefix, relative to it, beyond `after`."""
 
+    def stats(self, prefix: str) -> dict[str, Stat]:
+        """Like `names`, with each object's size and time."""
+
     def folders(self, prefix: str) -> list[str]:
         """Return the prefixes directly below a prefix, relative to it."""
 
@@ -96,6 +107,9 @@ class Location(Protocol):
 
     def delete(self, name: str) -> None:
         """Delete an object below RECENT, if it exists."""
+
+    def probe(self) -> None:
+        """Raise OSError unless new objects can be stored."""
 
 
 @dataclass(frozen=True)
@@ -119,8 +133,8 @@ class Folder:
         """See Location."""
         if first > 1 and not (self.path / journal).is_dir():
             raise FatalBrokerError(
-                f"{self.path / journal} is missing. Mount its disk. If that disk is new, first copy"
-                " all files of the backup to it"
+                f"{self.path / journal} is missing. Mount its disk. If that disk is new, copy all"
+                " files of the backup to it. If they are lost, run `ewallet backup base`"
             )
         (self.path / journal).mkdir(exist_ok=True)
         sync_folder(self.path)
@@ -155,6 +169,15 @@ class Folder:
                 found.append(entry.name)
         return sorted(name for name in found if name > after)
 
+    def stats(self, prefix: str) -> dict[str, Stat]:
+        """See Location."""
+        found = {}
+        for name in self.names(prefix):
+            with suppress(FileNotFoundError):
+                status = (self.path / prefix / name).stat()
+                found[name] = Stat(status.st_size, int(status.st_mtime))
+        return found
+
     def folders(self, prefix: str) -> list[str]:
         """See Location."""
         return [entry.name for entry in self._entries(prefix) if entry.is_dir()]
@@ -182,6 +205,15 @@ class Folder:
     def delete(self, name: str) -> None:
         """See Location."""
         (self.path / _deletable(name)).unlink(missing_ok=True)
+
+    def probe(self) -> None:
+        """See Location."""
+        if not self.path.is_dir():
+            raise OSError(f"There is no folder {self}. Create it, or mount its disk")
+        path = self.path / f"{_PROBE}.{secrets.token_hex(8)}"
+        with _draft(path, [_PROBE_CONTENT]) as draft:
+            path.hardlink_to(draft)
+            path.unlink()
 
     def _entries(self, prefix: str) -> list[os.DirEntry[str]]:
         try:
@@ -215,7 +247,8 @@ class Bucket:
         if first > 1 and not self.parts(journal, refresh=not self._listed.get(journal)):
             raise FatalBrokerError(
                 f"{self.prefix / journal} is missing. Correct EWALLET_BACKUP. If that prefix is"
-                " new, first copy all files of the backup to it"
+                " new, copy all files of the backup to it. If they are lost, run `ewallet backup"
+                " base`"
             )
 
     def read(self, journal: str, first: _Name, decode: Callable[[CheckedContent], _T]) -> _T:
@@ -254,6 +287,14 @@ class Bucket:
         """See Location."""
         return sorted((self.prefix / prefix).names(after))
 
+    def stats(self, prefix: str) -> dict[str, Stat]:
+        """See Location."""
+        listed = (self.prefix / prefix).listing()
+        return {
+            name: Stat(each["size"], int(each["last_modified"].timestamp()))
+            for name, each in listed.items()
+        }
+
     def folders(self, prefix: str) -> list[str]:
         """See Location."""
         return (self.prefix / prefix).folders()
@@ -280,7 +321,7 @@ class Bucket:
         (self.prefix / _deletable(name)).delete()
 
     def probe(self) -> None:
-        """Write conditionally, as for a new part. Raise S3Error."""
+        """See Location. The write is conditional, like that of a new part."""
         with suppress(FileExistsError):
             (self.prefix / _PROBE).write_bytes(_PROBE_CONTENT, replace=False)
 

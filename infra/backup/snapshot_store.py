@@ -2,6 +2,7 @@
 
     recent/snapshots/<journal>/<role>/manifests/<stream sequence>-<id>    a sealed `Manifest`
     recent/snapshots/<journal>/<role>/files/<SHA-256>                     a file of a history folder
+    bases/<id>/<journal>/<role>/files/<SHA-256>                           the same, of a base
 
 A snapshot holds balances and overdrafts that nothing checks again, so the location is not trusted:
 a file is used only if a manifest with a valid MAC has its hash.
@@ -14,7 +15,7 @@ import logging
 import math
 import re
 from _thread import LockType
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from hashlib import file_digest, sha256
@@ -74,7 +75,7 @@ class StoredFile(Struct, frozen=True):
     sha256: str
 
 
-class Manifest(Struct, frozen=True):
+class Manifest(Struct, frozen=True, omit_defaults=True):
     """The files of a writer or reader at one frame of a journal."""
 
     journal: str
@@ -87,16 +88,25 @@ class Manifest(Struct, frozen=True):
     """That of the tip's frame."""
     files: tuple[StoredFile, ...]
     """The snapshot comes last."""
+    base_id: str = ""
+    """Set for a snapshot of a base, whose record has the manifest. See `infra.backup.base`."""
+
+    @property
+    def prefix(self) -> str:
+        """What the names of its objects begin with."""
+        if self.base_id:
+            return f"bases/{self.base_id}/{self.journal}/{self.role}"
+        return _prefix(self.journal, self.role)
 
     @property
     def name(self) -> str:
         """The name of its object. Two services may have different files at the same frame."""
         unique = sha256("".join(each.sha256 for each in self.files).encode()).hexdigest()[:16]
-        return f"{_prefix(self.journal, self.role)}/manifests/{self.stream_sequence:016}-{unique}"
+        return f"{self.prefix}/manifests/{self.stream_sequence:016}-{unique}"
 
     def name_of(self, file: StoredFile) -> str:
         """Return the name of a file's object."""
-        return f"{_prefix(self.journal, self.role)}/files/{file.sha256}"
+        return f"{self.prefix}/files/{file.sha256}"
 
 
 def log_rejection(problem: str) -> None:
@@ -115,10 +125,13 @@ class SnapshotStore:
     def __init__(
         self,
         location: Location,
-        secret: str,
+        secret: str = "",
         on_rejected: Callable[[str], None] = log_rejection,
     ) -> None:
-        """`on_rejected` gets a phrase that names a forged, truncated or foreign object."""
+        """`on_rejected` gets a phrase that names a forged, truncated or foreign object.
+
+        The `secret` is for manifests, so the files of a base need none.
+        """
         self.location = location
         self._secret = secret
         self._on_rejected = on_rejected
@@ -127,31 +140,33 @@ class SnapshotStore:
 
     # --- fetching ---
 
-    def manifests(self, journal: str, role: Role, until: int | None = None) -> list[Manifest]:
+    def manifests(
+        self, journal: str, role: Role, until: int | None = None, base: Manifest | None = None
+    ) -> list[Manifest]:
         """Return the authentic, complete manifests up to a stream sequence, newest first.
 
         They include those of the journal's ancestors, according to parent records that are not
         authenticated. So the caller must check that its journal passes through a manifest's tip.
+        A journal's `base` replaces all older manifests, from which no replay leads on.
         """
         found = []
         ancestors = [(each.journal, each.last_shared) for each in self._ancestors(journal)]
         for name, inherited in [(journal, math.inf), *ancestors]:
             limit = min(inherited, math.inf if until is None else until)
-            stored = self._stored(name, role)
+            stored = self._stored(_prefix(name, role))
             early = [each for each in _manifest_names(stored) if _stream_sequence(each) <= limit]
-            for manifest in self._authentic(early[-_CANDIDATES_MAX:]):
+            is_inherited = name != journal
+            for manifest in self._authentic(early[-_CANDIDATES_MAX:], is_inherited=is_inherited):
                 if manifest.release <= RELEASE and _is_complete(manifest, stored):
                     found.append(manifest)  # noqa: PERF401
+        if base is not None:
+            found = [each for each in found if each.stream_sequence >= base.stream_sequence]
+            found.append(base)
         return sorted(found, key=lambda each: each.stream_sequence, reverse=True)
 
-    def fetch(
-        self, journal: str, role: Role, folder: Path, until: int | None = None
-    ) -> Manifest | None:
-        """Download the newest of the `manifests` whose files are intact, and return it."""
-        for manifest in self.manifests(journal, role, until):
-            if self.download(manifest, folder):
-                return manifest
-        return None
+    def fetch(self, manifests: Iterable[Manifest], folder: Path) -> Manifest | None:
+        """Download the first of some `manifests` whose files are intact, and return it."""
+        return next((each for each in manifests if self.download(each, folder)), None)
 
     def download(self, manifest: Manifest, folder: Path) -> bool:
         """Replace a history folder's snapshot. Return False if a file is rejected or was pruned.
@@ -196,7 +211,7 @@ class SnapshotStore:
             return False
         try:
             with new_file(path) as target:
-                for chunk in self._read(name, file):
+                for chunk in _read(self.location, name, file):
                     target.write(chunk)
                     target.flush()
                     sync_file(target.fileno())  # per chunk: NATS may be waiting for the same disk
@@ -212,31 +227,23 @@ class SnapshotStore:
         files = {each.name_of(file): file for each in manifests for file in each.files}
         for name, file in files.items():
             try:
-                for _ in self._read(name, file):
+                for _ in _read(self.location, name, file):
                     pass
             except FileNotFoundError:  # pruned since the listing
                 continue
             except BrokenSealError as error:
                 self._reject(name, error)
 
-    def _read(self, name: str, file: StoredFile) -> Iterator[bytes]:
-        """Yield at most the file's size. Then raise BrokenSealError unless that was the file."""
-        digest = sha256()
-        missing_bytes = file.size_bytes
-        with self.location.open(name) as source:
-            while chunk := source.read(min(_CHUNK_BYTES, missing_bytes)):
-                digest.update(chunk)
-                missing_bytes -= len(chunk)
-                yield chunk
-        if missing_bytes:
-            raise BrokenSealError(f"{name} is truncated")
-        if digest.hexdigest() != file.sha256:
-            raise BrokenSealError(f"{name} is forged or damaged, as its SHA-256 shows")
-
     # --- publishing ---
 
-    def publish(
-        self, journal: str, role: Role, folder: Path, tip: Tip, stream_sequence: int
+    def publish(  # noqa: PLR0917
+        self,
+        journal: str,
+        role: Role,
+        folder: Path,
+        tip: Tip,
+        stream_sequence: int,
+        base_id: str = "",
     ) -> Manifest:
         """Store a history folder whose snapshot is at this frame. Raise CorruptFileError.
 
@@ -244,7 +251,7 @@ class SnapshotStore:
         may be writing to the folder.
         """
         files = tuple(map(_describe, snapshot_files(folder)))
-        manifest = Manifest(journal, role, RELEASE, tip, stream_sequence, files)
+        manifest = Manifest(journal, role, RELEASE, tip, stream_sequence, files, base_id)
         self._upload(manifest, lambda file: (folder / file.name).open("rb"))
         return manifest
 
@@ -253,15 +260,19 @@ class SnapshotStore:
         target._upload(manifest, lambda file: self.location.open(manifest.name_of(file)))  # noqa: SLF001
 
     def _upload(self, manifest: Manifest, open_file: Callable[[StoredFile], BinaryIO]) -> None:
-        sealed = seal(self._secret, manifest.name, msgspec.json.encode(manifest))
-        self._delete_rejected(manifest)
-        with suppress(FileExistsError):
-            self.location.create(manifest.name, sealed)
-        stored = self._stored(manifest.journal, manifest.role)
+        if not manifest.base_id:
+            self._store_manifest(manifest)
+        stored = self._stored(manifest.prefix)
         for file in manifest.files:
             if manifest.name_of(file) not in stored:
                 with open_file(file) as source, suppress(FileExistsError):
                     self.location.upload(manifest.name_of(file), source)
+
+    def _store_manifest(self, manifest: Manifest) -> None:
+        sealed = seal(self._secret, manifest.name, msgspec.json.encode(manifest))
+        self._delete_rejected(manifest)
+        with suppress(FileExistsError):
+            self.location.create(manifest.name, sealed)
 
     def _delete_rejected(self, manifest: Manifest) -> None:
         """Free the names that a snapshot needs, because an upload never replaces an object."""
@@ -273,7 +284,7 @@ class SnapshotStore:
 
     def prune(self, journal: str, role: Role) -> None:
         """Thin out a journal's snapshots, and delete whatever the remaining ones don't need."""
-        stored = self._stored(journal, role)
+        stored = self._stored(_prefix(journal, role))
         manifests = list(self._authentic(_manifest_names(stored)))
         complete = [each for each in manifests if _is_complete(each, stored)]
         if not complete:
@@ -297,11 +308,10 @@ class SnapshotStore:
             _log.warning("The ancestors of %s are not known: %s", journal, error)
             return ()
 
-    def _stored(self, journal: str, role: Role) -> set[str]:
-        prefix = _prefix(journal, role)
+    def _stored(self, prefix: str) -> set[str]:
         return {f"{prefix}/{name}" for name in self.location.names(prefix) if _NAME.fullmatch(name)}
 
-    def _authentic(self, names: Sequence[str]) -> Iterator[Manifest]:
+    def _authentic(self, names: Sequence[str], *, is_inherited: bool = False) -> Iterator[Manifest]:
         for name in names:
             try:
                 with self.location.open(name) as source:
@@ -309,7 +319,9 @@ class SnapshotStore:
             except FileNotFoundError:  # pruned since the listing
                 continue
             except BrokenSealError as error:
-                self._reject(name, error)
+                # An ancestor may have had another secret, and no service replaces its snapshots.
+                if not is_inherited:
+                    self._reject(name, error)
             else:
                 yield msgspec.json.decode(content, type=Manifest)
 
@@ -317,6 +329,31 @@ class SnapshotStore:
         if name not in self._rejected:
             self._rejected.add(name)
             self._on_rejected(f"{self.location}/{error}")
+
+
+def is_intact(location: Location, name: str, file: StoredFile) -> bool:
+    """Return whether an object has a file's content. Raise OSError."""
+    try:
+        for _ in _read(location, name, file):
+            pass
+    except (FileNotFoundError, BrokenSealError):
+        return False
+    return True
+
+
+def _read(location: Location, name: str, file: StoredFile) -> Iterator[bytes]:
+    """Yield at most the file's size. Then raise BrokenSealError unless that was the file."""
+    digest = sha256()
+    missing_bytes = file.size_bytes
+    with location.open(name) as source:
+        while chunk := source.read(min(_CHUNK_BYTES, missing_bytes)):
+            digest.update(chunk)
+            missing_bytes -= len(chunk)
+            yield chunk
+    if missing_bytes:
+        raise BrokenSealError(f"{name} is truncated")
+    if digest.hexdigest() != file.sha256:
+        raise BrokenSealError(f"{name} is forged or damaged, as its SHA-256 shows")
 
 
 def _prefix(journal: str, role: Role) -> str:

@@ -1,8 +1,10 @@
 """Which wallet owns a location, after restores and splits have added timelines to it.
 
-A restore or split stores a sealed *claim*, which lists the timelines that were in the new wallet's
-location before. The claim takes effect with the new timeline's first cut, so a restore that is
-never started succeeds nobody. Nor does a rehearsal, which has a location of its own.
+A restore or split stores a sealed *claim*, which lists the timelines that it supersedes. For a
+split those are its parent's family. For a restore they are all in the location, which takes the
+operator's word. The claim takes effect with the new timeline's first cut, so a restore that is
+never started succeeds nobody. Nor does a rehearsal, which has a location of its own. Any other
+wallet that comes to an occupied location is a *stranger*, and is not backed up there.
 
 The claim also has each timeline's *length*: the sum of its journals' last stream sequences, which
 only grows. If one grows before the claim takes effect, the new wallet is stale and must not run.
@@ -10,7 +12,7 @@ only grows. If one grows before the claim takes effect, the new wallet is stale 
 All calls block, and raise OSError.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -24,7 +26,9 @@ from infra.backup.timeline import (
     cut_numbers,
     recent,
     seal,
+    timeline_of,
     timelines,
+    timelines_with_cuts,
     unseal,
 )
 
@@ -42,19 +46,70 @@ class _CutEnds(Struct):
     journals: dict[int, _JournalEnd]
 
 
-def claim(location: Location, timeline: str, secret: str, restored: Mapping[str, int]) -> None:
-    """Record that a new timeline succeeds all others in its location.
+def claim(
+    location: Location,
+    timeline: str,
+    secret: str,
+    superseded: Iterable[str],
+    restored: Mapping[str, int],
+) -> None:
+    """Record that a new timeline succeeds others in its location.
 
     `restored` has the length at which the restore read its source, which may have grown since.
     """
     name = _claim_name(timeline)
     lengths = {
         each: restored[each] if each in restored else _length(location, each, secret)
-        for each in timelines(location)
+        for each in superseded
         if each != timeline
     }
     with suppress(FileExistsError):  # an interrupted restore has stored it
         location.create(name, seal(secret, name, msgspec.json.encode(lengths)))
+
+
+def family_of(location: Location, parent: str) -> list[str]:
+    """Return the timelines that a split supersedes: all that have its parent's accounts.
+
+    Those are the parent, its predecessors, and restores that were to replace it but never ran.
+    Their claims are not authenticated, because they may have an earlier secret.
+    """
+    predecessors = superseded_by(location, parent, None)
+    return [
+        each
+        for each in timelines(location)
+        if each == parent or each in predecessors or parent in superseded_by(location, each, None)
+    ]
+
+
+def why_stranger(location: Location, journal: str, predecessors: Collection[str] = ()) -> str:
+    """Return why a wallet must not store anything in a location, or "" if it may.
+
+    `journal` is the `Extent.archived_as` of its partition 0. A second copy has no claims, so it
+    needs the `predecessors` that the wallet has claimed in its own location.
+    """
+    timeline = timeline_of(journal)
+    if timeline in timelines(location):
+        return ""
+    owners = timelines_with_cuts(location)
+    if not owners or set(owners) & set(predecessors) or location.names(journal):
+        return ""
+    return (
+        f"{location} has the backup of another wallet, timeline {owners[-1]}, so this one is not"
+        " backed up there. Give it a location of its own in EWALLET_BACKUP."
+    )
+
+
+def why_superseded(location: Location, timeline: str, secret: str) -> str:
+    """Return why a timeline that a successor has replaced must stop, or "" if it has none."""
+    successor = successor_of(location, timeline, secret)
+    if successor is None:
+        return ""
+    return (
+        f"This wallet has been replaced by a restore or a split, which is timeline {successor} in"
+        f" {location}, so it takes no more payments. Keep its data if it may have payments that the"
+        " new wallet lacks. To go back to it instead, stop the new wallet for good, and move"
+        f" {recent(successor)} out of the location."
+    )
 
 
 def superseded_by(location: Location, timeline: str, secret: str | None) -> dict[str, int]:

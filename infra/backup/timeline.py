@@ -4,8 +4,10 @@
     <location>/recent/1766520000123456789/cuts/…    the journals' ends
     <location>/recent/1766520000123456789/claim     see `infra.backup.succession`
     <location>/recent/1766520000123456789/confirmed likewise
-    <location>/recent/1766520000123456789/parts/…   see `infra.backup.inventory`
+    <location>/recent/1766520000123456789/inventory see `infra.backup.inventory`
+    <location>/recent/1766520000123456789/bases/…   see `infra.backup.base`
     <location>/recent/snapshots/…                   see `infra.backup.snapshot_store`
+    <location>/bases/…                              likewise, those of a base; kept for ever
 
 A timeline is one generation of a wallet's journals, as in PostgreSQL. Each restore or split begins
 a new one. Only objects below `recent/` are ever deleted, and only by their timeline's service.
@@ -19,6 +21,7 @@ from infra.backup.locations import RECENT, Location
 
 _DIGEST_BYTES: Final = 32
 _DIGITS: Final = 12
+CUT_NUMBER_MAX: Final = 10**_DIGITS - 1
 
 
 class BrokenSealError(Exception):

@@ -97,7 +97,8 @@ class JournalTruncatedError(FatalBrokerError):
     def __init__(self, stream: str) -> None:
         super().__init__(
             f"NATS no longer has the beginning of the journal {stream}, and no backup that can be"
-            " read here has it. Set EWALLET_BACKUP to its bucket or folder, and mount its disk."
+            " read here has it. Set EWALLET_BACKUP to its bucket or folder, and mount its disk. If"
+            " it is lost, run `ewallet backup base` on the running wallet."
         )
 
 

@@ -10,7 +10,7 @@ from infra.broker.high_water_mark import (
     newest_high_water_mark_path,
     read_high_water_mark,
 )
-from infra.broker.port import Broker, BrokerError, StoredMessage
+from infra.broker.port import Broker, BrokerError, FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError
 from infra.runtime.process import FatalError
 
@@ -36,8 +36,22 @@ async def checked_mark(
     if path is None:
         return None
     mark = read_high_water_mark(path)
-    await check_journal(broker, partition, mark, str(path))
+    await check_mark(broker, partition, mark, str(path))
     return mark
+
+
+async def check_mark(broker: Broker, partition: int, mark: HighWaterMark | None, what: str) -> None:
+    """Like `check_journal`, but pass a mark whose frame was truncated and is no longer stored.
+
+    The journal has then gone beyond the mark. It is old, as that of a process that was away.
+    """
+    if mark is None:
+        return
+    try:
+        await check_journal(broker, partition, mark, what)
+    except FatalBrokerError:
+        if mark.stream_sequence >= (await broker.extent(journal_stream(partition))).first:
+            raise
 
 
 async def journal_end(broker: Broker, partition: int, mark: HighWaterMark | None) -> int:

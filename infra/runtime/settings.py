@@ -210,6 +210,17 @@ class ServerSettings:
         _backup_secret,
         default=None,
     )
+    backup_choice: str = setting(
+        "EWALLET_BACKUP_CHOICE",
+        "`default` while no operator has chosen EWALLET_BACKUP. `up` and Compose set it. NATS then"
+        " keeps the whole journal.",
+        default="",
+    )
+
+    @property
+    def has_default_backup(self) -> bool:
+        """Whether the location is one that nobody has chosen, and so nobody protects."""
+        return self.backup_choice == "default"
 
     @property
     def backup(self) -> Location | None:

@@ -2,14 +2,24 @@
 
 import asyncio
 import logging
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from contracts.messages.frames import frame_hash
 from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
-from infra.backup.snapshot_store import Role, SnapshotStore, in_snapshot_thread, log_rejection
-from infra.broker.port import Broker, Extent
+from infra.backup.base import journal_base
+from infra.backup.snapshot_store import (
+    Manifest,
+    Role,
+    SnapshotStore,
+    in_snapshot_thread,
+    log_rejection,
+)
+from infra.broker.port import Broker, FatalBrokerError
+from infra.runtime.backup_check import wallet_base
 from infra.runtime.settings import JournalSettings
 
 _log = logging.getLogger(__name__)
@@ -20,39 +30,61 @@ _EVENT_BYTES: Final = 50
 """Bytes of a journal that replay in about the time of one event."""
 
 
-async def fetch_snapshot(
-    broker: Broker, settings: JournalSettings, partition: int, role: Role, folder: Path
-) -> None:
-    """Download a snapshot from EWALLET_BACKUP into a history folder, if there is a usable one.
+async def fetch_snapshot(  # noqa: PLR0917
+    broker: Broker,
+    settings: JournalSettings,
+    partition: int,
+    role: Role,
+    folder: Path,
+    present: int,
+) -> bool:
+    """Replace a history folder's snapshot from EWALLET_BACKUP, if it needs that and there is one.
 
-    Raise BrokerError.
+    `present` is the stream sequence of the folder's snapshot, or 0 if it has no usable one. It
+    needs another if it has none, or if the frames after it are lost. Return whether the folder may
+    have changed. Raise BrokerError.
     """
     if settings.backup is None or settings.backup_secret is None:
-        return
+        return False
     title = partition_title(partition)
-    stream = journal_stream(partition)
-    extent = await broker.extent(stream)
+    extent = await broker.extent(journal_stream(partition))
+    if present and present >= extent.first:
+        return False
     if extent.first <= 1 and extent.byte_count < settings.snapshot_events * _EVENT_BYTES:
-        return  # too short for a snapshot of its own, so every failover would wait for this
+        return False  # too short for a snapshot of its own, so every failover would wait for this
     store = SnapshotStore(settings.backup, settings.backup_secret)
     for _ in range(_ATTEMPTS):
         try:
-            if await _fetch(broker, store, stream, extent, role=role, folder=folder):
-                return
+            base = await wallet_base(broker, settings.backup, settings.backup_secret)
+            start = journal_base(base, partition)
+            if present and present >= start.stream_sequence:
+                return False
+            oldest = start.snapshot(role)
+            found = await in_snapshot_thread(
+                store.manifests, extent.archived_as, role, None, oldest
+            )
+            if await _fetch(broker, store, partition, found, folder):
+                return True
             break
         except OSError as error:
             _log.warning("%s: no snapshot was fetched: %s", title, error)
         await asyncio.sleep(_RETRY_S)
-        await broker.stored_message(stream, 1)  # a replay would wait for the archive too
-    _log.warning(
-        "%s: %s has no usable snapshot. Replaying the whole journal", title, store.location
-    )
+        # A replay would wait for the archive too.
+        with suppress(FatalBrokerError):
+            await broker.stored_message(journal_stream(partition), max(present, 1))
+    _log.warning("%s: %s has no usable snapshot. Replaying the journal", title, store.location)
+    return True
 
 
 async def _fetch(
-    broker: Broker, store: SnapshotStore, stream: str, extent: Extent, *, role: Role, folder: Path
+    broker: Broker,
+    store: SnapshotStore,
+    partition: int,
+    manifests: Sequence[Manifest],
+    folder: Path,
 ) -> bool:
-    for manifest in await in_snapshot_thread(store.manifests, extent.archived_as, role):
+    stream = journal_stream(partition)
+    for manifest in manifests:
         message = await broker.stored_message(stream, manifest.stream_sequence)
         if message is None or frame_hash(message.data) != manifest.tip.hash:
             log_rejection(f"{store.location}/{manifest.name} is of another history than {stream}")

@@ -102,8 +102,12 @@ class S3Path:
 
         It takes a request per 1,000 keys.
         """
-        if names := self._list(after):
-            return names
+        return [*self.listing(after)]
+
+    def listing(self, after: str = "") -> "dict[str, ObjectMeta]":
+        """Like `names`, with what the store says of each object."""
+        if found := self._list(after):
+            return found
         # obstore takes any web page for an empty listing, so first make sure that S3 responds.
         (self / "probe").exists()
         return self._list(after)
@@ -170,11 +174,11 @@ class S3Path:
         with _request(self):
             writer.close()
 
-    def _list(self, after: str) -> list[str]:
+    def _list(self, after: str) -> "dict[str, ObjectMeta]":
         prefix = (self / "").key
         with _request(self) as store:
             pages = store.list(prefix, offset=prefix + after if after else None)
-            return [each["path"].removeprefix(prefix) for page in pages for each in page]
+            return {each["path"].removeprefix(prefix): each for page in pages for each in page}
 
     def _get(self, options: "GetOptions | None" = None) -> "GetResult":
         """Begin a download. Every object has an ETag, unlike a load balancer's own page."""

@@ -99,6 +99,8 @@ class Snapshotter:
         """
         self.written_sequence = 0
         """Sequence of the last snapshot that was written."""
+        self.stream_sequence = 0
+        """That of the last frame in the snapshot on disk. The owner sets it after a restore."""
         self._name = name
         self._files = files
         self._due_events = due_events
@@ -117,10 +119,12 @@ class Snapshotter:
         """Whether a snapshot is being written."""
         return self._writing is not None and not self._writing.done()
 
-    def write(self, sequence: int, memtable: Memtable, store: Callable[[], None]) -> None:
+    def write(
+        self, sequence: int, stream_sequence: int, memtable: Memtable, store: Callable[[], None]
+    ) -> None:
         """Start writing a frozen state. `store` runs in a thread; see `PartitionStore.store`."""
         assert not self.is_writing, "one snapshot is written at a time"
-        self._writing = self._spawn(self._write(sequence, memtable, store))
+        self._writing = self._spawn(self._write(sequence, stream_sequence, memtable, store))
 
     async def written(self) -> None:
         """Wait until no snapshot is being written."""
@@ -142,13 +146,16 @@ class Snapshotter:
         for task in filter(None, (self._writing, self._compacting)):
             task.cancel()
 
-    async def _write(self, sequence: int, memtable: Memtable, store: Callable[[], None]) -> None:
+    async def _write(
+        self, sequence: int, stream_sequence: int, memtable: Memtable, store: Callable[[], None]
+    ) -> None:
         began_s, what = perf_counter(), f"snapshot at sequence {sequence}"
         if not await self._succeeds(store, f"{what} not written"):
             memtable.abort_flush()
             return
         memtable.finish_flush()
         self.written_sequence = sequence
+        self.stream_sequence = stream_sequence
         _log.info("%s: %s written in %.1f s", self._name, what, perf_counter() - began_s)
         if not self._compaction.locked():  # otherwise compact after a later snapshot
             self._compacting = self._spawn(self._compact())

@@ -80,6 +80,7 @@ class Flusher:
             spawn=self._tasks.create_task,
             on_damage=self.give_up,
         )
+        self._snapshotter.stream_sequence = projection.cursor.stream_sequence
         self._is_damaged = asyncio.Event()
         self._is_urgent = threading.Event()
         """Ends the throttling of the flush in progress."""
@@ -89,6 +90,22 @@ class Flusher:
     def stored_sequence(self) -> int:
         """Sequence of the last event in the files."""
         return self._snapshotter.written_sequence or self._restored_sequence
+
+    @property
+    def folder(self) -> Path:
+        """See LocalSnapshot."""
+        return self._files.folder
+
+    @property
+    def stream_sequence(self) -> int:
+        """See LocalSnapshot."""
+        return self._snapshotter.stream_sequence
+
+    async def renew(self) -> None:
+        """See LocalSnapshot."""
+        is_busy = self._snapshotter.is_writing or self._is_damaged.is_set()
+        if not is_busy and self._projection.cursor.stream_sequence > self.stream_sequence:
+            await self._begin_flush()
 
     async def run(self) -> None:
         """Run flushes and compactions until a file is damaged, then discard the store."""
@@ -124,7 +141,7 @@ class Flusher:
     async def _begin_flush(self) -> None:
         self._is_urgent.set()
         await self._snapshotter.written()  # backpressure, so that the memtable stays bounded
-        sequence = self._projection.cursor.tip.sequence
+        tip, stream_sequence = self._projection.cursor
         parts = self._memtable.begin_flush()
         if self._is_damaged.is_set():
             await self.is_lost.wait()  # before that, lookups would miss the dropped rows
@@ -134,7 +151,7 @@ class Flusher:
             self._is_urgent.clear()
         pause = partial(self._is_urgent.wait, _PAUSE_S)
         work = partial(store, self._files, parts, dump_state(self._projection), pause)
-        self._snapshotter.write(sequence, self._memtable, work)
+        self._snapshotter.write(tip.sequence, stream_sequence, self._memtable, work)
 
     def give_up(self, reason: CorruptFileError) -> None:
         """Stop using the store, because one of its files is damaged."""

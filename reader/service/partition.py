@@ -17,7 +17,7 @@ from infra.broker.high_water_mark import HighWaterMark, HighWaterMarkFile
 from infra.broker.port import Broker, Consumer, StoredMessage, SubjectSubscription
 from infra.broker.verifier import ChainVerifier, Link, foreign_journal_error
 from infra.runtime.coalescer import Coalescer
-from infra.runtime.journal_check import check_journal, is_anchored, journal_end
+from infra.runtime.journal_check import check_journal, check_mark, is_anchored, journal_end
 from infra.runtime.process import FatalError, retry_until_success
 from infra.runtime.waits import PROGRESS_S, Progress, first_of, progress_bar
 from reader.core.lineage import Cursor
@@ -152,7 +152,7 @@ class Partition:
     async def _check(self, mark: HighWaterMark | None) -> StoredMessage | None:
         """Return the journal message at the cursor. Raise JournalMismatchError if it differs."""
         broker, number = self._shared.broker, self.number
-        await check_journal(broker, number, mark, "this reader's high-water mark")
+        await check_mark(broker, number, mark, "this reader's high-water mark")
         return await check_journal(broker, number, self._tip, f"its history in {self._folder}")
 
     async def _is_anchored(self) -> bool:

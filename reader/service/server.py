@@ -7,12 +7,14 @@ from functools import partial
 from contracts.messages.status import WITH_METRICS, ReaderMetrics, ReaderStatus, encode_status
 from contracts.subjects import status_subject
 from infra.broker.port import BrokerError, FatalBrokerError
+from infra.runtime.local_snapshots import SnapshotServer
 from infra.runtime.memory import memory_percent
 from infra.runtime.monitor import Monitor
 from infra.runtime.process import TransientError, causes, run_until, until_closed
 from infra.runtime.quarantine import Quarantine
 from infra.storage.snapshotter import write_last_snapshots
 from reader.service.changes import send_changes
+from reader.service.flusher import Flusher
 from reader.service.partition import Partition, Shared
 
 ROLE = "reader"
@@ -53,11 +55,16 @@ class ReaderServer:
             asyncio.Event(),
             self._flush_at(stop),
             until_closed(broker),
+            SnapshotServer(broker, "reader", self._name, self._flusher_of).run(),
             self._shared.results.run(),
             self._shared.queries.run(),
             self._shared.changes.run(partial(send_changes, broker)),
             *(self._serve(number, factory, ready) for number, factory in self._factories.items()),
         )
+
+    def _flusher_of(self, number: int) -> Flusher | None:
+        partition = self._serving.get(number)
+        return partition.flusher if partition else None
 
     async def _flush_at(self, stop: asyncio.Event) -> None:
         """Wait for `stop`, then flush all partitions, which serve until that is done."""

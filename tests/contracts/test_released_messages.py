@@ -22,6 +22,12 @@ ADDED: Final[dict[str, str]] = {
     "writer may publish to $JS.API.STREAM.DELETE.": "used only from finalization on",
     "NatsServer.fsync_us": "An old proxy ignores it, and without it no sample is exported.",
     "WriterStatus.leaderless_streams": "An old proxy ignores it, and an old writer reports none.",
+    "subjects.snapshot_subject": "An old process doesn't subscribe, and so counts as absent.",
+    "reader may subscribe to wallet.snapshot.": "likewise",
+    "writer may subscribe to wallet.snapshot.": "likewise",
+    "writer may publish to wallet.snapshot.": "likewise",
+    "subjects.BASE_SUBJECT": "written only after finalization",
+    "writer may publish to $KV.WALLET.backup-base": "used only after finalization",
     "LeaderlessStream": "It occurs only in `WriterStatus.leaderless_streams`.",
 }
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""

@@ -93,7 +93,7 @@ class Stage:
         supervised = Children(start_order=stages, stop_order=stages[::-1])
         return asyncio.create_task(supervise(supervised, self.stop, self.note_ready))
 
-    def note_ready(self) -> None:
+    async def note_ready(self) -> None:
         self.was_ready = True
 
 

@@ -258,10 +258,11 @@ def test_a_bucket_without_conditional_writes_is_named(
 ) -> None:
     with relay(s3, lambda request: reply if request == "put" else None) as endpoint:
         set_aws(AWS_ENDPOINT_URL=endpoint)
-        assert "s3://one can't be used: it responds to a conditional write" in archive.probe()
+        with pytest.raises(OSError, match="s3://one can't be used: it responds to a conditional"):
+            archive.location.probe()
     set_aws()
     for _ in range(2):  # the second one finds the first one's object
-        assert not archive.probe()
+        archive.location.probe()
 
 
 def test_a_listing_from_just_before_the_end_of_an_outage_is_not_believed(

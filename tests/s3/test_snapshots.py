@@ -92,7 +92,7 @@ def test_a_large_file_is_streamed_in_both_directions(tmp_path: Path) -> None:
     tracemalloc.start()
     try:
         manifest = store.publish("EVT_0-1", "reader", files.folder, genesis(0), 1)
-        assert store.fetch("EVT_0-1", "reader", tmp_path / "fetched") == manifest
+        assert store.fetch(store.manifests("EVT_0-1", "reader"), tmp_path / "fetched") == manifest
         assert tracemalloc.get_traced_memory()[1] < 70 * MIB
     finally:
         tracemalloc.stop()

@@ -1,4 +1,4 @@
-"""Watches the backup's location for a successor, a stalled backup service and missing parts.
+"""Watches the backup's location for a successor, a stalled backup service and holes.
 
 A location that can't be read never stops payments. Only authenticated evidence of a successor does,
 or of a predecessor that went on, because two wallets with the same accounts would spend each
@@ -11,13 +11,12 @@ from collections.abc import Callable, MutableMapping
 from itertools import count
 from typing import Final, TypeVar
 
-from contracts.partitions import all_partitions
 from contracts.subjects import SLOT_MAP_SUBJECT, journal_stream
 from infra.backup.archive import Archive, in_archive_thread
-from infra.backup.inventory import describe_missing, missing_parts
-from infra.backup.succession import successor_of, why_stale
-from infra.backup.timeline import cut_numbers, recent, timeline_of, timelines_with_cuts
+from infra.backup.succession import why_stale, why_superseded
+from infra.backup.timeline import cut_numbers, timelines_with_cuts
 from infra.broker.port import Broker, BrokerError, FatalBrokerError
+from infra.runtime.backup_check import backup_fault, wallet_timeline
 from infra.runtime.process import FatalError
 
 _log = logging.getLogger(__name__)
@@ -27,7 +26,13 @@ _START_S_MAX: Final = 3.0
 """How long a location that hangs may delay a start."""
 _POLLS_WITHOUT_CUT_MAX: Final = 9
 """Even an idle wallet gets cuts."""
-_POLLS_PER_LISTING: Final = 30
+_POLLS_PER_CUT_LISTING: Final = 6
+"""While cuts appear. A bucket charges for each listing."""
+_POLLS_PER_FAULT_CHECK: Final = 30
+_FIRST_POLLS: Final = 6
+"""These all look for faults, because the backup service may still be reading a new location."""
+_CUTS_LISTED: Final = 100
+"""A listing of cuts resumes this many before the highest, which may be junk."""
 
 _T = TypeVar("_T")
 
@@ -40,13 +45,15 @@ class BackupWatch:
         self._archive = archive
         self._location = archive.location
         self._secret = secret
-        self._newest_cut = 0
+        self._listed_cuts: list[int] = []
+        """The highest numbers of the last listing."""
+        self._has_had_cut = False
 
     async def check_start(self) -> None:
         """Raise FatalError if the wallet must not start with this location, or BrokerError."""
         if await self._exists():
             try:
-                timeline = await self._timeline()
+                timeline = await wallet_timeline(self._broker)
             except FatalBrokerError:  # partition 0 will be quarantined, and the others go on
                 return
             await _unless_unreachable(lambda: self._check_owner(timeline))
@@ -72,13 +79,17 @@ class BackupWatch:
             polls_without_cut += 1
             reason = "Read the backup service's log."
             try:
-                timeline = await self._timeline()
+                timeline = await wallet_timeline(self._broker)
                 await in_archive_thread(self._check_owner, timeline)
-                if await in_archive_thread(self._has_new_cut, timeline):
+                is_listing_due = (
+                    polls_without_cut >= _POLLS_PER_CUT_LISTING or not self._has_had_cut
+                )
+                if is_listing_due and await in_archive_thread(self._has_new_cut, timeline):
                     polls_without_cut = 0
-                if poll % _POLLS_PER_LISTING == 0 or "missing parts" in faults:
-                    holes = await self._holes(timeline, partition_count)
-                    _report(faults, "missing parts", holes)
+                is_check_due = poll < _FIRST_POLLS or poll % _POLLS_PER_FAULT_CHECK == 0
+                if is_check_due or faults.keys() & {"backup", "stall"}:
+                    check = backup_fault(self._broker, self._archive, self._secret, partition_count)
+                    _report(faults, "backup", await check)
             except (BrokerError, OSError) as error:
                 reason = f"It can't be read: {error}"
             stall = f"The backup in {self._location} is not being updated. {reason}"
@@ -94,38 +105,21 @@ class BackupWatch:
         except BrokerError:  # a new wallet has no journals yet
             return False
 
-    async def _timeline(self) -> str:
-        return timeline_of((await self._broker.extent(journal_stream(0))).archived_as)
-
     def _check_owner(self, timeline: str) -> None:
-        """Raise FatalError if the location belongs to another wallet."""
-        if successor := successor_of(self._location, timeline, self._secret):
-            raise FatalError(
-                f"This wallet has been replaced by a restore or a split, which is timeline"
-                f" {successor} in {self._location}, so it takes no more payments. Keep its data if"
-                " it may have payments that the new wallet lacks. To go back to it instead, stop"
-                f" the new wallet for good, and move {recent(successor)} out of the location."
-            )
-        if not self._newest_cut and (reason := why_stale(self._location, timeline, self._secret)):
+        """Raise FatalError if a successor has replaced this wallet, or a predecessor went on."""
+        if reason := why_superseded(self._location, timeline, self._secret):
+            raise FatalError(reason)
+        if not self._has_had_cut and (reason := why_stale(self._location, timeline, self._secret)):
             raise FatalError(reason)
 
     def _has_new_cut(self, timeline: str) -> bool:
-        newer = cut_numbers(self._location, timeline, after=self._newest_cut)
-        self._newest_cut = max(newer, default=self._newest_cut)
-        return bool(newer)
-
-    async def _holes(self, timeline: str, partition_count: int) -> str:
-        streams = map(journal_stream, all_partitions(partition_count))
-        journals = [(await self._broker.extent(each)).archived_as for each in streams]
-        missing = await in_archive_thread(
-            missing_parts, self._archive, timeline, journals, self._secret
-        )
-        if not missing:
-            return ""
-        return (
-            f"The backup in {self._location} lacks {describe_missing(missing)}. Restore these parts"
-            " from a copy or an earlier version."
-        )
+        listed = self._listed_cuts
+        numbers = cut_numbers(self._location, timeline, after=listed[0] if listed else 0)
+        if listed and set(numbers) <= set(listed):  # numbers start again in an emptied location
+            numbers = cut_numbers(self._location, timeline)
+        self._listed_cuts = numbers[-_CUTS_LISTED:]
+        self._has_had_cut |= bool(numbers)
+        return not set(self._listed_cuts) <= set(listed)
 
 
 async def _unless_unreachable(read: Callable[[], _T]) -> _T | None:

@@ -6,6 +6,7 @@ Every return to standby rebuilds the state machine from durable data.
 import asyncio
 import logging
 import traceback
+from pathlib import Path
 from typing import Final
 
 from contracts.partitions import partition_title
@@ -44,6 +45,32 @@ class PartitionWriter:
     def leader(self) -> Leader | None:
         """The leader of the partition, None while this process does not lead."""
         return self._leader if self.is_leading.is_set() else None
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it leads, or stands by at the journal's end. It is then a `LocalSnapshot`."""
+        is_standing_by = self._standby.has_caught_up and self._standby.replayed is not None
+        return is_standing_by or self.leader is not None
+
+    @property
+    def folder(self) -> Path:
+        """See LocalSnapshot."""
+        return self.snapshots.folder
+
+    @property
+    def stream_sequence(self) -> int:
+        """See LocalSnapshot."""
+        return self.snapshots.stream_sequence
+
+    async def renew(self) -> None:
+        """See LocalSnapshot."""
+        leader = self.leader
+        if leader is None:
+            self.snapshots.renew(self._standby.replayed)
+        elif leader.machine.tip == leader.durable:
+            self.snapshots.renew((leader.machine, leader.journal_sequence))
+        else:  # a frame is in flight
+            self.snapshots.renew(None)
 
     async def run(self) -> None:
         """Alternate between standing by and leading, until cancelled.

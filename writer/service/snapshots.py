@@ -48,12 +48,12 @@ class Snapshots:
         *,
         due_events: int,
         restore_lock: asyncio.Lock,
-        fetch: Callable[[Path], Awaitable[None]] | None = None,
+        fetch: Callable[[Path, int], Awaitable[bool]] | None = None,
     ) -> None:
         """Take a snapshot every `due_events` events, or less often if there are many accounts.
 
         `restore_lock` lets only one partition of the process restore its files at a time. `fetch`
-        may download a snapshot into a folder that has no usable one.
+        is `infra.runtime.snapshot_fetch.fetch_snapshot`.
         """
         self._broker = broker
         self._partition = partition
@@ -70,6 +70,8 @@ class Snapshots:
         """The journal's end when `_new_events` was last updated."""
         self._new_events = 0
         """Cost of replaying from the latest snapshot, which may still be being written."""
+        self._is_wanted = False
+        """Whether a snapshot is due however few events are new."""
         self.restored_sequence = 0
         """Sequence of the snapshot on which the last recovery was based, 0 if none was used."""
 
@@ -77,6 +79,16 @@ class Snapshots:
     def written_sequence(self) -> int:
         """Sequence of the last snapshot that this process wrote."""
         return self._snapshotter.written_sequence
+
+    @property
+    def folder(self) -> Path:
+        """The history folder."""
+        return self._history.folder
+
+    @property
+    def stream_sequence(self) -> int:
+        """That of the last frame in the snapshot on disk, or 0."""
+        return self._snapshotter.stream_sequence
 
     # --- recovery ---
 
@@ -92,10 +104,12 @@ class Snapshots:
         if previous is not None:
             await dispose(previous)
         machine, head = await self._load(fresh)
-        if head is None and self._fetch is not None:
-            await self._fetch(self._history.folder)
+        present = head.stream_sequence if head else 0
+        if self._fetch is not None and await self._fetch(self.folder, present):
+            await dispose(machine)
             machine, head = await self._load(fresh)  # this also deletes an incomplete download
         self._restored = machine
+        self._snapshotter.stream_sequence = head.stream_sequence if head else 0
         last = None
         if head is not None:
             stored = HighWaterMark(machine.tip.sequence, machine.tip.hash, head.stream_sequence)
@@ -140,8 +154,18 @@ class Snapshots:
         self._new_events += replay_cost(events, frames)
         accounts = 0 if self._partition == COORDINATOR else len(machine.partition.accounts)
         snapshotter = self._snapshotter
-        if snapshotter.is_due(self._new_events, accounts) and not snapshotter.is_writing:
+        is_due = self._is_wanted or snapshotter.is_due(self._new_events, accounts)
+        if is_due and not snapshotter.is_writing:
             self._take(machine, stream_sequence)
+
+    def renew(self, durable: tuple[Machine, int] | None) -> None:
+        """Start a snapshot of a durable state. Without one, `take_if_due` starts the next."""
+        if self._snapshotter.is_writing:
+            return
+        if durable is None:
+            self._is_wanted = True
+        elif durable[1] > self.stream_sequence:
+            self._take(*durable)
 
     async def take_last(self, durable: Callable[[], tuple[Machine, int] | None]) -> None:
         """Write a snapshot unless the last one is current, and wait for it. A failure is logged.
@@ -160,7 +184,8 @@ class Snapshots:
         outcomes = machine.rules.outcomes
         records = outcomes.begin_flush()
         store = partial(self._history.store, records, dump_state(machine, stream_sequence))
-        self._snapshotter.write(machine.tip.sequence, outcomes, store)
+        self._snapshotter.write(machine.tip.sequence, stream_sequence, outcomes, store)
+        self._is_wanted = False
         self._new_events = 0
 
     def stop(self) -> None:

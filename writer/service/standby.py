@@ -15,7 +15,7 @@ from contracts.subjects import journal_stream
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import BrokerError, Consumer, StoredMessage
 from infra.broker.verifier import ChainVerifier, foreign_journal_error
-from infra.runtime.journal_check import check_journal, is_anchored, journal_end
+from infra.runtime.journal_check import check_mark, is_anchored, journal_end
 from infra.runtime.waits import Progress, first_of, progress_bar
 from writer.core.machine import Machine
 from writer.service.shared import PartitionContext
@@ -51,6 +51,8 @@ class Standby:
         """Stream sequence of the last frame that continued the chain."""
         self._machine: Machine | None = None
         """Set while the journal is being replayed."""
+        self.has_caught_up = False
+        """Whether the replay has reached the journal's end since the machine was last restored."""
         self._stopwatch_ns = shared.clock.stopwatch_ns
         self._received = 0
         """The highest stream sequence that this process has seen stored."""
@@ -73,8 +75,9 @@ class Standby:
         Return the machine at the journal's end, and the stream sequence of the last message.
         """
         self._leadership.note(is_ready=False, is_new=True)
+        self.has_caught_up = False
         mark, what = self._high_water_mark.newest, "this writer's high-water mark"
-        await check_journal(self._broker, self._partition, mark, what)
+        await check_mark(self._broker, self._partition, mark, what)
         machine, last = await self._snapshots.restore(self._fresh)
         start = self._tip_position = last.sequence if last else 0
         self._position = Progress(start)
@@ -91,6 +94,7 @@ class Standby:
                 raise foreign_journal_error(self._partition, machine.tip.sequence)
             machine.rules.check()
             _log.info("%s: replayed %s frames", self._name, end - start)
+            self.has_caught_up = True
             self._leadership.note(is_ready=True, is_new=True)
             await _unless_ended(replaying, self._leadership.granted.wait(), timeout_s=_NEW_S)
             self._leadership.note(is_ready=True, is_new=False)

@@ -3,25 +3,28 @@
 import asyncio
 import logging
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import dataclass
+from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
 from ewallet.backup.service.copier import STORAGE_ERRORS
 from ewallet.backup.service.cut_writer import CutWriter, Limits
 from ewallet.backup.service.metrics import BackupMetrics
-from ewallet.backup.service.refill import refill
+from ewallet.backup.service.refill import copy_base, refill
 from ewallet.backup.snapshots import SnapshotPublisher
-from ewallet.backup.stored_cuts import read_cut
+from ewallet.backup.stored_cuts import Cut, read_cut
 from ewallet.host.data_folder import PRIVATE_FOLDER, try_lock
 from ewallet.nats.permissions import Role
 from infra.backup.archive import Archive
-from infra.backup.inventory import describe_missing
+from infra.backup.base import read_base
+from infra.backup.inventory import Hole
 from infra.backup.locations import Folder, Location
 from infra.backup.snapshot_store import SnapshotStore, in_snapshot_thread
 from infra.broker.port import Broker
 from infra.broker.slot_map import ObsoleteReleaseError
+from infra.runtime.backup_check import holes_message, lasting_holes
 from infra.runtime.connection import connect
 from infra.runtime.ownership import SERVICE_FOLDERS, check_owner
 from infra.runtime.process import (
@@ -39,10 +42,14 @@ from infra.storage.partition_store import FILES_MAX
 
 _log = logging.getLogger(__name__)
 
+_FOLDER: Final = "backup-service"
 _INTERVAL_S: Final = 1.0
 _RETRY_S: Final = 3.0
 """Each attempt after a failure reads up to a part of every journal again."""
 _CHECK_S: Final = 300.0
+_RECHECK_S: Final = 10.0
+"""While the backup has holes, so that their cure shows soon."""
+_IDLE_LISTING_MS: Final = 60_000
 _LAST_CUT_S_MAX: Final = 12.0
 """In a cluster whose writers have stopped, each round of a cut waits 3 s for them."""
 _SNAPSHOT_RETRY_S: Final = 30.0
@@ -76,13 +83,17 @@ async def serve(
     """
     archive, secret = settings.required_backup()
     location = second_location or archive.location
+    is_default = settings.has_default_backup and second_location is None
     _check_folder(location)
     async with AsyncExitStack() as stack:
         broker = await unless_stopped(
             stop, connect(settings, name="backup", role=Role.WRITER.value)
         )
         stack.push_async_callback(broker.close)
-        limits = Limits(reads_in_bulk="," not in settings.nats_url)
+        limits = Limits(
+            idle_listing_ms=0 if isinstance(location, Folder) else _IDLE_LISTING_MS,
+            reads_in_bulk="," not in settings.nats_url,
+        )
         cuts = CutWriter(
             broker, location, secret, archive=archive, data_dir=marks_dir, limits=limits
         )
@@ -97,8 +108,9 @@ async def serve(
             asyncio.Event(),
             _store_cuts(cuts, metrics, stop),
             _prune(cuts, metrics),
-            _check_parts(broker, cuts, metrics, Archive(location), secret),
+            _check_parts(broker, cuts, metrics, Archive(location), settings),
             _publish_snapshots(cuts, metrics, SnapshotStore(location, secret), settings),
+            *([_keep_folder(location)] if is_default and isinstance(location, Folder) else []),
             _limit_last_cut(stop),
             until_closed(broker),
         )
@@ -109,6 +121,14 @@ def _check_folder(location: Location) -> None:
         if not location.path.is_dir():
             raise FatalError(f"There is no folder {location}. Create it, or mount its disk.")
         check_owner(location.path, ())  # writers and readers must be able to use its files
+
+
+async def _keep_folder(location: Folder) -> None:
+    """Create a default location again once it is deleted. Any other may only be unmounted."""
+    while True:
+        await asyncio.sleep(_RETRY_S)
+        with suppress(OSError):  # storing a cut reports it
+            await asyncio.to_thread(location.path.mkdir, PRIVATE_FOLDER, exist_ok=True)
 
 
 async def _store_cuts(cuts: CutWriter, metrics: BackupMetrics, stop: asyncio.Event) -> None:
@@ -156,23 +176,50 @@ async def _prune(cuts: CutWriter, metrics: BackupMetrics) -> None:
 
 
 async def _check_parts(
-    broker: Broker, cuts: CutWriter, metrics: BackupMetrics, archive: Archive, secret: str
+    broker: Broker,
+    cuts: CutWriter,
+    metrics: BackupMetrics,
+    archive: Archive,
+    settings: BackupSettings,
 ) -> None:
+    """Look for holes after the first cut, after every loss of cuts, and every few minutes."""
     failures = metrics.failures.labels("check")
+    clock = asyncio.get_running_loop().time
+    due_s = 0.0
+    loss_count = 0
+    logged = ""
     while True:
-        await asyncio.sleep(_RETRY_S)
-        if cuts.cut is None:
+        await asyncio.sleep(_INTERVAL_S)
+        if cuts.cut is None or (clock() < due_s and cuts.loss_count == loss_count):
             continue
+        loss_count = cuts.loss_count
         try:
-            missing = await refill(broker, archive, cuts.cut, secret)
+            holes = await _find_holes(broker, cuts.cut, metrics, archive, settings)
         except (FatalError, *STORAGE_ERRORS) as error:
             failures.inc()
-            _log.warning("The backup's parts could not be checked: %s", error)
+            problem = f"The backup's parts could not be checked: {error}"
         else:
-            metrics.missing_parts = len(missing)
-            if missing:
-                _log.error("%s lacks %s.", archive.location, describe_missing(missing))
-        await asyncio.sleep(_CHECK_S)
+            problem = holes_message(archive.location, holes)
+        if problem and problem != logged:
+            _log.error("%s", problem)
+        logged = problem
+        due_s = clock() + (_RECHECK_S if problem else _CHECK_S)
+
+
+async def _find_holes(
+    broker: Broker, cut: Cut, metrics: BackupMetrics, archive: Archive, settings: BackupSettings
+) -> list[Hole]:
+    own, secret = settings.required_backup()
+    if metrics.missing_parts is None:  # health must not wait until a new location has been read
+        count = cut.slots.partition_count
+        listed = await lasting_holes(broker, archive, secret, count, may_read=False)
+        metrics.missing_parts = len(listed)
+    holes = await refill(broker, archive, cut, secret)
+    if holes and own.location != archive.location:
+        await in_snapshot_thread(copy_base, own, archive, cut, secret)
+        holes = await refill(broker, archive, cut, secret)
+    metrics.missing_parts = len(holes)
+    return holes
 
 
 async def _publish_snapshots(
@@ -181,17 +228,24 @@ async def _publish_snapshots(
     """Publish snapshots behind the cuts. No failure here may stop those."""
     failures = metrics.failures.labels("snapshot")
     _, secret = settings.required_backup()
-    folder = settings.data_dir.expanduser() / "backup-service"
+    folder = settings.data_dir.expanduser() / _FOLDER
+    if store.location != settings.backup:  # a second copy may share the wallet's data folder
+        folder /= sha256(str(store.location).encode()).hexdigest()[:16]
     publisher = SnapshotPublisher(store, folder, settings.snapshot_events)
     raise_open_file_limit(FILES_MAX)
+    loss_count = 0
     while True:
         await asyncio.sleep(_INTERVAL_S)
+        if cuts.loss_count != loss_count:
+            loss_count = cuts.loss_count
+            publisher.forget()
         if not (settings.publishes_snapshots and cuts.cut and publisher.is_due(cuts.cut)):
             continue
         try:
-            with _locked(folder):
+            with _locked(settings.data_dir.expanduser(), folder):
                 cut = await in_snapshot_thread(read_cut, store.location, cuts.cut.timeline, secret)
-                await publisher.publish(cut)
+                base = await in_snapshot_thread(read_base, store.location, cut.timeline, secret)
+                await publisher.publish(cut, base)
         except Exception as error:  # noqa: BLE001  # even a bug in a core
             failures.inc()
             is_bug = not isinstance(error, (FatalError, *STORAGE_ERRORS))
@@ -200,9 +254,9 @@ async def _publish_snapshots(
 
 
 @contextmanager
-def _locked(folder: Path) -> Iterator[None]:
+def _locked(data_dir: Path, folder: Path) -> Iterator[None]:
     """Create this service's part of a data folder, and keep other backup services out of it."""
-    check_owner(folder.parent, (*SERVICE_FOLDERS, folder.name))
+    check_owner(data_dir, (*SERVICE_FOLDERS, _FOLDER))
     make_folder(folder, PRIVATE_FOLDER)
     with (folder / "lock").open("a") as file:
         if not try_lock(file.fileno()):

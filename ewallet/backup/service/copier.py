@@ -19,6 +19,7 @@ from contracts.subjects import journal_stream
 from ewallet.backup.cut import JournalReader, consistent_cut
 from ewallet.backup.stored_cuts import JournalCut
 from infra.backup.archive import Archive, copy_past, in_archive_thread
+from infra.backup.base import Base, journal_base
 from infra.broker.committed_end import committed_ends
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import (
@@ -195,11 +196,13 @@ async def journal_copier(
     slots: SlotMap,
     source: Archive | None = None,
     data_dir: Path | None = None,
+    *,
+    base: Base | None = None,
 ) -> AsyncIterator[JournalCopier]:
     """Yield a copier into `target`. Raise the errors of `JournalCopier.advance`.
 
-    `source` is the wallet's own archive, whose parts are copied without a replay. The journals must
-    reach the high-water marks in `data_dir`.
+    `source` is the wallet's own archive, whose parts are copied without a replay, from its `base`
+    on. The journals must reach the high-water marks in `data_dir`.
     """
     async with AsyncExitStack() as stack:
         tails = {}
@@ -208,7 +211,8 @@ async def journal_copier(
             stream = journal_stream(partition)
             extent = await broker.extent(stream)
             name = extent.archived_as
-            archived = await in_archive_thread(_resume_point, source, target, extent)
+            first_part = journal_base(base, partition).first_part
+            archived = await in_archive_thread(_resume_point, source, target, extent, first_part)
             if archived and archived != await broker.stored_message(stream, archived.sequence):
                 raise FatalBrokerError(
                     f"{partition_title(partition)}: NATS lacks message {archived.sequence}, with"
@@ -222,13 +226,15 @@ async def journal_copier(
         yield JournalCopier(broker, target, tails)
 
 
-def _resume_point(source: Archive | None, target: Archive, extent: Extent) -> StoredMessage | None:
+def _resume_point(
+    source: Archive | None, target: Archive, extent: Extent, first_part: int
+) -> StoredMessage | None:
     """Give `target` the parts that NATS no longer has, and return its last message."""
     last = _last_message(target, extent.archived_as)
     is_whole_in_nats = extent.first <= 1
     if source is None or is_whole_in_nats or (last and last.sequence >= extent.first):
         return last
-    copy_past(source, target.location, extent.archived_as)
+    copy_past(source, target.location, extent.archived_as, first_part)
     return _last_message(target, extent.archived_as)
 
 

@@ -8,23 +8,33 @@ each number, and the others build on its cut.
 """
 
 import logging
+from collections.abc import Collection
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
 from msgspec.structs import replace
 
-from contracts.messages.frames import frame_hash
 from contracts.partitions import partition_title
+from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, journal_stream
 from ewallet.backup.service.copier import DIVERGED, JournalCopier, journal_copier
 from ewallet.backup.stored_cuts import IDLE_CUT_MS, Cut, SplitPlan, load_cut, store_cut
 from infra.backup.archive import PART_BYTES, Archive, in_archive_thread
+from infra.backup.base import Base, read_base
 from infra.backup.locations import Location
-from infra.backup.succession import confirm, why_stale
-from infra.backup.timeline import BrokenSealError, cut_name, cut_numbers, timeline_of
+from infra.backup.succession import confirm, superseded_by, why_stale, why_stranger, why_superseded
+from infra.backup.timeline import (
+    CUT_NUMBER_MAX,
+    BrokenSealError,
+    cut_name,
+    cut_numbers,
+    timeline_of,
+)
+from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import APPEND_S_MAX, Broker
 from infra.broker.slot_map import read_cluster_version, read_slot_map
+from infra.runtime.journal_check import JournalMismatchError, check_mark
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
 
@@ -32,6 +42,8 @@ _log = logging.getLogger(__name__)
 
 _IN_FLIGHT_MS: Final = int(1_000 * APPEND_S_MAX)
 """A frame may be stored this long after its timestamp."""
+_JUNK_NUMBER_MIN: Final = CUT_NUMBER_MAX // 10
+"""No wallet gets this far in 3,000 years. After such an object, numbers may run out."""
 
 
 class Limits(NamedTuple):
@@ -43,6 +55,8 @@ class Limits(NamedTuple):
     increment_bytes: int = 4 * PART_BYTES
     """Or it follows this many bytes of them per journal, which bounds a restore's download."""
     idle_ms: int = IDLE_CUT_MS
+    idle_listing_ms: int = 0
+    """How long an idle wallet's cuts go unlisted. A bucket charges for each listing."""
     reads_in_bulk: bool = False
     """Whether to stop consuming between cuts. That saves a wake-up per frame, but takes a new
     consumer per cut, which in a cluster is a write to the Raft log.
@@ -50,6 +64,32 @@ class Limits(NamedTuple):
 
 
 _LIMITS: Final = Limits()
+
+
+class StrangerError(FatalError):
+    """The location has the backup of another wallet. See `infra.backup.succession`."""
+
+
+def check_may_store(location: Location, journal: str, secret: str) -> None:
+    """Raise FatalError unless a command may add to a wallet's backup. Blocks.
+
+    `journal` is the `Extent.archived_as` of its partition 0.
+    """
+    timeline = timeline_of(journal)
+    if reason := why_stranger(location, journal):
+        raise StrangerError(reason)
+    for number in cut_numbers(location, timeline)[-1:]:
+        try:
+            load_cut(location, timeline, number, secret)
+        except BrokenSealError as error:  # with another secret, no claim would count
+            raise FatalError(
+                f"{location}/{error}. Nothing was changed. Set EWALLET_BACKUP_SECRET_FILE as for"
+                " the wallet. If it is right, let the wallet run, which stores a new cut."
+            ) from error
+    if reason := why_superseded(location, timeline, secret) or why_stale(
+        location, timeline, secret
+    ):
+        raise FatalError(reason)
 
 
 class CutWriter:
@@ -70,6 +110,8 @@ class CutWriter:
         """The newest authentic cut that is known to be stored. Only `read_cut` has all messages."""
         self.covered_ms = 0
         """Unix ms. The location has all that was acknowledged until then. 0 while unknown."""
+        self.loss_count = 0
+        """How often stored cuts have vanished, and so perhaps everything else."""
         self._broker = broker
         self._location = location
         self._secret = secret
@@ -81,6 +123,8 @@ class CutWriter:
         self._timeline = ""
         self._needs_full_cut = True
         """Whether the stored cuts may be damaged. A new service has not read them."""
+        self._next_listing_ms = 0
+        """Until this time, `cut` counts as the newest one as long as the journals stand still."""
         self._planned: Cut | None = None
         self._increment_bytes = 0
         self._oldest_kept = 0
@@ -102,6 +146,13 @@ class CutWriter:
         except BaseException:
             await self._close_copier()
             raise
+
+    async def catch_up(self) -> Cut:
+        """Like `advance`, but go on until the location is up to date. Return its newest cut."""
+        while not await self.advance():
+            pass  # the backup service was faster
+        assert self.cut is not None  # noqa: S101 - `advance` has stored or adopted one
+        return self.cut
 
     def plan(self, split: SplitPlan) -> None:
         """Add a split to the next cuts, for as long as the journals end where `cut` has them."""
@@ -127,20 +178,18 @@ class CutWriter:
         slots = await read_slot_map(self._broker)
         if self._copier is None:
             await self._find_timeline()
-        number = await self._find_newest_cut() + 1
+        unlisted = self.cut if self._copier and unix_ms() < self._next_listing_ms else None
+        newest = unlisted.number if unlisted else await self._find_newest_cut()
+        number = newest + 1
         if self._copier is None:
-            if self.cut:  # NATS may have been replaced by an older copy during the interruption
-                await self._check_nats_has(self.cut)
-            target = Archive(self._location, part_bytes=self._limits.part_bytes)
-            opening = journal_copier(self._broker, target, slots, self._archive, self._data_dir)
-            self._copier = await self._stack.enter_async_context(opening)
+            self._copier = await self._open_copier(slots)
         taken_ms = unix_ms()
         journals = await self._copier.advance()
         if self._limits.reads_in_bulk:
             await self._copier.pause()
         cut = Cut(
             number,
-            base=number,
+            full_number=number,
             slots=slots,
             cluster_version=await read_cluster_version(self._broker),  # not older than any frame
             taken_ms=taken_ms,
@@ -150,13 +199,48 @@ class CutWriter:
         cut = await self._with_split(cut)
         if self.cut:
             self._check_extends(cut, self.cut)
+        is_idle = self.cut is not None and cut.tips == self.cut.tips
+        if not is_idle:
+            self._next_listing_ms = 0
+            if unlisted:  # new payments must not go into an increment whose full cut has vanished
+                return await self._advance()
+        elif not unlisted:
+            self._next_listing_ms = taken_ms + self._limits.idle_listing_ms
         if self._is_due(cut):
             try:
                 await self._store(cut)
             except FileExistsError:
+                self._next_listing_ms = 0
                 return False
         self.covered_ms = taken_ms
         return True
+
+    async def _open_copier(self, slots: SlotMap) -> JournalCopier:
+        if self.cut:  # NATS may have been replaced by an older copy during the interruption
+            await self._check_nats_has(self.cut)
+        target = Archive(self._location, part_bytes=self._limits.part_bytes)
+        base = await self._source_base()
+        opening = journal_copier(
+            self._broker, target, slots, self._archive, self._data_dir, base=base
+        )
+        return await self._stack.enter_async_context(opening)
+
+    async def _source_base(self) -> Base | None:
+        """Return the base in the wallet's own location, if this service keeps a second copy."""
+        if self._archive is None or self._archive.location == self._location:
+            return None
+        return await in_archive_thread(
+            read_base, self._archive.location, self._timeline, self._secret
+        )
+
+    async def _check_not_stranger(self) -> None:
+        journal = (await self._broker.extent(journal_stream(0))).archived_as
+        predecessors: Collection[str] = ()
+        if self._archive and self._archive.location != self._location:
+            own = self._archive.location
+            predecessors = await in_archive_thread(superseded_by, own, self._timeline, None)
+        if reason := await in_archive_thread(why_stranger, self._location, journal, predecessors):
+            raise StrangerError(reason)
 
     async def _with_split(self, cut: Cut) -> Cut:
         planned = self._planned or self.cut
@@ -178,18 +262,29 @@ class CutWriter:
     async def _find_newest_cut(self) -> int:
         """Adopt what other services have stored, and return the highest number in use, or 0."""
         known = self.cut
-        after = known.base - 1 if known else 0
+        after = known.full_number - 1 if known else 0
         numbers = await in_archive_thread(cut_numbers, self._location, self._timeline, after)
         newest = max(numbers, default=0)
+        if not numbers:
+            await self._check_not_stranger()
         if known is None or newest != known.number:
             await self._adopt(numbers)
-        if known and self.cut and self.cut.base > known.number:
+        is_far_junk = self.cut is None and newest >= _JUNK_NUMBER_MIN
+        if is_far_junk or newest == CUT_NUMBER_MAX:
+            raise FatalError(
+                f"{self._location}/{cut_name(self._timeline, newest)} has too high a number for a"
+                " cut, so no later one is stored. Move it out of the location."
+            )
+        if known and self.cut and self.cut.full_number > known.number:
             self._needs_full_cut = False  # another service has just stored one
         is_lost = known is not None and newest < known.number
-        has_gap = self.cut and not set(numbers).issuperset(range(self.cut.base, self.cut.number))
+        has_gap = self.cut and not set(numbers).issuperset(
+            range(self.cut.full_number, self.cut.number)
+        )
         if is_lost or has_gap:
             _log.warning("Cuts have vanished from %s. Storing a full one.", self._location)
             self._needs_full_cut = True
+            self.loss_count += 1
             await self._close_copier()  # parts may have vanished too
         return max(newest, known.number if known else 0)
 
@@ -222,11 +317,11 @@ class CutWriter:
 
     async def _check_nats_has(self, cut: Cut) -> None:
         for partition, journal in cut.journals.items():
-            if journal.stream_sequence:
-                stream = journal_stream(partition)
-                message = await self._broker.stored_message(stream, journal.stream_sequence)
-                if message is None or frame_hash(message.data) != journal.tip.hash:
-                    raise self._ahead_error(partition, cut)
+            mark = HighWaterMark(journal.tip.sequence, journal.tip.hash, journal.stream_sequence)
+            try:
+                await check_mark(self._broker, partition, mark, "the last cut")
+            except JournalMismatchError:
+                raise self._ahead_error(partition, cut) from None
 
     def _check_extends(self, cut: Cut, previous: Cut) -> None:
         for partition, journal in previous.journals.items():
@@ -250,20 +345,23 @@ class CutWriter:
                 raise FatalError(reason)
         previous = self.cut
         if previous and self._may_build_on(previous):
-            cut = replace(cut.since(previous), base=previous.base)
+            cut = replace(cut.since(previous), full_number=previous.full_number)
         await in_archive_thread(store_cut, self._location, cut, self._secret)
         self.cut = cut
-        if cut.base == cut.number:
+        if cut.full_number == cut.number:
             await in_archive_thread(confirm, self._location, cut.timeline, self._secret)
             self._needs_full_cut = False
             self._increment_bytes = 0
-            self._oldest_kept = previous.base if previous else 0
+            self._oldest_kept = previous.full_number if previous else 0
         else:
             for journal in cut.journals.values():
                 self._increment_bytes += sum(len(each.data) for each in journal.messages)
 
     def _may_build_on(self, previous: Cut) -> bool:
-        if self._needs_full_cut or previous.number - previous.base >= self._limits.increments:
+        if (
+            self._needs_full_cut
+            or previous.number - previous.full_number >= self._limits.increments
+        ):
             return False
         return self._increment_bytes < self._limits.increment_bytes * len(previous.journals)
 

@@ -21,7 +21,7 @@ async def served(metrics: BackupMetrics, host: str, port: int) -> AsyncIterator[
 
     async def health(_request: web.Request) -> web.Response:
         status = HTTPStatus.OK if metrics.is_healthy else HTTPStatus.SERVICE_UNAVAILABLE
-        body = {"lag_seconds": metrics.lag_s(), "missing_parts": metrics.missing_parts}
+        body = {"lag_seconds": metrics.lag_s(), "missing_parts": metrics.missing_parts or 0}
         return web.json_response(body, status=status)
 
     app = web.Application()

@@ -27,7 +27,8 @@ class BackupMetrics:
     def __init__(self, covered_ms: Callable[[], int]) -> None:
         """`covered_ms` returns `CutWriter.covered_ms`."""
         self._covered_ms = covered_ms
-        self.missing_parts = 0
+        self.missing_parts: int | None = None
+        """The number of holes, or None before the first look for them."""
         self._started_ms = unix_ms()
         self.registry = CollectorRegistry()
         self.failures = Counter(
@@ -39,7 +40,7 @@ class BackupMetrics:
     def is_healthy(self) -> bool:
         """Whether the backup is recent and has no known holes."""
         is_current = self._covered_ms() > 0 and self.lag_s() <= _HEALTHY_LAG_S_MAX
-        return is_current and not self.missing_parts
+        return is_current and self.missing_parts == 0
 
     def lag_s(self) -> float:
         """Return the value of LAG_METRIC."""

@@ -2,36 +2,73 @@
 
 import logging
 from contextlib import suppress
-from functools import partial
 
 from contracts.chain import genesis, tip_after
 from contracts.slot_map import SlotMap
-from contracts.subjects import journal_stream
+from contracts.subjects import BASE_SUBJECT, journal_stream
 from ewallet.backup.stored_cuts import Cut, JournalCut
-from infra.backup.archive import Archive, in_archive_thread
-from infra.backup.inventory import missing_parts, record_parts
+from infra.backup.archive import Archive, copy_past, in_archive_thread
+from infra.backup.base import Base, journal_base, read_base, seal_again, store_base
+from infra.backup.inventory import Hole, Inventory
+from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.port import Broker, BrokerError, FatalBrokerError, StoredMessage
 from infra.broker.verifier import ChainVerifier
 
 _log = logging.getLogger(__name__)
 
 
-async def refill(broker: Broker, archive: Archive, cut: Cut, secret: str) -> list[tuple[str, int]]:
-    """Store lost parts again, update the inventory, and return the `missing_parts` that remain.
+async def refill(broker: Broker, archive: Archive, cut: Cut, secret: str) -> list[Hole]:
+    """Store lost parts again, update the inventory, and return the holes that remain.
 
     Raise FatalError, BrokerError, CorruptFileError or OSError.
     """
-    partitions = {journal.name: partition for partition, journal in cut.journals.items()}
-    check = partial(missing_parts, archive, cut.timeline, partitions, secret)
-    lost = set(await in_archive_thread(check))
+    base = await _authentic_base(broker, archive, cut, secret)
+    inventory = await in_archive_thread(Inventory, archive, cut.timeline, secret)
+    holes = await in_archive_thread(inventory.holes, cut.stored_ends, base)
+    lost = [(each.partition, each.first, each.next_part) for each in holes if each.is_part]
     for partition, journal in cut.journals.items():
         if first := await _unreadable_oldest(broker, archive, partition, journal):
-            lost.add((journal.name, first))
-    for name, first in sorted(lost):
-        if await store_part(broker, archive, cut.slots, partitions[name], first):
-            _log.warning("%s/%s was lost, and has been stored again from NATS.", name, first)
-    await in_archive_thread(record_parts, archive, cut.timeline, partitions, secret)
-    return await in_archive_thread(check)
+            lost.append((partition, first, first + 1))
+    refilled = [await _fill(broker, archive, cut, *each) for each in sorted(lost)]
+    if any(refilled):
+        holes = await in_archive_thread(inventory.holes, cut.stored_ends, base)
+    await in_archive_thread(inventory.store, secret)
+    return holes
+
+
+async def _authentic_base(broker: Broker, archive: Archive, cut: Cut, secret: str) -> Base | None:
+    """Return the wallet's base. If the secret was replaced, first seal its record again."""
+    place = archive.location, cut.timeline
+    base = await in_archive_thread(read_base, *place, secret)
+    trusted = await broker.value(BASE_SUBJECT)
+    if trusted is None or (base and base.digest == trusted.data):
+        return base
+    await in_archive_thread(seal_again, *place, trusted.data, secret)
+    return await in_archive_thread(read_base, *place, secret)
+
+
+async def _fill(  # noqa: PLR0917
+    broker: Broker, archive: Archive, cut: Cut, partition: int, first: int, end: int
+) -> bool:
+    """Store the parts that begin from `first` to before `end`. Return whether NATS had any."""
+    name = cut.journals[partition].name
+    at = first
+    while at < end and (next_part := await store_part(broker, archive, cut.slots, partition, at)):
+        _log.warning("%s/%s was lost, and has been stored again from NATS.", name, at)
+        at = next_part
+    return at > first
+
+
+def copy_base(source: Archive, target: Archive, cut: Cut, secret: str) -> None:
+    """Give a second copy the base of the wallet's own location, if it has one. Blocks."""
+    base = read_base(source.location, cut.timeline, secret)
+    if base is None:
+        return
+    for partition, journal in cut.journals.items():
+        copy_past(source, target.location, journal.name, journal_base(base, partition).first_part)
+    for manifest in base.snapshots:
+        SnapshotStore(source.location).copy(manifest, SnapshotStore(target.location))
+    store_base(target.location, cut.timeline, base, secret)
 
 
 async def _unreadable_oldest(

@@ -6,7 +6,7 @@ import secrets
 import sys
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, BinaryIO, Final
@@ -20,6 +20,7 @@ from ewallet.cli.operator.connection import environment_of, marks_folder, nats_o
 from ewallet.cli.operator.history import (
     PathOrS3,
     opened_wallet,
+    show_copying,
     shown_progress,
 )
 from ewallet.cli.options import setting
@@ -27,7 +28,7 @@ from ewallet.cli.tables import counted
 from ewallet.host.data_folder import DataFolder, new_private_file
 from ewallet.nats.permissions import Role
 from infra.backup.locations import location_at
-from infra.runtime.process import FatalError, TransientError, run_service, run_until
+from infra.runtime.process import FatalError, run_service, run_until
 from infra.runtime.settings import ServerSettings, read_settings
 from infra.storage.checked_file import sync_folder, sync_output
 from infra.storage.s3 import S3Path
@@ -52,7 +53,7 @@ class _BackupGroup(click.Group):
 
 @click.group(cls=_BackupGroup)
 def backup() -> None:
-    """Run the backup service, inspect a backup, or export it as a file."""
+    """Run the backup service, inspect a backup, start it afresh, or export it as a file."""
 
 
 @backup.command()
@@ -73,34 +74,53 @@ def run(
     """
     from ewallet.backup.service.bootstrap import BackupSettings, serve  # noqa: PLC0415  # slow
 
-    environment = environment_of(Role.WRITER, servers)
+    environment_of(Role.WRITER, servers)  # fails at once if there is no wallet
 
     async def serve_until(stop: asyncio.Event) -> None:
-        serving = serve(
-            read_settings(BackupSettings, environment),
-            stop,
-            second_location=location_at(location) if location else None,
-            marks_dir=marks_folder(servers),
-            metrics_host=metrics_host,
-            metrics_port=metrics_port,
-        )
-        watching = _watch_address(environment["EWALLET_NATS_URL"], servers)
-        await run_until(asyncio.Event(), serving, watching)
+        while not stop.is_set():
+            environment = environment_of(Role.WRITER, servers)
+            serving = serve(
+                read_settings(BackupSettings, environment),
+                stop,
+                second_location=location_at(location) if location else None,
+                marks_dir=marks_folder(servers),
+                metrics_host=metrics_host,
+                metrics_port=metrics_port,
+            )
+            restarted = _until_restarted(environment["EWALLET_NATS_URL"], servers)
+            await run_until(asyncio.Event(), serving, restarted)
 
     os.nice(_NICENESS)
     run_service("backup", serve_until)
 
 
-async def _watch_address(nats_url: str, servers: Mapping[str, Any]) -> None:
-    """Raise TransientError once an embedded wallet has restarted, which changes its address."""
+async def _until_restarted(nats_url: str, servers: Mapping[str, Any]) -> None:
+    """Return once an embedded wallet has restarted, which changes its address and passwords."""
     while True:
         await asyncio.sleep(_WATCH_S)
-        try:
-            present_url = environment_of(Role.WRITER, servers)["EWALLET_NATS_URL"]
-        except click.UsageError as error:
-            raise TransientError(error.message) from error
-        if present_url != nats_url:
-            raise TransientError("NATS has another address now. Start the command again.")
+        with suppress(click.UsageError):  # its data folder is being split or replaced
+            if environment_of(Role.WRITER, servers)["EWALLET_NATS_URL"] != nats_url:
+                return
+
+
+@backup.command()
+@click.option(
+    "--accept-loss",
+    "accepts_loss",
+    is_flag=True,
+    help="Give up the history before now. Without this, the command only says what is lost.",
+)
+@nats_options
+def base(*, accepts_loss: bool, **servers: Any) -> None:
+    """Start the backup afresh from a running wallet's state, after old files were lost.
+
+    Balances, statements and idempotency keys stay as they are. The command deletes nothing, and if
+    it is interrupted, run it again.
+    """
+    from ewallet.cli.operator.backup_base import start_afresh  # noqa: PLC0415  # slow
+
+    show_copying()
+    run_command(start_afresh(servers, accepts_loss=accepts_loss), "Run the command again.")
 
 
 @backup.command()

@@ -9,7 +9,8 @@ from ewallet.backup.snapshots import roles_of
 from ewallet.backup.stored_cuts import Cut, load_cut
 from ewallet.cli.tables import counted
 from infra.backup.archive import PART_BYTES, Archive
-from infra.backup.inventory import describe_missing, missing_parts
+from infra.backup.base import Base, journal_base, read_base
+from infra.backup.inventory import Inventory, describe_holes
 from infra.backup.locations import Location
 from infra.backup.snapshot_store import SnapshotStore
 from infra.backup.succession import superseded_by
@@ -39,11 +40,11 @@ async def show_status(location: Location, secret: str | None) -> bool:
             rows = {"last cut": str(error)}
             is_damaged = True
         else:
-            journals = [each.name for each in cut.journals.values()]
-            missing = missing_parts(Archive(location), timeline, journals, secret)
-            rows = dict(_rows(location, cut, secret))
-            rows["holes"] = describe_missing(missing) or "none"
-            is_damaged = bool(missing)
+            base = read_base(location, timeline, secret)
+            holes = Inventory(Archive(location), timeline, secret).holes(cut.stored_ends, base)
+            rows = dict(_rows(location, cut, base, secret))
+            rows["holes"] = describe_holes(holes) or "none"
+            is_damaged = bool(holes)
         for title, text in rows.items():
             click.echo(f"  {title:<11} {text}")
         if is_damaged and not successor:
@@ -51,10 +52,14 @@ async def show_status(location: Location, secret: str | None) -> bool:
     return is_whole
 
 
-def _rows(location: Location, cut: Cut, secret: str | None) -> Iterator[tuple[str, str]]:
+def _rows(
+    location: Location, cut: Cut, base: Base | None, secret: str | None
+) -> Iterator[tuple[str, str]]:
     yield "began", format_timestamp(int(cut.timeline) // 1_000_000)
     if parents := Archive(location).lineage(cut.journals[0].name):
         yield "parent", timeline_of(parents[0].journal)
+    if base:
+        yield "base", f"{format_timestamp(base.at_ms)}; the history before that is lost"
     partitions = str(cut.slots.partition_count)
     if cut.split:
         partitions += f", and {cut.split.slots.partition_count} after a restore"
@@ -63,16 +68,17 @@ def _rows(location: Location, cut: Cut, secret: str | None) -> Iterator[tuple[st
     yield "size", f"{counted(count, 'part')} of its own, about {count * PART_BYTES / 1e6:,.0f} MB"
     yield "last cut", _with_age(cut.taken_ms)
     if secret:
-        at_ms = _snapshot_ms(SnapshotStore(location, secret), cut)
+        at_ms = _snapshot_ms(SnapshotStore(location, secret), cut, base)
         yield "snapshots", _with_age(at_ms) if at_ms else "incomplete, so a restore replays"
 
 
-def _snapshot_ms(store: SnapshotStore, cut: Cut) -> int:
+def _snapshot_ms(store: SnapshotStore, cut: Cut, base: Base | None) -> int:
     """Return the time of the oldest of the partitions' newest snapshots, or 0 if one has none."""
     times = []
     for partition in range(cut.slots.partition_count):
         for role in roles_of(partition):
-            manifests = store.manifests(cut.journals[partition].name, role)
+            oldest = journal_base(base, partition).snapshot(role)
+            manifests = store.manifests(cut.journals[partition].name, role, base=oldest)
             times.append(manifests[0].tip.at_ms if manifests else 0)
     return min(times)
 

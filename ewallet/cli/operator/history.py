@@ -16,13 +16,18 @@ from ewallet.backup.cut import CLOSE_TIMEOUT_S, WalletHistory
 from ewallet.backup.embedded import server_on
 from ewallet.backup.file import Backup
 from ewallet.backup.history import History, Progress, proven_ms
-from ewallet.backup.stored_cuts import choose_timeline, read_cut
+from ewallet.backup.stored_cuts import base_of, choose_timeline, read_cut
 from ewallet.backup.stored_history import StoredHistory
-from ewallet.cli.operator.connection import connected, marks_folder, nats_options
+from ewallet.cli.operator.connection import connected, environment_of, marks_folder, nats_options
 from ewallet.cli.options import Function
 from ewallet.host.data_folder import DataFolder, is_locked
+from ewallet.nats.permissions import Role
+from infra.backup.base import Base
 from infra.backup.locations import Location, location_at
+from infra.backup.snapshot_store import SnapshotStore
+from infra.broker.port import Broker
 from infra.broker.slot_map import read_slot_map
+from infra.runtime.backup_check import wallet_base
 from infra.runtime.settings import ServerSettings, read_settings
 from infra.storage.s3 import S3Path
 
@@ -117,7 +122,7 @@ def _stored_history(location: Location, timeline: str | None) -> StoredHistory:
             " can write to it may have changed its history.",
             err=True,
         )
-    return StoredHistory(location, cut)
+    return StoredHistory(location, cut, base_of(location, cut, secret))
 
 
 @asynccontextmanager
@@ -131,12 +136,39 @@ async def opened_wallet(name: str, source: Mapping[str, Any]) -> AsyncIterator[W
             await stack.enter_async_context(server_on(folder.root, folder.partitions, binary))
         broker = await stack.enter_async_context(connected(name, source))
         slots = await read_slot_map(broker)
+        settings = read_settings(ServerSettings, environment_of(Role.WRITER, source))
+        base, store = await base_and_store(broker, settings)
         yield WalletHistory(
             broker,
             slots.partition_count,
             marks_folder(source),
             close_timeout_s=0 if is_stopped else CLOSE_TIMEOUT_S,
+            base=base,
+            store=store,
         )
+
+
+async def base_and_store(
+    broker: Broker, settings: ServerSettings
+) -> tuple[Base | None, SnapshotStore | None]:
+    """Return a wallet's base and what has its files, or None twice. Raise BrokerError."""
+    location, secret = settings.backup, settings.backup_secret
+    if location is None:
+        return None, None
+    try:
+        base = await wallet_base(broker, location, secret)
+    except OSError as error:  # NATS may have the whole history
+        click.echo(f"warning: {location} can't be read: {error}", err=True)
+        return None, None
+    if base is None:
+        return None, None
+    if secret is None:
+        click.echo(
+            f"warning: without EWALLET_BACKUP_SECRET_FILE, the base in {location} is not"
+            " authenticated. Whoever can write there may have changed its balances.",
+            err=True,
+        )
+    return base, SnapshotStore(location)
 
 
 def is_running(source: Mapping[str, Any]) -> bool:

@@ -2,10 +2,11 @@
 
 import os
 import time
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple
 
 import click
@@ -25,10 +26,11 @@ from ewallet.backup.restore import (
     check_vacant,
     claim_location,
     continuing,
-    hand_over_holes,
+    hand_over_base,
+    timelines_to_supersede,
 )
-from ewallet.backup.restore_point import hand_over_snapshots, origin_at
-from ewallet.backup.stored_cuts import Cut, choose_timeline, read_cut
+from ewallet.backup.restore_point import draft_base, hand_over_snapshots, origin_at
+from ewallet.backup.stored_cuts import Cut, base_of, choose_timeline, read_cut
 from ewallet.backup.stored_history import StoredHistory
 from ewallet.cli.operator.connection import connected, nats_options, run_command
 from ewallet.cli.operator.history import (
@@ -45,11 +47,12 @@ from ewallet.cli.options import setting
 from ewallet.cli.tables import counted
 from ewallet.host.data_folder import DataFolder, write_private
 from infra.backup.archive import Archive
-from infra.backup.inventory import describe_missing, missing_parts
-from infra.backup.locations import Location, location_at
+from infra.backup.base import Base
+from infra.backup.inventory import Hole, Inventory, describe_holes
+from infra.backup.locations import Folder, Location, location_at
 from infra.backup.snapshot_store import SnapshotStore
-from infra.backup.timeline import timelines
 from infra.broker.port import Broker, FatalBrokerError
+from infra.runtime.backup_check import wallet_timeline
 from infra.runtime.process import FatalError
 from infra.runtime.settings import ServerSettings, read_settings
 from infra.storage.s3 import S3Path
@@ -63,6 +66,7 @@ class _Request(NamedTuple):
 
     only_check: bool
     allows_holes: bool
+    may_supersede: bool
     until_ms: int | None
     secret: str | None
     """The source's secret, or None if it is not to be authenticated."""
@@ -95,7 +99,13 @@ class _Request(NamedTuple):
     "--allow-holes",
     "allows_holes",
     is_flag=True,
-    help="Go on although old parts are lost. Balances and keys then come from the snapshots.",
+    help="Go on although old parts are lost. The new wallet's history then begins at a base.",
+)
+@click.option(
+    "--supersede",
+    "may_supersede",
+    is_flag=True,
+    help="Take over EWALLET_BACKUP from the wallet that is backed up there, which stops for good.",
 )
 @nats_options
 @setting(
@@ -113,6 +123,7 @@ def restore(
     timeline: str | None,
     without_secret: bool,
     allows_holes: bool,
+    may_supersede: bool,
     replicas: int,
     nats_server: str | None,
     **servers: Any,
@@ -128,7 +139,15 @@ def restore(
         settings = read_settings(ServerSettings, os.environ)
         secret = None if without_secret else settings.backup_secret
         request = _Request(
-            only_check, allows_holes, until_ms, secret, settings, servers, replicas, nats_server
+            only_check=only_check,
+            allows_holes=allows_holes,
+            may_supersede=may_supersede,
+            until_ms=until_ms,
+            secret=secret,
+            settings=settings,
+            servers=servers,
+            replicas=replicas,
+            nats_server=nats_server,
         )
         if is_location(source):
             if secret is None and not without_secret:
@@ -158,6 +177,18 @@ def restore(
 # --- the sources ---
 
 
+class _Source(NamedTuple):
+    """A location that has been checked."""
+
+    cut: Cut
+    archive: Archive
+    inventory: Inventory
+    holes: Sequence[Hole]
+    base: Base | None
+    snapshots: SnapshotStore | None
+    """None without the secret."""
+
+
 async def _from_location(location: Location, timeline: str | None, request: _Request) -> None:
     cut = read_cut(location, choose_timeline(location, timeline, request.secret), request.secret)
     click.echo(
@@ -165,11 +196,15 @@ async def _from_location(location: Location, timeline: str | None, request: _Req
         f" {format_timestamp(cut.taken_ms)}, --until accepts up to"
         f" {format_timestamp(cut.complete_ms)}"
     )
-    history = StoredHistory(location, cut)
+    base = base_of(location, cut, request.secret)
+    history = StoredHistory(location, cut, base)
     history.check_covers(request.until_ms)
     source = Archive(location)
-    holes = _accepted_holes(source, cut, request)
+    inventory = Inventory(source, cut.timeline, request.secret)
+    holes = inventory.holes(cut.stored_ends, base)
+    _check_holes_allowed(location, holes, request)
     _warn_of_later_parts(source, cut)
+    _warn_of_base(base, request)
     if request.secret is None:
         _say(
             f"warning: without its secret in EWALLET_BACKUP_SECRET_FILE, {location} is not"
@@ -177,10 +212,9 @@ async def _from_location(location: Location, timeline: str | None, request: _Req
             " history. Run `ewallet verify` with a checkpoint before you start the proxies."
         )
     if request.only_check or request.secret is None:
-        with shown_progress("checking the journals") as progress:
-            await history.check(progress)
+        await _check_all(history)
     snapshots = SnapshotStore(location, request.secret) if request.secret else None
-    origin = await origin_at(location, cut, snapshots, request.until_ms)
+    origin = await origin_at(location, cut, snapshots, request.until_ms, base)
     if request.secret is None:
         origin = replace(origin, api_keys="")  # anyone may have planted them
     if origin.split_frames:
@@ -188,23 +222,53 @@ async def _from_location(location: Location, timeline: str | None, request: _Req
     _warn_of_keys(origin.api_keys)
     _warn_of_discarded_events(history, request.until_ms)
     _warn_of_upgrade(cut.cluster_version)
-    if request.only_check:
-        return
-    lacking = origin.partitions
-    async with (
-        _new_wallet(origin.slots, request) as new,
-        continuing(new.broker, origin, source, new.archive, has_holes=request.allows_holes),
-    ):
-        await claim_location(new.broker, new.archive.location, new.secret, cut)
-        await hand_over_holes(new.broker, origin, holes, new.archive, new.secret)
-        if cut.timeline not in timelines(new.archive.location):
+    if not request.only_check:
+        await _continue(_Source(cut, source, inventory, holes, base, snapshots), origin, request)
+
+
+async def _continue(source: _Source, origin: Origin, request: _Request) -> None:
+    """Create the new wallet. Whatever can reject the restore comes before the first write."""
+    cut = source.cut
+    base = source.base
+    is_split = cut.split is not None and request.until_ms is None
+    superseded = await _check_location(request, cut.timeline if is_split else None)
+    async with AsyncExitStack() as stack:
+        draft = None
+        if holes := _holes_before(origin, source.holes):
+            scratch = Path(stack.enter_context(TemporaryDirectory(prefix="ewallet-base-")))
+            draft = await draft_base(cut, origin, holes, base, source.snapshots, scratch)
+        new = await stack.enter_async_context(_new_wallet(origin.slots, request))
+        if draft:
+            base = await draft.upload(new.archive.location)
+            _warn_of_base(base, request)
+        archives = source.archive, new.archive
+        await stack.enter_async_context(continuing(new.broker, origin, *archives, base))
+        await claim_location(new.broker, new.archive.location, new.secret, superseded, cut)
+        await hand_over_base(new.broker, base, *archives, new.secret)
+        if cut.timeline not in superseded:
             _say(
                 "note: the new wallet has a backup of its own, so the old one won't learn of it and"
                 " stop. Never let clients use both."
             )
-        if snapshots:
-            lacking = await hand_over_snapshots(new.broker, origin, snapshots, new.snapshots)
+        elif request.secret:
+            source.inventory.hand_over(await wallet_timeline(new.broker), new.secret)
+        lacking = () if base else origin.partitions
+        if source.snapshots:
+            lacking = await hand_over_snapshots(
+                new.broker, origin, source.snapshots, new.snapshots, base
+            )
     _warn_of_replays(origin, lacking)
+
+
+async def _check_all(history: StoredHistory) -> None:
+    """Read every file that a restore may need. Raise the errors of `History.frames`."""
+    with shown_progress("checking the journals") as progress:
+        await history.check(progress)
+    damaged: list[str] = []
+    store = SnapshotStore(history.location, on_rejected=damaged.append)
+    store.scrub(history.base.snapshots if history.base else ())
+    if damaged:
+        raise FatalError(f"{damaged[0]}. Restore that file from a copy or an earlier version.")
 
 
 async def _from_backup_file(file: Path | S3Path, request: _Request) -> None:
@@ -225,30 +289,43 @@ async def _from_backup_file(file: Path | S3Path, request: _Request) -> None:
     _warn_of_upgrade(found.header.cluster_version)
     if request.only_check:
         return
+    superseded = await _check_location(request, None)
     async with _new_wallet(found.slots_at(request.until_ms), request) as new:
         with shown_progress("restoring") as progress:
             origin = await import_file(found, new.archive, request.until_ms, progress)
         async with continuing(new.broker, origin, new.archive, new.archive):
-            await claim_location(new.broker, new.archive.location, new.secret)
+            await claim_location(new.broker, new.archive.location, new.secret, superseded)
     _warn_of_replays(origin, origin.partitions)
 
 
-def _accepted_holes(source: Archive, cut: Cut, request: _Request) -> list[tuple[str, int]]:
-    journals = [each.name for each in cut.journals.values()]
-    missing = missing_parts(source, cut.timeline, journals, request.secret)
-    if not missing:
-        return []
-    problem = f"{source.location} lacks {describe_missing(missing)}."
+def _check_holes_allowed(location: Location, holes: Sequence[Hole], request: _Request) -> None:
+    if not holes:
+        return
+    problem = f"{location} lacks {describe_holes(holes)}."
     if not request.allows_holes:
         raise FatalError(
-            f"{problem} Nothing was changed. Restore these parts from a copy or an earlier version."
-            " If they are lost, add --allow-holes."
+            f"{problem} Nothing was changed. Restore these files from a copy or an earlier version."
+            " If they are lost, run `ewallet backup base` on the old wallet, or add --allow-holes."
         )
-    _say(
-        f"warning: {problem} The feed, `ewallet verify` and every replay will stop there, so the"
-        " wallet can start only from later snapshots."
-    )
-    return missing
+    _say(f"warning: {problem}")
+
+
+def _holes_before(origin: Origin, holes: Iterable[Hole]) -> list[Hole]:
+    """Return the holes in the past of the new wallet, which may end before others."""
+    return [
+        each
+        for each in holes
+        if each.partition in origin.tails
+        and (not each.is_part or each.first < origin.tails[each.partition].first)
+    ]
+
+
+def _warn_of_base(base: Base | None, request: _Request) -> None:
+    if base is None:
+        return
+    _say(f"note: the history begins at a base, at {format_timestamp(base.at_ms)}.")
+    if request.secret is None:
+        _say("warning: nothing authenticates the balances in that base, not even a checkpoint.")
 
 
 def _warn_of_later_parts(source: Archive, cut: Cut) -> None:
@@ -309,12 +386,33 @@ class _NewWallet(NamedTuple):
     """Where its services find snapshots: in its backup, or in an embedded wallet's data folder."""
 
 
+async def _check_location(request: _Request, split_parent: str | None) -> list[str]:
+    """Raise FatalError unless the new wallet may have its location. Return whom it supersedes."""
+    location = request.settings.backup
+    if location is None:
+        return []
+    if request.is_embedded and isinstance(location, Folder):
+        _check_not_in_other_data_folder(location.path, request.servers["data_dir"].expanduser())
+    superseded = timelines_to_supersede(location, split_parent, may_supersede=request.may_supersede)
+    await check_stopped(location, superseded)
+    return superseded
+
+
+def _check_not_in_other_data_folder(location: Path, data_dir: Path) -> None:
+    other = DataFolder(location.resolve().parent)
+    is_default = location.resolve() == other.backup and other.backup_secret.exists()
+    if is_default and other.root != data_dir.resolve():
+        raise FatalError(
+            f"EWALLET_BACKUP is inside the data folder {other.root}, so deleting the old wallet"
+            " would delete the new one's past. Nothing was changed. Unset it, and the new wallet"
+            " gets a copy in its own data folder."
+        )
+
+
 @asynccontextmanager
 async def _new_wallet(slots: SlotMap, request: _Request) -> AsyncIterator[_NewWallet]:
     """Connect to servers without a wallet. An embedded one gets its backup and keeps the secret."""
     settings = request.settings
-    if settings.backup:
-        await check_stopped(settings.backup)
     async with AsyncExitStack() as stack:
         if request.is_embedded:
             folder = DataFolder(request.servers["data_dir"].expanduser().absolute())

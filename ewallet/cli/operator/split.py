@@ -17,9 +17,11 @@ from contracts.limits import PARTITION_COUNT_MAX
 from contracts.slot_map import SlotMap
 from contracts.subjects import LEASES_STREAM
 from ewallet.backup.embedded import locked_server
-from ewallet.backup.restore import claim_location, continuing, hand_over_holes
+from ewallet.backup.restore import claim_location, continuing, hand_over_base
 from ewallet.backup.restore_point import origin_at
+from ewallet.backup.service.cut_writer import StrangerError
 from ewallet.backup.split import Split, WriterRunningError
+from ewallet.backup.stored_cuts import base_of
 from ewallet.cli.operator.connection import (
     connected,
     marks_folder,
@@ -39,11 +41,13 @@ from ewallet.host.data_folder import (
 from ewallet.host.split_draft import link_files, new_draft, share_history
 from ewallet.nats.binary import find_nats_server
 from infra.backup.archive import Archive
-from infra.backup.inventory import missing_parts
+from infra.backup.inventory import Inventory
 from infra.backup.locations import Folder
 from infra.backup.snapshot_store import SnapshotStore
+from infra.backup.succession import family_of
 from infra.broker.port import Broker, BrokerError, FatalBrokerError, JournalLostError
 from infra.broker.slot_map import read_slot_map
+from infra.runtime.backup_check import wallet_timeline
 from infra.runtime.ownership import check_owner
 from infra.runtime.process import FatalError
 from infra.runtime.settings import ServerSettings, read_settings
@@ -111,9 +115,13 @@ async def _split_embedded(
     _check_room(folder, partition_count)
     binary = find_nats_server(nats_server, folder)
     rollback = folder.before_split(folder.partitions)
+    recorded = folder.location_record()
     try:
         with new_draft(folder) as draft:
             await _build(draft, folder, partition_count, binary, lock)
+    except StrangerError:
+        folder.reset_location_record(recorded)
+        raise
     except FatalBrokerError:
         raise
     except (BrokerError, CorruptFileError, OSError) as error:
@@ -156,17 +164,19 @@ async def _build(
     if archive.location == Folder(old.backup):  # the rollback keeps a backup of its own
         link_files(old.backup, draft.backup)
         archive = Archive(Folder(draft.backup))
-    origin = await origin_at(archive.location, cut, None)
-    journals = [each.name for each in cut.journals.values()]
-    holes = missing_parts(archive, cut.timeline, journals, secret)
-    new = {"data_dir": draft.root, "backup": archive.location}
+    location = archive.location
+    origin = await origin_at(location, cut, None)
+    base = base_of(location, cut, secret)
+    new = {"data_dir": draft.root, "backup": location}
     async with (
         locked_server(binary, draft, lock, partition_count),
         connected("split", new) as broker,
-        continuing(broker, origin, archive, archive),
+        continuing(broker, origin, archive, archive, base),
     ):
-        await claim_location(broker, archive.location, secret, cut)
-        await hand_over_holes(broker, origin, holes, archive, secret)
+        await claim_location(broker, location, secret, family_of(location, cut.timeline), cut)
+        await hand_over_base(broker, base, archive, archive, secret)
+        inventory = Inventory(archive, cut.timeline, secret)
+        inventory.hand_over(await wallet_timeline(broker), secret)
         for partition in origin.partitions:
             share_history(old, draft, origin.parent_of(partition), partition)
 

@@ -9,8 +9,9 @@ from contracts.chain import tip_after
 from contracts.messages.commands import OpenAccount
 from ewallet.audit.snapshots import SnapshotAudit
 from ewallet.audit.verifier import Verification, verify
-from ewallet.backup.snapshots import advance_reader, advance_writer, wallet_messages
+from ewallet.backup.snapshots import advance_snapshot, roles_of, wallet_messages
 from infra.storage.partition_store import PartitionStore, history_folder, read_snapshot
+from reader.core.lineage import Cursor
 from tests.ewallet.audit.consumer_history import consumer_history
 from tests.ewallet.backup.backup_world import store
 from tests.ewallet.backup.snapshot_world import SECRET, BackedUpWorld, grant_overdraft
@@ -74,9 +75,9 @@ async def test_so_do_files_with_refunds_that_were_built_in_steps(tmp_path: Path,
     await store(broker, market.written)
     journal = market.journals[0]
     for end in [*range(1, len(journal), 20), len(journal)]:
-        target = world.slots, wallet_messages(broker, 0), tip_after(journal[end - 1]), end
-        await advance_writer(history_folder(tmp_path, 0, "writer"), 0, *target)
-        await advance_reader(history_folder(tmp_path, 0, "reader"), 0, *target)
+        target = world.slots, wallet_messages(broker, 0), Cursor(tip_after(journal[end - 1]), end)
+        for role in roles_of(0):
+            await advance_snapshot(history_folder(tmp_path, 0, role), role, 0, *target)
     result = await verified(world)
     assert (result.findings, result.snapshots_compared) == ([], 2)
 

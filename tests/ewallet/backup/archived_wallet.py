@@ -5,6 +5,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from contracts.messages.commands import OpenAccount
+from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT
 from ewallet.backup.restore import Origin, continuing
@@ -21,6 +22,7 @@ from tests.ewallet.backup.backup_world import frames_of, store, until
 from tests.ewallet.backup.split_world import archive_in, empty_world, split_origin, stopped
 from tests.proxy.world import Services
 from tests.writer.world import transfer
+from writer.service.archiver import Archiver
 
 SECRET = "s" * 32
 IDS = [SlotMap(4, (1, 2)).any_account_of(partition) for partition in range(4)]
@@ -75,6 +77,13 @@ class ArchivedWallet:
         if with_snapshots:
             await SnapshotPublisher(self.snapshots, self.root / "service", 1).publish(cut)
         return cut
+
+    async def truncate(self) -> None:
+        """Let NATS drop all the parts that it may."""
+        archiver = Archiver(self.world.connect(), self.archive, {})
+        for partition in all_partitions(self.world.slots.partition_count):
+            while await archiver.truncate_if_due(partition):
+                pass
 
     async def continued(self, origin: Origin, archive: Archive | None = None) -> Services:
         archive = archive or self.archive

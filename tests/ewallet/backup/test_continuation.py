@@ -23,6 +23,7 @@ from infra.backup.archive import Archive
 from infra.backup.lineage import Parent, store_lineage
 from infra.backup.locations import Folder
 from infra.backup.snapshot_store import SnapshotStore
+from infra.backup.succession import claim
 from infra.broker.port import FatalBrokerError
 from infra.broker.slot_map import read_cluster_version, read_slot_map
 from infra.broker.verifier import BrokenChainError
@@ -117,6 +118,7 @@ async def test_a_restore_to_a_time_rejects_the_past_of_another_branch(
     """That branch has the same secret, so its snapshots are authentic."""
     other = await new_wallet(wallet.root, generation=2, amount=2)
     await other.back_up(with_snapshots=True)
+    claim(wallet.location, "1", SECRET, [], {})
     for each in (other, wallet):
         await each.trade()
         await each.trade()
@@ -146,7 +148,7 @@ async def test_a_rehearsal_only_reads_the_backup_and_then_needs_it_no_more(
     shutil.rmtree(wallet.location.path)
     await wallet.check_has_history(world)
     journal = (await broker.extent(journal_stream(3))).archived_as
-    assert own.fetch(journal, "reader", wallet.root / "fetched")
+    assert own.fetch(own.manifests(journal, "reader"), wallet.root / "fetched")
 
 
 @pytest.mark.slow

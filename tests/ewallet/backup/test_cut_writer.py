@@ -372,7 +372,9 @@ async def test_one_of_several_timelines_must_be_named(
     await follow(wallet, folder, 1)
     timeline = choose_timeline(folder, None)
     async with over_nats(tmp_path / "rehearsal") as connect:
-        await follow(await GrowingWallet.on(await connect()), folder, 1)
+        elsewhere = new_folder(tmp_path / "elsewhere")
+        await follow(await GrowingWallet.on(await connect()), elsewhere, 1)
+    shutil.copytree(elsewhere.path, folder.path, dirs_exist_ok=True)  # as 1.2 would have left it
     with pytest.raises(FatalError, match=f"Name one of {timeline}, \\d+ with --timeline"):
         choose_timeline(folder, None)
     assert choose_timeline(folder, timeline) == timeline

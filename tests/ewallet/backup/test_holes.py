@@ -2,22 +2,22 @@
 
 import asyncio
 import os
+import shutil
+from functools import partial
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
 
+from contracts.chain import tip_after
 from contracts.subjects import journal_stream
-from ewallet.backup.restore import continuing, hand_over_holes
-from ewallet.backup.restore_point import hand_over_snapshots, origin_at
-from ewallet.backup.service.cut_writer import CutWriter
 from ewallet.backup.service.refill import refill
 from ewallet.backup.stored_cuts import Cut
 from ewallet.cli.main import main
+from infra.runtime.backup_check import backup_fault
+from infra.runtime.process import FatalError
 from tests.ewallet.backup.archived_wallet import SECRET, ArchivedWallet, files_in, new_wallet
-from tests.ewallet.backup.split_world import archive_in, empty_world
 from tests.proxy.world import running
-from writer.service.archiver import Archiver
 from writer.service.backup_watch import BackupWatch
 
 JOURNAL = "EVT_0-1"
@@ -32,16 +32,15 @@ async def wallet(tmp_path: Path) -> ArchivedWallet:
     return wallet
 
 
-async def check(wallet: ArchivedWallet, cut: Cut) -> list[tuple[str, int]]:
-    return await refill(wallet.world.connect(), wallet.archive, cut, SECRET)
+async def check(wallet: ArchivedWallet, cut: Cut) -> list[str]:
+    holes = await refill(wallet.world.connect(), wallet.archive, cut, SECRET)
+    return [each.name for each in holes]
 
 
 async def truncate(wallet: ArchivedWallet) -> int:
     """Return the first stream sequence that is left in NATS."""
-    broker = wallet.world.connect()
-    while await Archiver(broker, wallet.archive, {}).truncate_if_due(0):
-        pass
-    return (await broker.extent(journal_stream(0))).first
+    await wallet.truncate()
+    return (await wallet.world.connect().extent(journal_stream(0))).first
 
 
 def part(wallet: ArchivedWallet, index: int) -> Path:
@@ -59,10 +58,21 @@ async def command(wallet: ArchivedWallet, *words: str) -> Result:
 async def test_a_deleted_part_is_stored_again_from_nats(wallet: ArchivedWallet, index: int) -> None:
     cut = await wallet.back_up()
     assert await check(wallet, cut) == []
-    whole = files_in(wallet.location.path)
+    whole = files_in(wallet.location.path / JOURNAL)
     part(wallet, index).unlink()
     assert await check(wallet, cut) == []
-    assert files_in(wallet.location.path) == whole
+    assert files_in(wallet.location.path / JOURNAL) == whole
+
+
+async def test_a_run_of_deleted_parts_is_stored_again_before_any_was_read(
+    wallet: ArchivedWallet,
+) -> None:
+    cut = await wallet.back_up()
+    whole = files_in(wallet.location.path / JOURNAL)
+    for _ in range(3):
+        part(wallet, 1).unlink()
+    assert await check(wallet, cut) == []
+    assert files_in(wallet.location.path / JOURNAL) == whole
 
 
 async def test_a_damaged_part_blocks_truncation_until_it_is_stored_again(
@@ -87,44 +97,69 @@ async def lose_a_truncated_part(wallet: ArchivedWallet, index: int) -> tuple[Cut
 
 
 @pytest.mark.parametrize("index", [0, 1], ids=["the oldest", "in the middle"])
-async def test_a_part_that_only_the_backup_had_is_named_and_a_restore_can_go_on(
-    wallet: ArchivedWallet, index: int
-) -> None:
+async def test_a_part_that_only_the_backup_had_is_named(wallet: ArchivedWallet, index: int) -> None:
     cut, lost = await lose_a_truncated_part(wallet, index)
     name = f"{JOURNAL}/{lost.name}"
-    assert await check(wallet, cut) == [(JOURNAL, int(lost.name))]
+    assert await check(wallet, cut) == [name]
     status = await command(wallet, "backup", "status")
     assert (status.exit_code, f"holes       {name}\n" in status.stdout) == (1, True), status.output
     rejected = await command(wallet, "restore", "--data-dir", str(wallet.root / "never"))
     assert (rejected.exit_code, f"lacks {name}." in rejected.stderr) == (os.EX_CONFIG, True)
 
-    origin = await origin_at(wallet.location, cut, wallet.snapshots)
-    broker = empty_world(origin, wallet.root / "new", wallet.archive).connect()
-    async with continuing(broker, origin, wallet.archive, wallet.archive, has_holes=True):
-        data = wallet.root / "data"
-        assert await hand_over_snapshots(broker, origin, wallet.snapshots, data) == []
+
+async def test_a_restore_that_could_never_serve_fails_before_it_writes(
+    wallet: ArchivedWallet,
+) -> None:
+    await lose_a_truncated_part(wallet, 1)
+    shutil.rmtree(wallet.location.path / "recent/snapshots")  # as in a default location
+    target = wallet.root / "never"
+    ended = await command(wallet, "restore", "--allow-holes", "--data-dir", str(target))
+    assert (ended.exit_code, target.exists()) == (os.EX_CONFIG, False)
+    assert "no authentic snapshot after the lost part" in ended.stderr
 
 
-@pytest.mark.parametrize("target", ["backup", "elsewhere"])
-async def test_a_restored_wallet_reports_an_inherited_hole_until_it_is_filled(
-    wallet: ArchivedWallet, target: str
+@pytest.mark.parametrize("was_read", [True, False])
+@pytest.mark.parametrize("copied", ["half", "half, then zeros"])
+async def test_a_part_that_was_copied_in_half_is_found_in_the_new_location(
+    wallet: ArchivedWallet, copied: str, *, was_read: bool
+) -> None:
+    cut = await wallet.back_up()
+    if was_read:
+        await check(wallet, cut)
+    await truncate(wallet)
+    halved = part(wallet, 1)
+    size_bytes = halved.stat().st_size
+    os.truncate(halved, 100)
+    if copied != "half":
+        os.truncate(halved, size_bytes)
+    os.utime(halved, (0, 0))
+    name = f"{JOURNAL}/{halved.name}"
+    fault = partial(backup_fault, wallet.world.connect(), wallet.archive, SECRET, 1)
+    assert (name in await fault()) == (was_read and copied == "half"), "from listings alone"
+    status = await command(wallet, "backup", "status")
+    assert (status.exit_code, f"holes       {name}\n" in status.stdout) == (1, True)
+    rejected = await command(wallet, "restore", "--data-dir", str(wallet.root / "never"))
+    assert (rejected.exit_code, f"lacks {name}." in rejected.stderr) == (os.EX_CONFIG, True)
+    assert await check(wallet, cut) == [name]
+    assert name in await fault()
+
+
+@pytest.mark.parametrize("number", ["000000000900", "099999999998", "999999999999"])
+async def test_after_junk_among_the_cuts_payments_are_backed_up_or_the_junk_is_named(
+    wallet: ArchivedWallet, number: str
 ) -> None:
     await wallet.back_up()
-    content = part(wallet, 1).read_bytes()
-    cut, lost = await lose_a_truncated_part(wallet, 1)
-    holes = await check(wallet, cut)
-    origin = await origin_at(wallet.location, cut, wallet.snapshots)
-    archive = archive_in(wallet.root / target)
-    broker = empty_world(origin, wallet.root / "new", archive).connect()
-    async with continuing(broker, origin, wallet.archive, archive, has_holes=True):
-        await hand_over_holes(broker, origin, holes, archive, SECRET)
-    async with CutWriter(broker, archive.location, SECRET) as service:
-        await service.advance()
-    assert service.cut
-    journal = service.cut.journals[0].name
-    assert await refill(broker, archive, service.cut, SECRET) == [(journal, int(lost.name))]
-    (wallet.root / target / JOURNAL / lost.name).write_bytes(content)
-    assert await refill(broker, archive, service.cut, SECRET) == []
+    junk = wallet.location.path / "recent/1/cuts" / number
+    junk.write_text("junk")
+    for _ in range(3):
+        await wallet.trade()
+        try:
+            cut = await wallet.back_up()
+        except FatalError as error:
+            assert str(junk) in str(error)  # noqa: PT017
+            junk.unlink()
+            cut = await wallet.back_up()
+        assert cut.journals[0].tip == tip_after(wallet.cores.journals[0][-1])
 
 
 @pytest.mark.virtual_time

@@ -169,7 +169,7 @@ async def test_without_the_secret_or_the_location_services_replay(
     world.lose_disks()
     whole = length(world)
     assert await world.check_start(caplog) == [whole, whole]
-    assert ("whole journal" in caplog.text) == (lacking == "location")
+    assert ("Replaying the journal" in caplog.text) == (lacking == "location")
 
 
 @pytest.mark.parametrize("covers_nats", [False, True])

@@ -10,16 +10,20 @@ import pytest
 from msgspec.structs import replace
 
 from contracts.partitions import COORDINATOR
-from ewallet.backup.restore import claim_location
+from contracts.slot_map import SlotMap
+from ewallet.audit.snapshots import SnapshotAudit
+from ewallet.backup.restore import claim_location, timelines_to_supersede
 from ewallet.backup.restore_point import origin_at
-from ewallet.backup.service.cut_writer import CutWriter
+from ewallet.backup.service.cut_writer import CutWriter, StrangerError, check_may_store
 from ewallet.backup.stored_cuts import choose_timeline, store_cut
 from ewallet.host.data_folder import DataFolder, open_data_folder
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
-from infra.backup.timeline import seal
+from infra.backup.timeline import seal, timelines
+from infra.runtime.backup_check import backup_fault
 from infra.runtime.process import FatalError
-from tests.ewallet.backup.archived_wallet import SECRET, ArchivedWallet, new_wallet
+from tests.ewallet.backup.archived_wallet import SECRET, ArchivedWallet, files_in, new_wallet
+from tests.ewallet.backup.split_world import archive_in
 from tests.proxy.world import Services
 from writer.service.backup_watch import BackupWatch
 
@@ -37,7 +41,9 @@ async def restore(wallet: ArchivedWallet, secret: str = SECRET) -> str:
     """Replace the wallet by a restore that has no cut yet, and return its timeline."""
     origin = await origin_at(wallet.location, await wallet.back_up(), None)
     wallet.world = await wallet.continued(origin)
-    await claim_location(wallet.world.connect(), wallet.location, secret)
+    await claim_location(
+        wallet.world.connect(), wallet.location, secret, timelines(wallet.location)
+    )
     return str(wallet.world.server.generation)
 
 
@@ -80,13 +86,13 @@ async def test_a_stale_restore_never_replaces_a_wallet_that_went_on(
     cut = await wallet.back_up()
     new = await wallet.continued(await origin_at(wallet.location, cut, None))
     if pays == "after it":
-        await claim_location(new.connect(), wallet.location, SECRET)
+        await claim_location(new.connect(), wallet.location, SECRET, ["1"])
         await wallet.back_up()  # a cut without new events
         await watch(wallet, new).check_start()
     await wallet.trade()
     await wallet.back_up()
     if pays == "during the restore":
-        await claim_location(new.connect(), wallet.location, SECRET, cut)
+        await claim_location(new.connect(), wallet.location, SECRET, ["1"], cut)
     with pytest.raises(FatalError, match=r"timeline 1 in .* has run since"):
         await watch(wallet, new).check_start()
     wallet.world = new
@@ -187,6 +193,86 @@ async def test_no_empty_wallet_starts_in_a_location_with_a_backup(wallet: Archiv
     await wallet.back_up()
     with pytest.raises(FatalError, match="has the backup of a wallet"):
         await watch(wallet, empty).check_start()
+
+
+async def test_a_location_stores_nothing_of_a_stranger(wallet: ArchivedWallet) -> None:
+    await wallet.back_up()
+    before = files_in(wallet.location.path)
+    stranger = await new_wallet(wallet.root, generation=77)
+    with pytest.raises(StrangerError, match="has the backup of another wallet, timeline 1"):
+        await stranger.back_up()
+    with pytest.raises(StrangerError):
+        await stranger.split(2)
+    fault = await backup_fault(stranger.world.connect(), wallet.archive, SECRET, 1)
+    assert "is not backed up there" in fault
+    assert files_in(wallet.location.path) == before
+    await watch(wallet, stranger.world).check_start()
+
+
+async def test_a_second_copy_takes_the_successor_of_its_wallet(wallet: ArchivedWallet) -> None:
+    second = archive_in(wallet.root / "second").location
+    for _ in range(2):
+        await wallet.back_up()
+        async with CutWriter(
+            wallet.world.connect(), second, SECRET, archive=wallet.archive
+        ) as cuts:
+            await cuts.advance()
+        await restore(wallet)
+    assert len(timelines(second)) == 2
+
+
+async def test_a_split_supersedes_its_family_and_no_wallet_that_joined_under_2_0(
+    wallet: ArchivedWallet,
+) -> None:
+    location = wallet.location
+    parent = await restore(wallet)
+    await wallet.back_up()
+    running = wallet.world
+    never_started = await restore(wallet)
+    wallet.world = running
+    stranger = await new_wallet(wallet.root, generation=77_777)
+    (location.path / "recent/77777").mkdir()
+    await stranger.back_up()
+    family = timelines_to_supersede(location, parent, may_supersede=False)
+    assert family == ["1", parent, never_started]
+    assert timelines_to_supersede(location, "77777", may_supersede=False) == ["77777"]
+
+
+async def test_only_a_split_of_a_current_wallet_supersedes_without_being_told(
+    wallet: ArchivedWallet,
+) -> None:
+    location = wallet.location
+    assert timelines_to_supersede(location, None, may_supersede=False) == []
+    successor = await restore(wallet)
+    await wallet.back_up()
+    for split_parent in (None, "1", "404"):
+        with pytest.raises(FatalError, match=r"add --supersede\. To rehearse"):
+            timelines_to_supersede(location, split_parent, may_supersede=False)
+    assert timelines_to_supersede(location, None, may_supersede=True) == ["1", successor]
+
+
+async def test_a_superseded_wallet_gets_neither_a_split_nor_a_base(wallet: ArchivedWallet) -> None:
+    old = wallet.world
+    await restore(wallet)
+    await wallet.back_up()
+    wallet.world = old
+    with pytest.raises(FatalError, match="has been replaced"):
+        check_may_store(wallet.location, "EVT_0-1", SECRET)
+    with pytest.raises(FatalError, match="has been replaced"):
+        await wallet.split(2)
+
+
+@pytest.mark.parametrize("step", ["split", "restore"])
+async def test_the_snapshots_of_an_ancestor_with_another_secret_are_no_forgery(
+    wallet: ArchivedWallet, step: str
+) -> None:
+    await wallet.back_up(with_snapshots=True)
+    await (wallet.split(2) if step == "split" else restore(wallet))
+    journal = (await wallet.back_up()).journals[0].name
+    assert wallet.snapshots.manifests(journal, "writer")
+    audit = SnapshotAudit(SlotMap(1), wallet.world.slots.partition_count)
+    audit.add_backup(wallet.location, "a new secret", {0: journal})
+    assert audit.findings == []
 
 
 async def test_a_location_that_cannot_be_read_stops_no_wallet(wallet: ArchivedWallet) -> None:

@@ -33,7 +33,7 @@ class Process:
 
     async def write(self, sequence: int) -> None:
         store = partial(self.files.store, self.memtable.begin_flush(), [b"%d" % sequence])
-        self.snapshotter.write(sequence, self.memtable, store)
+        self.snapshotter.write(sequence, sequence, self.memtable, store)
         await self.snapshotter.written()
 
 

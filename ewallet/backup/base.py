@@ -1,0 +1,249 @@
+"""Makes a base: snapshots at a consistent cut, from which a backup starts afresh (ADR 57).
+
+    running writers and readers ─┐
+                                 ├─▶ scratch folder ─▶ replay to the cut ─▶ upload ─▶ record
+    the location's snapshots ────┘
+
+`ewallet backup base` takes the first source, and `restore --allow-holes` the second. Every step
+only adds objects, and nothing counts before the record. So a command may be killed at any point.
+"""
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import aclosing, suppress
+from pathlib import Path
+from typing import Final
+
+from contracts.chain import tip_after
+from contracts.messages.frames import FrameDecodeError, decode_events
+from contracts.partitions import all_partitions, partition_title
+from contracts.slot_map import SlotMap
+from contracts.subjects import BASE_SUBJECT, journal_stream
+from ewallet.backup.cut import WalletHistory
+from ewallet.backup.history import DamagedHistoryError, Progress, no_progress
+from ewallet.backup.snapshots import (
+    Messages,
+    advance_snapshot,
+    links_between,
+    roles_of,
+    snapshot_cursor,
+    wallet_messages,
+)
+from infra.backup.archive import Archive, in_archive_thread
+from infra.backup.base import Base, JournalBase, store_base
+from infra.backup.inventory import describe_holes
+from infra.backup.locations import Location
+from infra.backup.snapshot_store import Role, SnapshotStore, in_snapshot_thread
+from infra.broker.port import Broker, FatalBrokerError, StoredMessage
+from infra.broker.verifier import BrokenChainError, Link
+from infra.runtime.backup_check import lasting_holes, wallet_base, wallet_timeline
+from infra.runtime.local_snapshots import collect_offers, download
+from infra.runtime.process import FatalError
+from infra.storage.partition_store import history_folder
+from reader.core.lineage import Cursor
+
+_log = logging.getLogger(__name__)
+
+_OFFER_ROUNDS_MAX: Final = 120
+"""Each takes a second. A snapshot of ten million accounts takes less than a minute."""
+_SILENT_ROUNDS_MAX: Final = 10
+
+
+class Draft:
+    """A base in a scratch folder. Fill its folders, `add` its journals, `advance`, and `upload`."""
+
+    def __init__(self, root: Path, slots: SlotMap) -> None:
+        self.slots = slots
+        self._root = root
+        self._journals: dict[int, str] = {}
+        self._first_parts: dict[int, int] = {}
+        self._ends: Mapping[int, Cursor] = {}
+
+    def folder(self, partition: int, role: Role) -> Path:
+        """Return a history folder. If it stays empty, its journal is replayed from the start."""
+        return history_folder(self._root, partition, role)
+
+    def add(self, partition: int, journal: str, first_part: int) -> None:
+        """Note a journal's `Extent.archived_as`, and its `JournalBase.first_part`."""
+        self._journals[partition] = journal
+        self._first_parts[partition] = first_part
+
+    async def advance(
+        self, ends: Mapping[int, Cursor], messages_of: Callable[[int], Messages]
+    ) -> None:
+        """Replay to a consistent cut, which omits empty journals. See `advance_snapshot`."""
+        for partition, end in ends.items():
+            for role in roles_of(partition):
+                folder = self.folder(partition, role)
+                await advance_snapshot(
+                    folder, role, partition, self.slots, messages_of(partition), end
+                )
+        self._ends = ends
+
+    async def upload(self, location: Location) -> Base:
+        """Store the files, read them back, and return the base, which is not recorded yet.
+
+        Raise FatalError, CorruptFileError or OSError.
+        """
+        store = SnapshotStore(location, on_rejected=_fail_upload)
+        base_id = secrets.token_hex(8)
+        journals = dict.fromkeys(self._journals, JournalBase())
+        for partition, end in self._ends.items():
+            journal = self._journals[partition]
+            snapshots = [
+                await in_snapshot_thread(
+                    store.publish, journal, role, self.folder(partition, role), *end, base_id
+                )
+                for role in roles_of(partition)
+            ]
+            await in_snapshot_thread(store.scrub, snapshots)
+            journals[partition] = JournalBase(self._first_parts[partition], tuple(snapshots))
+        return Base(self.slots, journals)
+
+
+async def record_base(broker: Broker, archive: Archive, base: Base, secret: str) -> None:
+    """Make a base that of the wallet in a broker. Raise BrokerError or OSError."""
+    await broker.put(BASE_SUBJECT, base.digest)
+    timeline = await wallet_timeline(broker)
+    await in_archive_thread(store_base, archive.location, timeline, base, secret)
+
+
+async def describe_loss(
+    broker: Broker, archive: Archive, secret: str, slots: SlotMap, progress: Progress = no_progress
+) -> str:
+    """Return a phrase for what neither a wallet's backup nor NATS has intact, or "" if nothing.
+
+    This reads the whole history. Raise FatalError, BrokerError or OSError if it can't.
+    """
+    count = slots.partition_count
+    if holes := await lasting_holes(broker, archive, secret, count, may_read=True):
+        return f"it lacks {describe_holes(holes)}"
+    extents = [await broker.extent(journal_stream(each)) for each in all_partitions(count)]
+    if all(each.first <= 1 for each in extents):
+        return ""
+    base = await wallet_base(broker, archive.location, secret)
+    damaged: list[str] = []
+    store = SnapshotStore(archive.location, on_rejected=damaged.append)
+    await in_snapshot_thread(store.scrub, base.snapshots if base else ())
+    if damaged:
+        return damaged[0]
+    history = WalletHistory(broker, count, close_timeout_s=None, base=base, store=store)
+    try:
+        async for _ in history.frames(progress=progress):
+            pass
+    except DamagedHistoryError as damage:
+        return damage.evidence
+    except FatalBrokerError as error:
+        return str(error).partition(". Mount")[0]
+    return ""
+
+
+async def take_base(
+    broker: Broker, archive: Archive, secret: str, slots: SlotMap, scratch: Path
+) -> Base:
+    """Start a running wallet's backup afresh from the snapshots of its writers and readers.
+
+    `scratch` is an empty folder. Raise FatalError, BrokerError, CorruptFileError or OSError.
+    """
+    draft = Draft(scratch, slots)
+    starts = {}
+    for partition in all_partitions(slots.partition_count):
+        cursors = [await _download(broker, draft, partition, role) for role in roles_of(partition)]
+        oldest = min(cursors, key=lambda each: each.stream_sequence)
+        starts[partition] = await _link_at(broker, partition, oldest)
+        journal = (await broker.extent(journal_stream(partition))).archived_as
+        draft.add(partition, journal, await _provide_first_part(broker, archive, partition, oldest))
+    history = WalletHistory(broker, slots.partition_count, after=starts)
+    async for _ in history.frames():
+        pass
+    ends = {each: Cursor(link.tip, link.message.sequence) for each, link in history.last.items()}
+    await draft.advance(ends, lambda partition: wallet_messages(broker, partition))
+    base = await draft.upload(archive.location)
+    await record_base(broker, archive, base, secret)
+    return base
+
+
+async def _download(broker: Broker, draft: Draft, partition: int, role: Role) -> Cursor:
+    """Fetch a snapshot from which NATS alone leads on, and return its position."""
+    title = partition_title(partition)
+    for rounds in range(_OFFER_ROUNDS_MAX):
+        wanted = max((await broker.extent(journal_stream(partition))).first, 1)
+        offers = await collect_offers(broker, role, partition, wanted)
+        if not offers and rounds >= _SILENT_ROUNDS_MAX:
+            raise FatalError(
+                f"{title} has no running {role}, so its state can't be copied. Start the wallet,"
+                " wait until `ewallet status` shows it as ready, and run the command again."
+            )
+        usable = [each for each in offers if each.stream_sequence >= wanted]
+        if not usable:
+            continue
+        folder = draft.folder(partition, role)
+        newest = max(usable, key=lambda each: each.stream_sequence)
+        await download(broker, role, partition, newest, folder)
+        cursor = await asyncio.to_thread(snapshot_cursor, folder, role, partition, draft.slots)
+        if cursor.stream_sequence < wanted:
+            raise FatalError(f"{title}: the snapshot of {newest.process} is damaged. Read its log.")
+        _log.info("%s: copied the snapshot of %s", title, newest.process)
+        return cursor
+    raise FatalError(f"{title}: no {role} has written a snapshot. Read their logs.")
+
+
+async def _link_at(broker: Broker, partition: int, cursor: Cursor) -> Link:
+    message = await broker.stored_message(journal_stream(partition), cursor.stream_sequence)
+    if message is None or tip_after(message.data).hash != cursor.tip.hash:
+        evidence = "it lacks the frame of a running process's snapshot"
+        raise BrokenChainError(partition, cursor.tip.sequence, evidence)
+    return Link(cursor.tip, decode_events(message.data), message)
+
+
+async def _provide_first_part(
+    broker: Broker, archive: Archive, partition: int, trusted: Cursor
+) -> int:
+    """Make the location's parts reach NATS, and return where the part that joins them begins.
+
+    If that part is lost, a short one with NATS's first message takes its place. The backup service
+    continues from there, so no frame leaves NATS that the location lacks.
+    """
+    extent = await broker.extent(journal_stream(partition))
+    if extent.first <= 1:
+        return 1
+    journal = extent.archived_as
+    part = await _messages_to_first_frame(broker, partition, extent.first, trusted)
+    own_parts = await in_archive_thread(lambda: archive.location.parts(journal, refresh=True))
+    joining = max((each for each in own_parts if each <= extent.first), default=None)
+    if joining is not None:
+        with suppress(FatalBrokerError):
+            if part[0] in await in_archive_thread(archive.part, journal, joining):
+                return joining
+    await in_archive_thread(archive.begin, journal, (), part)
+    return extent.first
+
+
+async def _messages_to_first_frame(
+    broker: Broker, partition: int, first: int, trusted: Cursor
+) -> Sequence[StoredMessage]:
+    """Return the messages from `first` through the first frame that leads to a `trusted` one.
+
+    That is one message, unless a crash has interrupted a truncation at a fenced frame.
+    """
+    messages = wallet_messages(broker, partition)
+    part = []
+    for sequence in range(first, max(first, trusted.stream_sequence) + 1):
+        message = await broker.stored_message(journal_stream(partition), sequence)
+        assert message is not None  # noqa: S101 - the journal reaches `trusted`
+        part.append(message.without_note())
+        if sequence >= trusted.stream_sequence:
+            break
+        with suppress(FrameDecodeError, BrokenChainError):
+            start = Cursor(tip_after(message.data), sequence)
+            async with aclosing(links_between(partition, messages, start, trusted)) as links:
+                async for _ in links:
+                    pass
+            break
+    return part
+
+
+def _fail_upload(problem: str) -> None:
+    raise FatalError(f"{problem}, right after its upload. Check the location's disk or store.")

@@ -1,0 +1,128 @@
+"""`ewallet backup base`: starts a backup afresh from a running wallet's state."""
+
+import shutil
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import click
+
+from contracts.partitions import partition_title
+from contracts.subjects import journal_stream
+from contracts.timestamps import format_timestamp
+from contracts.versions import RELEASE
+from ewallet.backup.base import describe_loss, take_base
+from ewallet.backup.service.cut_writer import CutWriter, check_may_store
+from ewallet.backup.service.refill import refill
+from ewallet.cli.operator.connection import connected, environment_of, marks_folder
+from ewallet.cli.operator.history import is_running, shown_progress
+from ewallet.host.data_folder import PRIVATE_FOLDER, DataFolder, try_lock
+from ewallet.nats.permissions import Role
+from infra.backup.archive import Archive
+from infra.backup.base import Base
+from infra.backup.locations import Folder
+from infra.broker.port import Broker
+from infra.broker.slot_map import read_cluster_version, read_slot_map
+from infra.runtime.backup_check import holes_message
+from infra.runtime.ownership import check_owner
+from infra.runtime.process import FatalError, raise_open_file_limit
+from infra.runtime.settings import ServerSettings, read_settings
+from infra.storage.checked_file import make_folder
+from infra.storage.partition_store import FILES_MAX
+
+
+async def start_afresh(servers: Mapping[str, Any], *, accepts_loss: bool) -> None:
+    """Leave the wallet with a backup that can be restored. Raise FatalError or BrokerError."""
+    archive, secret = _own_backup(servers)
+    location = archive.location
+    raise_open_file_limit(FILES_MAX)
+    async with connected("base", servers) as broker:
+        await _check_may_begin(broker, archive, secret)
+        slots = await read_slot_map(broker)
+        with shown_progress("reading the history") as progress:
+            loss = await describe_loss(broker, archive, secret, slots, progress)
+        if not loss:
+            click.echo(f"Nothing more is lost from {location}, so it needs no new base.")
+        elif accepts_loss:
+            with _scratch_folder(marks_folder(servers)) as scratch:
+                _print_base(await take_base(broker, archive, secret, slots, scratch))
+        else:
+            raise FatalError(
+                f"The backup in {location} can't be restored: {loss}. Nothing was changed. First"
+                " look for these files in a copy or an earlier version. A new base gives up the"
+                " history before now: `ewallet verify`, exports, the event feed and `restore"
+                " --until` will begin at the base. Balances, statements and idempotency keys stay"
+                " as they are. To go on, add --accept-loss."
+            )
+        async with CutWriter(broker, location, secret, archive=archive) as cuts:
+            cut = await cuts.catch_up()
+        if holes := await refill(broker, archive, cut, secret):
+            raise FatalError(holes_message(location, holes))
+    click.echo(f"{location} is up to date, and can be restored.")
+
+
+def _own_backup(servers: Mapping[str, Any]) -> tuple[Archive, str]:
+    """Return the running wallet's archive and secret, or raise FatalError."""
+    if not is_running(servers):
+        raise FatalError(
+            "A base is copied from the writers and readers, so start the wallet first. It serves"
+            " without its backup."
+        )
+    settings = read_settings(ServerSettings, environment_of(Role.WRITER, servers))
+    archive, secret = settings.required_backup()
+    if not servers["nats_url"]:
+        folder = DataFolder(servers["data_dir"].expanduser().absolute())
+        if folder.is_copy:
+            raise FatalError(folder.copy_warning)
+        if not folder.is_backed_up_to(str(archive.location)):
+            raise FatalError(
+                f"The wallet in {folder.root} is not backed up to {archive.location}. Unset"
+                " EWALLET_BACKUP, or first start the wallet with that location."
+            )
+        if archive.location == Folder(folder.backup):
+            make_folder(folder.backup, PRIVATE_FOLDER)
+    return archive, secret
+
+
+async def _check_may_begin(broker: Broker, archive: Archive, secret: str) -> None:
+    if await read_cluster_version(broker) < RELEASE:
+        raise FatalError(
+            "Earlier releases can't start from a base. Run `ewallet upgrade finalize` first."
+        )
+    location = archive.location
+    check_may_store(location, (await broker.extent(journal_stream(0))).archived_as, secret)
+    try:
+        location.probe()
+    except OSError as error:
+        raise FatalError(f"The backup can't be stored: {error}.") from error
+    if isinstance(location, Folder):
+        check_owner(location.path, ())
+
+
+@contextmanager
+def _scratch_folder(data_dir: Path | None) -> Iterator[Path]:
+    """Yield an empty folder. One in the data folder replaces what a killed command has left."""
+    if data_dir is None:
+        with TemporaryDirectory(prefix="ewallet-base-") as temporary:
+            yield Path(temporary)
+        return
+    check_owner(data_dir)
+    draft = DataFolder(data_dir).base_draft
+    with draft.with_suffix(".lock").open("a") as lock:
+        if not try_lock(lock.fileno()):
+            raise FatalError("Another `ewallet backup base` is running. Wait until it has ended.")
+        shutil.rmtree(draft, ignore_errors=True)
+        draft.mkdir(PRIVATE_FOLDER)
+        try:
+            yield draft
+        finally:
+            shutil.rmtree(draft, ignore_errors=True)
+
+
+def _print_base(base: Base) -> None:
+    click.echo(f"The history now begins at {format_timestamp(base.at_ms)}, after these events:")
+    for partition, journal in base.journals.items():
+        for snapshot in journal.snapshots[:1]:
+            click.echo(f"  {partition_title(partition)}: sequences 1 to {snapshot.tip.sequence:,}")

@@ -1,0 +1,123 @@
+"""The base: where a wallet's history begins, once its older parts are lost (ADR 57).
+
+    lost ········ │ first part │ part │ part │ …
+                           ▲ base: a writer's and a reader's snapshot of each journal
+
+As with a base backup in PostgreSQL, every replay starts from these snapshots. They are a consistent
+cut, and are never deleted. A sealed record lists them, and storing that record is the commit. Each
+timeline has records of its own, which a restore or a split hands over. All calls block.
+"""
+
+from contextlib import suppress
+from hashlib import sha256
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from contracts.partitions import COORDINATOR
+from contracts.slot_map import SlotMap
+from infra.backup.locations import Location
+from infra.backup.snapshot_store import Manifest, Role
+from infra.backup.timeline import BrokenSealError, recent, seal, unseal
+
+_RECORD_BYTES_MAX: Final = 64 * 1_024 * 1_024
+"""A record is read before it is authenticated."""
+
+ADVICE: Final = "If they are lost, run `ewallet backup base` on the running wallet."
+"""Follows a message that names missing parts, and says where to look for them."""
+
+
+class JournalBase(Struct, frozen=True):
+    """Where one journal's history begins. The default is the journal's start."""
+
+    first_part: int = 1
+    """The stream sequence from which the backup keeps its parts, at or before the snapshots."""
+    snapshots: tuple[Manifest, ...] = ()
+    """One for each role, all at the same frame."""
+
+    @property
+    def stream_sequence(self) -> int:
+        """That of the last frame that the snapshots include, or 0."""
+        return self.snapshots[0].stream_sequence if self.snapshots else 0
+
+    def snapshot(self, role: Role) -> Manifest | None:
+        """Return a role's snapshot, or None if the history begins at the journal's start."""
+        return next((each for each in self.snapshots if each.role == role), None)
+
+
+class Base(Struct, frozen=True):
+    """Where a wallet's history begins."""
+
+    slots: SlotMap
+    """The slot map at the base. The wallet may have been split since."""
+    journals: dict[int, JournalBase]
+    """By partition at the base, including the coordinator."""
+
+    @property
+    def snapshots(self) -> list[Manifest]:
+        """Those of all journals."""
+        return [each for journal in self.journals.values() for each in journal.snapshots]
+
+    @property
+    def at_ms(self) -> int:
+        """The time of the newest event that the snapshots include, Unix ms."""
+        return max(each.tip.at_ms for each in self.snapshots)
+
+    @property
+    def digest(self) -> bytes:
+        """The SHA-256 of its record. NATS keeps it, so that a new secret can seal the record."""
+        return sha256(msgspec.json.encode(self)).digest()
+
+
+def journal_base(base: Base | None, partition: int) -> JournalBase:
+    """Return where a journal's history begins. A later fork shares that with its ancestor."""
+    if base is None:
+        return JournalBase()
+    if partition == COORDINATOR:
+        return base.journals[COORDINATOR]
+    return base.journals[partition % base.slots.partition_count]
+
+
+def read_base(location: Location, timeline: str, secret: str | None) -> Base | None:
+    """Return a timeline's newest authentic base, or None if it has none. Raise OSError.
+
+    Without a secret it is not authenticated.
+    """
+    return max(_records(location, timeline, secret), key=_length, default=None)
+
+
+def store_base(location: Location, timeline: str, base: Base, secret: str) -> None:
+    """Record a base, whose snapshots the location must have. Raise OSError."""
+    content = msgspec.json.encode(base)
+    # The name depends on the secret, because an object is never replaced.
+    unique = sha256(seal(secret, "", content)).hexdigest()[:16]
+    name = f"{_prefix(timeline)}/{unique}"
+    with suppress(FileExistsError):
+        location.create(name, seal(secret, name, content))
+
+
+def seal_again(location: Location, timeline: str, digest: bytes, secret: str) -> None:
+    """Record the base with this trusted digest under the present secret. Raise OSError."""
+    for base in _records(location, timeline, None):
+        if base.digest == digest:
+            store_base(location, timeline, base, secret)
+
+
+def _records(location: Location, timeline: str, secret: str | None) -> list[Base]:
+    prefix = _prefix(timeline)
+    records = []
+    for each in location.names(prefix):
+        name = f"{prefix}/{each}"
+        with suppress(BrokenSealError, msgspec.DecodeError), location.open(name) as source:
+            content = unseal(secret, name, source.read(_RECORD_BYTES_MAX))
+            records.append(msgspec.json.decode(content, type=Base))
+    return records
+
+
+def _length(base: Base) -> int:
+    return sum(each.stream_sequence for each in base.journals.values())
+
+
+def _prefix(timeline: str) -> str:
+    return f"{recent(timeline)}/bases"

@@ -1,0 +1,70 @@
+"""What a running wallet's backup has and lacks, as any process with its settings can tell."""
+
+from functools import partial
+
+from contracts.partitions import all_partitions
+from contracts.subjects import journal_stream
+from infra.backup.archive import Archive, in_archive_thread
+from infra.backup.base import ADVICE, Base, read_base
+from infra.backup.inventory import Hole, Inventory, StoredEnd, describe_holes
+from infra.backup.locations import Folder, Location
+from infra.backup.succession import why_stranger
+from infra.backup.timeline import timeline_of
+from infra.broker.port import Broker
+
+
+async def wallet_timeline(broker: Broker) -> str:
+    """Return the timeline of the wallet in a broker. Raise BrokerError."""
+    return timeline_of((await broker.extent(journal_stream(0))).archived_as)
+
+
+async def wallet_base(broker: Broker, location: Location | None, secret: str | None) -> Base | None:
+    """Return the base of the wallet in a broker, if it has one. Raise BrokerError or OSError."""
+    if location is None:
+        return None
+    return await in_archive_thread(read_base, location, await wallet_timeline(broker), secret)
+
+
+async def lasting_holes(
+    broker: Broker, archive: Archive, secret: str, partition_count: int, *, may_read: bool
+) -> list[Hole]:
+    """Return the holes that the backup service can't fill from NATS. See `Inventory.holes`.
+
+    Raise BrokerError or OSError.
+    """
+    ends = {}
+    for partition in all_partitions(partition_count):
+        extent = await broker.extent(journal_stream(partition))
+        is_whole_in_nats = extent.first <= 1
+        ends[partition] = StoredEnd(extent.archived_as, 0 if is_whole_in_nats else extent.first)
+    if not any(each.stream_sequence for each in ends.values()):
+        return []
+    timeline = timeline_of(ends[0].journal)
+    base = await in_archive_thread(read_base, archive.location, timeline, secret)
+    inventory = await in_archive_thread(Inventory, archive, timeline, secret)
+    return await in_archive_thread(partial(inventory.holes, ends, base, may_read=may_read))
+
+
+async def backup_fault(broker: Broker, archive: Archive, secret: str, partition_count: int) -> str:
+    """Return why a wallet's backup can't be restored, or "" if listings show no reason.
+
+    Raise BrokerError or OSError.
+    """
+    location = archive.location
+    if isinstance(location, Folder) and not await in_archive_thread(location.path.is_dir):
+        return f"There is no folder {location} for the backup. Create it, or mount its disk."
+    journal = (await broker.extent(journal_stream(0))).archived_as
+    if reason := await in_archive_thread(why_stranger, location, journal):
+        return reason
+    holes = await lasting_holes(broker, archive, secret, partition_count, may_read=False)
+    return holes_message(location, holes)
+
+
+def holes_message(location: Location, holes: list[Hole]) -> str:
+    """Return what to tell an operator about holes, or "" if there are none."""
+    if not holes:
+        return ""
+    return (
+        f"The backup in {location} can't be restored, because it lacks {describe_holes(holes)}."
+        f" Restore these files from a copy or an earlier version. {ADVICE}"
+    )

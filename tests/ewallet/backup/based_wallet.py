@@ -1,0 +1,120 @@
+"""Running wallets in memory that lose their backup, and start it afresh."""
+
+import asyncio
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+from contracts.messages.commands import OpenAccount
+from contracts.partitions import all_partitions
+from contracts.subjects import journal_stream
+from ewallet.backup.base import take_base
+from ewallet.backup.cut import WalletHistory
+from ewallet.backup.service.cut_writer import CutWriter, Limits
+from ewallet.backup.service.refill import refill
+from ewallet.backup.stored_cuts import Cut, base_of, read_cut
+from ewallet.backup.stored_history import StoredHistory
+from infra.backup.archive import Archive
+from infra.backup.base import Base
+from infra.backup.inventory import Hole
+from infra.backup.locations import Folder
+from infra.backup.snapshot_store import SnapshotStore
+from infra.broker.slot_map import ensure_slot_map
+from infra.runtime.backup_check import wallet_base, wallet_timeline
+from proxy.gateway.gateway import Gateway
+from tests.ewallet.backup.growing_wallet import SECRET
+from tests.ewallet.backup.split_world import IDS, archive_in
+from tests.proxy.world import Services, submit
+
+TRUNCATION_S = 60
+"""Long enough for a leader to get new snapshots, and then to truncate."""
+
+
+def use_backup(world: Services, archive: Archive) -> Services:
+    """Give a world's writers and readers a backup, so that they truncate, and fetch snapshots."""
+    world.archive = archive
+    world.settings = replace(world.settings, archive=archive, backup_secret=SECRET)
+    return world
+
+
+async def backed_up_world(root: Path, partition_count: int) -> Services:
+    """Return a stopped, empty wallet whose backup is `root / "backup"`. It needs virtual time."""
+    world = use_backup(Services(root / "data", partition_count), archive_in(root / "backup"))
+    world.server.generation = 1
+    await world.connect().ensure_streams(partition_count)
+    await ensure_slot_map(world.connect(), world.slots)
+    return world
+
+
+async def open_accounts(gateway: Gateway) -> None:
+    await submit(gateway, *(OpenAccount(each, "USD", 10_000) for each in IDS))
+
+
+def archive_of(world: Services) -> Archive:
+    assert world.archive is not None
+    return world.archive
+
+
+def folder_of(world: Services) -> Path:
+    location = archive_of(world).location
+    assert isinstance(location, Folder)
+    return location.path
+
+
+async def back_up(world: Services, secret: str = SECRET) -> Cut:
+    """Store a cut, as a new backup service would, and return it with all its messages."""
+    archive = archive_of(world)
+    limits = Limits(part_bytes=archive.part_bytes)
+    broker = world.connect()
+    async with CutWriter(broker, archive.location, secret, archive=archive, limits=limits) as cuts:
+        await cuts.catch_up()
+    return read_cut(archive.location, await wallet_timeline(broker), secret)
+
+
+async def holes_of(world: Services, secret: str = SECRET) -> list[Hole]:
+    """Return what a backup service reports after a cut."""
+    return await refill(world.connect(), archive_of(world), await back_up(world, secret), secret)
+
+
+async def firsts_in_nats(world: Services) -> list[int]:
+    streams = map(journal_stream, all_partitions(world.slots.partition_count))
+    return [(await world.connect().extent(each)).first for each in streams]
+
+
+async def back_up_and_truncate(world: Services) -> None:
+    """Let the running leaders truncate what a new cut has stored."""
+    before = await firsts_in_nats(world)
+    await back_up(world)
+    await asyncio.sleep(TRUNCATION_S)
+    assert (await firsts_in_nats(world))[0] > before[0]
+
+
+def lose_backup(world: Services) -> None:
+    shutil.rmtree(folder_of(world))
+    folder_of(world).mkdir()
+
+
+async def new_base(world: Services) -> Base:
+    """Do what `ewallet backup base --accept-loss` does to a running wallet."""
+    scratch = folder_of(world).with_name("scratch")
+    shutil.rmtree(scratch, ignore_errors=True)
+    base = await take_base(world.connect(), archive_of(world), SECRET, world.slots, scratch)
+    assert await holes_of(world) == []
+    return base
+
+
+async def wallet_history(world: Services) -> WalletHistory:
+    """Return what commands read from the wallet itself."""
+    location = archive_of(world).location
+    broker = world.connect()
+    base = await wallet_base(broker, location, SECRET)
+    count = world.slots.partition_count
+    store = SnapshotStore(location)
+    return WalletHistory(broker, count, close_timeout_s=None, base=base, store=store)
+
+
+async def stored_history(world: Services) -> StoredHistory:
+    """Return what commands read from its location, after a new cut."""
+    location = archive_of(world).location
+    cut = await back_up(world)
+    return StoredHistory(location, cut, base_of(location, cut, SECRET))

@@ -1,0 +1,414 @@
+"""A running wallet whose backup is lost starts it afresh, and can be restored and split again."""
+
+import asyncio
+import errno
+import shutil
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from itertools import count
+from pathlib import Path
+from typing import Any, BinaryIO
+
+import pytest
+from msgspec import structs
+
+from contracts.messages.commands import Transfer
+from contracts.messages.queries import AccountsQuery
+from contracts.slot_map import SlotMap
+from ewallet.backup.base import describe_loss, take_base
+from ewallet.backup.restore import Origin, continuing, hand_over_base
+from ewallet.backup.restore_point import draft_base, origin_at
+from ewallet.backup.service.cut_writer import CutWriter, Limits
+from ewallet.backup.service.refill import copy_base, refill
+from ewallet.backup.snapshots import SnapshotPublisher
+from ewallet.backup.split import Split
+from ewallet.backup.stored_cuts import base_of
+from infra.backup.base import Base, read_base
+from infra.backup.locations import Folder
+from infra.backup.snapshot_store import SnapshotStore
+from infra.backup.timeline import seal
+from infra.runtime.backup_check import backup_fault
+from infra.runtime.process import FatalError
+from proxy.gateway.gateway import Gateway
+from tests.ewallet.backup.archived_wallet import files_in
+from tests.ewallet.backup.backup_world import frames_of
+from tests.ewallet.backup.based_wallet import (
+    TRUNCATION_S,
+    archive_of,
+    back_up,
+    back_up_and_truncate,
+    backed_up_world,
+    firsts_in_nats,
+    folder_of,
+    holes_of,
+    lose_backup,
+    new_base,
+    open_accounts,
+    stored_history,
+    use_backup,
+    wallet_history,
+)
+from tests.ewallet.backup.growing_wallet import SECRET
+from tests.ewallet.backup.split_world import IDS, archive_in, empty_world, started, trade
+from tests.proxy.world import Services, submit
+
+pytestmark = pytest.mark.virtual_time
+
+
+@pytest.fixture
+async def world(tmp_path: Path, request: pytest.FixtureRequest) -> Services:
+    return await backed_up_world(tmp_path, getattr(request, "param", 1))
+
+
+async def fill(world: Services, gateway: Gateway) -> list[Transfer]:
+    """Trade until only the backup has the oldest parts."""
+    await open_accounts(gateway)
+    paid = [each for name in "abc" for each in await trade(gateway, name)]
+    await back_up_and_truncate(world)
+    return paid
+
+
+async def balances(gateway: Gateway) -> dict[str, int]:
+    accounts = await gateway.accounts(AccountsQuery(100))
+    return {account_id: each.posted_minor for account_id, each in accounts.items()}
+
+
+async def check_serves(world: Services, paid: list[Transfer], expected: dict[str, int]) -> None:
+    """Start a wallet, and check that it has these balances, and pays no retry again."""
+    async with started(world) as gateway:
+        assert all(each and each.rejection is None for each in await submit(gateway, *paid))
+        assert await balances(gateway) == expected
+
+
+def parts_of(world: Services) -> list[Path]:
+    parts = (folder_of(world) / "EVT_0-1").glob("[0-9]*")
+    return sorted(parts, key=lambda path: int(path.name))
+
+
+async def loss_of(world: Services) -> str:
+    return await describe_loss(world.connect(), archive_of(world), SECRET, world.slots)
+
+
+async def continued(world: Services, origin: Origin, base: Base | None, name: str) -> Services:
+    """Return a new wallet with empty disks, and a location of its own."""
+    root = folder_of(world).parent
+    archive = archive_in(root / f"{name}-backup")
+    new = use_backup(empty_world(origin, root / name, archive), archive)
+    broker = new.connect()
+    async with continuing(broker, origin, archive_of(world), archive, base):
+        await hand_over_base(broker, base, archive_of(world), archive, SECRET)
+    return new
+
+
+async def restored(world: Services, name: str = "new", until_ms: int | None = None) -> Services:
+    location = archive_of(world).location
+    cut = await back_up(world)
+    base = base_of(location, cut, SECRET)
+    origin = await origin_at(location, cut, SnapshotStore(location, SECRET), until_ms, base)
+    return await continued(world, origin, base, name)
+
+
+def expire_the_oldest(world: Services) -> None:
+    for part in parts_of(world)[:3]:
+        part.unlink()
+
+
+def cut_one_in_half(world: Services) -> None:
+    part = parts_of(world)[1]
+    part.write_bytes(part.read_bytes()[: part.stat().st_size // 2])
+
+
+LOSSES: dict[str, Callable[[Services], object]] = {
+    "everything": lose_backup,
+    "one part": lambda world: parts_of(world)[1].unlink(),
+    "half a part": cut_one_in_half,
+    "the oldest parts": expire_the_oldest,
+    "all parts": lambda world: shutil.rmtree(folder_of(world) / "EVT_0-1"),
+}
+
+
+@pytest.mark.parametrize(
+    ("world", "loss"),
+    [*((1, each) for each in LOSSES), (4, "everything"), (4, "one part")],
+    indirect=["world"],
+)
+async def test_after_a_new_base_a_restore_has_every_balance_and_key(
+    world: Services, loss: str
+) -> None:
+    async with started(world) as gateway:
+        paid = await fill(world, gateway)
+        assert not await loss_of(world)
+        LOSSES[loss](world)
+        assert await loss_of(world)
+        left = files_in(folder_of(world))
+        await new_base(world)
+        kept = {path: content for path, content in left.items() if "recent" not in path.parts}
+        assert files_in(folder_of(world)).items() >= kept.items()
+        assert not await loss_of(world)
+        partition_count = world.slots.partition_count
+        assert not await backup_fault(world.connect(), archive_of(world), SECRET, partition_count)
+
+        paid += await trade(gateway, "after")
+        await back_up_and_truncate(world)
+        expected = await balances(gateway)
+    assert await frames_of(await stored_history(world)) == await frames_of(
+        await wallet_history(world)
+    )
+    new = await restored(world)
+    await check_serves(new, paid, expected)
+    assert await holes_of(new) == []
+
+
+@pytest.mark.parametrize("world", [4], indirect=True)
+async def test_a_base_under_load_is_a_consistent_cut_that_can_be_split(world: Services) -> None:
+    paid: list[Transfer] = []
+    is_done = asyncio.Event()
+
+    async def keep_paying(gateway: Gateway) -> None:
+        for number in count():
+            paid.append(Transfer(IDS[number % 8], IDS[(number + 3) % 8], 1, "USD", f"n{number}"))
+            await submit(gateway, paid[-1])
+            await asyncio.sleep(0.1)
+            if is_done.is_set():
+                return
+
+    async with started(world) as gateway:
+        paid += await fill(world, gateway)
+        lose_backup(world)
+        paying = asyncio.create_task(keep_paying(gateway))
+        base = await new_base(world)
+        is_done.set()
+        await paying
+        await asyncio.sleep(5)
+        expected = await balances(gateway)
+    archive = archive_of(world)
+    store = SnapshotStore(archive.location, SECRET)
+    scratch = folder_of(world).with_name("split")
+    split = Split(world.connect(), SlotMap(8, (4,)), scratch, snapshots=store, now_ms=world.now_ms)
+    origin = await origin_at(archive.location, await split.store(archive, SECRET), None)
+    new = await continued(world, origin, base, "eight")
+    await check_serves(new, paid, expected)
+    assert await frames_of(await stored_history(new)) == await frames_of(await wallet_history(new))
+    await check_serves(await restored(new, "again"), paid, expected)
+
+
+async def test_a_restore_goes_back_to_the_base_and_no_further(world: Services) -> None:
+    async with started(world) as gateway:
+        paid = await fill(world, gateway)
+        lose_backup(world)
+        base = await new_base(world)
+        expected = await balances(gateway)
+        await asyncio.sleep(1)
+        await trade(gateway, "after")
+    await check_serves(await restored(world, until_ms=base.at_ms), paid, expected)
+    with pytest.raises(FatalError, match="history begins at"):
+        await restored(world, "earlier", base.at_ms - 1)
+
+
+async def test_processes_that_were_away_catch_up_from_the_base(world: Services) -> None:
+    away = world.settings.data_dir.with_name("away")
+    world.stops_cleanly = True
+    async with started(world) as gateway:
+        await open_accounts(gateway)
+    shutil.copytree(world.settings.data_dir, away)
+    async with started(world) as gateway:
+        paid = await fill(world, gateway)
+        lose_backup(world)
+        await new_base(world)
+        expected = await balances(gateway)
+    shutil.rmtree(world.settings.data_dir)
+    away.rename(world.settings.data_dir)
+    await check_serves(world, paid, expected)
+
+
+async def test_a_location_that_went_back_to_an_older_copy_gets_a_base_too(world: Services) -> None:
+    older = folder_of(world).with_name("older")
+    async with started(world) as gateway:
+        paid = await fill(world, gateway)
+        shutil.copytree(folder_of(world), older)
+        for name in "def":
+            paid += await trade(gateway, name)
+        await back_up_and_truncate(world)
+        shutil.rmtree(folder_of(world))
+        older.rename(folder_of(world))
+        assert await loss_of(world)
+        await new_base(world)
+        expected = await balances(gateway)
+    await check_serves(await restored(world), paid, expected)
+
+
+@dataclass(frozen=True)
+class FailingFolder(Folder):
+    """A disk that is gone after some writes."""
+
+    writes_left: list[int]
+
+    def write(self, journal: str, first: Any, content: Sequence[bytes], *, replace: bool) -> None:
+        self._count()
+        super().write(journal, first, content, replace=replace)
+
+    def upload(self, name: str, source: BinaryIO) -> None:
+        self._count()
+        super().upload(name, source)
+
+    def _count(self) -> None:
+        if not self.writes_left[0]:
+            raise OSError(errno.EIO, "the disk is gone")
+        self.writes_left[0] -= 1
+
+
+async def test_a_base_that_ends_before_any_of_its_writes_can_be_taken_again(
+    world: Services,
+) -> None:
+    scratch = folder_of(world).with_name("scratch")
+    async with started(world) as gateway:
+        paid = await fill(world, gateway)
+        lose_backup(world)
+        for write_count in count():
+            shutil.rmtree(scratch, ignore_errors=True)
+            disk = FailingFolder(folder_of(world), [write_count])
+            failing = structs.replace(archive_of(world), location=disk)
+            with suppress(OSError):
+                await take_base(world.connect(), failing, SECRET, world.slots, scratch)
+                break
+            assert await loss_of(world), "no half of a base counts"
+            paid.append(Transfer(IDS[0], IDS[1], 1, "USD", f"meanwhile-{write_count}"))
+            await submit(gateway, paid[-1])
+        assert write_count > 3
+        assert not await loss_of(world)
+        expected = await balances(gateway)
+    await check_serves(await restored(world), paid, expected)
+
+
+async def test_a_base_whose_own_file_is_lost_is_replaced(world: Services) -> None:
+    async with started(world) as gateway:
+        paid = await fill(world, gateway)
+        lose_backup(world)
+        manifest = (await new_base(world)).snapshots[0]
+        name = manifest.name_of(manifest.files[0])
+        (folder_of(world) / name).unlink()
+        assert [each.name for each in await holes_of(world)] == [name]
+        await new_base(world)
+        expected = await balances(gateway)
+    await check_serves(await restored(world), paid, expected)
+
+
+async def test_a_new_secret_seals_the_base_that_nats_knows_and_no_other(world: Services) -> None:
+    location = archive_of(world).location
+    async with started(world) as gateway:
+        await fill(world, gateway)
+        lose_backup(world)
+        base = await new_base(world)
+    (record,) = folder_of(world).glob("recent/1/bases/*")
+    genuine = record.read_bytes()
+    forged = genuine[64:].replace(b'"first_part":', b'"first_part":1', 1)
+    record.write_bytes(seal_of(record, forged))
+    assert await holes_of(world, "new")
+    assert read_base(location, "1", "new") is None
+    record.write_bytes(genuine)
+    assert await holes_of(world, "new") == []
+    assert read_base(location, "1", "new") == base
+
+
+def seal_of(record: Path, content: bytes) -> bytes:
+    return seal("guessed", f"recent/1/bases/{record.name}", content)
+
+
+async def test_a_second_copy_gets_the_base(world: Services) -> None:
+    second = archive_in(folder_of(world).with_name("second"))
+    async with started(world) as gateway:
+        paid = await fill(world, gateway)
+        lose_backup(world)
+        await new_base(world)
+        expected = await balances(gateway)
+    broker = world.connect()
+    limits = Limits(part_bytes=second.part_bytes)
+    own = archive_of(world)
+    async with CutWriter(broker, second.location, SECRET, archive=own, limits=limits) as cuts:
+        cut = await cuts.catch_up()
+    assert await refill(broker, second, cut, SECRET)
+    copy_base(own, second, cut, SECRET)
+    assert await refill(broker, second, cut, SECRET) == []
+    await check_serves(await restored(use_backup(world, second)), paid, expected)
+
+
+@pytest.mark.parametrize("world", [1, 4], indirect=True)
+async def test_a_restore_over_a_hole_makes_a_base_or_fails_before_it_writes(
+    world: Services,
+) -> None:
+    location = archive_of(world).location
+    store = SnapshotStore(location, SECRET)
+    scratch = folder_of(world).with_name("scratch")
+    async with started(world) as gateway:
+        paid = await fill(world, gateway)
+        cut = await back_up(world)
+        publisher = SnapshotPublisher(store, scratch.with_name("service"), 1)
+        await publisher.publish(cut)
+        paid += await trade(gateway, "after")
+        expected = await balances(gateway)
+    parts_of(world)[1].unlink()
+    holes = await holes_of(world)
+    cut = await back_up(world)
+    origin = await origin_at(location, cut, store)
+    draft = await draft_base(cut, origin, holes, None, store, scratch)
+    new = await continued(world, origin, await draft.upload(location), "new")
+    await check_serves(new, paid, expected)
+    assert await holes_of(new) == []
+
+    shutil.rmtree(folder_of(world) / "recent/snapshots")
+    with pytest.raises(FatalError, match="no authentic snapshot after the lost part"):
+        await draft_base(cut, origin, holes, None, store, scratch.with_name("other"))
+
+
+# --- truncation ---
+
+
+async def test_a_wallet_that_crashes_without_its_backup_serves_again(world: Services) -> None:
+    async with started(world) as gateway:
+        paid = await fill(world, gateway)
+        expected = await balances(gateway)
+    lose_backup(world)
+    await check_serves(world, paid, expected)
+
+
+async def test_every_running_process_can_restart_from_its_own_disk(world: Services) -> None:
+    second = world.settings.data_dir.with_name("second")
+    async with started(world) as gateway:
+        world.settings = replace(world.settings, data_dir=second)
+        async with world.reader(), world.writer(name="standby"):
+            paid = await fill(world, gateway)
+            expected = await balances(gateway)
+    lose_backup(world)
+    await check_serves(world, paid, expected)
+
+
+async def test_a_reader_that_cannot_write_a_snapshot_holds_truncation_back_until_it_stops(
+    world: Services,
+) -> None:
+    stuck = world.settings.data_dir.with_name("stuck")
+    async with started(world) as gateway:
+        async with world.reader(stuck):
+            shutil.rmtree(stuck / "history")
+            (stuck / "history").touch()
+            await open_accounts(gateway)
+            await trade(gateway, "a")
+            await back_up(world)
+            await asyncio.sleep(TRUNCATION_S)
+            assert (await firsts_in_nats(world))[0] == 1
+        await asyncio.sleep(TRUNCATION_S)
+        assert (await firsts_in_nats(world))[0] > 1
+
+
+async def test_a_default_backup_is_only_a_copy_and_fills_again(world: Services) -> None:
+    use_backup(world, structs.replace(archive_of(world), keeps_all=True))
+    async with started(world) as gateway:
+        await open_accounts(gateway)
+        paid = await trade(gateway, "a")
+        await back_up(world)
+        await asyncio.sleep(TRUNCATION_S)
+        lose_backup(world)
+        assert not await loss_of(world)
+        assert await holes_of(world) == []
+        expected = await balances(gateway)
+    await check_serves(await restored(world), paid, expected)
