@@ -81,7 +81,7 @@ class Drill:
 
     def run(self) -> list[Recovery]:
         began_s = perf_counter()
-        output = run_ewallet("restore", self._backup, **self._settings)
+        output = run_ewallet("restore", self._backup, "--supersede", **self._settings)
         with self._serving("restore", 1, began_s, output):
             pass
 

@@ -410,9 +410,15 @@ class Cluster:
         (lag_s,) = re.findall(r"^ewallet_backup_lag_seconds (.+)$", metrics, re.MULTILINE)
         return float(lag_s)
 
-    def restore_location(self, location: str, *options: str) -> None:
-        """Restore a continuous backup into empty NATS servers."""
-        command = ("run", "--rm", "-T", *options, "writer-1", "restore", location)
+    def await_healthy_backup(self) -> None:
+        """Wait until the backup service's /health responds with 200."""
+        probe = "wget -Y off -q -O /dev/null http://backup:9465/health && echo healthy || true"
+        until(lambda: self.run_in("nats-3", "sh", "-c", probe), lambda text: "healthy" in text)
+
+    def restore_location(self, location: str, *options: str, supersedes: bool = False) -> None:
+        """Restore a continuous backup into empty NATS servers. `options` are Compose's."""
+        restore = ("restore", location, *(["--supersede"] if supersedes else []))
+        command = ("run", "--rm", "-T", *options, "writer-1", *restore)
         self._compose(*command, timeout_s=START_S_MAX)
 
     def backup(self, file: Path) -> None:

@@ -18,6 +18,7 @@ import pytest
 
 from contracts.slot_map import SlotMap
 from ewallet_client import AsyncWalletClient
+from infra.storage.s3 import S3Path
 from tests.e2e.clients.audit import check, get, statement
 from tests.e2e.clients.load import PAUSE_S, PacedBank, connected, loaded
 from tests.e2e.cluster import FILES, NATS, SERVICES, Cluster
@@ -65,7 +66,7 @@ async def test_the_bucket_and_the_secret_restore_a_destroyed_cluster_to_within_s
 
     cluster.set_backup_secret(secret)
     cluster.up(*NATS)
-    cluster.restore_location(location)
+    cluster.restore_location(location, supersedes=True)
     cluster.up()
 
     check_started_from_snapshots(cluster)
@@ -162,7 +163,7 @@ def check_started_from_snapshots(cluster: Cluster) -> None:
         log = cluster.logs(service, lines=1_000)
         fetched = set(re.findall(r" (\d+)-\S+: fetched \d+ bytes", log))
         assert len(fetched) == cluster.partition_count, log
-        assert "whole journal" not in log
+        assert "Replaying the journal" not in log
 
 
 async def test_a_cluster_restored_from_a_split_backup_has_every_acknowledged_outcome(
@@ -190,3 +191,28 @@ async def test_a_cluster_restored_from_a_split_backup_has_every_acknowledged_out
             await load.settle()
         await check(clients, books)
     cluster.verify()
+
+
+async def test_a_cluster_that_has_lost_its_backup_starts_afresh_under_load_and_is_split(
+    cluster: Cluster, session: aiohttp.ClientSession, books: PacedBank
+) -> None:
+    """After the split above, only the location has the past."""
+    if address := cluster.variables.get("EWALLET_BACKUP"):
+        bucket = S3Path.parse(address)
+        for name in bucket.names():
+            (bucket / name).delete()
+    else:
+        cluster.run_in("backup", "sh", "-c", "mkdir /backup/x && mv /backup/[Er]* /backup/x")
+    async with loaded(books, session, "the backup starts afresh") as load:
+        base = "ewallet", "backup", "base", "--accept-loss"
+        assert "history now begins" in await asyncio.to_thread(cluster.run_in, "writer-1", *base)
+        await load.settle()
+    assert not books.errors
+    await asyncio.to_thread(cluster.await_healthy_backup)
+    present = cluster.partition_count
+    slots = SlotMap(2 * present, (present // 2, present))
+    cluster.split(slots.partition_count)
+    books.follow_split(slots)
+    async with connected() as clients:
+        await check(clients, books)
+    assert "base" in cluster.run_in("writer-1", "ewallet", "verify")

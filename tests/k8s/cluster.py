@@ -100,12 +100,13 @@ class Cluster:
         self._port = self._get("service/wallet")["spec"]["ports"][0]["nodePort"]
         self.create_key()
 
-    def restore(self, source: str) -> None:
+    def restore(self, source: str, *options: str) -> None:
         """Delete the namespace, and restore the wallet into a new one, at the same address."""
         self.remove()
         self.namespace = _new_namespace()
         self._create_namespace()
-        self.upgrade("run=nats", f"restoreFrom={source}")
+        values = [f"restoreOptions[{index}]={each}" for index, each in enumerate(options)]
+        self.upgrade("run=nats", f"restoreFrom={source}", *values)
         self.upgrade()
         patch = [{"op": "replace", "path": "/spec/ports/0/nodePort", "value": self._port}]
         self.kubectl("patch", "service/wallet", "--type=json", "--patch", json.dumps(patch))

@@ -86,7 +86,7 @@ async def test_the_bucket_and_its_secret_restore_a_deleted_namespace(
     cluster.secrets["wallet-backup"] = cluster.secret("wallet-backup")
     cluster.values["backup"]["existingSecret"] = "wallet-backup"
     await_backup(cluster)
-    cluster.restore(LOCATION)
+    cluster.restore(LOCATION, "--supersede")
     check_started_from_snapshots(cluster)
     cluster.create_key()
     async with clients.at_work():

@@ -30,7 +30,10 @@ def test_a_wallet_serves_without_its_backup_folder_and_a_clean_stop_loses_nothin
     assert stat.S_IMODE(folder.backup_secret.stat().st_mode) == 0o600
     assert not psutil.Process(stack.pids("proxy")[0]).environ().get("EWALLET_BACKUP_SECRET_FILE")
     secret = str(shutil.copy(folder.backup_secret, tmp_path))
-    until(stack.errors, lambda text: f"There is no folder {location}" in text)
+    assert (
+        f"NOT BACKED UP The backup can't be stored: There is no folder {location}" in stack.output
+    )
+    assert "backed up to" not in stack.output
     with WalletClient(stack.url, timeout_s=COMMAND_S_MAX) as client:
         client.open_account("bank", "USD", "1000.00")
         client.open_account("ann", "USD")
@@ -49,7 +52,7 @@ def test_a_wallet_serves_without_its_backup_folder_and_a_clean_stop_loses_nothin
     assert "-7.25" in balances
 
 
-def test_a_copy_an_empty_wallet_and_a_replaced_one_never_take_the_backup_over(
+def test_a_stranger_a_copy_an_empty_wallet_and_a_replaced_one_never_take_the_backup_over(
     stack: Stack, tmp_path: Path
 ) -> None:
     settings = backup_in(tmp_path)
@@ -57,6 +60,8 @@ def test_a_copy_an_empty_wallet_and_a_replaced_one_never_take_the_backup_over(
     copy = Stack(tmp_path / "copy", **settings)
     new = Stack(tmp_path / "new", EWALLET_BACKUP=str(location))
     stale = Stack(tmp_path / "stale", **settings)
+
+    stranger = Stack(tmp_path / "stranger")
 
     def await_cut(wallet: Stack) -> None:
         log = DataFolder(wallet.data).log("backup")
@@ -67,17 +72,18 @@ def test_a_copy_an_empty_wallet_and_a_replaced_one_never_take_the_backup_over(
         client.open_account("ann", "USD")
         client.transfer("bank", "ann", "7.25", "USD", "last")
     await_cut(stack)
-    rehearsal = run("restore", location, "--data-dir", new.data, **settings)
+    rehearsal = run("restore", location, "--supersede", "--data-dir", new.data, **settings)
     assert "is still running" in rehearsal.stderr, "although it is idle"
     stack.stop()
     try:
+        _check_stays_out(stranger, settings)
         shutil.copytree(stack.data, copy.data, ignore=shutil.ignore_patterns("logs"))
         copy.start()
         assert "is NOT backed up" in copy.errors()
         assert not copy.pids("backup")
         copy.stop()
 
-        ewallet("restore", location, "--data-dir", stale.data, **settings)
+        ewallet("restore", location, "--supersede", "--data-dir", stale.data, **settings)
         with WalletClient(stack.start().url, timeout_s=COMMAND_S_MAX) as client:
             client.open_account("later", "USD")
         assert "older history is stored only there" in stack.output
@@ -85,7 +91,7 @@ def test_a_copy_an_empty_wallet_and_a_replaced_one_never_take_the_backup_over(
         assert "has run since" in stale.refuses_to_start()
 
         assert "has the backup of a wallet" in new.refuses_to_start()
-        ewallet("restore", location, "--data-dir", new.data, **settings)
+        ewallet("restore", location, "--supersede", "--data-dir", new.data, **settings)
         with WalletClient(new.start().url, timeout_s=COMMAND_S_MAX) as client:
             assert client.account("ann")["balance"] == "7.25"
         await_cut(new)
@@ -95,6 +101,17 @@ def test_a_copy_an_empty_wallet_and_a_replaced_one_never_take_the_backup_over(
         assert (old[1], current[1]) == (f"succeeded by {current[0]}", "current")
         assert f"parent      {old[0]}" in status
     finally:
+        stranger.end()
         copy.end()
         stale.end()
         new.end()
+
+
+def _check_stays_out(stranger: Stack, settings: dict[str, str]) -> None:
+    """Start and split an existing wallet in a shell that has another's settings."""
+    stranger.start().stop()
+    assert "has the backup of another wallet" in stranger.configure(**settings).start().output
+    stranger.stop()
+    split = run("split", "--partitions", 2, "--data-dir", stranger.data, **settings)
+    assert "has the backup of another wallet" in split.stderr
+    assert not DataFolder(stranger.data).backup_location.exists()

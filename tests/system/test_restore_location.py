@@ -37,7 +37,7 @@ def test_a_backup_is_rehearsed_restored_into_a_cluster_and_split_there(
 
     rehearsal = Stack(tmp_path / "rehearsal")
     ewallet("restore", location, "--data-dir", rehearsal.data, **secret)
-    occupied = run("restore", location, "--data-dir", stack.data, **settings)
+    occupied = run("restore", location, "--supersede", "--data-dir", stack.data, **settings)
     assert (occupied.returncode, "a wallet already" in occupied.stderr) == (os.EX_CONFIG, True)
     _restore_and_split_a_cluster(location, checkpoint, backup_in(tmp_path / "of the cluster"))
     shutil.rmtree(location)

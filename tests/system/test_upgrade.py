@@ -200,5 +200,5 @@ def test_a_continuous_backup_of_1_2_is_verified_and_restored(release: Path, stac
     location = release / "archive"
     settings = backup_of(release)
     ewallet("verify", "--backup", location, "--checkpoint", release / "checkpoint", **settings)
-    ewallet("restore", location, "--data-dir", stack.data, **settings)
+    ewallet("restore", location, "--supersede", "--data-dir", stack.data, **settings)
     check_archived_past(stack.configure(**settings), release)

@@ -51,6 +51,18 @@ def test_one_copy_is_kept_unless_more_are_requested() -> None:
     assert read_writer_settings(LEAST).replicas == 1
 
 
+def test_nats_keeps_everything_with_a_default_backup_unless_told_otherwise() -> None:
+    def keeps_all(**settings: str) -> bool:
+        archive = read_writer_settings(LEAST | settings).archive
+        assert archive is not None
+        return archive.keeps_all
+
+    assert keeps_all(EWALLET_BACKUP_CHOICE="default")
+    assert not keeps_all(EWALLET_BACKUP_CHOICE="default", EWALLET_JOURNAL_KEEP="10GB")
+    assert not keeps_all(EWALLET_BACKUP_CHOICE="/mnt/backup")
+    assert not keeps_all()
+
+
 def test_what_nats_keeps_of_a_journal_can_be_chosen_by_size_or_by_days() -> None:
     chosen = LEAST | {"EWALLET_JOURNAL_KEEP": "10GB"}
     archive = read_writer_settings(chosen).archive

@@ -27,7 +27,7 @@ run: all
 # A backup to restore into a new, empty wallet: the old wallet's `backup.location`, or a file
 # (s3://bucket/prefix/file). It needs `run: nats`.
 restoreFrom: ""
-restoreOptions: [] # of `ewallet restore`, such as --timeline=ID, --until=TIME or --without-secret
+restoreOptions: [] # of `ewallet restore`, such as --supersede, --timeline=ID, --until=TIME or --without-secret
 
 # Stores a split of this wallet in its backup, from which you restore a new release. It needs
 # `run: nats`. See docs/operate/split.md.

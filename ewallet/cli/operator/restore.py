@@ -400,7 +400,7 @@ async def _check_location(request: _Request, split_parent: str | None) -> list[s
 
 def _check_not_in_other_data_folder(location: Path, data_dir: Path) -> None:
     other = DataFolder(location.resolve().parent)
-    is_default = location.resolve() == other.backup and other.backup_secret.exists()
+    is_default = location.resolve() == other.backup and other.nats_configuration.exists()
     if is_default and other.root != data_dir.resolve():
         raise FatalError(
             f"EWALLET_BACKUP is inside the data folder {other.root}, so deleting the old wallet"

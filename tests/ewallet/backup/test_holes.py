@@ -3,6 +3,7 @@
 import asyncio
 import os
 import shutil
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -11,9 +12,13 @@ from click.testing import CliRunner, Result
 
 from contracts.chain import tip_after
 from contracts.subjects import journal_stream
+from ewallet.backup.service.cut_writer import CutWriter, Limits
 from ewallet.backup.service.refill import refill
-from ewallet.backup.stored_cuts import Cut
+from ewallet.backup.stored_cuts import Cut, read_cut
 from ewallet.cli.main import main
+from infra.backup.archive import Archive
+from infra.backup.locations import Folder
+from infra.backup.timeline import CUT_NUMBER_MAX, cut_name
 from infra.runtime.backup_check import backup_fault
 from infra.runtime.process import FatalError
 from tests.ewallet.backup.archived_wallet import SECRET, ArchivedWallet, files_in, new_wallet
@@ -196,3 +201,55 @@ async def test_a_restore_says_what_it_leaves_out_beyond_the_last_cut(
     for later in set(wallet.location.path.glob("recent/1/cuts/*")) - cuts:
         later.unlink()
     assert "in parts beyond the last cut" in (await command(wallet, "restore", "--check")).stderr
+
+
+@dataclass(frozen=True)
+class CountingFolder(Folder):
+    """Counts the listings for which a bucket would charge."""
+
+    listings: list[str]
+
+    def names(self, prefix: str, after: str = "") -> list[str]:
+        self.listings.append(prefix)
+        return Folder(self.path).names(prefix, after)
+
+    def folders(self, prefix: str) -> list[str]:
+        self.listings.append(prefix)
+        return super().folders(prefix)
+
+
+async def test_an_idle_service_lists_no_cuts_until_there_are_payments(
+    wallet: ArchivedWallet,
+) -> None:
+    location = CountingFolder(wallet.location.path, [])
+    limits = Limits(idle_ms=0, idle_listing_ms=3_600_000)
+    async with CutWriter(wallet.world.connect(), location, SECRET, limits=limits) as service:
+        for _ in range(2):
+            await service.advance()
+        location.listings.clear()
+        for _ in range(10):
+            await service.advance()
+        assert location.listings == []
+        shutil.rmtree(location.path / "recent")
+        await wallet.trade()
+        await service.advance()
+    assert read_cut(location, "1", SECRET).tips[0] == tip_after(wallet.cores.journals[0][-1])
+
+
+@pytest.mark.virtual_time
+async def test_a_writer_sees_cuts_past_junk_and_a_new_numbering_with_few_listings(
+    wallet: ArchivedWallet,
+) -> None:
+    location = CountingFolder(wallet.location.path, [])
+    faults = dict[str, str]()
+    location.create(cut_name("1", CUT_NUMBER_MAX), b"junk")
+    watch = BackupWatch(wallet.world.connect(), Archive(location), SECRET)
+    async with running(watch.run(1, faults)):
+        for number in [*range(5_000, 5_150), *range(1, 151)]:
+            if number == 1:
+                shutil.rmtree(location.path / "recent")
+            location.create(cut_name("1", number), b"")
+            await asyncio.sleep(10)
+            assert not faults
+    minutes = 50
+    assert len(location.listings) <= 8 * minutes

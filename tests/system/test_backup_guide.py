@@ -1,0 +1,166 @@
+"""The commands of the backup guide work as written, and a lost backup never dooms the wallet."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from ewallet.backup.stored_cuts import read_cut
+from ewallet.host.data_folder import DataFolder
+from ewallet_client import WalletClient
+from infra.backup.locations import Folder
+from infra.backup.timeline import timelines_with_cuts
+from infra.runtime.wall_clock import unix_ms
+from tests.polling import until
+from tests.system.commands import COMMAND_S_MAX, environment, ewallet, run
+from tests.system.embedded_stack import Stack
+from tests.system.examples import ROOT
+
+pytestmark = [pytest.mark.server, pytest.mark.slow]
+
+GUIDE: Final = (ROOT / "docs/operate/backup.md").read_text()
+BLOCKS: Final = [
+    *re.findall(r"(?ms)^```\n(.*?)^```", GUIDE),
+    *re.findall(r"`(ewallet backup [^`]+)`", GUIDE),
+]
+
+
+class Shell:
+    """Runs the guide's blocks in a folder, which also stands for its disks and its bucket."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+        self._environment = environment() | {"PATH": path}
+
+    def run(self, word: str, option: str = "", **settings: str) -> subprocess.CompletedProcess[str]:
+        """Run the block with this word, except for `ewallet up` and what needs other machines."""
+        lines = [
+            each for each in self._lines(word) if not re.match("ewallet up|docker|.*files/", each)
+        ]
+        script = "\n".join(lines).replace(word, f"{word} {option}")
+        return subprocess.run(
+            ["bash", "-ec", script],
+            cwd=self._folder,
+            env=self._environment | settings,
+            capture_output=True,
+            text=True,
+            timeout=COMMAND_S_MAX,
+            check=False,
+        )
+
+    @contextmanager
+    def running(self, word: str, **settings: str) -> Iterator[subprocess.Popen[bytes]]:
+        (line,) = self._lines(word)
+        with subprocess.Popen(
+            line.split(), cwd=self._folder, env=self._environment | settings
+        ) as process:
+            try:
+                yield process
+            finally:
+                process.kill()
+
+    def _lines(self, word: str) -> list[str]:
+        (block,) = (each for each in BLOCKS if word in each)
+        local = re.sub("s3://my-wallet(?=/ledger)|/mnt|/safe", str(self._folder), block)
+        return local.splitlines()
+
+
+@pytest.fixture
+def stacks(tmp_path: Path) -> Iterator[list[Stack]]:
+    made = [Stack(tmp_path / name) for name in (".ewallet", "restored", "replacement")]
+    yield made
+    for each in made:
+        each.end()
+
+
+def pay(wallet: Stack, transaction_id: str) -> str:
+    """Pay 1.00 to ann, and return her balance."""
+    with WalletClient(wallet.url, timeout_s=COMMAND_S_MAX) as client:
+        client.open_account("bank", "USD", "1000.00")
+        client.open_account("ann", "USD")
+        client.transfer("bank", "ann", "1.00", "USD", transaction_id)
+        return client.account("ann")["balance"]
+
+
+def await_cut(location: Path) -> None:
+    """Wait until a location has all that has happened so far."""
+    now_ms = unix_ms()
+    folder = Folder(location)
+
+    def newest_ms() -> int:
+        timelines = timelines_with_cuts(folder)
+        return read_cut(folder, timelines[-1], None).taken_ms if timelines else 0
+
+    until(newest_ms, lambda taken_ms: taken_ms > now_ms)
+
+
+def test_a_wallet_outlives_its_old_data_folder_and_the_loss_of_its_backup(
+    stacks: list[Stack], tmp_path: Path
+) -> None:
+    first, restored, replacement = stacks
+    shell = Shell(tmp_path)
+
+    # A default backup fills again by itself.
+    pay(first.start(), "first")
+    assert "older history is stored only there" not in first.output
+    shutil.copy(DataFolder(first.data).backup_secret, tmp_path)
+    own = DataFolder(first.data).backup
+    until(lambda: list(own.glob("recent/*/cuts/*")), bool)
+    own.rename(tmp_path / "deleted")
+    await_cut(own)
+    first.stop()
+
+    # The restored wallet needs nothing of the old data folder.
+    inside = shell.run("--data-dir restored", EWALLET_BACKUP=str(own))
+    assert (inside.returncode, "Unset it" in inside.stderr) == (os.EX_CONFIG, True)
+    assert shell.run("--data-dir restored").returncode == 0
+    shutil.rmtree(first.data)
+    assert pay(restored.start(), "second") == "2.00"
+    restored.stop()
+
+    # Its past is only in its backup, which is lost on the way to another location.
+    shutil.rmtree(DataFolder(restored.data).backup)
+    location = tmp_path / "ledger"
+    location.mkdir()
+    assert "NOT BACKED UP" in restored.configure(EWALLET_BACKUP=str(location)).start().output
+    assert pay(restored, "third") == "3.00"
+    beside = {"EWALLET_DATA_DIR": str(restored.data)}
+    unasked = run("backup", "base", **beside)
+    assert (unasked.returncode, "add --accept-loss" in unasked.stderr) == (os.EX_CONFIG, True)
+    assert not list(location.iterdir())
+    assert "history now begins at" in shell.run("backup base", **beside).stdout
+    assert "needs no new base" in shell.run("backup base", **beside).stdout
+    assert "holes       none" in shell.run("backup status", **beside).stdout
+    assert shell.run("backup export", **beside).returncode == 0
+
+    # A second copy follows the wallet through a restart.
+    (tmp_path / "second").mkdir()
+    with shell.running("backup run", **beside) as service:
+        await_cut(tmp_path / "second")
+        restored.stop()
+        assert "backed up to" in restored.start().output
+        pay(restored, "fourth")
+        await_cut(tmp_path / "second")
+        until(lambda: list(tmp_path.glob("second/recent/*/bases/*")), bool)
+        assert service.poll() is None
+    restored.stop()
+    ewallet("split", "--partitions", 4, **beside)
+    assert pay(restored.start(), "fifth") == "5.00"
+    restored.stop()
+
+    # Only the operator's word replaces it.
+    unasked = shell.run("--data-dir replacement")
+    assert (unasked.returncode, "To rehearse" in unasked.stderr) == (os.EX_CONFIG, True)
+    assert not replacement.data.exists()
+    assert shell.run("--data-dir replacement", "--supersede").returncode == 0
+    assert pay(replacement.configure(EWALLET_BACKUP=str(location)).start(), "first") == "5.00"
+    verified = replacement.verify()
+    assert (verified.returncode, "complete through" in verified.stdout) == (0, False)
