@@ -46,7 +46,8 @@ _MACOS_OPEN_MAX: Final = 10_240
 """macOS may reject a higher limit on open files, although it reports no hard limit."""
 GC_THRESHOLDS: Final = (20_000, 50, 1_000)
 """Reference cycles are rare here. With Python's default thresholds, a recovery spends 5 % of its
-time looking for them. With these, old objects wait for `collect_garbage`.
+time looking for them. With these, old objects wait for `collect_garbage`. So steady work must leave
+no cycles, which `tests/system/test_garbage.py` checks.
 """
 
 _MALLOC_OPTIONS: Final = {-8: 1, -3: 32 * 1_024 * 1_024, -1: 128 * 1_024 * 1_024}

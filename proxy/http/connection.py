@@ -1,6 +1,6 @@
 """A client's connection: aiohttp's protocol, with quotas, half-close and problem documents.
 
-This is the only module that uses a private attribute of aiohttp, `_request_count`.
+This is the only module that uses private attributes of aiohttp.
 """
 
 import asyncio
@@ -179,6 +179,9 @@ class Connection(web.RequestHandler):
             backlog.release(self._unread)
             self._unread = None
             self.listener = None
+            # If the client just disconnected, aiohttp keeps an error in a reference cycle.
+            if error := websocket.exception():
+                error.__traceback__ = error.__context__ = None
 
     def _count_received(self) -> None:
         """Update the receive backlog. A write's body is exempt: its endpoint limits it."""
@@ -345,7 +348,9 @@ class Connection(web.RequestHandler):
     def connection_lost(self, exc: BaseException | None) -> None:
         """Cancel a read whose client has disconnected. Writes run to completion."""
         super().connection_lost(exc)
-        self._body = EMPTY_PAYLOAD  # breaks a reference cycle
+        # Break the reference cycles through the request's body and through a WebSocket's heartbeat.
+        self._body = EMPTY_PAYLOAD
+        self._data_received_cb = None
         self._count_received()
         request, task = self._request, self._task
         if task is not None and self.listener is not None:

@@ -165,6 +165,7 @@ class SendQueue:
         self.is_closed = True
         self._waiting.clear()
         self._stop_checking()
+        self._on_stuck = lambda: None  # breaks the reference cycle with the queue's owner
         self._has_capacity.set()
 
     def _conflate(self) -> None:

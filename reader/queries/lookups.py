@@ -122,7 +122,10 @@ class Lookups:
             return None
         with page_cache_only():
             outcome = _outcome_of(lookup)
-        return None if isinstance(outcome, NotCachedError) else outcome
+        if isinstance(outcome, NotCachedError):
+            outcome.__traceback__ = None  # it refers to this frame, which is a reference cycle
+            return None
+        return outcome
 
 
 def _run_all(lookups: list[Lookup]) -> list[Outcome]:

@@ -95,7 +95,9 @@ class _Tail:
         after = None
         if archived:
             after = Link(tip_after(archived.data), decode_events(archived.data), archived)
-        self.reader = JournalReader(partition, self._recorded(), after, end, mark)
+        self.reader = JournalReader(
+            partition, _recorded(consumer, self._received), after, end, mark
+        )
 
     def take(self) -> None:
         """Add the reader's next frame, and the fenced messages before it."""
@@ -122,11 +124,18 @@ class _Tail:
             messages=messages,
         )
 
-    async def _recorded(self) -> AsyncIterator[Sequence[StoredMessage]]:
-        while True:
-            messages = await self.consumer.read()
-            self._received += messages
-            yield messages
+
+async def _recorded(
+    consumer: _PausableConsumer, received: deque[StoredMessage]
+) -> AsyncIterator[Sequence[StoredMessage]]:
+    """Yield a consumer's messages, and append them to `received`.
+
+    As a method of `_Tail`, this would keep a discarded tail's messages in a reference cycle.
+    """
+    while True:
+        messages = await consumer.read()
+        received += messages
+        yield messages
 
 
 class JournalCopier:

@@ -109,6 +109,7 @@ class NatsConsumer:
         self._on_close(self)
         for task in self._tasks:
             task.cancel()
+        self._tasks.clear()  # a cancelled task's traceback refers to this consumer: a cycle
         self._buffer.close()
         await self._consumer.drop()
 

@@ -184,7 +184,8 @@ class Client(nats.aio.client.Client):
         The handler's exceptions go to the error callback.
         """
         self._handlers[self._sid + 1] = handler  # first: a message may arrive during the await
-        return await self.subscribe(subject, queue=queue)
+        # Given neither a callback nor a future, nats-py creates an iterator with a reference cycle.
+        return await self.subscribe(subject, queue=queue, future=asyncio.Future())
 
     def _remove_sub(self, sid: int, max_msgs: int = 0) -> None:
         self._handlers.pop(sid, None)
