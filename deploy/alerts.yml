@@ -354,3 +354,31 @@ groups:
             The webhook relay at {{ $labels.instance }} is
             {{ if $value }}{{ $value | humanizeDuration }} behind{{ else }}down{{ end }}.
           runbook_url: docs/operate/runbook.md#ewalletwebhooksstalled
+
+  - name: ewallet-trends
+    interval: 2m # this rule reads days of samples
+    rules:
+      - alert: EwalletDiskFilling
+        # The days that are left: free space, divided by the loss per day. The loss is that of each day's
+        # peak, which hides the sawtooth of compactions. Its median over five days, of which three must
+        # have samples, ignores an import and a quiet weekend.
+        # A restart changes `process`, so the trend is that of the fullest disk of each role.
+        expr: |
+          min by (job, namespace, service, role, disk) (label_replace(
+            max_over_time(ewallet_disk_free_bytes[1h]), "role", "$1", "process", "(writer|reader|backup-service).*"
+          ))
+          / (
+            quantile_over_time(0.5, (-delta(max_over_time(
+              min by (job, namespace, service, role, disk) (label_replace(
+                ewallet_disk_free_bytes, "role", "$1", "process", "(writer|reader|backup-service).*"
+              ))[1d:1h]
+            )[1d:1h]))[5d:1h]) > 0
+          ) < 15
+          and on (job, namespace, service) last_over_time(ewallet_disk_free_bytes[2d:1h] offset 3d)
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The {{ $labels.disk }} disk of a {{ or $labels.role "NATS server" }} will be full in about
+            {{ $value | printf "%.0f" }} days.
+          runbook_url: docs/operate/runbook.md#ewalletdiskfilling

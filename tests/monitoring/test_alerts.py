@@ -499,4 +499,5 @@ def test_a_slow_host_is_named_within_a_minute(interval: str, tmp_path: Path) -> 
 
 
 def test_every_alert_has_a_case_in_which_it_fires() -> None:
-    assert {case.fires.name for case in FIRING if case.fires} == set(ALERTS)
+    fired = {case.fires.name for case in FIRING if case.fires}
+    assert set(ALERTS) - fired == {"EwalletDiskFilling"}  # see test_disk_trend.py

@@ -98,7 +98,7 @@ async def serve(
             broker, location, secret, archive=archive, data_dir=marks_dir, limits=limits
         )
         await stack.enter_async_context(cuts)
-        metrics = BackupMetrics(lambda: cuts.covered_ms)
+        metrics = BackupMetrics(lambda: cuts.covered_ms, settings.data_dir.expanduser())
         if metrics_port:
             from ewallet.backup.service.endpoints import served  # noqa: PLC0415  # loads aiohttp
 

@@ -1,6 +1,8 @@
 """The backup service's metrics."""
 
-from collections.abc import Callable
+import shutil
+from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Final
 
 from prometheus_client import (
@@ -8,6 +10,8 @@ from prometheus_client import (
     Counter,
     Gauge,
 )
+from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.registry import Collector
 
 from infra.runtime.wall_clock import unix_ms
 
@@ -21,10 +25,30 @@ FAILURES_SUMMARY: Final = "Failed attempts, by `operation`. The service's log ha
 _HEALTHY_LAG_S_MAX: Final = 60
 
 
+class _DataDisk(Collector):
+    """Reports the disk of a data folder, with the names that proxies use for the other services."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self._data_dir = data_dir
+
+    def collect(self) -> Iterator[GaugeMetricFamily]:
+        try:
+            usage = shutil.disk_usage(self._data_dir)
+        except OSError:  # a service that stores no snapshots needs no data folder
+            return
+        for name, summary, value in [
+            ("ewallet_disk_free_bytes", "Free space on a disk.", usage.free),
+            ("ewallet_disk_size_bytes", "Size of that disk.", usage.total),
+        ]:
+            family = GaugeMetricFamily(name, summary, labels=["process", "disk"])
+            family.add_metric(["backup-service", "data"], value)
+            yield family
+
+
 class BackupMetrics:
     """What a backup service measures."""
 
-    def __init__(self, covered_ms: Callable[[], int]) -> None:
+    def __init__(self, covered_ms: Callable[[], int], data_dir: Path) -> None:
         """`covered_ms` returns `CutWriter.covered_ms`."""
         self._covered_ms = covered_ms
         self.missing_parts: int | None = None
@@ -35,6 +59,7 @@ class BackupMetrics:
             FAILURES_METRIC, FAILURES_SUMMARY, ["operation"], registry=self.registry
         )
         Gauge(LAG_METRIC, LAG_SUMMARY, registry=self.registry).set_function(self.lag_s)
+        self.registry.register(_DataDisk(data_dir))
 
     @property
     def is_healthy(self) -> bool:
