@@ -67,6 +67,7 @@ UP_TO_FUNDS: Final = "up-to transfer reduced to the funds"
 UP_TO_LIMIT: Final = "up-to transfer reduced to the allowance"
 UP_TO_RETRIED: Final = "reduced up-to transfer retried"
 HOLD_REPLACED: Final = "hold placed with the funds of the one that it replaces"
+HOLD_LOWERED_WHILE_FROZEN: Final = "hold of a frozen account lowered"
 FORCED_REFUND: Final = "refund forced below the overdraft limit"
 FORCED_CAPTURE: Final = "capture forced beyond its hold"
 REFUND_COUNTED: Final = "refund counted against a spending limit"
@@ -187,6 +188,7 @@ REQUIRED: Final = (
     UP_TO_LIMIT,
     UP_TO_RETRIED,
     HOLD_REPLACED,
+    HOLD_LOWERED_WHILE_FROZEN,
     FORCED_REFUND,
     FORCED_CAPTURE,
     REFUND_COUNTED,
@@ -209,6 +211,7 @@ REQUIRED: Final = (
     *(rejected("transaction", reason) for reason in (*LIMITS, *OF_REFUNDS)),
     rejected("hold", Rejection.SPENDING_LIMIT_EXCEEDED),
     rejected("replacement", Rejection.HOLD_VOIDED),
+    rejected("replacement", Rejection.FROM_ACCOUNT_NOT_OPEN),
     *(
         frame_fault(kind, fault)
         for kind in ("query", "response")

@@ -333,6 +333,13 @@ class PlaceHold(_OfAccount, frozen=True, tag=11):
     """
 
 
+class ReplaceHold(PlaceHold, frozen=True, tag=13):
+    """A `PlaceHold` with `replaces` that may also lower a hold of a frozen account.
+
+    Proxies send it from cluster version 2.1 on. Each of the two commands can retry the other.
+    """
+
+
 class VoidHold(_OfAccount, frozen=True, tag=12):
     """Release an open hold. It waits while a capture of the hold is undecided."""
 
@@ -342,7 +349,14 @@ class VoidHold(_OfAccount, frozen=True, tag=12):
 
 
 ClientCommand = (
-    DefineAsset | OpenAccount | Transfer | ChangeAccount | Transaction | PlaceHold | VoidHold
+    DefineAsset
+    | OpenAccount
+    | Transfer
+    | ChangeAccount
+    | Transaction
+    | PlaceHold
+    | ReplaceHold
+    | VoidHold
 )
 """Commands that clients can issue."""
 

@@ -52,12 +52,12 @@ class Context(Struct, gc=False):
             raise ViolationError("authorisation", f"{caller.name} does not own {account_id}")
 
     def check_payer(
-        self, account_id: str, caller: Caller | None, *, is_forced: bool = False
+        self, account_id: str, caller: Caller | None, *, passes_freeze: bool = False
     ) -> None:
-        """Check that a caller may begin a debit of an account now. A forced one passes a freeze."""
+        """Check that a caller may begin a debit of an account now."""
         self.check_owner(account_id, caller)
         status = self.books.statuses[self.books.number_of(account_id)]
-        if status != AccountStatus.OPEN and not (is_forced and status == AccountStatus.FROZEN):
+        if status != AccountStatus.OPEN and not (passes_freeze and status == AccountStatus.FROZEN):
             raise ViolationError("account", f"{account_id} pays although it is frozen or closed")
 
     def check_shortfall(self, account_id: str, amount_minor: int) -> None:

@@ -14,6 +14,7 @@ from contracts.messages.commands import (
     DefineAsset,
     OpenAccount,
     PlaceHold,
+    ReplaceHold,
     Transaction,
     Transfer,
     VoidHold,
@@ -77,7 +78,11 @@ then wait WAIT_MS_DEFAULT for a locked account. The remainder allows for clock s
 """
 
 _OF_HOLDS: Final = (PlaceHold, VoidHold)
-_DETAILS: Final = {PlaceHold: PLACEMENT_DETAILS, VoidHold: HOLD_DETAILS}
+_DETAILS: Final = {
+    PlaceHold: PLACEMENT_DETAILS,
+    ReplaceHold: PLACEMENT_DETAILS,
+    VoidHold: HOLD_DETAILS,
+}
 _WRONG_ACCOUNT: Final = (Rejection.ACCOUNT_NOT_OWNED, Rejection.CURRENCY_MISMATCH)
 _UPDATES: Final = (ChangeAccount, VoidHold)
 """The commands that create nothing, and so succeed with 200."""

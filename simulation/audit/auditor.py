@@ -22,6 +22,7 @@ from contracts.messages.commands import (
     DefineAsset,
     OpenAccount,
     PlaceHold,
+    ReplaceHold,
     Transaction,
     VoidHold,
 )
@@ -160,6 +161,7 @@ class Auditor:
             TransferCommand: self._transfer,
             Transaction: self._transactions.requested,
             PlaceHold: self._holds.place,
+            ReplaceHold: self._holds.place,
             VoidHold: self._holds.void,
             CloseTimestamp: lambda _command, event, _position: compare(event, TimestampClosed()),
         }

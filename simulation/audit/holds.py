@@ -1,9 +1,10 @@
 """Audits clients' holds: each id reserves once, and it is closed at most once."""
 
 from collections import Counter
+from math import inf
 
 from contracts.limits import AMOUNT_MINOR_MAX
-from contracts.messages.commands import AccountStatus, PlaceHold, VoidHold
+from contracts.messages.commands import AccountStatus, PlaceHold, ReplaceHold, VoidHold
 from contracts.messages.events import (
     Event,
     HoldDeduplicated,
@@ -23,7 +24,14 @@ from simulation.audit.books import Books, InvariantError, check, compare
 from simulation.audit.journals import Position
 from simulation.audit.phantoms import Phantoms
 from simulation.audit.records import SHORTFALLS, Hold, Need, Spending, hold_name
-from simulation.cases import HOLD_CLOSED, HOLD_REPEATED, HOLD_REPLACED, LIMITS, rejected
+from simulation.cases import (
+    HOLD_CLOSED,
+    HOLD_LOWERED_WHILE_FROZEN,
+    HOLD_REPEATED,
+    HOLD_REPLACED,
+    LIMITS,
+    rejected,
+)
 
 
 class Holds:
@@ -64,6 +72,8 @@ class Holds:
             self._phantoms.lacked(command.account_id, name, need, position.at_ms)
         if reason in LIMITS:
             self._cases[rejected("hold", reason)] += 1
+        if reason is Rejection.FROM_ACCOUNT_NOT_OPEN and isinstance(command, ReplaceHold):
+            self._cases[rejected("replacement", reason)] += 1
         if reason in HOLD_CLOSED or reason is Rejection.HOLD_BINDING:
             self._cases[rejected("replacement", reason)] += 1
         elif reason is not Rejection.HOLD_NOT_FOUND:  # these five reasons leave the id free
@@ -87,6 +97,8 @@ class Holds:
             replaced = Replaced(command.replaces, old.command.amount_minor)
             old.replaced_by = hold_id
             self._cases[HOLD_REPLACED] += amount_minor > account.available_minor
+            is_frozen = account.settings.status == AccountStatus.FROZEN
+            self._cases[HOLD_LOWERED_WHILE_FROZEN] += is_frozen
             self._books.close_hold(old, HoldStatus.VOIDED, sequence, at_ms)
         terms = amount_minor, account.opened.currency, command.expires_at_ms, command.memo
         kind = HoldReplaced if command.replaces else HoldPlaced
@@ -127,7 +139,9 @@ class Holds:
         old = self._replaced(command)
         reasons = {
             Rejection.EXPIRY_IN_PAST: 0 < command.expires_at_ms <= position.at_ms,
-            Rejection.FROM_ACCOUNT_NOT_OPEN: account.settings.status != AccountStatus.OPEN,
+            Rejection.FROM_ACCOUNT_NOT_OPEN: not _status_allows(
+                account.settings.status, command, old
+            ),
             Rejection.BALANCE_LIMIT_EXCEEDED: account.held_minor + need.funds_minor
             > AMOUNT_MINOR_MAX,
             Rejection.HOLD_BINDING: old is not None and old.binds(command.caller),
@@ -189,6 +203,17 @@ class Holds:
         kind = HoldVoided if status is HoldStatus.VOIDED else HoldExpired
         compare(event, kind(command.account_id, command.hold_id, command.amount_minor, currency))
         self._books.close_hold(hold, status, position.sequence, position.at_ms)
+
+
+def _status_allows(status: AccountStatus, command: PlaceHold, old: Hold | None) -> bool:
+    """Return whether an account may get a hold. A frozen one may only lower an open hold."""
+    if status != AccountStatus.FROZEN:
+        return status == AccountStatus.OPEN
+    if old is None or not isinstance(command, ReplaceHold):
+        return False
+    is_smaller = command.amount_minor < old.command.amount_minor
+    outlasts = (command.expires_at_ms or inf) > (old.command.expires_at_ms or inf)
+    return is_smaller and not outlasts
 
 
 def _content(command: PlaceHold) -> tuple[int, int, str, str]:

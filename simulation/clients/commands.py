@@ -92,7 +92,7 @@ class Clients:
         return await asyncio.gather(*map(self._send, commands))
 
     async def _sell(self) -> None:
-        for commands in seller_rounds(self._rng):
+        for commands in seller_rounds(self._rng, self._world.now_ms()):
             await self.send_all(commands)
             await asyncio.sleep(self._rng.choice(_SEQUEL_DELAYS_S))
 

@@ -1,14 +1,18 @@
 """A seller with both limits, whose refunds, holds and failing payments race for them.
 
-Its accounts are its own, because the shared ones rarely have the funds to get this far.
+Its accounts are its own, because the shared ones rarely have the funds to get this far. At the end
+the platform is frozen, and replacements race with a forced capture for its hold.
 """
 
 from collections.abc import Iterator
 from itertools import count
 from random import Random
+from typing import Final
 
 from contracts.coordination import Coordination
 from contracts.messages.commands import (
+    AccountStatus,
+    ChangeAccount,
     ClientCommand,
     CountedForce,
     CountedRefund,
@@ -18,14 +22,17 @@ from contracts.messages.commands import (
     OpenAccount,
     Period,
     PlaceHold,
+    ReplaceHold,
     SpendingLimit,
     Terms,
     Transaction,
     Transfer,
 )
 
+_CARD_LIFETIME_MS: Final = 365 * 86_400_000
 
-def seller_rounds(rng: Random) -> Iterator[list[ClientCommand]]:
+
+def seller_rounds(rng: Random, now_ms: int) -> Iterator[list[ClientCommand]]:
     """Yield commands to send together, each round after the one before it has its outcomes."""
     names = "buyer", "seller", "platform", "missing"
     buyer, seller, platform, missing = (f"{name}-{rng.randrange(100)}" for name in names)
@@ -73,4 +80,15 @@ def seller_rounds(rng: Random) -> Iterator[list[ClientCommand]]:
             payment((seller, payee, rng.choice((12, 50))), terms=CountedForce(), hold_id="second")
             for payee in (rng.choice((missing, buyer)), platform)
         ),
+    ]
+    expires_at_ms = now_ms + _CARD_LIFETIME_MS
+    yield [PlaceHold(platform, "card", 100, expires_at_ms)]
+    yield [ChangeAccount(platform, 0, None, None, AccountStatus.FROZEN)]
+    expiries_ms = expires_at_ms, expires_at_ms, expires_at_ms + 1, 0
+    yield [
+        *(
+            ReplaceHold(platform, next(ids), amount, rng.choice(expiries_ms), replaces="card")
+            for amount in rng.sample((60, 99, 100), 3)
+        ),
+        payment((platform, rng.choice((missing, buyer)), 40), terms=CountedForce(), hold_id="card"),
     ]

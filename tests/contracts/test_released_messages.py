@@ -32,7 +32,7 @@ ADDED: Final[dict[str, str]] = {
 }
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""
 
-GATED: Final[tuple[str, ...]] = ()
+GATED: Final[tuple[str, ...]] = ("ReplaceHold",)
 """New structs, which are neither sent nor journaled before finalization."""
 
 

@@ -22,6 +22,7 @@ from contracts.messages.commands import (
     ChangeAccount,
     OpenAccount,
     PlaceHold,
+    ReplaceHold,
     Transaction,
     Transfer,
     VoidHold,
@@ -62,6 +63,7 @@ _FENCED_BY: Final[dict[type, tuple[FenceKind, ...]]] = {
     OpenAccount: (FenceKind.OPENING,),
     ChangeAccount: (FenceKind.CHANGE,),
     PlaceHold: (FenceKind.FORBIDDEN, FenceKind.HOLD),
+    ReplaceHold: (FenceKind.FORBIDDEN, FenceKind.HOLD),
     VoidHold: (FenceKind.FORBIDDEN, FenceKind.VOID),
 }
 """For each type of command, the fences that its own rejections can raise."""

@@ -347,7 +347,8 @@ export interface paths {
          *
          *     With `replaces`, the old hold is voided and the new one placed in one step, so only the
          *     difference has to be available, and only an increase counts as spent. If the new hold is
-         *     rejected, the old one stays as it is.
+         *     rejected, the old one stays as it is. On a frozen account, the new hold must be smaller than the
+         *     old one and expire no later.
          *
          *     A hold on another owner's account is `binding`: capturing, voiding or replacing it needs the
          *     scope `every-account`.

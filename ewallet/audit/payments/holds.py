@@ -1,5 +1,6 @@
 """Checks that each hold is authorised, and ends once: captured, voided, replaced or expired."""
 
+from math import inf
 from typing import Final, NamedTuple
 
 from contracts.messages.commands import Caller
@@ -18,6 +19,10 @@ from ewallet.audit.findings import ViolationError
 
 _BINDING_FORMAT: Final = 11
 """The journal format from which a hold records who placed it."""
+_LOWERING_FORMAT: Final = 11
+"""The journal format from which a frozen account's hold may be lowered. Release 2.0 wrote this
+format too, and never did so.
+"""
 
 
 class _Hold(NamedTuple):
@@ -51,7 +56,7 @@ class Holds:
     def place(self, at: Context, event: HoldPlaced) -> None:
         """Open a hold, and end the one that it replaces."""
         check_amount(event.amount_minor)
-        at.check_payer(event.account_id, at.caller)
+        at.check_payer(event.account_id, at.caller, passes_freeze=self._passes_freeze(at, event))
         _check_placer(at, event)
         _consume(at, event)
         if event.replaced is not None:
@@ -61,6 +66,15 @@ class Holds:
             raise ViolationError("hold", f"{event.hold_id} of {event.account_id} replaces no hold")
         hold = _Hold(event.amount_minor, event.expires_at_ms, event.placed_by is PlacedBy.OTHER)
         self._open[event.account_id, event.hold_id] = hold
+
+    def _passes_freeze(self, at: Context, event: HoldPlaced) -> bool:
+        """Return whether a hold replaces a larger one, and does not outlast it."""
+        if at.journal_format < _LOWERING_FORMAT or event.replaced is None:
+            return False
+        old = self._open.get((event.account_id, event.replaced.hold_id))
+        if old is None or event.amount_minor >= old.amount_minor:
+            return False
+        return (event.expires_at_ms or inf) <= (old.expires_at_ms or inf)
 
     def reject(self, at: Context, event: HoldRejected) -> None:
         """Check a rejected hold."""

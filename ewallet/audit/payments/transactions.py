@@ -108,7 +108,7 @@ class Transactions:
         """Check a transaction within one partition."""
         payers = dict.fromkeys(transfer.from_account_id for transfer in event.transfers)
         for payer in payers:
-            at.check_payer(payer, at.caller, is_forced=is_forced(event.terms))
+            at.check_payer(payer, at.caller, passes_freeze=is_forced(event.terms))
             at.consume(payer, event.transaction_id)
         self._holds.check_release(event.from_account_id, hold_of(event), at.caller)
         self._capture(event)
@@ -208,7 +208,7 @@ class Transactions:
         begun = transaction.begun
         share = transaction.shares[at.partition]
         for payer in sorted(share.payers):
-            at.check_payer(payer, begun.caller, is_forced=is_forced(begun.terms))
+            at.check_payer(payer, begun.caller, passes_freeze=is_forced(begun.terms))
             covered_minor = share.held_minor[payer]
             if payer != begun.from_account_id:  # `begin` consumed the first payer's key
                 at.consume(payer, begun.transaction_id)

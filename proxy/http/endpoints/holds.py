@@ -2,7 +2,9 @@
 
 from typing import Final
 
-from contracts.messages.commands import PlaceHold, VoidHold
+from msgspec.structs import astuple
+
+from contracts.messages.commands import PlaceHold, ReplaceHold, VoidHold
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
@@ -10,6 +12,7 @@ from contracts.messages.queries import (
     HoldResponse,
     HoldsResponse,
 )
+from contracts.versions import Version
 from proxy import problems
 from proxy.access.identity import Scope
 from proxy.http.app import App, Request
@@ -39,6 +42,8 @@ _NEEDS_QUERY: Final = (
 404, or the cached currency may be wrong. None of them consumes the hold's id.
 """
 
+_REPLACE_HOLD_SINCE: Final = Version(2, 1)
+
 
 async def place_hold(app: App, request: Request) -> WholeResponse:
     """Reserve funds on an account.
@@ -50,7 +55,8 @@ async def place_hold(app: App, request: Request) -> WholeResponse:
 
     With `replaces`, the old hold is voided and the new one placed in one step, so only the
     difference has to be available, and only an increase counts as spent. If the new hold is
-    rejected, the old one stays as it is.
+    rejected, the old one stays as it is. On a frozen account, the new hold must be smaller than the
+    old one and expire no later.
 
     A hold on another owner's account is `binding`: capturing, voiding or replacing it needs the
     scope `every-account`.
@@ -81,7 +87,13 @@ async def place_hold(app: App, request: Request) -> WholeResponse:
 async def _parse(app: App, request: Request, body: bytes, currency: str | None) -> PlaceHold | None:
     """Return the command, or None if neither the body nor `currency` gives a currency."""
     key = (request.values["account_id"], request.values["hold_id"])
-    return await app.gateway.assets.parse(parse_hold, key, body, currency, request.identity.caller)
+    caller = request.identity.caller
+    command = await app.gateway.assets.parse(parse_hold, key, body, currency, caller)
+    if command is None or not command.replaces:
+        return command
+    if app.gateway.cluster_version.active < _REPLACE_HOLD_SINCE:
+        return command
+    return ReplaceHold(*astuple(command))
 
 
 async def _query_currency(app: App, request: Request) -> str:

@@ -153,6 +153,8 @@ FORMAT_11: Line = 0, FormatRaised(11)
 PLATFORM = Caller("platform", may_debit_any=True)
 BINDING: Line = 0, HoldPlaced(A, "h", 6, "USD", 0, placed_by=PlacedBy.OTHER), PLATFORM
 OWN_REPLACEMENT = HoldReplaced(A, "new", 1, "USD", 0, "", Replaced("h", 6), PlacedBy.OWNER)
+EXPIRING: Line = 0, HoldPlaced(A, "h", 6, "USD", DAY_MS)
+FREEZE: Line = 0, AccountChanged(A, "ann", 10, AccountStatus.FROZEN)
 OWN_CAPTURE = TransactionBegun("c", linked((A, X, 6)), "h", ANN, Sides.DEBITS, (A,))
 KEEPS_2 = made((A, B, 5), (B, A, 3), key="t")
 TOP_UP = paid(1, B, A, "top-up")
@@ -163,8 +165,8 @@ def counted(amount: int, exempt: int, before: int = 0, key: str = "r", received:
     return made((B, A, amount), terms=terms, key=key)
 
 
-def changed_hold(amount: int) -> Line:
-    return 0, HoldReplaced(A, "new", amount, "USD", 0, "", Replaced("h", 6))
+def changed_hold(amount: int, expires_at_ms: int = 0) -> Line:
+    return 0, HoldReplaced(A, "new", amount, "USD", expires_at_ms, "", Replaced("h", 6))
 
 
 def captured(amount: int, terms: Terms | None) -> Line:
@@ -254,6 +256,13 @@ FORGERIES: dict[str, tuple[str, list[Line]]] = {
         "limit",
         [HELD, SPENDS_4, paid(4), changed_hold(1), ONE_MORE],
     ),
+    "a frozen account's equal hold": ("account", [FORMAT_11, HELD, FREEZE, changed_hold(6)]),
+    "a frozen account's later hold": (
+        "account",
+        [FORMAT_11, EXPIRING, FREEZE, changed_hold(5, DAY_MS + 1)],
+    ),
+    "a frozen account's endless hold": ("account", [FORMAT_11, EXPIRING, FREEZE, changed_hold(5)]),
+    "a frozen account's hold lowered by 1.x": ("account", [HELD, FREEZE, changed_hold(5)]),
     # binding holds
     "the owner's void": ("authorisation", [FORMAT_11, BINDING, (0, VOIDED[1], ANN)]),
     "the owner's replacement": ("authorisation", [FORMAT_11, BINDING, (0, OWN_REPLACEMENT, ANN)]),

@@ -14,6 +14,7 @@ from contracts.messages.commands import (
     LinkedTransfer,
     OpenAccount,
     PlaceHold,
+    ReplaceHold,
     Transaction,
     Transfer,
     VoidHold,
@@ -115,6 +116,7 @@ def test_a_rejection_fences_no_other_caller_and_no_other_proxy(world: Cores) -> 
         (PlaceHold("a", "large", 101), Rejection.INSUFFICIENT_FUNDS, False),
         (PlaceHold("a", "yen", 1, currency="JPY"), Rejection.CURRENCY_MISMATCH, False),
         (PlaceHold("unopened", "h", 1), Rejection.ACCOUNT_NOT_OWNED, True),
+        (ReplaceHold("a", "h", 1, replaces="unknown"), Rejection.HOLD_NOT_FOUND, True),
         (ChangeAccount("a", 0, "eve", None, None), Rejection.ACCOUNT_CHANGED, True),
         (ChangeAccount("b", 3, None, None, AccountStatus.CLOSED), Rejection.ACCOUNT_IN_USE, True),
     ],
@@ -139,6 +141,7 @@ def test_a_routine_rejection_fences_no_payment_and_a_final_one_nothing(
     [
         Transaction("t1", (LinkedTransfer("a", "b", 1, "USD"),), caller=BEN),
         PlaceHold("a", "h", 1, caller=BEN),
+        ReplaceHold("a", "h", 1, caller=BEN, replaces="old"),
         VoidHold("a", "h", BEN),
         ChangeAccount("a", 2, BEN.name, None, None, BEN),
     ],

@@ -10,11 +10,14 @@ the rejection, or what a later capture is told.
 
 A hold that anyone but the account's owner placed is *binding*: the owner can't capture, void or
 replace it. Nor can the owner forestall it, by placing the same hold first.
+
+A frozen account gets no new hold, except one that is smaller than the hold that it replaces and
+expires no later. Such a replacement only releases funds, as a void does.
 """
 
 from typing import Final
 
-from contracts.messages.commands import Caller, PlaceHold, VoidHold
+from contracts.messages.commands import Caller, PlaceHold, ReplaceHold, VoidHold
 from contracts.messages.events import (
     Event,
     HoldDeduplicated,
@@ -31,6 +34,7 @@ from contracts.messages.events import (
 )
 from contracts.postings import transaction_postings
 from contracts.rejections import HOLD_ID_NOT_CONSUMED, Rejection
+from writer.core.accounts.checks import Verdict
 from writer.core.accounts.idempotency import IdempotencyRecord
 from writer.core.accounts.layer import AccountLayer
 from writer.core.accounts.open_holds import Hold, HoldKey
@@ -157,17 +161,15 @@ class Holds:
     def _decide_new(self, command: PlaceHold) -> Event | Blocked | Awaits:
         account_id, holds = command.account_id, self._holds
         currency = self._accounts.currency(self._accounts.numbers[account_id])
-        if reason := self._checks.payer(account_id, currency):
+        may_lower = isinstance(command, ReplaceHold)
+        if reason := self._checks.payer(account_id, currency, passes_freeze=may_lower):
             return _rejected(command, reason)
         old = None
         if command.replaces:
             old = self.find((account_id, command.replaces), command.caller)
         if isinstance(old, Rejection | AwaitsHold):
             return _rejected(command, old) if isinstance(old, Rejection) else old
-        debit = self._debit(command, currency, old)
-        if verdict := self._checks.debit(
-            debit, ReservationKind.HOLD, waits_for=RESERVATIONS_WAIT_FOR
-        ):
+        if verdict := self._check_debit(command, currency, old):
             return _rejected(command, verdict) if isinstance(verdict, Rejection) else verdict
         if 0 < command.expires_at_ms <= holds.due_ms:
             return _rejected(command, Rejection.EXPIRY_IN_PAST)
@@ -184,6 +186,15 @@ class Holds:
             None if old is None else Replaced(old.hold_id, old.amount_minor),
             self._placed_by(command),
         )
+
+    def _check_debit(self, command: PlaceHold, currency: str, old: HoldPlaced | None) -> Verdict:
+        debit = self._debit(command, currency, old)
+        is_frozen = self._checks.payer(command.account_id, currency) is not None
+        if not is_frozen:
+            return self._checks.debit(debit, ReservationKind.HOLD, waits_for=RESERVATIONS_WAIT_FOR)
+        if old is None or not _lowers(command, old):
+            return Rejection.FROM_ACCOUNT_NOT_OPEN
+        return self._checks.forced_debit(debit, waits_for=RESERVATIONS_WAIT_FOR)
 
     def _debit(self, command: PlaceHold, currency: str, old: HoldPlaced | None) -> Debit:
         """Return what a hold needs beyond what the hold that it replaces gives back."""
@@ -249,6 +260,15 @@ class Holds:
         hold = self._holds.remove(key, is_captured=reason is Rejection.HOLD_CAPTURED)
         fingerprint = self._outcomes.hold_fingerprint(*key)
         self._outcomes.put(fingerprint, hold.sequence, self._placed_content(hold.placed), reason)
+
+
+def _lowers(new: PlaceHold, old: HoldPlaced) -> bool:
+    """Return whether a hold is smaller than the one that it replaces, and expires no later."""
+    if new.amount_minor >= old.amount_minor:
+        return False
+    if not old.expires_at_ms:
+        return True
+    return 0 < new.expires_at_ms <= old.expires_at_ms
 
 
 def _rejected(command: PlaceHold, reason: Rejection) -> HoldRejected:
