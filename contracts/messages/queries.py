@@ -544,6 +544,8 @@ class AccountChanges(Struct, frozen=True, array_like=True):
     is_replaced: bool = False
     """Whether the gap begins after an event that is not in this history."""
     limits: Limits = NO_LIMITS
+    past_overdraft_limits_minor: dict[int, int] = {}
+    """By sequence, the overdraft limit of those `changes` that were made under another one."""
 
 
 class ChangesResponse(Struct, frozen=True, array_like=True, tag=7):

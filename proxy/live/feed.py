@@ -167,15 +167,16 @@ class Feed(Generic[L]):
         if found is None:
             is_certain = changed <= response.sequence
             return self._reject(watches, Missing.ACCOUNT) if is_certain else []
-        settings = structs.replace(found, changes=[])
+        settings = structs.replace(found, changes=[], past_overdraft_limits_minor={})
         for watch in watches:
             watch.after, watch.after_ms, watch.remaining = response.sequence, None, 0
             if changed <= response.sequence:
                 watch.settings = settings
                 del self._waiting[watch]
         is_conflated = gap.after_sequence is not None and after < found.complete_after
+        reads_all = gap.owner is None
         missed = [
-            change_message(self.partition, settings, each, reads_all=gap.owner is None)
+            change_message(self.partition, _settings_at(found, each), each, reads_all=reads_all)
             for each in found.changes
         ]
         return [*missed, state_message(gap.account_id, found, response, is_conflated=is_conflated)]
@@ -219,3 +220,11 @@ class Feed(Generic[L]):
 
     def _is_present(self, watch: Watch[L]) -> bool:
         return self._accounts.get(watch.account_id, {}).get(watch.listener) is watch
+
+
+def _settings_at(found: AccountChanges, change: Change) -> AccountChanges:
+    """Return an account's settings with the overdraft limit that it had at a replayed change."""
+    limit_minor = found.past_overdraft_limits_minor.get(change.sequence)
+    if limit_minor is None:
+        return found
+    return structs.replace(found, overdraft_limit_minor=limit_minor)

@@ -90,7 +90,8 @@ class ChangeMessage(_AccountUpdate, EntryTermsFields):
     """One change to an account, with the resulting balances.
 
     A transaction makes one change for each of its transfers, all with the same `sequence`. So does
-    a hold that replaces another: a `void`, and then a `hold`.
+    a hold that replaces another: a `void`, and then a `hold`. Both show the final `held` and
+    `available`.
     """
 
     type: Literal["change"]

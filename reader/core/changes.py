@@ -110,6 +110,9 @@ def line_changes(row: LinesRow, ids: Sequence[str]) -> list[Change]:
 
 def _line_changes(row: LinesRow, lines: Sequence[Line], ids: Sequence[str]) -> list[Change]:
     remaining = Counter(line.account for line in lines)
+    # An event changes what is held in one step. Readers before 2.1 stored another amount in the
+    # first line of a hold's replacement, so every change takes that of its account's last line.
+    held_minor = {line.account: line.held_minor for line in lines}
     changes = []
     for line in lines:
         remaining[line.account] -= 1
@@ -119,7 +122,7 @@ def _line_changes(row: LinesRow, lines: Sequence[Line], ids: Sequence[str]) -> l
                 row.sequence,
                 row.at_ms,
                 line.balance_minor,
-                line.held_minor,
+                held_minor[line.account],
                 row.transaction_id,
                 line.amount_minor,
                 line.direction,

@@ -238,11 +238,8 @@ class Transactions:
         accounts.post(transaction_postings(event))
         account = accounts.numbers[new.account_id]
         posted, held = accounts.posted_minor[account], accounts.held_minor[account]
-        between = held - new.amount_minor
         lines = [
-            Line(
-                account, _RELEASE, Kind.VOID, old.amount_minor, posted, between, "", old.memo, None
-            ),
+            Line(account, _RELEASE, Kind.VOID, old.amount_minor, posted, held, "", old.memo, None),
             Line(account, _HOLD, Kind.HOLD, new.amount_minor, posted, held, "", new.memo, None),
         ]
         pending.sequences_of[HOLDS + account].append(new.sequence)

@@ -5,6 +5,7 @@ from typing import Final
 
 from msgspec import msgpack
 
+from contracts.accounts import Accounts
 from contracts.limits import (
     CALLER_LENGTH_MAX,
     CHANGES_QUERY_ACCOUNTS_MAX,
@@ -27,11 +28,11 @@ AccountGap = tuple[Gap, Account | None]
 
 
 def changed_accounts(
-    history: History | None, gaps: Sequence[AccountGap], ids: Sequence[str], tip: int, limit: int
+    history: History | None, gaps: Sequence[AccountGap], accounts: Accounts, tip: int, limit: int
 ) -> list[AccountChanges | None]:
     """Return as many accounts, with their changes, as fit in one response.
 
-    `ids` are the account ids by number. If `history` is None, return no changes.
+    If `history` is None, return no changes.
     """
     found: list[AccountChanges | None] = []
     changes = size = 0
@@ -42,15 +43,19 @@ def changed_accounts(
             found.append(None)
             continue
         missed = None
+        past_limits: dict[int, int] = {}
         if history is not None:
+            ids = accounts.account_ids
             missed = _missed(history, gap, account.number, ids, tip=tip, limit=limit)
-        if missed and size + (added := len(msgpack.encode(missed))) > _CHANGES_BYTES_MAX:
-            if size:
-                break
-            missed = None
-        elif missed:
+            past_limits = _past_overdraft_limits(history, accounts, account, missed or [])
+        added = len(msgpack.encode((missed, past_limits))) if missed else 0
+        if size + added <= _CHANGES_BYTES_MAX:
             size += added
-        changed = _changed_account(gap, account, missed, tip)
+            changed = _changed_account(gap, account, missed, past_limits, tip)
+        elif size:
+            break
+        else:
+            changed = _changed_account(gap, account, None, {}, tip)
         changes += len(changed.changes)
         found.append(changed)
     return found
@@ -75,8 +80,23 @@ def _missed(
     return changes if len(changes) <= limit else None
 
 
+def _past_overdraft_limits(
+    history: History, accounts: Accounts, account: Account, changes: Sequence[Change]
+) -> dict[int, int]:
+    """Return, by sequence, the overdraft limit of the changes that were made under another one."""
+    limits_minor = {}
+    settings = account.settings
+    for change in reversed(changes):
+        if settings.sequence > change.sequence:
+            earlier = history.settings_at(account.number, change.sequence)
+            settings = earlier or accounts.opening_settings(account.number)
+        if settings.overdraft_limit_minor != account.settings.overdraft_limit_minor:
+            limits_minor[change.sequence] = settings.overdraft_limit_minor
+    return limits_minor
+
+
 def _changed_account(
-    gap: Gap, account: Account, changes: list[Change] | None, tip: int
+    gap: Gap, account: Account, changes: list[Change] | None, past_limits: dict[int, int], tip: int
 ) -> AccountChanges:
     after = gap.after_sequence
     return AccountChanges(
@@ -89,4 +109,5 @@ def _changed_account(
         owner=account.settings.owner,
         status=account.settings.status,
         limits=account.settings.limits,
+        past_overdraft_limits_minor=past_limits,
     )

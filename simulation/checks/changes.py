@@ -33,6 +33,10 @@ class Changes:
         seen = self._seen.setdefault(account.account_id, _Seen(sequence, line_count, held_minor))
         context = f"a watcher that had {seen} received {message}"
         check(sequence >= seen.sequence and not message["conflated"], context)
+        check(held_minor == account.held_at(sequence), f"{context}, which was never held")
+        available_minor = posted_minor - held_minor + account.settings_at(sequence).limit_minor
+        is_available = _minor(message["available"]) == available_minor
+        check(is_available, f"{context}, expected {available_minor} to be available")
         if sequence > seen.sequence:
             check(_is_complete(account, seen, sequence - 1), f"{context}, and missed a change")
         if message["type"] == "state":
@@ -61,7 +65,10 @@ class Changes:
         else:
             sign = 1 if message["direction"] == "hold" else -1
             change_minor = sign * _minor(message["amount"])
-            check(change_minor and held_minor == seen.held_minor + change_minor, context)
+            check(change_minor != 0, context)
+            seen.held_minor += change_minor
+            seen.sequence = sequence
+            return  # the void of a replacement already shows what is held after the new hold
         seen.sequence, seen.held_minor = sequence, held_minor
 
     def lagging(self) -> str | None:

@@ -28,6 +28,7 @@ ADDED: Final[dict[str, str]] = {
     "writer may publish to wallet.snapshot.": "likewise",
     "subjects.BASE_SUBJECT": "written only after finalization",
     "writer may publish to $KV.WALLET.backup-base": "used only after finalization",
+    "AccountChanges.10.past_overdraft_limits_minor": "Without it, replays use the present limit.",
     "LeaderlessStream": "It occurs only in `WriterStatus.leaderless_streams`.",
 }
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""

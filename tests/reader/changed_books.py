@@ -83,6 +83,10 @@ def changes_response(
         found = None if after is None else changes(books, gap.account_id, after, tip, gap.remaining)
         if found is not None and len(found) > query.limit:
             found = None
+        limits = {
+            each.sequence: books.settings(gap.account_id, each.sequence).overdraft_limit_minor
+            for each in found or []
+        }
         accounts.append(
             AccountChanges(
                 now.currency,
@@ -93,6 +97,9 @@ def changes_response(
                 found or [],
                 now.owner,
                 now.status,
+                past_overdraft_limits_minor={
+                    at: limit for at, limit in limits.items() if limit != now.overdraft_limit_minor
+                },
             )
         )
     return ChangesResponse(0, tip, tip_ms, accounts)

@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.limits import CHANGE_FRAME_CHANGES_MAX, FRAME_BYTES_MAX
-from contracts.messages.changes import Change, ChangeFrame, Direction, EntryTerms
+from contracts.messages.changes import Change, ChangeFrame, Direction, EntryTerms, Kind
 from contracts.messages.commands import AccountStatus, ChangeAccount, Transfer
 from contracts.messages.frames import CHANGE_FRAME
 from contracts.messages.queries import (
@@ -27,6 +27,8 @@ from contracts.messages.queries import (
     NotFound,
 )
 from contracts.subjects import journal_stream
+from reader.core.changes import changes_to
+from reader.core.rows import Line, LinesRow
 from tests.memos import LARGEST_MEMO
 from tests.reader.change_listener import Heard
 from tests.reader.changed_books import all_changes, changes
@@ -211,3 +213,10 @@ async def test_a_reader_that_does_not_catch_up_serves_only_stale_reads(
                 assert await reader.query(query) == NotFound(0, tip, Missing.JOURNAL_END)
             stale = await reader.query(AccountQuery("anna", consistency="stale"))
     assert stale == writer.books.account("anna", tip, tip=tip)
+
+
+def test_a_replacement_that_2_0_stored_is_replayed_with_the_final_amount_on_hold() -> None:
+    void = Line(0, Direction.RELEASE, Kind.VOID, 80, 100, held_minor=0)
+    hold = Line(0, Direction.HOLD, Kind.HOLD, 90, 100, held_minor=90)
+    replayed = changes_to(0, LinesRow(7, 1_000, "", [void, hold]), ["ann"], 80)
+    assert [each.held_minor for each in replayed] == [90, 90]

@@ -2222,7 +2222,8 @@ export interface components {
          * @description One change to an account, with the resulting balances.
          *
          *     A transaction makes one change for each of its transfers, all with the same `sequence`. So does
-         *     a hold that replaces another: a `void`, and then a `hold`.
+         *     a hold that replaces another: a `void`, and then a `hold`. Both show the final `held` and
+         *     `available`.
          */
         ChangeMessage: {
             account_id: string;

@@ -180,9 +180,9 @@ async def test_a_replacement_is_a_void_and_a_hold_to_subscribers(world: Services
         (c.kind, c.hold_id, c.amount_minor, c.held_minor) for c in found.accounts[0].changes
     ] == [
         (Kind.HOLD, "a", 20, 20),
-        (Kind.VOID, "a", 20, 0),
+        (Kind.VOID, "a", 20, 25),
         (Kind.HOLD, "b", 25, 25),
-        (Kind.VOID, "b", 25, 0),
+        (Kind.VOID, "b", 25, 25),
         (Kind.HOLD, "c", 25, 25),
         (Kind.VOID, "c", 25, 0),
     ]
