@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
+from functools import wraps
 from typing import Any, Final, NamedTuple
 
 import aiohttp
@@ -284,7 +285,7 @@ async def test_a_shared_request_is_sent_in_the_context_of_one_of_its_calls(
         return post(session, url, **options)
 
     monkeypatch.setattr(aiohttp.ClientSession, "post", instrumented)
-    async with AsyncWalletClient(wallet.url) as client:
+    async with AsyncWalletClient(wallet.url, coalesce=True) as client:
         calls = []
         for number in range(4):
             caller.set(number)
@@ -313,6 +314,38 @@ async def test_each_call_is_denied_as_it_would_be_alone(credential: str) -> None
         alone, *shared = await outcomes_of(pay_many(client, 4))
     assert alone[2] in {401, 403}
     assert shared == [alone] * 3
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+@pytest.mark.parametrize("method", ["request", "_request"])
+async def test_a_call_never_gets_the_key_that_a_wrapper_of_aiohttp_adds_for_another(
+    monkeypatch: pytest.MonkeyPatch, method: str, *, has_key: bool
+) -> None:
+    office, office_record = key_for("office", *Scope)
+    ann, anns_record = key_for("ann", Scope.TRANSFER)
+    authenticator = Authenticator()
+    authenticator.use_keys([office_record, anns_record])
+    users_key = ContextVar("users_key", default=office)
+    original = getattr(aiohttp.ClientSession, method)
+
+    @wraps(original)
+    def with_users_key(*arguments: Any, **options: Any) -> Any:
+        options["headers"] = {**options["headers"], "Authorization": f"Bearer {users_key.get()}"}
+        return original(*arguments, **options)
+
+    monkeypatch.setattr(aiohttp.ClientSession, method, with_users_key)
+    async with (
+        run_wallet(authenticator=authenticator) as wallet,
+        AsyncWalletClient(wallet.url, key=office if has_key else None) as client,
+    ):
+        await client.open_account("issuer", "USD", "10.00")
+        await client.open_account("ann", "USD")
+        offices_calls = pay_many(client, 2)
+        users_key.set(ann)
+        with pytest.raises(RejectedError) as theft:
+            await pay(client, 2)
+        await asyncio.gather(*offices_calls)
+    assert theft.value.code == "account_not_owned"
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ import {
   isNextSignal,
 } from "./errors.js";
 import type { WalletError } from "./errors.js";
-import { readResponse } from "./http.js";
+import { isBuiltIn, readResponse } from "./http.js";
 import type { HttpRequest, HttpResponse } from "./http.js";
 import { Backoff, isDecision, isRetryable, within } from "./retries.js";
 import type { CallOptions, ClientOptions, Problem, TransferOptions } from "./types.js";
@@ -53,7 +53,8 @@ export class Transport {
   readonly #key: ClientOptions["key"];
   readonly #fetch: ClientOptions["fetch"];
   readonly #cache: RequestInit;
-  readonly #coalescer: Coalescer | undefined;
+  readonly #coalesce: boolean | undefined;
+  readonly #coalescer = new Coalescer((request) => this.#send(request));
 
   constructor(url: string | URL, options: ClientOptions) {
     const { key, timeoutMs = TIMEOUT_MS, fetch, webSocket } = options;
@@ -69,12 +70,21 @@ export class Transport {
     this.#key = key;
     this.#fetch = fetch;
     this.#cache = withoutCache(href);
-    // A custom `fetch` may add the credentials of its caller. Cloudflare Workers cancel a request
-    // when the invocation that sent it ends.
-    const isSafeToShare = !fetch && !("WebSocketPair" in globalThis);
-    if (options.coalesce ?? isSafeToShare) {
-      this.#coalescer = new Coalescer((request) => this.#send(request));
-    }
+    this.#coalesce = options.coalesce;
+  }
+
+  /**
+   * Return whether a payment with this key may share a request with others that have the same key.
+   *
+   * A shared request has one identity. By default, the client must therefore know that its own key
+   * is the identity: without one, or with another `fetch`, something may add each caller's.
+   */
+  #mayCoalesce(key: string | undefined): boolean {
+    if (this.#coalesce !== undefined) return this.#coalesce;
+    // Cloudflare Workers cancel a request when the invocation that sent it ends.
+    if ("WebSocketPair" in globalThis) return false;
+    if (!key || this.#fetch) return false;
+    return isBuiltIn(fetch);
   }
 
   /** Return the key. Throw RejectedError if it is malformed, or UnavailableError. */
@@ -145,8 +155,8 @@ export class Transport {
         ...(coordination && { "Wallet-Coordination": coordination }),
       };
       const request = { method, headers, body };
-      const coalescer = write.isPayment && !failure ? this.#coalescer : undefined;
-      const sent = this.attempt(path, request, parse, backoff.remainingMs, signal, coalescer);
+      const canShare = write.isPayment && !failure;
+      const sent = this.attempt(path, request, parse, backoff.remainingMs, signal, canShare);
       const attempt = await sent.catch((cause) => {
         throw isInDoubt ? unknownOutcome(write, this.unreachable(cause)) : cause;
       });
@@ -173,14 +183,16 @@ export class Transport {
     parse: Parser<T>,
     timeoutMs: number,
     signal: AbortSignal | undefined,
-    coalescer?: Coalescer,
+    canShare = false,
   ): Promise<Attempt<T>> {
     try {
       return await within(timeoutMs, signal, async (signal) => {
         const key = await this.key();
         const request = { method, path, headers, body, signal };
         if (key) request.headers = { ...headers, Authorization: `Bearer ${key}` };
-        if (coalescer) return resultOf(await coalescer.attempt(request), parse);
+        if (canShare && this.#mayCoalesce(key)) {
+          return resultOf(await this.#coalescer.attempt(request), parse);
+        }
         return resultOf(await readResponse(await this.#send(request)), parse);
       });
     } catch (cause) {

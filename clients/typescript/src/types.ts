@@ -51,8 +51,9 @@ export interface ClientOptions {
   /** Sends HTTP requests instead of the global `fetch`. It must pass on all of `init`. */
   fetch?: ((url: string, init: RequestInit) => Promise<Response>) | undefined;
   /**
-   * Whether concurrent calls of `transfer` or `transaction` share requests. They do by default,
-   * except with a custom `fetch` and in Cloudflare Workers.
+   * Whether concurrent calls of `transfer` or `transaction` share requests. By default they do
+   * only if they have the same `key`, `fetch` is the platform's own, and this is no Cloudflare
+   * Worker. Set it to true only if nothing adds a caller's credentials to the requests.
    */
   coalesce?: boolean | undefined;
   /** Returns a new WebSocket, of the platform or of the package `ws`, for a subscription. */

@@ -86,6 +86,35 @@ test("calls go alone if coalescing is off, which is the default with a custom fe
   }
 });
 
+test("a call never gets the key that a wrapper of the global fetch adds for another", async (t) => {
+  const { payee, payment } = await twoAccounts();
+  const keys = new AsyncLocalStorage<string>();
+  const clients = [clientOf(WALLET_URL), clientOf(WALLET_URL, { key: undefined })];
+  const original = globalThis.fetch;
+  t.after(() => (globalThis.fetch = original));
+  globalThis.fetch = function fetch(url, init) {
+    const headers = new Headers(init?.headers);
+    headers.set("Authorization", `Bearer ${keys.getStore() ?? KEY}`);
+    return original(url, { ...init, headers });
+  };
+  for (const client of clients) {
+    const allowed = ids(2).map((id) => client.transfer(payment(id)));
+    const theft = keys.run(MONITOR_KEY, () => client.transfer(payment("theft")));
+    await Promise.all([...allowed, assert.rejects(theft, { code: "insufficient_scope" })]);
+  }
+  assert.equal(await balanceOf(payee), "2.00");
+});
+
+test("calls without a key go alone, because something else may identify them", async (t) => {
+  const { payment } = await twoAccounts();
+  for (const key of [undefined, () => ""]) {
+    const relay = await Relay.start(t);
+    const client = clientOf(relay.url, { key });
+    await Promise.allSettled(ids(3).map((id) => client.transfer(payment(id))));
+    assert.deepEqual(lineCounts(relay), [1, 1, 1]);
+  }
+});
+
 test("a burst of any size stays within the limits of the wallet", async (t) => {
   const { payee, payment } = await twoAccounts();
   const relay = await Relay.start(t);

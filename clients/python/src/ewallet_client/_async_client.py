@@ -88,6 +88,8 @@ class AsyncWalletClient:
 
     Concurrent calls of `transfer` or `transaction` share requests, unless `coalesce` is False. Each
     keeps its own result, deadline and retries. A call that finds the client idle is sent at once.
+    While other code wraps aiohttp, it may add each caller's credentials, so calls go alone unless
+    `coalesce` is True.
 
     `metadata` is a dict of up to 16 strings. It is stored for ever, like a `reference`, so put your
     own ids into both, and no personal data. Listings return one page, which may be short or empty
@@ -106,13 +108,14 @@ class AsyncWalletClient:
         connections: int = CONNECTIONS,
         key: str | None = None,
         ca_file: str | None = None,
-        coalesce: bool = True,
+        coalesce: bool | None = None,
     ) -> None:
         self._transport = Transport(
             url, timeout_s=timeout_s, connections=connections, key=key, ca_file=ca_file
         )
-        self._coalescer = Coalescer(self._transport, connections)
-        self._first_attempt = self._coalescer.attempt if coalesce else None
+        self._coalescer = Coalescer(self._transport, connections, trusts_wrappers=bool(coalesce))
+        may_coalesce = coalesce is None or coalesce
+        self._first_attempt = self._coalescer.attempt if may_coalesce else None
 
     async def __aenter__(self) -> Self:
         return self
