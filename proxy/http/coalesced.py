@@ -113,7 +113,7 @@ class _Payments:
                 if self._output:
                     yield self._take_output()
             try:
-                await self._admit(index, line, queued_until_s - loop.time())
+                await quota.acquire_request(queued_until_s - loop.time())
             except Problem as problem:
                 quota.count_failure()
                 self._finish(index, problem_response(problem))
@@ -123,20 +123,23 @@ class _Payments:
             await self._has_output.wait()
             yield self._take_output()
 
-    async def _admit(self, index: int, line: bytes, wait_s: float) -> None:
-        """Apply the limits of a single request to a line. Raise Problem if it exceeds one."""
-        quota = self._request.quota
+    def _admit(self, index: int, line: bytes) -> None:
+        """Apply the limits of a single request to a line. Raise Problem if it exceeds one.
+
+        A transaction's further transfers are charged when it is parsed. Admit a line just before
+        that, so that the next line meets the debt.
+        """
         if index > 0:  # the request itself was counted as one
-            quota.check_rate()
+            self._request.quota.check_rate()
         if len(line) > self._line_bytes_max:
             raise Problem(BODY_TOO_LARGE)
-        await quota.acquire_request(wait_s)
 
     async def _handle_line(self, index: int, line: bytes) -> None:
         quota = self._request.quota
         try:
             if quota.must_yield:
                 await quota.yield_to_others()
+            self._admit(index, line)
             response = await self._pay(self._app, self._request, line)
         except Problem as problem:
             quota.count_failure()

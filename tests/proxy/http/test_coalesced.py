@@ -182,10 +182,12 @@ async def test_each_line_counts_against_the_rate_limit() -> None:
 
 
 async def test_each_transfer_of_a_coalesced_transaction_counts_against_the_rate_limit() -> None:
+    """The bucket holds five requests, so the first transaction leaves a debt of 11 seconds."""
     async with run_wallet(callers=Callers(Limits(requests_per_s=1))) as wallet:
         lines = [transaction(f"t{number}", *["1.00"] * 16) for number in range(5)]
-        await together(wallet, lines, TRANSACTION)
-        assert int((await alone(wallet, payment("t"))).headers["Retry-After"]) > 16
+        _, *others = await together(wallet, lines, TRANSACTION)
+        assert [each.status for each in others] == [429] * 4
+        assert wallet.gateway.submitted == 1
 
 
 async def test_each_line_counts_as_a_request_in_flight_even_after_its_client_has_left() -> None:
