@@ -3,6 +3,7 @@
 import sys
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from importlib.util import find_spec
 from typing import IO, Any
 
@@ -37,6 +38,7 @@ class FileOptions(Struct, frozen=True):
     expected_count: int | None = None
     expected_totals: Sequence[tuple[str, str]] = ()
     """Amounts and codes. If there are any, the file must have exactly these currencies."""
+    allow_float_ids: bool = False
 
 
 def _parse_totals(totals: Iterable[tuple[str, str]], lookup: CurrencyLookup) -> dict[str, int]:
@@ -61,8 +63,11 @@ def transfer_file(
     """Pay a file if all of it is valid, and exit with the report's code."""
     lookup = currency_lookup(wallet)
     totals_minor = _parse_totals(options.expected_totals, lookup)
+    warn = partial(click.echo, err=True)
     try:
-        with load(source, options.csv, lambda text: click.echo(text, err=True), lookup) as file:
+        with load(
+            source, options.csv, warn, lookup, allow_float_ids=options.allow_float_ids
+        ) as file:
             _check_expected(file, options, totals_minor)
             if options.dry_run:
                 _show_summary(file, as_json=wallet.as_json)
@@ -192,8 +197,12 @@ def _pay(wallet: Wallet, file: PaymentFile, coordination: str | None) -> None:
 
     async def send(client: AsyncWalletClient) -> None:
         # One call for the whole file, so that no line overtakes an earlier one that is pending.
+        # The file's ids were checked when it was loaded.
+        outcomes = client.transfer_batch(
+            transfers(), coordination=coordination, allow_float_ids=True
+        )
         try:
-            async for outcome in client.transfer_batch(transfers(), coordination=coordination):
+            async for outcome in outcomes:
                 report.add(numbers.popleft(), outcome)
         except RejectedError:
             report.request_rejected()

@@ -108,6 +108,11 @@ _REFUND_OF: Final = _single_option(
     callback=lambda _context, _option, name: _checked_encoding(name),
     help="Encoding of a CSV file that is neither UTF-8 nor UTF-16, such as cp1252.",
 )
+@click.option(
+    "--allow-float-ids",
+    is_flag=True,
+    help="Accept transaction ids such as 1001.0 in the file, which are usually rewritten integers.",
+)
 @_TRANSACTION_ID
 @_REFERENCE
 @METADATA
@@ -147,6 +152,7 @@ def transfer(
         order.pop("dry_run"),
         order.pop("expect_count"),
         order.pop("expect_total"),
+        order.pop("allow_float_ids"),
     )
     if files:
         if len(files) > 1 or any(order.values()):
@@ -155,7 +161,8 @@ def transfer(
         return
     if options != FileOptions():
         raise click.UsageError(
-            "--dry-run, --expect-*, --decimal-* and --encoding need --file. Nothing was sent."
+            "--dry-run, --expect-*, --decimal-*, --encoding and --allow-float-ids need --file."
+            " Nothing was sent."
         )
     if order["currency"] is None:  # the last argument
         raise click.UsageError("Missing argument: give FROM TO AMOUNT CURRENCY, or --file.")

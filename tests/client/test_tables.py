@@ -10,6 +10,7 @@ import pyarrow as pa
 import pytest
 
 from ewallet_client import AsyncWalletClient, RejectedError
+from tests.float_ids import FLOAT_IDS, OTHER_IDS
 from tests.proxy.conftest import run_wallet
 
 pytestmark = pytest.mark.server
@@ -167,3 +168,19 @@ async def test_a_batch_that_the_wallet_rejects_as_a_whole_raises(wallet: AsyncWa
     with pytest.raises(RejectedError) as rejected:
         await anext(wallet.transfer_batch(table(), coordination="unheard-of"))
     assert (rejected.value.status, rejected.value.code) == (400, "invalid_request")
+
+
+@pytest.mark.parametrize("amounts", [{}, {"amount_minor": None, "amount": ["10.50", "1"]}])
+async def test_a_table_whose_ids_were_rewritten_as_floats_is_paid_only_if_they_are_meant(
+    wallet: AsyncWalletClient, amounts: dict[str, Any]
+) -> None:
+    for transaction_id in FLOAT_IDS:
+        for ids in (["1", transaction_id], [None, transaction_id], categorical([transaction_id])):
+            with pytest.raises(RejectedError, match=r"would pay again.*allow_float_ids=True"):
+                await send(wallet, table(transaction_id=ids, **amounts))
+    assert (await wallet.account("42"))["balance"] == "0.00"
+    meant = table(transaction_id=FLOAT_IDS[:2], **amounts)
+    outcomes = [each async for each in wallet.transfer_batch(meant, allow_float_ids=True)]
+    for transaction_id in OTHER_IDS:
+        outcomes += await send(wallet, table(transaction_id=["1", transaction_id], **amounts))
+    assert {each["status"] for each in outcomes} == {"completed"}

@@ -24,6 +24,7 @@ from ewallet.cli.payment_file.loader import CsvOptions, load
 from proxy.requests.fields import COORDINATION_HEADER
 from proxy.requests.schemas import TransferRequest
 from proxy.requests.transactions import HoldRequest, SingleTransferRequest, TransactionRequest
+from tests.float_ids import FLOAT_IDS, OTHER_IDS
 
 HEADER = "transaction_id,from,to,amount,currency,reference\n"
 PLAIN = HEADER + "t1,firm,ann,10.50,USD,Café\nt2,firm,bob,2500,USD,\n"
@@ -256,3 +257,26 @@ def test_a_column_for_a_field_that_batches_lack_stops_the_file() -> None:
             result = dry_run(content)
             assert result.exit_code == 2, name
             assert f"The column {name!r} would be ignored" in result.stderr
+
+
+def with_id(kind: str, transaction_id: str) -> str | bytes:
+    if kind == "Parquet":
+        return as_parquet(transaction_id=["t1", transaction_id])
+    return PLAIN.replace("t2", f" {transaction_id} ")
+
+
+@pytest.mark.parametrize("kind", ["CSV", "Parquet"])
+@pytest.mark.parametrize("transaction_id", FLOAT_IDS)
+def test_an_id_that_was_rewritten_as_a_float_is_rejected_unless_it_is_meant(
+    kind: str, transaction_id: str
+) -> None:
+    result = dry_run(with_id(kind, transaction_id))
+    assert result.exit_code == 2
+    assert f"{transaction_id!r} looks like a floating-point number" in result.stderr
+    assert "changing them would pay again: keep them, and use --allow-float-ids" in result.stderr
+    assert dry_run(with_id(kind, transaction_id), "--allow-float-ids").exit_code == 0
+
+
+@pytest.mark.parametrize("transaction_id", OTHER_IDS)
+def test_other_ids_with_dots_and_digits_are_valid(transaction_id: str) -> None:
+    assert read(with_id("CSV", transaction_id))[1][0] == transaction_id

@@ -13,6 +13,7 @@ from click.testing import CliRunner, Result
 from pyarrow import parquet
 
 from ewallet.cli.main import main
+from ewallet.cli.payment_file.columns import BATCH_ROWS
 from ewallet_client import AsyncWalletClient
 from proxy.access.callers import Callers
 from proxy.access.quota import Limits
@@ -220,3 +221,22 @@ async def test_a_file_that_exceeds_the_rate_limit_is_paid_in_one_run(tmp_path: P
         await wallet.open("ann")
         result = await pay(wallet, tmp_path / "may.csv", text, "--json")
         assert (result.exit_code, json.loads(result.stdout)["completed"]) == (0, 4_001)
+
+
+async def test_a_file_whose_ids_pandas_rewrote_is_not_paid_again(
+    wallet: HttpWallet, tmp_path: Path
+) -> None:
+    for transaction_id, exit_code in (("1001", 0), ("1001.0", 2)):
+        text = f"{HEAD}{transaction_id},firm,ann,10.00,USD,\n"
+        assert (await pay(wallet, tmp_path / "may.csv", text)).exit_code == exit_code
+    assert (await wallet.get("/wallet/accounts/ann"))["body"]["balance"] == "10.00"
+
+
+@pytest.mark.slow
+async def test_float_ids_that_are_meant_are_paid_in_a_file_that_is_sent_as_arrow(
+    wallet: HttpWallet, tmp_path: Path
+) -> None:
+    await wallet.open("bank", overdraft="1000.00")
+    rows = "".join(f"{number}.0,bank,ann,0.01,USD,\n" for number in range(BATCH_ROWS))
+    result = await pay(wallet, tmp_path / "may.csv", HEAD + rows, "--allow-float-ids")
+    assert result.exit_code == 0

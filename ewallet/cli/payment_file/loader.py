@@ -17,7 +17,14 @@ from msgspec import Struct
 from contracts.money import CurrencyLookup, iso_currency
 from ewallet.cli.payment_file.columns import InvalidFileError, listed
 from ewallet.cli.payment_file.csv_reader import CsvReader
-from ewallet.cli.payment_file.validation import Batch, Problem, find_duplicates, validate
+from ewallet.cli.payment_file.validation import (
+    Batch,
+    Problem,
+    find_duplicates,
+    find_float_ids,
+    validate,
+)
+from ewallet_client._columns import FLOAT_ID_ADVICE
 from infra.runtime.packages import install_command
 
 if TYPE_CHECKING:
@@ -67,6 +74,8 @@ def load(
     options: CsvOptions,
     warn: Callable[[str], None],
     lookup: CurrencyLookup = iso_currency,
+    *,
+    allow_float_ids: bool = False,
 ) -> Iterator[PaymentFile]:
     """Validate a CSV or Parquet file, and yield its transfers. Raise InvalidFileError."""
     # Both files are private and have no name, so nothing is left behind after a crash.
@@ -80,6 +89,9 @@ def load(
             separator = _decimal_separator(reader.delimiter, options.decimal_separator)
             results = (validate(raw, separator, lookup) for raw in reader.batches())
             _check(file.unit, _spool_valid(results, file))
+        if not allow_float_ids:
+            advice = f"{FLOAT_ID_ADVICE} --allow-float-ids."
+            _check(file.unit, find_float_ids(file.batches()), advice)
         _check(file.unit, find_duplicates(file.batches, file.unit))
         yield file
 
@@ -116,10 +128,10 @@ def _spool_valid(results: Iterable[Batch | list[Problem]], file: PaymentFile) ->
             yield from result
 
 
-def _check(unit: str, problems: Iterator[Problem]) -> None:
+def _check(unit: str, problems: Iterator[Problem], *advice: str) -> None:
     """Raise InvalidFileError with the first problems, if there are any."""
     lines = [f"{unit} {number}: {text}" for number, text in islice(problems, _PROBLEMS_SHOWN)]
     if others := sum(1 for _ in problems):
         lines.append(f"… and {others:,} more")
     if lines:
-        raise InvalidFileError("\n".join(["The file has invalid transfers.", *lines]))
+        raise InvalidFileError("\n".join(["The file has invalid transfers.", *lines, *advice]))

@@ -26,13 +26,14 @@ from contracts.money import (
 )
 from contracts.references import is_reference, reference_problem
 from ewallet.cli.payment_file.columns import RawBatch, quoted
-from ewallet_client._columns import METADATA_PREFIX
+from ewallet_client._columns import FLOAT_ID_PATTERN, METADATA_PREFIX
 
 Problem = tuple[int, str]
 """A line or row number, and what is wrong there."""
 
 _IDS: Final = ("transaction_id", "from_account_id", "to_account_id")
 _SWAP_SEPARATORS: Final = str.maketrans(",.", ".,")
+_FLOAT_ID: Final = re.compile(FLOAT_ID_PATTERN)
 _MINOR_UNITS: Final = re.compile(r"[0-9]{1,19}")
 _MAYBE_THOUSANDS: Final = re.compile(r"[1-9][0-9]{0,2}\.[0-9]{3}")
 _MAYBE_DECIMAL: Final = re.compile(r"[0-9]+,[0-9]+")
@@ -121,6 +122,14 @@ def find_duplicates(batches: Callable[[], Iterable[Batch]], unit: str) -> Iterat
             if hash(key) in suspects and (first := first_numbers.setdefault(key, number)) != number:
                 used = f"is already used for the payer {key[0]!r} in {unit} {first}"
                 yield number, f"duplicate transaction_id: {key[1]!r} {used}"
+
+
+def find_float_ids(batches: Iterable[Batch]) -> Iterator[Problem]:
+    """Yield a problem for each transaction id that a tool has probably rewritten as a float."""
+    for batch in batches:
+        for number, text in zip(batch.numbers, batch.texts["transaction_id"], strict=True):
+            if "." in text and _FLOAT_ID.match(text):
+                yield number, f"transaction_id {quoted(text)} looks like a floating-point number"
 
 
 def _metadata_problems(numbers: list[int], columns: dict[str, list[str]]) -> list[Problem]:

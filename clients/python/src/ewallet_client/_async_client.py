@@ -347,7 +347,11 @@ class AsyncWalletClient:
         )
 
     def transfer_batch(
-        self, transfers: Transfers, *, coordination: str | None = None
+        self,
+        transfers: Transfers,
+        *,
+        coordination: str | None = None,
+        allow_float_ids: bool = False,
     ) -> AsyncIterator[TransferOutcome]:
         """Send any number of transfers in batches, and yield their outcomes in the same order.
 
@@ -365,12 +369,15 @@ class AsyncWalletClient:
 
         A batch can't have `refund_of`, `force` or `up_to`. Nothing of a list or table with such a
         field is sent; a generator stops with RejectedError before the batch that has it.
+
+        Nothing of a table with a transaction id such as "1001.0" or "1.001e3" is sent either,
+        unless `allow_float_ids` is True. A tool may have rewritten 1001, which would pay again.
         """
 
         async def outcomes() -> AsyncIterator[TransferOutcome]:
             warning.detach()
             series = BatchSeries(coordination)
-            for batch in series.batches(transfers):
+            for batch in series.batches(transfers, allow_float_ids=allow_float_ids):
                 for outcome in await series.send(self._transport, batch):
                     yield outcome
 

@@ -37,9 +37,9 @@ class BatchSeries:
         """The payers of transfers that stayed pending, and may still be decided at any time."""
         self._payees = set[str]()
 
-    def batches(self, transfers: Transfers) -> Iterator[Batch]:
+    def batches(self, transfers: Transfers, *, allow_float_ids: bool) -> Iterator[Batch]:
         """Yield the batches to `send`. Input is consumed lazily."""
-        return self._sizer.parts(split(transfers))
+        return self._sizer.parts(split(transfers, allow_float_ids=allow_float_ids))
 
     async def send(self, transport: Transport, batch: Batch) -> list[TransferOutcome]:
         """Return the outcomes of the next batch, or none if it must be resent in parts."""

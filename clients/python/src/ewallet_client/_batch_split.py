@@ -15,7 +15,7 @@ from ewallet_client.errors import invalid_request
 Transfers = ArrowTable | Iterable[Mapping[str, object] | ArrowTable]
 
 
-def split(transfers: Transfers) -> Iterator[Batch]:
+def split(transfers: Transfers, *, allow_float_ids: bool = False) -> Iterator[Batch]:
     """Yield the batches for a table, or a series of dicts and tables. Input is consumed lazily."""
     items: Iterable[Any] = [transfers] if isinstance(transfers, ArrowTable) else transfers
     # By type, because checking an instance against a protocol is slow.
@@ -26,7 +26,10 @@ def split(transfers: Transfers) -> Iterator[Batch]:
     else:
         items = map(_check_terms, items)
     for are_tables, group in groupby(items, lambda item: is_table(type(item))):
-        yield from (_batches_of_tables if are_tables else json_batches)(group)
+        if are_tables:
+            yield from _batches_of_tables(group, allow_float_ids=allow_float_ids)
+        else:
+            yield from json_batches(group)
 
 
 def _check_terms(item: Any) -> Any:
@@ -41,7 +44,7 @@ def _check_terms(item: Any) -> Any:
     return item
 
 
-def _batches_of_tables(tables: Iterable[ArrowTable]) -> Iterator[Batch]:
+def _batches_of_tables(tables: Iterable[ArrowTable], *, allow_float_ids: bool) -> Iterator[Batch]:
     if find_spec("pyarrow") is None:
         command = shlex.join([sys.executable, "-m", "pip", "install", "pyarrow"])
         raise ModuleNotFoundError(
@@ -50,4 +53,4 @@ def _batches_of_tables(tables: Iterable[ArrowTable]) -> Iterator[Batch]:
     from ewallet_client._tables import table_batches  # noqa: PLC0415 - pyarrow is optional
 
     for table in tables:
-        yield from table_batches(table)
+        yield from table_batches(table, allow_float_ids=allow_float_ids)

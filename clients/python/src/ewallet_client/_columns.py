@@ -1,4 +1,4 @@
-"""Which columns of a table or a file hold metadata, and which may be ignored.
+"""Which columns of a table or a file hold metadata or may be ignored, and which ids are suspect.
 
 The command line shares these rules.
 """
@@ -8,6 +8,20 @@ from difflib import SequenceMatcher
 from typing import Any, Final
 
 METADATA_PREFIX: Final = "metadata."
+
+FLOAT_ID_PATTERN: Final = r"^-?[0-9]+\.(0*|[0-9]*[eE][+-]?[0-9]+)$"
+"""A transaction id such as `1001.0` or `1.001e3`, which a tool has probably rewritten from `1001`.
+
+The wallet would take it for a new id, and pay again. An exponent without a dot doesn't match,
+because hexadecimal ids such as `12e45678` have that form. Both `re` and pyarrow read this syntax.
+"""
+
+FLOAT_ID_ADVICE: Final = (
+    "pandas and spreadsheets rewrite 1001 as 1001.0 or 1.001e3, and a transfer whose id has changed"
+    " is paid again. If the ids were rewritten, restore the original ones. If they are meant, or"
+    " were already paid in this form, changing them would pay again: keep them, and use"
+)
+"""Ends with the name of the option that allows such ids."""
 
 _CAPTURE: Final = "a batch can't capture holds. Send each capture as a single transfer"
 _ATOMIC: Final = "a batch is not atomic. Send each transaction on its own"

@@ -126,7 +126,11 @@ class WalletClient:
         return series.outcomes
 
     def transfer_batch(
-        self, transfers: Transfers, *, coordination: str | None = None
+        self,
+        transfers: Transfers,
+        *,
+        coordination: str | None = None,
+        allow_float_ids: bool = False,
     ) -> Iterator[TransferOutcome]:
         """Send any number of transfers in batches, and yield their outcomes in the same order.
 
@@ -136,7 +140,7 @@ class WalletClient:
         def outcomes() -> Iterator[TransferOutcome]:
             warning.detach()
             series = BatchSeries(coordination)
-            for batch in series.batches(transfers):
+            for batch in series.batches(transfers, allow_float_ids=allow_float_ids):
                 transport = self._client()._transport  # noqa: SLF001 - two faces of one client
                 yield from background_loop().run(series.send(transport, batch))
 

@@ -12,6 +12,8 @@ import pyarrow.compute as pc
 
 from ewallet_client._batches import JSON_TRANSFERS_MAX, ArrowTable, Batch, json_batches
 from ewallet_client._columns import (
+    FLOAT_ID_ADVICE,
+    FLOAT_ID_PATTERN,
     METADATA_PREFIX,
     metadata_column,
     problem_of_ignoring,
@@ -85,7 +87,7 @@ class ArrowBatch:
         return list(map(with_nested_metadata, self._table.to_pylist()))
 
 
-def table_batches(source: ArrowTable) -> Iterator[Batch]:
+def table_batches(source: ArrowTable, *, allow_float_ids: bool) -> Iterator[Batch]:
     """Yield the batches of a table. Raise RejectedError, before the first, if it is unusable."""
     try:
         table = pa.RecordBatchReader.from_stream(source).read_all()
@@ -94,6 +96,8 @@ def table_batches(source: ArrowTable) -> Iterator[Batch]:
     if not table.num_rows:
         return
     table = pa.table({name: _column(name, table.column(at)) for name, at in _find(table).items()})
+    if not allow_float_ids:
+        _check_no_float_ids(table["transaction_id"])
     optional = [name for name in table.column_names if name not in (*_REQUIRED, *_AMOUNTS)]
     table = table.drop_columns([name for name in optional if table[name].null_count == len(table)])
     key_count = sum(name.startswith(METADATA_PREFIX) for name in table.column_names)
@@ -153,6 +157,15 @@ def _column(name: str, column: Any) -> Any:
     except pa.ArrowException as error:
         raise _rejected(f"its column {name} can't be converted to {target}: {error}") from error
     return column
+
+
+def _check_no_float_ids(ids: Any) -> None:
+    suspects = ids.filter(pc.match_substring_regex(ids, FLOAT_ID_PATTERN))
+    if len(suspects):
+        raise _rejected(
+            f"its transaction_id {suspects[0].as_py()!r} looks like a floating-point number."
+            f" {FLOAT_ID_ADVICE} allow_float_ids=True"
+        )
 
 
 def _decoded(chunk: Any) -> Any:
