@@ -49,6 +49,8 @@ async def main(address: str) -> None:
     url = os.environ.get("EWALLET_URL", "http://127.0.0.1:8080")
     async with AsyncWalletClient(url, key=os.environ.get("EWALLET_KEY")) as wallet:
         async for page in wallet.follow(cursor):
+            if "history_begins_at" in page:
+                sys.exit("The wallet has lost its oldest events, so the feed lacks some transfers.")
             await store(database, page)
 
 

@@ -264,8 +264,8 @@ HISTORY_REPLACED: Final = ProblemKind(
     "history_replaced",
     409,
     "The cursor or page token refers to an event that this wallet does not have, most likely"
-    " because it was restored from a backup. Discard what you have read and start over without it,"
-    " or resume the event feed at the error's `cursor`.",
+    " because it was restored from a backup, or has lost its old events with one. Discard what you"
+    " have read and start over without it, or resume the event feed at the error's `cursor`.",
 )
 TIMESTAMP_IN_FUTURE: Final = ProblemKind(
     "timestamp_in_future",

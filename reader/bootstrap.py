@@ -91,7 +91,7 @@ async def serve_on(
         asyncio.Lock(),
         QueryScheduler(broker, Lookups(ThreadPoolExecutor(1, "past"), small_rows)),
         min(settings.snapshot_events, _MEMTABLE_BYTES_MAX // EVENT_BYTES // len(numbers)),
-        JournalCache(broker, settings.archive),
+        JournalCache(broker, settings.archive, secret=settings.backup_secret),
         settings.partition_count,
     )
     with ExitStack() as files:

@@ -58,6 +58,15 @@ class Position(Struct, frozen=True, array_like=True):
     """Time of the frame's last event, Unix ms."""
 
 
+class FeedBase(Struct, frozen=True, array_like=True):
+    """Where the feed begins, in a wallet whose older history is lost. See `infra.backup.base`."""
+
+    at_ms: int
+    """Time of the newest event that the base includes, Unix ms."""
+    positions: tuple[Position, ...]
+    """For each partition that the wallet had then."""
+
+
 class FeedRecord(Struct, frozen=True, array_like=True):
     """A public event, and where its journal has it."""
 
@@ -85,7 +94,9 @@ class FeedQuery(Struct, frozen=True, array_like=True, tag=45):
     partition_count: int = 0
     """The cursor's number of partitions. If it is a former one, the journal ends at that split."""
     may_rewind: bool = False
-    """If a restore has discarded the position, respond with the fork and no events."""
+    """If the journal lacks the position, respond with the fork or the base, and no events."""
+    wants_base: bool = False
+    """Respond only with the wallet's base, if it has one."""
 
 
 class TipQuery(Struct, frozen=True, array_like=True, tag=46):
@@ -106,7 +117,7 @@ class CallerResponse(Struct, frozen=True, array_like=True, tag=47):
     """The client that requested a payment."""
 
     name: str | None
-    """Empty without authentication. None if the search missed the event among fenced frames."""
+    """Empty without authentication. None if the event is lost, or missed among fenced frames."""
 
 
 class FeedResponse(Struct, frozen=True, array_like=True, tag=45):
@@ -117,3 +128,5 @@ class FeedResponse(Struct, frozen=True, array_like=True, tag=45):
     """Where the next query continues."""
     has_more: bool
     """Whether the journal goes on after it. A response may end before the query's limit."""
+    base: FeedBase | None = None
+    """Set if the query `wants_base`, or if `may_rewind` has moved the position to the base."""

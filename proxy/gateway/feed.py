@@ -13,10 +13,18 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
-from contracts.messages.feed import TIP_WAIT_MS, FeedQuery, FeedResponse, Position, TipQuery
+from contracts.messages.feed import (
+    TIP_WAIT_MS,
+    FeedBase,
+    FeedQuery,
+    FeedResponse,
+    Position,
+    TipQuery,
+)
 from contracts.messages.queries import ClockResponse, Missing, NotFound
+from contracts.timestamps import format_timestamp
 from proxy.gateway.readers import Readers
 from proxy.problems import BY_MISSING, HISTORY_REPLACED, QUERY_TIMEOUT, Problem
 from proxy.requests.feed_cursor import FeedCursor
@@ -26,6 +34,11 @@ _REWOUND: Final = (
     "The cursor refers to events that this wallet does not have, most likely because it was"
     " restored from a backup. Reconcile the events that you read after `cursor`, and resume there."
 )
+_LOST: Final = (
+    "Events after the cursor are lost with the wallet's old backup, and its history now begins at"
+    " {begins_at}. Reconcile what you have missed with the accounts and transfers, which are"
+    " complete, and resume at `cursor`."
+)
 
 
 class Page(Struct, frozen=True):
@@ -34,6 +47,8 @@ class Page(Struct, frozen=True):
     records: list[PartitionRecord]
     cursor: FeedCursor
     has_more: bool
+    begins_ms: int | None = None
+    """On the first page of a history that begins at a base, the time of that base, Unix ms."""
 
 
 class EventFeed:
@@ -48,7 +63,7 @@ class EventFeed:
         """The `TipQuery`s in flight, by partition and sequence."""
 
     def start(self) -> FeedCursor:
-        """Return the cursor before the first event."""
+        """Return the cursor before the wallet's first event, which may be lost."""
         return FeedCursor((Position(),) * self._counts[0])
 
     async def end(self) -> FeedCursor:
@@ -56,33 +71,22 @@ class EventFeed:
         responses = [await self._query(each, FeedQuery(None, 0)) for each in self._partitions]
         return FeedCursor(tuple(response.position for response in responses))
 
+    async def first_page(self, *, limit: int, wait_ms: int) -> Page:
+        """Like `page`, from the base if the wallet has one, and otherwise from its first event."""
+        base = (await self._query(0, FeedQuery(Position(), 0, wants_base=True))).base
+        if base is None:
+            return await self.page(self.start(), limit=limit, wait_ms=wait_ms)
+        page = await self.page(FeedCursor(base.positions), limit=limit, wait_ms=wait_ms)
+        return structs.replace(page, begins_ms=base.at_ms)
+
     async def page(self, cursor: FeedCursor, *, limit: int, wait_ms: int) -> Page:
         """Return up to `limit` events after a cursor, and wait up to `wait_ms` for the first.
 
         Raise Problem if any partition can't be read or lacks the cursor's position. In the second
-        case, it has the cursor at the fork if that can be found.
+        case, it has the cursor at the fork or the base, if that can be found.
         """
         if len(cursor.positions) not in self._counts:
             raise Problem(HISTORY_REPLACED, "The cursor belongs to another wallet.")
-        try:
-            return await self._page(cursor, limit, wait_ms)
-        except Problem as problem:
-            if problem.kind is not HISTORY_REPLACED:
-                raise
-            with suppress(Problem):
-                problem.cursor = str(await self._rewound(cursor))
-                problem.detail = _REWOUND
-            raise
-
-    async def _rewound(self, cursor: FeedCursor) -> FeedCursor:
-        """Move each position that a restore has discarded back to the fork."""
-        positions = []
-        for partition, position in enumerate(cursor.positions):
-            query = FeedQuery(position, 0, len(cursor.positions), may_rewind=True)
-            positions.append((await self._query(partition, query)).position)
-        return FeedCursor(tuple(positions))
-
-    async def _page(self, cursor: FeedCursor, limit: int, wait_ms: int) -> Page:
         until_s = asyncio.get_running_loop().time() + wait_ms / 1_000
         page = await self._read(cursor, range(len(cursor.positions)), limit)
         while not page.has_more and (count := len(page.cursor.positions)) < self._counts[-1]:
@@ -102,8 +106,38 @@ class EventFeed:
 
     async def _read(self, cursor: FeedCursor, partitions: Iterable[int], limit: int) -> Page:
         """Fill a page from one partition after the other. Once it is full, verify the rest."""
-        async with self._readers.merging(FeedQuery(None, limit)):
-            return await self._merge(cursor, partitions, limit)
+        try:
+            async with self._readers.merging(FeedQuery(None, limit)):
+                return await self._merge(cursor, partitions, limit)
+        except Problem as problem:
+            if problem.kind is HISTORY_REPLACED:
+                with suppress(Problem):
+                    resumed, problem.detail = await self._resumption(cursor)
+                    problem.cursor = str(resumed)
+            raise
+
+    async def _resumption(self, cursor: FeedCursor) -> tuple[FeedCursor, str]:
+        """Return where a rejected cursor can resume, and the reason.
+
+        A position that a restore has discarded moves back to the fork, and a lost one on to the
+        base. The others stay.
+        """
+        positions = []
+        base: FeedBase | None = None
+        is_rewound = False
+        for partition, position in enumerate(cursor.positions):
+            query = FeedQuery(position, 0, len(cursor.positions), may_rewind=True)
+            response = await self._query(partition, query)
+            positions.append(response.position)
+            base = base or response.base
+            is_rewound |= response.position.sequence < position.sequence
+        if base is None:
+            return FeedCursor(tuple(positions)), _REWOUND
+        detail = _LOST.format(begins_at=format_timestamp(base.at_ms))
+        if is_rewound:
+            detail = f"{_REWOUND} {detail}"
+        was_split_since = len(base.positions) > len(positions)
+        return FeedCursor(base.positions if was_split_since else tuple(positions)), detail
 
     async def _merge(self, cursor: FeedCursor, partitions: Iterable[int], limit: int) -> Page:
         positions, first, count = (

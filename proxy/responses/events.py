@@ -144,6 +144,17 @@ class EventPage(TypedDict):
     has_more: Annotated[
         bool, Meta(description="Whether the next page is available at once. It may be empty.")
     ]
+    history_begins_at: NotRequired[
+        Annotated[
+            str,
+            Meta(
+                description=(
+                    "Only without a `cursor`, and only if the wallet has lost its older events with"
+                    " a backup: the time after which the feed begins."
+                )
+            ),
+        ]
+    ]
 
 
 Fields = dict[str, Any]

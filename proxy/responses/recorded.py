@@ -122,8 +122,9 @@ class PaymentCaller(TypedDict):
         str | None,
         Meta(
             description=(
-                "Its name, as in the event feed; empty without authentication. Null in the rare"
-                " case that the search missed the event after a failover: the feed still has it."
+                "Its name, as in the event feed; empty without authentication. Null if the event"
+                " was lost with a backup, or in the rare case that the search missed it after a"
+                " failover: the feed then still has it."
             ),
             examples=["shop-app"],
         ),

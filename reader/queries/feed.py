@@ -10,7 +10,7 @@ The client that made a payment is read from the journal too, so that no row has 
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Final, TypeVar
 
 import msgspec
@@ -22,6 +22,7 @@ from contracts.limits import FRAME_BYTES_MAX, PAGE_ENTRIES_MAX, SEQUENCE_WAIT_MS
 from contracts.messages.feed import (
     HASH_PREFIX_BYTES,
     CallerResponse,
+    FeedBase,
     FeedQuery,
     FeedRecord,
     FeedResponse,
@@ -40,6 +41,7 @@ from contracts.messages.queries import (
     TransferQuery,
     TransferResponse,
 )
+from infra.backup.base import Base, JournalBase
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
 from infra.broker.verifier import ChainVerifier, Link
@@ -67,6 +69,9 @@ _PROBED_MESSAGES: Final = 4
 
 _SCANNED_MESSAGES: Final = 32
 """That search ends at a range of this many messages. It is scanned, and as many after it."""
+
+_BASE_WAIT_S: Final = 1.0
+"""How long a request without a cursor waits for the backup. NATS may have all that it needs."""
 
 _T = TypeVar("_T")
 
@@ -118,6 +123,8 @@ def position_at(cursor: Cursor) -> Position:
 
 def empty_page(query: FeedQuery, end: Cursor) -> FeedResponse | None:
     """Return the response to a query that starts at the projection's `end`; None for any other."""
+    if query.wants_base:
+        return None
     newest = position_at(end)
     return FeedResponse([], newest, has_more=False) if query.after in (None, newest) else None
 
@@ -138,6 +145,10 @@ class FeedQueryHandler:
         """Return the events after the query's position, at most up to the projection's `end`."""
         if (empty := empty_page(query, end)) is not None:
             return empty
+        if query.wants_base:
+            return await self._beginning()
+        if query.may_rewind and not await self._look_for_base(SEQUENCE_WAIT_MS / 1_000):
+            return Missing.JOURNAL_END
         after = query.after
         assert after is not None
         if after.sequence > end.tip.sequence:
@@ -157,13 +168,32 @@ class FeedQueryHandler:
         """Return the client of a payment's first event, which is projected. It takes O(log n)."""
         return await self._in_turn(lambda: self._read_caller(transaction_id, start, end))
 
+    async def _beginning(self) -> FeedResponse:
+        await self._look_for_base(_BASE_WAIT_S)
+        base = self._journal.base
+        return FeedResponse([], Position(), has_more=True, base=_feed_base(base) if base else None)
+
+    async def _look_for_base(self, wait_s: float) -> bool:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                return await self._journal.look_for_base()
+        return False
+
+    @property
+    def _first_stored(self) -> int:
+        return self._journal.first_stored(self._partition)
+
+    def _is_lost(self, position: Position) -> bool:
+        """Return whether a position precedes the frames that the base has kept."""
+        return max(position.stream_sequence, 1) < self._first_stored
+
     async def _message(self, sequence: int, last: int) -> StoredMessage:
         return await self._journal.message(self._partition, sequence, last, self._anchors)
 
     async def _in_turn(self, read: Callable[[], Awaitable[_T]]) -> _T | Missing:
         try:
             async with asyncio.timeout(SEQUENCE_WAIT_MS / 1_000), self._lock:
-                return await read()
+                return await self._read_with_newest_base(read)
         except (FatalBrokerError, UnsupportedFormatError) as error:
             _log.error("The event feed can't be read: %s", error)  # not a bug
             count_fault(Fault.DAMAGED_JOURNAL)
@@ -172,7 +202,20 @@ class FeedQueryHandler:
         except (BrokerError, TimeoutError):
             return Missing.JOURNAL_END
 
+    async def _read_with_newest_base(self, read: Callable[[], Awaitable[_T]]) -> _T:
+        """Repeat a failed read if a new base shows that it has touched lost frames."""
+        first_stored = self._first_stored
+        try:
+            return await read()
+        except FatalBrokerError:
+            await self._journal.look_for_base()
+            if self._first_stored == first_stored:
+                raise
+        return await read()
+
     async def _read(self, position: Position, limit: int, end: Cursor) -> FeedResponse | Missing:
+        if self._is_lost(position):
+            return Missing.HISTORY
         tip, first = genesis(self._partition), 1
         if position.sequence:
             message = await self._locate(position, end.stream_sequence)
@@ -199,16 +242,24 @@ class FeedQueryHandler:
         return FeedResponse(records, position, position.sequence < end.tip.sequence)
 
     async def _rewind(self, lost: Position, end: Cursor) -> FeedResponse:
-        """Return the fork before a discarded position. In doubt, the start skips no event."""
+        """Return the fork before a discarded position. In doubt, the start skips no event.
+
+        If the frames there are lost, return the base.
+        """
         position = Position()
         fork = await self._journal.fork(self._partition, lost.at_ms)
-        if 0 < fork <= end.stream_sequence:
+        if self._first_stored <= fork <= end.stream_sequence:
             message = await self._message(fork, fork)
             sequences = _sequences_in(message)
             if sequences and sequences[-1] < lost.sequence:
                 tip = tip_after(message.data)
                 if tip.at_ms <= lost.at_ms:  # a forged lineage could name a frame after the restore
                     position = position_at(Cursor(tip, fork))
+        base = self._journal.base
+        # The start of a later fork is its split, which follows the base.
+        if base and self._partition in base.journals and self._is_lost(position):
+            position = _base_position(base.journals[self._partition])
+            return FeedResponse([], position, has_more=True, base=_feed_base(base))
         return FeedResponse([], position, position.sequence < end.tip.sequence)
 
     async def _read_caller(
@@ -231,6 +282,7 @@ class FeedQueryHandler:
     async def _shortly_before(self, sequence: int, last: int) -> int:
         """Return a stream sequence at or shortly before the first frame that reaches an event."""
         low, high = self._anchors.around(sequence, last)
+        low = max(low, self._first_stored)
         while high - low > _SCANNED_MESSAGES:
             guess = (low + high) // 2
             for number in range(guess - _PROBED_MESSAGES + 1, guess + 1):
@@ -267,7 +319,8 @@ class FeedQueryHandler:
         A restore drops fenced frames, which moves later ones. What it restored is then in order,
         so a binary search finds the frame. The first guess is where the frame was.
         """
-        low, high = 1, min(position.stream_sequence, last)
+        low = self._first_stored
+        high = min(position.stream_sequence, last)
         guess, read_ahead = high, last
         while low <= high:
             message = await self._message(guess, read_ahead)
@@ -289,6 +342,17 @@ def _position(sequence: int, tip: Tip, stream_sequence: int) -> Position:
     if not sequence:
         return Position()
     return Position(sequence, stream_sequence, tip.hash[:HASH_PREFIX_BYTES], tip.at_ms)
+
+
+def _feed_base(base: Base) -> FeedBase:
+    journals = (base.journals[each] for each in range(base.slots.partition_count))
+    return FeedBase(base.at_ms, tuple(map(_base_position, journals)))
+
+
+def _base_position(journal: JournalBase) -> Position:
+    if not journal.snapshots:
+        return Position()
+    return position_at(Cursor(journal.snapshots[0].tip, journal.stream_sequence))
 
 
 def _caller_in(frame: JournalFrame, transaction_id: str, start: EventCursor) -> str | None:

@@ -5,24 +5,37 @@
 
 Whoever can write to the archive can change a part and recompute its hashes. So an archived frame
 counts only once its hash chain has reached one that this reader trusts.
+
+If the wallet has a base, the messages before its first part are lost. Nothing announces a new base,
+so a caller looks for one when a read fails.
 """
 
 import asyncio
 import logging
 import sys
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Sequence
 from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
 
-from contracts.chain import Chained, genesis, genesis_before, tip_after, verify_frame
-from contracts.messages.frames import FrameDecodeError
+from contracts.chain import (
+    Chained,
+    Tip,
+    genesis,
+    genesis_before,
+    tip_after,
+    tip_before,
+    verify_frame,
+)
+from contracts.messages.frames import FrameDecodeError, decode_events, frame_hash, peek_prev_hash
 from contracts.subjects import journal_stream
 from infra.backup.archive import Archive, in_archive_thread
+from infra.backup.base import Base, journal_base
 from infra.broker.port import Broker, BrokerError, JournalTruncatedError, StoredMessage
 from infra.broker.verifier import BrokenChainError
+from infra.runtime.backup_check import wallet_base
 from reader.core.anchors import Anchors, is_anchor
 from reader.core.lineage import Cursor
 
@@ -48,8 +61,18 @@ class JournalCache:
     """A FIFO cache that all partitions of a reader share. A batch's frame serves many pages."""
 
     def __init__(
-        self, broker: Broker, archive: Archive | None = None, bytes_max: int = CACHE_BYTES_MAX
+        self,
+        broker: Broker,
+        archive: Archive | None = None,
+        bytes_max: int = CACHE_BYTES_MAX,
+        *,
+        secret: str | None = None,
     ) -> None:
+        """Without the backup's `secret`, no base counts, because nothing authenticates it."""
+        self.base: Base | None = None
+        """The wallet's base, as far as `look_for_base` has found it."""
+        self._secret = secret
+        self._base_search: asyncio.Task[bool] | None = None
         self._broker = broker
         self._archive = archive
         self._bytes_max = bytes_max
@@ -84,6 +107,29 @@ class JournalCache:
             return 0
         extent = await self._broker.extent(journal_stream(partition))
         return await in_archive_thread(self._archive.fork, extent.archived_as, at_ms)
+
+    def first_stored(self, partition: int) -> int:
+        """Return the stream sequence before which a journal's messages are known to be lost."""
+        return journal_base(self.base, partition).first_part
+
+    async def look_for_base(self) -> bool:
+        """Update `base`, and return False if the backup can't be read.
+
+        Concurrent callers share one search, so a bucket that hangs occupies only one thread.
+        """
+        if self._base_search is None or self._base_search.done():
+            self._base_search = asyncio.create_task(self._read_base())
+        return await asyncio.shield(self._base_search)
+
+    async def _read_base(self) -> bool:
+        if self._archive is None or self._secret is None:
+            return True
+        try:
+            self.base = await wallet_base(self._broker, self._archive.location, self._secret)
+        except (BrokerError, OSError) as error:
+            _log.warning("The backup can't be searched for a base: %s", error)
+            return False
+        return True
 
     def clear(self) -> None:
         """Forget all messages, so that a repaired journal is read again."""
@@ -120,7 +166,9 @@ class JournalCache:
         self, partition: int, first: int, anchors: Anchors
     ) -> dict[int, StoredMessage]:
         """Cache and return some messages from `first` on, and add the anchors on the way."""
-        start = anchors.before(first) or await self._end_of_part_before(partition, first)
+        start = anchors.before(first)
+        if start is None or start.stream_sequence < self.first_stored(partition):
+            start = await self._end_of_part_before(partition, first)
         tip = start.tip
         passed: list[Cursor] = []
         kept: dict[int, StoredMessage] = {}
@@ -156,6 +204,12 @@ class JournalCache:
             journal = (await self._broker.extent(stream)).archived_as
             parts = await in_archive_thread(self._archive.parts, journal)
             last = max((each for each in parts if each <= sequence), default=1) - 1
+            first_stored = self.first_stored(partition)
+            follows_lost_part = first_stored > 1 and last < first_stored
+            if follows_lost_part:
+                part = await self._archive.read(journal, first_stored)
+                tip = await in_archive_thread(_tip_before_part, partition, part)
+                return Cursor(tip, first_stored - 1)
         message = await self._broker.stored_message(stream, last) if last else None
         if message is None:
             return Cursor(genesis(partition), 0)
@@ -187,6 +241,21 @@ class JournalCache:
                     slice_bytes = 0
                     await asyncio.sleep(0)  # noqa: TID251  # yields
             first += len(messages)
+
+
+def _tip_before_part(partition: int, part: Sequence[StoredMessage]) -> Tip:
+    """Return the tip that a part claims to continue. Raise BrokenChainError.
+
+    A part may begin with fenced frames, so this follows the hash chain back from its last one.
+    """
+    frames = {frame_hash(each.data): each.data for each in part}
+    oldest = part[-1].data if part else b""
+    while previous := frames.get(peek_prev_hash(oldest) or b""):
+        oldest = previous
+    try:
+        return tip_before(decode_events(oldest))
+    except FrameDecodeError as error:
+        raise BrokenChainError(partition, 0, _FORGED) from error
 
 
 def _size(message: StoredMessage) -> int:

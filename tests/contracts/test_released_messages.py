@@ -29,6 +29,9 @@ ADDED: Final[dict[str, str]] = {
     "subjects.BASE_SUBJECT": "written only after finalization",
     "writer may publish to $KV.WALLET.backup-base": "used only after finalization",
     "AccountChanges.10.past_overdraft_limits_minor": "Without it, replays use the present limit.",
+    "FeedQuery.04.wants_base": "An old reader reports no base, and none exists until finalization.",
+    "FeedResponse.03.base": "likewise",
+    "FeedBase": "It occurs only in `FeedResponse.base`.",
     "LeaderlessStream": "It occurs only in `WriterStatus.leaderless_streams`.",
 }
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""

@@ -267,7 +267,7 @@ async def test_after_kill_9_the_unfinished_page_is_delivered_again(scene: Scene)
 
 @pytest.mark.parametrize(
     ("content", "message"),
-    [("", "does not hold a cursor"), (FeedCursor((Position(2, 2, b"lost", 1),)), "older backup")],
+    [("", "does not hold a cursor"), (FeedCursor((Position(2, 2, b"lost", 1),)), "from a backup")],
     ids=["empty", "lost"],
 )
 async def test_an_unusable_cursor_stops_the_command_and_is_kept(

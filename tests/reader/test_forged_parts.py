@@ -17,11 +17,16 @@ from contracts.messages.events import JOURNAL_FORMAT, AccountOpened, EpochOpened
 from contracts.messages.feed import FeedQuery, FeedResponse, Position
 from contracts.messages.frames import decode_events
 from contracts.messages.queries import Missing
+from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream, journal_subject
+from contracts.versions import RELEASE
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.history import DamagedHistoryError
 from infra.backup.archive import Archive
+from infra.backup.base import Base, JournalBase, store_base
 from infra.backup.locations import Folder
+from infra.backup.snapshot_store import Manifest
+from infra.backup.timeline import timeline_of
 from infra.broker.high_water_mark import high_water_mark_path, read_high_water_mark
 from infra.broker.port import StoredMessage
 from infra.broker.verifier import BrokenChainError
@@ -39,6 +44,7 @@ from reader.queries.feed import FeedQueryHandler, position_at
 from reader.queries.journal_cache import JournalCache
 from simulation.broker.broker import MemoryServer
 from tests.chained_frames import next_frame
+from tests.ewallet.backup.growing_wallet import SECRET
 from tests.polling import until
 
 STREAM: Final = journal_stream(0)
@@ -110,7 +116,9 @@ class Wallet:
 
     def feed(self, anchors: Anchors) -> FeedQueryHandler:
         publisher = Publisher(*6 * [pytest.fail])  # type: ignore[arg-type]
-        return FeedQueryHandler(0, JournalCache(self.broker, self.archive), anchors, publisher)
+        return FeedQueryHandler(
+            0, JournalCache(self.broker, self.archive, secret=SECRET), anchors, publisher
+        )
 
     async def limits(self, feed: FeedQueryHandler, after_frame: int) -> set[int] | Missing:
         """Return the overdraft limits in one page of the feed."""
@@ -162,6 +170,22 @@ async def test_a_reader_without_anchors_serves_the_pages_after_a_hole(wallet: Wa
     await wallet.truncate()
     wallet.lose(1)
     assert await wallet.limits(wallet.feed(Anchors()), 12) == {REAL}
+
+
+async def test_a_page_before_the_base_needs_no_anchor_in_the_lost_parts(wallet: Wallet) -> None:
+    await wallet.truncate()
+    feed = wallet.feed(wallet.anchors())
+    wallet.lose(6)
+    assert await wallet.limits(feed, 11) is Missing.JOURNAL
+    snapshot = Manifest(wallet.name, "reader", RELEASE, *wallet.cursor(FRAME_COUNT), files=())
+    base = Base(SlotMap(1), {0: JournalBase(11, (snapshot,))})
+    store_base(wallet.archive.location, timeline_of(wallet.name), base, "guessed")
+    assert await wallet.limits(feed, 11) is Missing.JOURNAL
+    store_base(wallet.archive.location, timeline_of(wallet.name), base, SECRET)
+    assert await wallet.limits(feed, 11) == {REAL}
+    assert await wallet.limits(feed, 10) is Missing.HISTORY
+    wallet.forge(11, 15)
+    assert await wallet.limits(wallet.feed(wallet.anchors()), 11) is Missing.JOURNAL
 
 
 async def test_a_forged_frame_in_the_place_of_a_fenced_one_is_not_served(tmp_path: Path) -> None:

@@ -92,7 +92,7 @@ def test_follow_resumes_only_within_the_backup(restored: Restored, tmp_path: Pat
     cursor.write_text(restored.lost.events)
     ended = run(*command)
     assert (ended.returncode, ended.stdout) == (os.EX_CONFIG, "")
-    assert "restored from an older backup" in ended.stderr
+    assert "restored from a backup" in ended.stderr
     at_fork = ended.stderr.split()[-1]
     for usable in (restored.kept.events, at_fork):
         cursor.write_text(usable)

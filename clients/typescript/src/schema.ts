@@ -1883,7 +1883,7 @@ export interface components {
          */
         PaymentCaller: {
             /**
-             * @description Its name, as in the event feed; empty without authentication. Null in the rare case that the search missed the event after a failover: the feed still has it.
+             * @description Its name, as in the event feed; empty without authentication. Null if the event was lost with a backup, or in the rare case that the search missed it after a failover: the feed then still has it.
              * @example shop-app
              */
             caller: string | null;
@@ -2376,6 +2376,8 @@ export interface components {
             events: components["schemas"]["FeedEvent"][];
             /** @description Whether the next page is available at once. It may be empty. */
             has_more: boolean;
+            /** @description Only without a `cursor`, and only if the wallet has lost its older events with a backup: the time after which the feed begins. */
+            history_begins_at?: string;
         };
         /**
          * AccountEvent
@@ -3333,7 +3335,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup. Discard what you have read and start over without it, or resume the event feed at the error's `cursor`. */
+            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup, or has lost its old events with one. Discard what you have read and start over without it, or resume the event feed at the error's `cursor`. */
             409: {
                 headers: {
                     [name: string]: unknown;
@@ -3761,7 +3763,7 @@ export interface operations {
                     "application/json": components["schemas"]["TransferPage"];
                 };
             };
-            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup. Discard what you have read and start over without it, or resume the event feed at the error's `cursor`. */
+            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup, or has lost its old events with one. Discard what you have read and start over without it, or resume the event feed at the error's `cursor`. */
             409: {
                 headers: {
                     [name: string]: unknown;
@@ -4371,7 +4373,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup. Discard what you have read and start over without it, or resume the event feed at the error's `cursor`. */
+            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup, or has lost its old events with one. Discard what you have read and start over without it, or resume the event feed at the error's `cursor`. */
             409: {
                 headers: {
                     [name: string]: unknown;
@@ -4611,7 +4613,7 @@ export interface operations {
                     "application/json": components["schemas"]["EventPage"];
                 };
             };
-            /** @description `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup. Discard what you have read and start over without it, or resume the event feed at the error's `cursor`. */
+            /** @description `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup, or has lost its old events with one. Discard what you have read and start over without it, or resume the event feed at the error's `cursor`. */
             409: {
                 headers: {
                     [name: string]: unknown;

@@ -10,6 +10,7 @@ from typing import Final
 import click
 
 from ewallet_client import RejectedError
+from ewallet_client.types import EventPage
 from infra.storage.checked_file import new_file
 
 FROM_START: Final = click.option(
@@ -48,20 +49,27 @@ class StoredCursor:
         """Raise UnrecoverableExit if it is the cursor that the wallet has rejected."""
         if error.code == "history_replaced":
             if error.problem and "cursor" in error.problem:
-                remedy = f"put this cursor there, which is at the fork: {error.problem['cursor']}"
-            else:
-                remedy = (
-                    "put an older cursor there, or remove it and add --from-start, and skip the"
-                    " event ids that you know."
-                )
+                raise UnrecoverableExit(
+                    f"The wallet rejects the cursor in {self._path or 'use'}."
+                    f" {error.problem['detail']} Starting without a cursor would skip the events"
+                    f" since then, so put this `cursor` there: {error.problem['cursor']}"
+                ) from error
             raise UnrecoverableExit(
                 f"The cursor in {self._path or 'use'} names events that this wallet does not have."
                 " It is another wallet, or was restored from an older backup. Reconcile what you"
                 " built from those events. Starting without a cursor would skip the events since"
-                f" the restore, so {remedy}"
+                " the restore, so put an older cursor there, or remove it and add --from-start, and"
+                " skip the event ids that you know."
             ) from error
         if error.code == "invalid_request":
             raise UnrecoverableExit(f"{self._path} does not hold a cursor: {error}") from error
+
+
+def note_on_beginning(page: EventPage) -> str:
+    """Return what to tell the user if a page begins at a base, or ""."""
+    if "history_begins_at" not in page:
+        return ""
+    return f"The feed begins after {page['history_begins_at']}. The wallet has lost older events."
 
 
 @contextmanager

@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from ewallet.cli.escaping import json_line
-from ewallet.cli.events.cursor import CURSOR_FILE_TYPE, FROM_START, open_cursor
+from ewallet.cli.events.cursor import CURSOR_FILE_TYPE, FROM_START, note_on_beginning, open_cursor
 from ewallet.cli.requests import Wallet, connection_options
 from ewallet_client import AsyncWalletClient, RejectedError
 from ewallet_client.types import Event
@@ -37,6 +37,8 @@ def follow(wallet: Wallet, *, from_start: bool, cursor_file: Path | None, until_
     async def print_pages(client: AsyncWalletClient) -> None:
         try:
             async for page in client.follow(stored.cursor):
+                if note := note_on_beginning(page):
+                    click.echo(note, err=True)
                 with _sigterm_deferred() if cursor_file else nullcontext():
                     _print(page["events"], is_durable=cursor_file is not None)
                     stored.advance(page["cursor"])

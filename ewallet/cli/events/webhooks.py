@@ -18,6 +18,7 @@ from ewallet.cli.events.cursor import (
     CURSOR_FILE_TYPE,
     FROM_START,
     UnrecoverableExit,
+    note_on_beginning,
     open_cursor,
 )
 from ewallet.cli.events.delivery import EndpointGoneError, Receiver, new_session, parse_secrets
@@ -195,6 +196,8 @@ class _Relay:
         while True:
             try:
                 async for page in self._client.follow(stored.cursor, limit=PAGE_EVENTS):
+                    if note := note_on_beginning(page):
+                        _log.warning("%s", note)
                     await self._deliver(page["events"])
                     self._progress.finish(page)
                     self._lag.note_page(time.time(), has_more=page["has_more"])

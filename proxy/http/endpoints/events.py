@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from contracts.timestamps import format_timestamp
 from proxy import problems
 from proxy.access.authorization import check_reads_all
 from proxy.access.identity import Scope
@@ -24,12 +25,19 @@ async def events(app: App, request: Request) -> WholeResponse:
     check_reads_all(request.identity)
     feed, cursor = app.gateway.feed, request.values["cursor"]
     wait_ms = parse_preferences(request.http.headers.get("Prefer", "")).wait_ms or 0
-    cursor = await feed.end() if cursor == NOW else cursor or feed.start()
-    page = await feed.page(cursor, limit=request.values["limit"], wait_ms=wait_ms)
+    limit = request.values["limit"]
+    if cursor == NOW:
+        cursor = await feed.end()
+    if cursor:
+        page = await feed.page(cursor, limit=limit, wait_ms=wait_ms)
+    else:
+        page = await feed.first_page(limit=limit, wait_ms=wait_ms)
     if not (app.authenticator.is_off or app.authenticator.is_current(request.identity)):
         raise Problem(problems.UNAUTHENTICATED, "Your key or token expired or was revoked.")
     documents = [event_document(*record) for record in page.records]
     body: EventPage = {"events": documents, "cursor": str(page.cursor), "has_more": page.has_more}
+    if page.begins_ms is not None:
+        body["history_begins_at"] = format_timestamp(page.begins_ms)
     return json_response(200, body)
 
 

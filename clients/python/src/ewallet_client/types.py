@@ -545,6 +545,8 @@ class EventPage(TypedDict):
     events: list[Event]
     cursor: str
     has_more: bool
+    history_begins_at: NotRequired[str]
+    """Only on a page without a cursor, if the wallet has lost the events up to that time."""
 
 
 class WriterStatus(TypedDict):
