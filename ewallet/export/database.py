@@ -15,15 +15,20 @@ from typing import Any, Final
 
 import duckdb
 import msgspec
+from msgspec.structs import replace
 
 from contracts.chain import tip_after
 from contracts.messages.frames import decode_events, frame_hash
+from contracts.partitions import COORDINATOR
 from contracts.subjects import journal_stream
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.history import Progress, no_progress
+from ewallet.export.opening import add_base
 from ewallet.export.parquet import add_history, parquet_files
 from ewallet.export.rows import TABLES
 from ewallet.export.state import Snapshot, State
+from infra.backup.base import Base, JournalBase, journal_base
+from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.committed_end import committed_ends
 from infra.broker.port import Broker
 from infra.broker.verifier import Link
@@ -40,6 +45,7 @@ DatabaseError = duckdb.Error
 """Any DuckDB error. Its message is suitable for users."""
 
 _OTHER_VERSION: Final = "Another version of ewallet made this file."
+_LOST: Final = "The wallet has lost events that this file lacks, and its history begins at a base."
 
 _SCHEMA: Final = """
 CREATE SCHEMA IF NOT EXISTS stored;
@@ -48,6 +54,7 @@ CREATE TABLE IF NOT EXISTS stored.positions (
 );
 CREATE TABLE IF NOT EXISTS stored.files (part VARCHAR, name VARCHAR);
 CREATE TABLE IF NOT EXISTS stored.state (snapshot BLOB);
+CREATE TABLE IF NOT EXISTS stored.base (at_ms BIGINT);
 """
 
 _TOTALS: Final = """
@@ -65,7 +72,11 @@ LEFT JOIN (
     SELECT account_id, sum(amount) AS balance
     FROM entries WHERE time <= cut::TIMESTAMPTZ GROUP BY account_id
 ) AS posted USING (account_id)
-WHERE opened_at <= cut::TIMESTAMPTZ
+WHERE opened_at <= CASE
+    WHEN epoch_ms(cut::TIMESTAMPTZ) < (SELECT max(at_ms) FROM stored.base)
+    THEN error('The tables begin at a base, after that time. Name a later one.')
+    ELSE cut::TIMESTAMPTZ
+END
 GROUP BY currency ORDER BY currency;
 
 CREATE OR REPLACE VIEW totals AS
@@ -99,24 +110,31 @@ _FINAL, _CURRENT = "final", "current"
 """A table's two parts: rows that never change, and rows that each run replaces."""
 
 
-async def catch_up(  # the last three are options
+async def catch_up(
     path: Path,
     broker: Broker,
     partition_count: int,
     data_dir: Path | None = None,
     *,
+    base: Base | None = None,
+    snapshots: SnapshotStore | None = None,
     progress: Progress = no_progress,
     loaded_rows_max: int = LOADED_ROWS_MAX,
-) -> None:
+) -> int | None:
     """Add the events that the database lacks, creating it if needed.
 
-    `data_dir` holds the journals' high-water marks. Raise FatalError if the file is a copy of
-    another history, BlockingIOError if it is in use, DatabaseError, or the errors of `add_history`.
+    `data_dir` holds the journals' high-water marks. A new database begins at the wallet's `base`,
+    whose files `snapshots` has. Return the time of the base at which its rows begin, if any.
+
+    Raise FatalError if the file is a copy of another history or its next events are lost,
+    BlockingIOError if it is in use, DatabaseError, or the errors of `add_base` and `add_history`.
     """
     with _open(path) as database:
         store = _Store(database, path)
         try:
-            after = await store.positions(broker, partition_count)
+            after = await store.positions(broker, partition_count, base)
+            if base and not store.is_new:
+                base = store.without_unread(base, after)
             if not await _is_current(broker, partition_count, after):
                 history = WalletHistory(
                     broker,
@@ -125,9 +143,12 @@ async def catch_up(  # the last three are options
                     close_timeout_s=None,
                     after=after,
                     partitions=range(partition_count),
+                    base=base,
+                    store=snapshots,
                 )
                 await store.extend(history, progress, loaded_rows_max)
             store.create_views()
+            return store.base_ms
         finally:
             store.delete_unused_files()
 
@@ -146,7 +167,19 @@ class _Store:
         self._folder = path.absolute().with_name(f"{path.name}.parquet")
         database.execute(_SCHEMA)
 
-    async def positions(self, broker: Broker, partition_count: int) -> dict[int, Link]:
+    @property
+    def is_new(self) -> bool:
+        """Whether no run has been committed."""
+        return not self._database.execute("SELECT 1 FROM stored.state").fetchall()
+
+    @property
+    def base_ms(self) -> int | None:
+        """The time of the base at which the rows begin, Unix ms. None if they are complete."""
+        return next((at_ms for (at_ms,) in self._rows("base")), None)
+
+    async def positions(
+        self, broker: Broker, partition_count: int, base: Base | None
+    ) -> dict[int, Link]:
         """Return each partition's last stored frame. Raise FatalError if its journal lacks it."""
         if not all((self._folder / name).exists() for _, name in self._rows("files")):
             raise self._unusable(f"Files are missing in {self._folder}.")
@@ -154,6 +187,8 @@ class _Store:
         for partition, sequence, stream_sequence, hash_ in self._rows("positions"):
             message = None
             if partition < partition_count:
+                if stream_sequence < journal_base(base, partition).first_part:
+                    raise self._unusable(_LOST)
                 message = await broker.stored_message(journal_stream(partition), stream_sequence)
             if message is None or frame_hash(message.data) != hash_:
                 raise self._unusable(
@@ -164,22 +199,37 @@ class _Store:
             found[partition] = Link(tip_after(message.data), decode_events(message.data), message)
         return found
 
+    def without_unread(self, base: Base, after: Mapping[int, Link]) -> Base:
+        """Return a base that skips no journal which the database has yet to read from its start.
+
+        Raise FatalError if that start is lost.
+        """
+        unread = base.journals.keys() - {*after, COORDINATOR}
+        if any(base.journals[each].first_part > 1 for each in unread):
+            raise self._unusable(_LOST)
+        return replace(base, journals=base.journals | dict.fromkeys(unread, JournalBase()))
+
     async def extend(
         self, history: WalletHistory, progress: Progress, loaded_rows_max: int
     ) -> None:
         """Export a history that begins at the stored positions, and commit it."""
         make_folder(self._folder)
+        base = history.base if self.is_new else None
         run = secrets.token_hex(8)
         with (
             parquet_files(self._folder, f"_{_FINAL}-{run}") as final,
             parquet_files(self._folder, f"_{_CURRENT}-{run}") as current,
         ):
             state = State(final.write, self._snapshot())
+            if base:
+                await add_base(state, history)
             await add_history(state, history, None, progress)
             snapshot = msgspec.msgpack.encode(state.finish(current.write))
         execute = self._database.execute
         execute("BEGIN; DELETE FROM stored.state; DELETE FROM stored.positions")
         execute("INSERT INTO stored.state VALUES (?)", [snapshot])
+        if base:
+            execute("INSERT INTO stored.base VALUES (?)", [base.at_ms])
         for partition, (tip, _, message) in history.last.items():
             position = [partition, tip.sequence, message.sequence, tip.hash]
             execute("INSERT INTO stored.positions VALUES (?, ?, ?, ?)", position)

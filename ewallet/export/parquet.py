@@ -11,6 +11,7 @@ import pyarrow.parquet as pq
 
 from contracts.partitions import partition_title
 from ewallet.backup.history import History, Progress, no_progress
+from ewallet.export.opening import add_base
 from ewallet.export.rows import TABLES, Row, final_schema
 from ewallet.export.state import Snapshot, State
 from ewallet.export.tables import add_frame
@@ -25,10 +26,11 @@ async def export(
 ) -> Counter[str]:
     """Write NAME.parquet for each table into a folder, and return each table's number of rows.
 
-    Raise OSError, or the errors of `add_history`.
+    Raise OSError, or the errors of `add_base` and `add_history`.
     """
     with parquet_files(folder) as files:
         state = State(files.write, Snapshot())
+        await add_base(state, history)
         await add_history(state, history, until_ms, progress)
         state.finish(files.write)
     return files.row_counts

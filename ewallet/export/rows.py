@@ -51,6 +51,9 @@ class HoldStatus(IntEnum):
     EXPIRED = 3
 
 
+OPENING: Final = max(KIND_NAMES) + 1
+"""The kind of an entry that has an account's whole balance at a base."""
+
 _CODES: Final = {reason: problem.code for reason, problem in BY_REJECTION.items()}
 
 Text = Annotated[str, plain(pa.string())]
@@ -104,7 +107,8 @@ class TransferRow(Row):
     status: Annotated[int, enum_labels(TransferStatus)]
     code: Annotated[int | None, labels(_CODES)]
     coordination: Annotated[int, labels(COORDINATION_NAMES)]
-    caller: Text
+    caller: OptionalText
+    """None if the payment began before a base."""
     time: Time
     partition: Number
     sequence: EventSequence
@@ -134,7 +138,7 @@ class EntryRow(Row):
     time: Time
     partition: Number
     sequence: EventSequence
-    kind: Annotated[int, labels(KIND_NAMES)]
+    kind: Annotated[int, labels({**KIND_NAMES, OPENING: "opening"})]
     transfer_index: OptionalNumber = None
     metadata: Metadata = None
     refund_of_account_id: OptionalText = None

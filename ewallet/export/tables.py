@@ -41,6 +41,7 @@ from ewallet.export.rows import (
     TransferStatus,
 )
 from ewallet.export.state import State
+from reader.core.rows import TransactionState
 
 COLUMNAR_ROWS_MIN: Final = 64
 """Smaller columnar frames cost less one event at a time."""
@@ -63,14 +64,23 @@ _Transfer = (
 )
 """An event with a transfer's content."""
 
+_Transaction = (
+    events.TransactionCompleted
+    | events.TransactionRejected
+    | events.TransactionBegun
+    | TransactionState
+)
+"""An event with a transaction's content, or what a reader keeps of it."""
 
-class _Context(Struct, frozen=True, gc=False):
+
+class Context(Struct, frozen=True, gc=False):
     """Where and when an event happened."""
 
     at_ms: int
     partition: int
     sequence: int
-    caller: str
+    caller: str | None
+    """None if the event precedes a base."""
 
 
 def add_frame(
@@ -95,7 +105,7 @@ def _add_events(state: State, partition: int, frame: EventFrame) -> None:
     ):
         if (handler := HANDLERS.get(type(event))) is not None:
             handler(
-                state, event, _Context(at_ms, partition, sequence, caller.name if caller else "")
+                state, event, Context(at_ms, partition, sequence, caller.name if caller else "")
             )
 
 
@@ -156,67 +166,68 @@ def _accounts_of(state: State, partition: int, outcomes: Outcomes) -> Numbers:
 # --- accounts and assets ---
 
 
-def _account_opened(state: State, event: events.AccountOpened, at: _Context) -> None:
+def _account_opened(state: State, event: events.AccountOpened, at: Context) -> None:
     settings = (event.overdraft_limit_minor, event.owner, AccountStatus.OPEN)
     currency = state.currency(event.currency)
     account = AccountRow(event.account_id, currency, 0, *settings, at.at_ms, at.partition)
     account.memo = event.memo
-    _set_limits(account, event.limits)
+    set_limits(account, event.limits)
     state.open(account)
 
 
-def _account_changed(state: State, event: events.AccountChanged, _at: _Context) -> None:
+def _account_changed(state: State, event: events.AccountChanged, _at: Context) -> None:
     account = state.accounts[state.indexes[event.account_id]]
     account.overdraft_limit = event.overdraft_limit_minor
     account.owner, account.status = event.owner, event.status
     if event.memo is not None:
         account.memo = event.memo
-    _set_limits(account, event.limits)
+    set_limits(account, event.limits)
 
 
-def _set_limits(account: AccountRow, limits: Limits) -> None:
+def set_limits(account: AccountRow, limits: Limits) -> None:
+    """Fill the columns of an account's limits."""
     account.max_balance, spending = limits.max_balance_minor, limits.spending
     account.spending_limit = spending.amount_minor if spending else None
     account.spending_limit_per = spending.per if spending else None
 
 
-def _partition_split(state: State, event: events.PartitionSplit, at: _Context) -> None:
+def _partition_split(state: State, event: events.PartitionSplit, at: Context) -> None:
     state.split(event, at.at_ms)
 
 
-def _asset_defined(state: State, event: events.AssetDefined, at: _Context) -> None:
+def _asset_defined(state: State, event: events.AssetDefined, at: Context) -> None:
     state.assets.append(AssetRow(event.code, event.decimals, at.at_ms))
 
 
 # --- transfers ---
 
 
-def _transfer_completed(state: State, event: events.TransferCompleted, at: _Context) -> None:
+def _transfer_completed(state: State, event: events.TransferCompleted, at: Context) -> None:
     state.transfers.rows.append(_row(state, event, _LOCAL, at))
     _post(state, postings.transfer_postings(event), event, _TRANSFER, at)
 
 
-def _transfer_rejected(state: State, event: events.TransferRejected, at: _Context) -> None:
+def _transfer_rejected(state: State, event: events.TransferRejected, at: Context) -> None:
     if event.reason not in KEY_NOT_CONSUMED:  # otherwise another transfer may have its key
         _end(state, [_row(state, event, _LOCAL, at)], event.reason, at)
 
 
-def _transfer_sent(state: State, event: events.TransferSent, at: _Context) -> None:
+def _transfer_sent(state: State, event: events.TransferSent, at: Context) -> None:
     outbox = state.outboxes[at.partition, event.receiver]
     outbox.unsettled.append(_row(state, event, _CHOREOGRAPHY, at))
     _post(state, postings.outbox_postings(event), event, _TRANSFER, at)
 
 
-def _credit_applied(state: State, event: events.CreditApplied, at: _Context) -> None:
+def _credit_applied(state: State, event: events.CreditApplied, at: Context) -> None:
     _post(state, postings.outbox_postings(event), event, _TRANSFER, at)
 
 
-def _transfer_returned(state: State, event: events.TransferReturned, at: _Context) -> None:
+def _transfer_returned(state: State, event: events.TransferReturned, at: Context) -> None:
     state.outboxes[at.partition, event.receiver].returned[event.offset] = event.reason
     _post(state, postings.outbox_postings(event), event, Kind.RETURN, at)
 
 
-def _outbox_settled(state: State, event: events.OutboxSettled, at: _Context) -> None:
+def _outbox_settled(state: State, event: events.OutboxSettled, at: Context) -> None:
     """As in the API's listing, these transfers keep the time and sequence of their debits."""
     for rows in state.outboxes[at.partition, event.receiver].settle(event.end_offset):
         if isinstance(rows, TransferRow):
@@ -225,7 +236,7 @@ def _outbox_settled(state: State, event: events.OutboxSettled, at: _Context) -> 
             state.transfers.add_batch(rows)
 
 
-def _branch_event(state: State, event: postings.BranchEvent, at: _Context) -> None:
+def _branch_event(state: State, event: postings.BranchEvent, at: Context) -> None:
     key = at.partition, event.from_account_id, event.transaction_id
     branch = state.branches.pop(key, None)
     if (after := postings.branch_after(event, branch)) is not None:
@@ -241,7 +252,7 @@ def _branch_event(state: State, event: postings.BranchEvent, at: _Context) -> No
         state.started[key] = [_row(state, event, event.coordination, at)]
 
 
-def _row(state: State, event: _Transfer, coordination: int, at: _Context) -> TransferRow:
+def _row(state: State, event: _Transfer, coordination: int, at: Context) -> TransferRow:
     """Return the row of a transfer if it completes."""
     return TransferRow(
         event.transaction_id,
@@ -260,7 +271,7 @@ def _row(state: State, event: _Transfer, coordination: int, at: _Context) -> Tra
     )
 
 
-def _end(state: State, rows: list[TransferRow], reason: Rejection | None, at: _Context) -> None:
+def _end(state: State, rows: list[TransferRow], reason: Rejection | None, at: Context) -> None:
     """Give rows their outcome, with its time and sequence."""
     for row in rows:
         row.status, row.code = _COMPLETED if reason is None else TransferStatus.REJECTED, reason
@@ -273,7 +284,7 @@ def _post(
     posted: postings.Postings,
     transfer: _Transfer | TransferRow,
     kind: int,
-    at: _Context,
+    at: Context,
 ) -> None:
     """Apply a transfer's postings: an entry for each change of a balance."""
     for posting in posted:
@@ -304,26 +315,26 @@ def _post(
 # --- transactions and holds ---
 
 
-def _transaction_completed(state: State, event: events.TransactionCompleted, at: _Context) -> None:
+def _transaction_completed(state: State, event: events.TransactionCompleted, at: Context) -> None:
     hold_id = event.capture.hold_id if event.capture else ""
-    state.transfers.rows += _transaction_rows(state, event, hold_id, _LOCAL, at)
+    state.transfers.rows += transaction_rows(state, event, hold_id, _LOCAL, at)
     _share_posted(state, event, at)
 
 
-def _transaction_rejected(state: State, event: events.TransactionRejected, at: _Context) -> None:
+def _transaction_rejected(state: State, event: events.TransactionRejected, at: Context) -> None:
     if event.payer_ids:  # otherwise it consumed no key
         _end_transaction(
-            state, _transaction_rows(state, event, event.hold_id, _LOCAL, at), event, at
+            state, transaction_rows(state, event, event.hold_id, _LOCAL, at), event, at
         )
 
 
-def _transaction_begun(state: State, event: events.TransactionBegun, at: _Context) -> None:
+def _transaction_begun(state: State, event: events.TransactionBegun, at: Context) -> None:
     key = at.partition, event.from_account_id, event.transaction_id
-    state.started[key] = _transaction_rows(state, event, event.hold_id, Coordination.TCC, at)
+    state.started[key] = transaction_rows(state, event, event.hold_id, Coordination.TCC, at)
     _reserve_and_clear(state, event, at)
 
 
-def _transaction_finished(state: State, event: events.TransactionFinished, at: _Context) -> None:
+def _transaction_finished(state: State, event: events.TransactionFinished, at: Context) -> None:
     rows = state.started.pop((at.partition, event.from_account_id, event.transaction_id))
     _end_transaction(state, rows, event, at)
 
@@ -332,19 +343,19 @@ def _end_transaction(
     state: State,
     rows: list[TransferRow],
     outcome: events.TransactionRejected | events.TransactionFinished,
-    at: _Context,
+    at: Context,
 ) -> None:
     for row in rows:
         row.leg = None if row.transfer_index is None else outcome.transfer_index
     _end(state, rows, outcome.reason, at)
 
 
-def _transaction_rows(
+def transaction_rows(
     state: State,
-    event: events.TransactionCompleted | events.TransactionRejected | events.TransactionBegun,
+    event: _Transaction,
     hold_id: str,
     coordination: int,
-    at: _Context,
+    at: Context,
 ) -> list[TransferRow]:
     """Return a transaction's rows if it completes. One of a single transfer is a plain transfer."""
     terms = event.terms
@@ -376,7 +387,7 @@ def _transaction_rows(
 
 
 def _share_posted(
-    state: State, event: events.TransactionCompleted | events.SharePosted, at: _Context
+    state: State, event: events.TransactionCompleted | events.SharePosted, at: Context
 ) -> None:
     _reserve_and_clear(state, event, at)
     is_single = len(event.transfers) == 1
@@ -406,7 +417,7 @@ def _share_posted(
 
 
 def _reserve_and_clear(
-    state: State, event: events.TransactionEvent | events.HoldEvent, at: _Context
+    state: State, event: events.TransactionEvent | events.HoldEvent, at: Context
 ) -> None:
     """Apply the postings that make no entries: held funds, and money in transit."""
     for posting in postings.transaction_postings(event):
@@ -416,7 +427,7 @@ def _reserve_and_clear(
             state.accounts[state.indexes[posting.account_id]].held += posting.held_minor
 
 
-def _hold_placed(state: State, event: events.HoldPlaced, at: _Context) -> None:
+def _hold_placed(state: State, event: events.HoldPlaced, at: Context) -> None:
     _reserve_and_clear(state, event, at)
     if event.replaced is not None:
         old = _close_hold(state, event.account_id, event.replaced.hold_id, HoldStatus.VOIDED, at)
@@ -437,7 +448,7 @@ def _hold_placed(state: State, event: events.HoldPlaced, at: _Context) -> None:
 
 
 def _hold_released(
-    state: State, event: events.HoldVoided | events.HoldExpired, at: _Context
+    state: State, event: events.HoldVoided | events.HoldExpired, at: Context
 ) -> None:
     _reserve_and_clear(state, event, at)
     status = HoldStatus.VOIDED if isinstance(event, events.HoldVoided) else HoldStatus.EXPIRED
@@ -445,7 +456,7 @@ def _hold_released(
 
 
 def _close_hold(
-    state: State, account_id: str, hold_id: str, status: HoldStatus, at: _Context
+    state: State, account_id: str, hold_id: str, status: HoldStatus, at: Context
 ) -> HoldRow:
     hold = state.holds.pop((account_id, hold_id))
     hold.status, hold.closed_at = status, at.at_ms
@@ -454,7 +465,7 @@ def _close_hold(
     return hold
 
 
-HANDLERS: Final[Mapping[type, Callable[[State, Any, _Context], None]]] = {
+HANDLERS: Final[Mapping[type, Callable[[State, Any, Context], None]]] = {
     events.AccountOpened: _account_opened,
     events.AccountChanged: _account_changed,
     events.PartitionSplit: _partition_split,

@@ -8,7 +8,7 @@ A space sorts before every character of an id, so packed holds sort by account i
 """
 
 import struct
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Iterator
 from itertools import islice
 from typing import Final
 
@@ -29,6 +29,9 @@ class OpenHolds:
 
     def __len__(self) -> int:
         return len(self._packed)
+
+    def __iter__(self) -> Iterator[Hold]:
+        return map(_unpacked, self._packed)
 
     def packed(self) -> list[bytes]:
         """Return all holds as a snapshot stores them."""

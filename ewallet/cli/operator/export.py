@@ -13,6 +13,7 @@ from ewallet.cli.operator.connection import run_command
 from ewallet.cli.operator.history import (
     TIMESTAMP,
     history_options,
+    note_first_rows,
     opened_history,
     shown_progress,
     warn_if_unproven,
@@ -52,6 +53,8 @@ async def _export(folder: Path, until_ms: int | None, source: Mapping[str, Any])
             counts = await parquet.export(history, folder, until_ms, progress)
     rows = [(str(folder / f"{name}.parquet"), count) for name, count in counts.items()]
     click.echo(render_table(("file", "rows"), rows))
+    if history.base:
+        note_first_rows(history.base.at_ms)
     warn_if_unproven(history, until_ms)
     complete_ms = proven_ms(history.tips)
     complete = format_timestamp(complete_ms if until_ms is None else min(until_ms, complete_ms))

@@ -201,6 +201,15 @@ def warn_if_unproven(history: History, until_ms: int | None) -> None:
         )
 
 
+def note_first_rows(base_ms: int) -> None:
+    """Say that tables begin at a base, whose time is in Unix ms."""
+    click.echo(
+        f"note: the rows begin at a base, at {format_timestamp(base_ms)}, because the wallet has"
+        " lost older events. The balances at that time are the entries of the kind `opening`.",
+        err=True,
+    )
+
+
 def show_copying() -> None:
     """Let a command log the parts and snapshots that it copies, and the frames that it replays."""
     for name in ("ewallet.backup", "infra.backup.snapshot_store"):

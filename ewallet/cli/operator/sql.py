@@ -27,7 +27,7 @@ from ewallet.cli.operator.connection import (
     nats_options,
     run_command,
 )
-from ewallet.cli.operator.history import shown_progress
+from ewallet.cli.operator.history import base_and_store, note_first_rows, shown_progress
 from ewallet.cli.options import setting
 from ewallet.cli.tables import render_table
 from ewallet.host.data_folder import new_private_file
@@ -36,7 +36,7 @@ from infra.broker.port import Broker, JournalLostError
 from infra.runtime.ownership import SERVICE_FOLDERS, check_owner
 from infra.runtime.packages import install_command
 from infra.runtime.process import FatalError
-from infra.runtime.settings import JournalSettings, read_settings
+from infra.runtime.settings import JournalSettings, ServerSettings, read_settings
 
 _NICENESS: Final = 10
 """Leaves nine tenths of a busy core to the wallet, should it run on the same machine."""
@@ -96,9 +96,20 @@ def sql(
     async def catch_up() -> None:
         async with connected("sql", servers, Role.READER) as broker:
             await _check_partition_count(broker, partition_count)
+            settings = read_settings(ServerSettings, environment_of(Role.READER, servers))
+            base, snapshots = await base_and_store(broker, settings)
             with shown_progress("reading new events") as progress:
-                data_dir = marks_folder(servers)
-                await copy.catch_up(path, broker, partition_count, data_dir, progress=progress)
+                base_ms = await copy.catch_up(
+                    path,
+                    broker,
+                    partition_count,
+                    marks_folder(servers),
+                    base=base,
+                    snapshots=snapshots,
+                    progress=progress,
+                )
+        if base_ms is not None:
+            note_first_rows(base_ms)
 
     os.nice(_NICENESS)
     try:

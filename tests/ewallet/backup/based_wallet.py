@@ -5,13 +5,16 @@ import shutil
 from dataclasses import replace
 from pathlib import Path
 
+from contracts.chain import tip_after
 from contracts.messages.commands import OpenAccount
 from contracts.partitions import all_partitions
+from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
-from ewallet.backup.base import take_base
+from ewallet.backup.base import Draft, take_base
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.service.cut_writer import CutWriter, Limits
 from ewallet.backup.service.refill import refill
+from ewallet.backup.snapshots import wallet_messages
 from ewallet.backup.stored_cuts import Cut, base_of, read_cut
 from ewallet.backup.stored_history import StoredHistory
 from infra.backup.archive import Archive
@@ -19,9 +22,12 @@ from infra.backup.base import Base
 from infra.backup.inventory import Hole
 from infra.backup.locations import Folder
 from infra.backup.snapshot_store import SnapshotStore
+from infra.broker.port import Broker
 from infra.broker.slot_map import ensure_slot_map
 from infra.runtime.backup_check import wallet_base, wallet_timeline
 from proxy.gateway.gateway import Gateway
+from reader.core.lineage import Cursor
+from tests.ewallet.backup.backup_world import Frames
 from tests.ewallet.backup.growing_wallet import SECRET
 from tests.ewallet.backup.split_world import IDS, archive_in
 from tests.proxy.world import Services, submit
@@ -118,3 +124,28 @@ async def stored_history(world: Services) -> StoredHistory:
     location = archive_of(world).location
     cut = await back_up(world)
     return StoredHistory(location, cut, base_of(location, cut, SECRET))
+
+
+async def history_from_base(
+    broker: Broker, slots: SlotMap, past: Frames, folder: Path, partition_count: int = 0
+) -> WalletHistory:
+    """Return the history in a broker, with a base after the frames of a consistent cut.
+
+    `slots` is the slot map at that cut. The broker must have no fenced frames.
+    """
+    draft = Draft(folder / "scratch", slots)
+    ends = {}
+    for partition in all_partitions(slots.partition_count):
+        journal = [data for number, data in past if number == partition]
+        draft.add(partition, f"{journal_stream(partition)}-1", max(len(journal), 1))
+        if journal:
+            ends[partition] = Cursor(tip_after(journal[-1]), len(journal))
+    await draft.advance(ends, lambda partition: wallet_messages(broker, partition))
+    location = archive_in(folder / "backup").location
+    return WalletHistory(
+        broker,
+        partition_count or slots.partition_count,
+        close_timeout_s=None,
+        base=await draft.upload(location),
+        store=SnapshotStore(location),
+    )
