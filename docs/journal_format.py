@@ -37,6 +37,16 @@ body. These integers are big-endian.
 
 Each journal's frames are in order, but an effect may come before its cause in another journal.
 
+A wallet that has lost its old events begins at a *base*: snapshots of its writers and readers, in
+an internal format that no hash chain covers. Its file begins with `ewallet backup 2\\n`, and has
+these records between the first one and the frames, which follow the base:
+
+| kind | body |
+|---|---|
+| 4, once | JSON: the base's `slots`, and for each of its `journals` the `snapshots`, with their `tip`, `stream_sequence` and `files` |
+| 5 | for each of those journals that has snapshots, in that order, the frame that ends at their `tip` |
+| 6 | after that frame, the snapshots' files in their order, in chunks that add up to each `size_bytes` |
+
 ## The hash chain
 
 A frame is one byte for its encoding, followed by a MessagePack array: 1 is an `EventFrame`, 2 a

@@ -31,6 +31,8 @@ def digest(data: bytes) -> bytes:
 
 def frames(file: bytes) -> Iterator[tuple[int, list[Any]]]:
     """Yield the encoding and the fields of each frame. Exit if anything is not intact."""
+    if file.startswith(b"ewallet backup 2\n"):
+        sys.exit("This backup begins at a base, so it lacks the oldest events.")
     if not file.startswith(MAGIC) or digest(file[:-32]) != file[-32:]:
         sys.exit("This is not a complete backup.")
     tips: dict[str, bytes] = {}

@@ -59,7 +59,8 @@ class Draft:
         self._root = root
         self._journals: dict[int, str] = {}
         self._first_parts: dict[int, int] = {}
-        self._ends: Mapping[int, Cursor] = {}
+        self.ends: dict[int, Cursor] = {}
+        """Where the snapshots are, for each journal that is not empty."""
 
     def folder(self, partition: int, role: Role) -> Path:
         """Return a history folder. If it stays empty, its journal is replayed from the start."""
@@ -80,17 +81,18 @@ class Draft:
                 await advance_snapshot(
                     folder, role, partition, self.slots, messages_of(partition), end
                 )
-        self._ends = ends
+        self.ends = dict(ends)
 
-    async def upload(self, location: Location) -> Base:
+    async def upload(self, location: Location, base_id: str = "") -> Base:
         """Store the files, read them back, and return the base, which is not recorded yet.
 
+        An upload with the `base_id` of an interrupted one resumes it.
         Raise FatalError, CorruptFileError or OSError.
         """
         store = SnapshotStore(location, on_rejected=_fail_upload)
-        base_id = secrets.token_hex(8)
+        base_id = base_id or secrets.token_hex(8)
         journals = dict.fromkeys(self._journals, JournalBase())
-        for partition, end in self._ends.items():
+        for partition, end in self.ends.items():
             journal = self._journals[partition]
             snapshots = [
                 await in_snapshot_thread(

@@ -144,6 +144,12 @@ class WalletHistory(History):
             for journal in journals:
                 await self._reach_nats(journal)
 
+    async def frame_at_base(self, partition: int) -> bytes:
+        """See History."""
+        link = await self._base_frame(partition)
+        assert link is not None  # noqa: S101 - the partition is in `first_tips`
+        return link.message.data
+
     async def _base_frame(self, partition: int) -> Link | None:
         start = journal_base(self.base, partition)
         if not start.stream_sequence:

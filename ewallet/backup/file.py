@@ -8,23 +8,33 @@ The first record is the header and the last is the end record; both are human-re
 others are journal frames exactly as stored, each prefixed with a 2-byte partition number. Each
 journal is in order, and a fork's begins at its split (see `History.frames`). Integers are
 big-endian.
+
+A history that begins at a base has version 2, in which these records follow the header: the base,
+as JSON, and then for each journal the frame at the base and the files of its snapshots, in chunks.
 """
 
 import os
 import struct
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from hashlib import blake2b
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from hashlib import blake2b, sha256
 from pathlib import Path
 from typing import Annotated, BinaryIO, Final, TypeVar
 
 import msgspec
 from msgspec import Meta, Struct
 
-from contracts.chain import Tip, Unchained, UnsupportedFormatError, split_in, verify_frame
+from contracts.chain import (
+    Tip,
+    Unchained,
+    UnsupportedFormatError,
+    split_in,
+    tip_after,
+    verify_frame,
+)
 from contracts.limits import FRAME_BYTES_MAX, PARTITION_COUNT_MAX, TIMESTAMP_MS_MAX
-from contracts.messages.frames import DECODE_ERRORS, peek_prev_hash
-from contracts.partitions import partition_name, partition_title
+from contracts.messages.frames import DECODE_ERRORS, FrameDecodeError, peek_prev_hash
+from contracts.partitions import all_partitions, partition_name, partition_title
 from contracts.slot_map import SlotMap
 from contracts.timestamps import parse_timestamp
 from contracts.versions import UNRECORDED, Version
@@ -36,17 +46,23 @@ from ewallet.backup.history import (
     SplitChecker,
     no_progress,
 )
+from ewallet.backup.snapshots import roles_of
+from infra.backup.base import RECORD_BYTES_MAX, Base, journal_base
+from infra.backup.snapshot_store import Role, StoredFile, in_snapshot_thread
 from infra.runtime.process import FatalError
+from infra.storage.checked_file import new_file
 from infra.storage.s3 import S3Path
 
 VERSION: Final = 1
+VERSION_WITH_BASE: Final = 2
+"""Only for a history that begins at a base, so that release 2.0 reads all others."""
 CHECKSUM_BYTES: Final = 32
 
 _MAGIC: Final = b"ewallet backup "
 _MAGIC_BYTES_MAX: Final = len(_MAGIC) + 8
 _RECORD: Final = struct.Struct(">IB")
 _PARTITION: Final = struct.Struct(">H")
-_HEADER, _FRAME, _END = 1, 2, 3
+_HEADER, _FRAME, _END, _BASE, _BASE_FRAME, _CHUNK = range(1, 7)
 _BODY_BYTES_MAX: Final = _PARTITION.size + FRAME_BYTES_MAX
 _READ_BYTES: Final = 1_024 * 1_024
 
@@ -95,12 +111,26 @@ class End(Struct, frozen=True):
 class BackupWriter:
     """Writes a backup to a file that is open for binary writing."""
 
-    def __init__(self, file: BinaryIO, header: Header) -> None:
+    def __init__(self, file: BinaryIO, header: Header, base: Base | None = None) -> None:
+        """With a `base`, add its frames and files in its order, before any other frame."""
+        self.base = base
         self._file = file
         self._checksum = blake2b(digest_size=CHECKSUM_BYTES)
         self.byte_count = 0
-        self._write(b"%b%d\n" % (_MAGIC, VERSION))
+        self._write(b"%b%d\n" % (_MAGIC, VERSION_WITH_BASE if base else VERSION))
         self._record(_HEADER, msgspec.json.encode(header))
+        if base:
+            self._record(_BASE, msgspec.json.encode(base))
+
+    def add_base_frame(self, data: bytes) -> None:
+        """Write the frame at which the next journal's snapshots are."""
+        self._record(_BASE_FRAME, data)
+
+    def add_base_file(self, path: Path) -> None:
+        """Write the next file of a snapshot."""
+        with path.open("rb") as file:
+            while chunk := file.read(FRAME_BYTES_MAX):
+                self._record(_CHUNK, chunk)
 
     def add(self, partition: int, data: bytes) -> None:
         """Write the next frame of a partition's journal."""
@@ -135,6 +165,11 @@ class Backup(History):
         Raise DamagedHistoryError, NotABackupError, UnsupportedFormatError or OSError.
         """
         self._path = path
+        self._base_frames: dict[int, bytes] = {}
+        self._offsets: dict[StoredFile, int] = {}
+        """Where the chunks of each file of the base begin."""
+        self._frames_offset = 0
+        """Where the frames after a base begin, once its files have been checked."""
         self._open: Callable[[], BinaryIO] = (
             path.opener() if isinstance(path, S3Path) else lambda: path.open("rb", _READ_BYTES)
         )
@@ -159,7 +194,27 @@ class Backup(History):
 
     def slots_at(self, at_ms: int | None) -> SlotMap:
         """Return the slot map at a timestamp, or with None at the end."""
-        return self._checker.slots_at(at_ms)
+        slots = self._checker.slots_at(at_ms)
+        if self.base and slots.partition_count <= self.base.slots.partition_count:
+            return self.base.slots  # no frame records the splits before it
+        return slots
+
+    async def frame_at_base(self, partition: int) -> bytes:
+        """See History."""
+        return self._base_frames[partition]
+
+    async def fetch_base(self, partition: int, role: Role, folder: Path) -> None:
+        """See History."""
+        if manifest := journal_base(self.base, partition).snapshot(role):
+            await in_snapshot_thread(self._extract, manifest.files, folder)
+
+    def _extract(self, files: Iterable[StoredFile], folder: Path) -> None:
+        folder.mkdir(parents=True, exist_ok=True)
+        with self._open() as source:
+            for stored in files:
+                source.seek(self._offsets[stored])
+                with new_file(folder / stored.name) as target:
+                    target.writelines(self._chunks(source, stored))
 
     async def _read(self, progress: Progress) -> AsyncIterator[Frame]:
         for frame in self._checked_frames(progress):
@@ -171,10 +226,8 @@ class Backup(History):
         """The partition that is being read, and the sequence that its chain has reached."""
         with self._open() as file:
             size = _size_of(file)
-            self._check_magic(file.readline(_MAGIC_BYTES_MAX))
-            kind, body = self._record(file)
-            self.header = self._decoded(body if kind == _HEADER else b"", Header)
-            checker = SplitChecker(self.header.partitions)
+            self._read_up_to_frames(file, lambda: progress(file.tell() / size))
+            checker = SplitChecker(self.header.partitions, self.first_tips)
             tips = checker.tips
             counts = Counter[int]()
             ends_with_split = False
@@ -205,16 +258,58 @@ class Backup(History):
                 evidence = "the hash chain does not lead to the end that the backup records"
                 raise self._damaged(partition, tip.sequence, evidence)
         checker.end()
+        if self.base and not _leads_to(self.base.slots, checker, self.header.partitions):
+            raise self._damaged(None, 0, "the base has other partitions than the journals")
         if self.header.api_keys and not ends_with_split:  # no hash chain covers the header
             raise self._damaged(None, 0, "the file has API keys, although no split wrote it")
         self.tips, self._checker = tips, checker
 
-    def _record(self, file: BinaryIO) -> tuple[int, bytes]:
+    def _read_up_to_frames(self, file: BinaryIO, on_chunk: Callable[[], None]) -> None:
+        version = self._version_in(file.readline(_MAGIC_BYTES_MAX))
+        kind, body = self._record(file)
+        self.header = self._decoded(body if kind == _HEADER else b"", Header)
+        if self._frames_offset:
+            file.seek(self._frames_offset)
+        elif version == VERSION_WITH_BASE:
+            self._check_base(file, on_chunk)
+
+    def _check_base(self, file: BinaryIO, on_chunk: Callable[[], None]) -> None:
+        """Read the base, and check its frames and files against its record."""
+        kind, body = self._record(file, RECORD_BYTES_MAX)
+        base = self._decoded(body if kind == _BASE else b"", Base)
+        if not _is_complete(base) or base.slots.partition_count > self.header.partitions:
+            raise self._damaged_here("the base record is damaged")
+        for partition, journal in base.journals.items():
+            if not journal.snapshots:
+                continue
+            kind, data = self._record(file)
+            if kind != _BASE_FRAME or _tip_after(data) != journal.snapshots[0].tip:
+                raise self._damaged_here("a frame of the base is damaged")
+            self._base_frames[partition] = data
+            for stored in (each for manifest in journal.snapshots for each in manifest.files):
+                self._offsets[stored] = file.tell()
+                for _ in self._chunks(file, stored):
+                    on_chunk()
+        self.base = base
+        self._frames_offset = file.tell()
+
+    def _chunks(self, file: BinaryIO, stored: StoredFile) -> Iterator[bytes]:
+        """Yield a file of the base. Then raise DamagedHistoryError unless it was intact."""
+        digest = sha256()
+        missing_bytes = stored.size_bytes
+        while missing_bytes > 0 and (record := self._record(file))[0] == _CHUNK:
+            digest.update(record[1])
+            missing_bytes -= len(record[1])
+            yield record[1]
+        if missing_bytes or digest.hexdigest() != stored.sha256:
+            raise self._damaged(None, 0, "a file of the base is damaged")
+
+    def _record(self, file: BinaryIO, bytes_max: int = _BODY_BYTES_MAX) -> tuple[int, bytes]:
         """Return the next record's kind and body."""
         prefix = file.read(_RECORD.size)
         if len(prefix) == _RECORD.size:
             size, kind = _RECORD.unpack(prefix)
-            if size <= _BODY_BYTES_MAX and len(body := file.read(size)) == size:
+            if size <= bytes_max and len(body := file.read(size)) == size:
                 return kind, body
         raise self._damaged_here("the file is damaged or cut off")
 
@@ -234,15 +329,16 @@ class Backup(History):
                 left -= len(data)
             return checksum.digest() if file.read() == checksum.digest() else None
 
-    def _check_magic(self, line: bytes) -> None:
+    def _version_in(self, line: bytes) -> int:
         version = line.removeprefix(_MAGIC).removesuffix(b"\n")
         if not line.startswith(_MAGIC) or not version.isdigit():
             raise NotABackupError(f"{self._path} is not a wallet backup.")
-        if int(version) != VERSION:
+        if int(version) not in {VERSION, VERSION_WITH_BASE}:
             raise NotABackupError(
                 f"{self._path} has the format version {int(version)}, and this program reads"
-                f" {VERSION}. Use the version of ewallet that made it."
+                f" {VERSION} and {VERSION_WITH_BASE}. Use the version of ewallet that made it."
             )
+        return int(version)
 
     def _damaged_here(self, evidence: str) -> DamagedHistoryError:
         return self._damaged(*self._position, evidence)
@@ -254,6 +350,35 @@ class Backup(History):
             return DamagedHistoryError(None, None, evidence, message)
         message = f"{partition_title(partition)}, sequence {sequence}: {evidence}. {advice}"
         return DamagedHistoryError(partition, sequence, evidence, message)
+
+
+def _is_complete(base: Base) -> bool:
+    """Return whether each journal of a base is empty, or has all snapshots at one frame."""
+    if base.journals.keys() != set(all_partitions(base.slots.partition_count)):
+        return False
+    for partition, journal in base.journals.items():
+        if not journal.snapshots:
+            continue
+        roles = tuple(each.role for each in journal.snapshots)
+        places = {(each.tip, each.stream_sequence) for each in journal.snapshots}
+        if roles != roles_of(partition) or len(places) > 1 or journal.stream_sequence < 1:
+            return False
+    return bool(base.snapshots)
+
+
+def _leads_to(first: SlotMap, checker: SplitChecker, partition_count: int) -> bool:
+    """Return whether the splits after a base continue its slot map."""
+    if first.partition_count == partition_count:
+        return not checker.slots_at(None).former_counts
+    counts = checker.slots_at(None).partition_counts
+    return counts[: len(first.partition_counts)] == first.partition_counts
+
+
+def _tip_after(data: bytes) -> Tip | None:
+    try:
+        return tip_after(data)
+    except FrameDecodeError:
+        return None
 
 
 def _start_of(partition: int, first_frame: bytes, tips: Mapping[int, Tip]) -> Tip:

@@ -1,22 +1,30 @@
 """Write a wallet's history to a backup file."""
 
 from collections import Counter
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from contracts.partitions import partition_name
 from ewallet.backup.file import BackupWriter, End, JournalEnd
 from ewallet.backup.history import History, Progress, no_progress
 from ewallet.backup.outboxes import Outboxes
+from infra.backup.base import Base
+from infra.storage.partition_store import read_chunks
+from reader.core.snapshot import state_in
 
 
 async def take_backup(
     history: History, sink: BackupWriter, progress: Progress = no_progress
 ) -> End:
-    """Write all frames of a history to `sink`, and return the end record.
+    """Write a history to `sink`, which must have its base, and return the end record.
 
     Raise FatalError if the journals contradict each other, and the errors of `History.frames`.
     """
+    assert sink.base == history.base  # noqa: S101 - such a file could not be restored
     counts = Counter[int]()
     outboxes = Outboxes()
+    if history.base:
+        await _add_base(history, history.base, sink, outboxes)
     async for frame in history.frames(progress=progress):
         sink.add(frame.partition, frame.data)
         outboxes.add(frame.partition, frame.content)
@@ -27,3 +35,17 @@ async def take_backup(
     end = End(journals, history.complete_ms)
     sink.end(end)
     return end
+
+
+async def _add_base(history: History, base: Base, sink: BackupWriter, outboxes: Outboxes) -> None:
+    for partition, journal in base.journals.items():
+        if journal.snapshots:
+            sink.add_base_frame(await history.frame_at_base(partition))
+        for manifest in journal.snapshots:
+            with TemporaryDirectory(prefix="ewallet-base-") as scratch:
+                folder = Path(scratch) / "history" / manifest.role
+                await history.fetch_base(partition, manifest.role, folder)
+                for file in manifest.files:
+                    sink.add_base_file(folder / file.name)
+                if manifest.role == "reader":
+                    outboxes.resume(partition, state_in(read_chunks(folder)).outboxes)

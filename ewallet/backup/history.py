@@ -222,6 +222,10 @@ class History(ABC):
             message = f"{self._store.location}: {evidence}. Restore it from a copy. {ADVICE}"
             raise DamagedHistoryError(None, None, evidence, message)
 
+    async def frame_at_base(self, partition: int) -> bytes:
+        """Return the frame that leads to one of the `first_tips`. Raise the errors of `frames`."""
+        raise NotImplementedError("only a history with a base has such a frame")
+
     async def frames(
         self, until_ms: int | None = None, progress: Progress = no_progress
     ) -> AsyncIterator[Frame]:

@@ -4,7 +4,9 @@ Offsets and sequences state these causes, so columnar frames are never expanded.
 checks every protocol.
 """
 
+from array import array
 from collections import Counter
+from collections.abc import Iterable
 
 from contracts.chain import split_in
 from contracts.messages.batches import sent_ranges
@@ -12,6 +14,7 @@ from contracts.messages.events import CreditApplied, CreditRejected, OutboxSettl
 from contracts.messages.frames import DecidedBatch, JournalFrame, ReceivedBatch
 from contracts.partitions import partition_title
 from infra.runtime.process import FatalError
+from reader.core.rows import OutboxState
 
 
 class Outboxes:
@@ -21,6 +24,13 @@ class Outboxes:
         self._sent = Counter[tuple[int, int]]()
         self._received = Counter[tuple[int, int]]()
         self._settled = Counter[tuple[int, int]]()
+
+    def resume(self, sender: int, outboxes: Iterable[OutboxState]) -> None:
+        """Begin with a partition's outboxes at a base. All that they had sent may have arrived."""
+        for receiver, first_offset, debits in outboxes:
+            end_offset = first_offset + len(array("q", debits))
+            self._sent[sender, receiver] = end_offset
+            self._received[sender, receiver] = end_offset
 
     def add(self, partition: int, frame: JournalFrame) -> None:
         """Add the next frame of a partition. Raise FatalError like `check` at a split."""

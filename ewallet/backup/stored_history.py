@@ -20,6 +20,7 @@ from infra.backup.base import Base, journal_base
 from infra.backup.locations import Location
 from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.port import FatalBrokerError, StoredMessage
+from infra.broker.verifier import Link
 from infra.runtime.process import FatalError
 
 
@@ -63,13 +64,19 @@ class StoredHistory(History):
                 evidence = "the hash chain does not lead to the end that the cut records"
                 raise self._damaged(partition, journal.tip.sequence, evidence)
 
+    async def frame_at_base(self, partition: int) -> bytes:
+        """See History."""
+        return (await self._base_frame(partition)).message.data
+
+    async def _base_frame(self, partition: int) -> Link:
+        start = journal_base(self.base, partition)
+        async with aclosing(self._messages(partition, start.stream_sequence)) as parts:
+            message, *_ = await anext(parts)
+        return base_frame(partition, start, message)
+
     async def _reader(self, partition: int) -> JournalReader:
         start = journal_base(self.base, partition)
-        after = None
-        if start.stream_sequence:
-            async with aclosing(self._messages(partition, start.stream_sequence)) as parts:
-                message, *_ = await anext(parts)
-            after = base_frame(partition, start, message)
+        after = await self._base_frame(partition) if start.stream_sequence else None
         messages = self._messages(partition, start.stream_sequence + 1)
         end = self.cut.journals[partition].stream_sequence
         reader = JournalReader(partition, messages, after, end, None)

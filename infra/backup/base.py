@@ -21,7 +21,7 @@ from infra.backup.locations import Location
 from infra.backup.snapshot_store import Manifest, Role
 from infra.backup.timeline import BrokenSealError, recent, seal, unseal
 
-_RECORD_BYTES_MAX: Final = 64 * 1_024 * 1_024
+RECORD_BYTES_MAX: Final = 64 * 1_024 * 1_024
 """A record is read before it is authenticated."""
 
 ADVICE: Final = "If they are lost, run `ewallet backup base` on the running wallet."
@@ -110,7 +110,7 @@ def _records(location: Location, timeline: str, secret: str | None) -> list[Base
     for each in location.names(prefix):
         name = f"{prefix}/{each}"
         with suppress(BrokenSealError, msgspec.DecodeError), location.open(name) as source:
-            content = unseal(secret, name, source.read(_RECORD_BYTES_MAX))
+            content = unseal(secret, name, source.read(RECORD_BYTES_MAX))
             records.append(msgspec.json.decode(content, type=Base))
     return records
 

@@ -22,11 +22,11 @@ from hashlib import file_digest, sha256
 from pathlib import Path
 from threading import Lock
 from time import perf_counter  # measures durations for the log; decides nothing
-from typing import BinaryIO, Final, Literal
+from typing import Annotated, BinaryIO, Final, Literal
 from weakref import WeakValueDictionary
 
 import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from contracts.chain import Tip
 from contracts.versions import RELEASE, Version
@@ -67,12 +67,16 @@ _DOWNLOADS: Final = WeakValueDictionary[str, LockType]()
 """A file's SHA-256 → the lock of the thread that is fetching it."""
 
 
+_FileName = Annotated[str, Meta(pattern=r"\A\w[\w-]*\Z")]
+"""A base may be read without a secret, and a forged name must not lead out of a folder."""
+
+
 class StoredFile(Struct, frozen=True):
     """One file of a history folder."""
 
-    name: str
+    name: _FileName
     size_bytes: int
-    sha256: str
+    sha256: _FileName
 
 
 class Manifest(Struct, frozen=True, omit_defaults=True):

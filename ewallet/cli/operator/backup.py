@@ -170,9 +170,14 @@ async def _back_up(target: Path | S3Path, servers: Mapping[str, Any]) -> None:
         cluster_version = await history.cluster_version()
         header = Header(begun_at, history.partition_count, cluster_version=cluster_version)
         with opened as file, shown_progress("backing up") as progress:
-            sink = BackupWriter(file, header)
+            sink = BackupWriter(file, header, history.base)
             end = await take_backup(history, sink, progress)
     elapsed_s = time.monotonic() - started_s
+    if history.base:
+        begins_at = format_timestamp(history.base.at_ms)
+        click.echo(
+            f"note: the history begins at a base, at {begins_at}. The file has it.", err=True
+        )
     _print_summary(str(where), end, history.event_count, sink.byte_count, elapsed_s)
 
 

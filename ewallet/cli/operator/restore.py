@@ -18,7 +18,7 @@ from contracts.slot_map import SlotMap
 from contracts.timestamps import format_timestamp
 from contracts.versions import RELEASE, Version
 from ewallet.backup.embedded import server_on
-from ewallet.backup.file_import import check_restorable, import_file
+from ewallet.backup.file_import import check_restorable, extract_base, import_base, import_file
 from ewallet.backup.history import History, proven_ms
 from ewallet.backup.restore import (
     Origin,
@@ -204,7 +204,7 @@ async def _from_location(location: Location, timeline: str | None, request: _Req
     holes = inventory.holes(cut.stored_ends, base)
     _check_holes_allowed(location, holes, request)
     _warn_of_later_parts(source, cut)
-    _warn_of_base(base, request)
+    _warn_of_base(base, is_authenticated=request.secret is not None)
     if request.secret is None:
         _say(
             f"warning: without its secret in EWALLET_BACKUP_SECRET_FILE, {location} is not"
@@ -240,7 +240,7 @@ async def _continue(source: _Source, origin: Origin, request: _Request) -> None:
         new = await stack.enter_async_context(_new_wallet(origin.slots, request))
         if draft:
             base = await draft.upload(new.archive.location)
-            _warn_of_base(base, request)
+            _warn_of_base(base, is_authenticated=request.secret is not None)
         archives = source.archive, new.archive
         await stack.enter_async_context(continuing(new.broker, origin, *archives, base))
         await claim_location(new.broker, new.archive.location, new.secret, superseded, cut)
@@ -287,15 +287,20 @@ async def _from_backup_file(file: Path | S3Path, request: _Request) -> None:
         await check_restorable(found, request.until_ms, progress)
     _warn_of_discarded_events(found, request.until_ms)
     _warn_of_upgrade(found.header.cluster_version)
-    if request.only_check:
-        return
-    superseded = await _check_location(request, None)
-    async with _new_wallet(found.slots_at(request.until_ms), request) as new:
-        with shown_progress("restoring") as progress:
-            origin = await import_file(found, new.archive, request.until_ms, progress)
-        async with continuing(new.broker, origin, new.archive, new.archive):
-            await claim_location(new.broker, new.archive.location, new.secret, superseded)
-    _warn_of_replays(origin, origin.partitions)
+    _warn_of_base(found.base, is_authenticated=False)
+    with TemporaryDirectory(prefix="ewallet-base-") as scratch:
+        draft = await extract_base(found, request.until_ms, Path(scratch))
+        if request.only_check:
+            return
+        superseded = await _check_location(request, None)
+        async with _new_wallet(found.slots_at(request.until_ms), request) as new:
+            base = await import_base(found, draft, new.archive)
+            with shown_progress("restoring") as progress:
+                origin = await import_file(found, new.archive, request.until_ms, progress)
+            async with continuing(new.broker, origin, new.archive, new.archive, base):
+                await claim_location(new.broker, new.archive.location, new.secret, superseded)
+                await hand_over_base(new.broker, base, new.archive, new.archive, new.secret)
+    _warn_of_replays(origin, () if base else origin.partitions)
 
 
 def _check_holes_allowed(location: Location, holes: Sequence[Hole], request: _Request) -> None:
@@ -320,11 +325,11 @@ def _holes_before(origin: Origin, holes: Iterable[Hole]) -> list[Hole]:
     ]
 
 
-def _warn_of_base(base: Base | None, request: _Request) -> None:
+def _warn_of_base(base: Base | None, *, is_authenticated: bool) -> None:
     if base is None:
         return
     _say(f"note: the history begins at a base, at {format_timestamp(base.at_ms)}.")
-    if request.secret is None:
+    if not is_authenticated:
         _say("warning: nothing authenticates the balances in that base, not even a checkpoint.")
 
 

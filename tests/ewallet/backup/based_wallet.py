@@ -12,9 +12,11 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
 from ewallet.backup.base import Draft, take_base
 from ewallet.backup.cut import WalletHistory
+from ewallet.backup.restore import continuing, hand_over_base
 from ewallet.backup.service.cut_writer import CutWriter, Limits
 from ewallet.backup.service.refill import refill
 from ewallet.backup.snapshots import wallet_messages
+from ewallet.backup.split import Split
 from ewallet.backup.stored_cuts import Cut, base_of, read_cut
 from ewallet.backup.stored_history import StoredHistory
 from infra.backup.archive import Archive
@@ -29,7 +31,7 @@ from proxy.gateway.gateway import Gateway
 from reader.core.lineage import Cursor
 from tests.ewallet.backup.backup_world import Frames
 from tests.ewallet.backup.growing_wallet import SECRET
-from tests.ewallet.backup.split_world import IDS, archive_in
+from tests.ewallet.backup.split_world import IDS, archive_in, empty_world, split_origin
 from tests.proxy.world import Services, submit
 
 TRUNCATION_S = 60
@@ -149,3 +151,18 @@ async def history_from_base(
         base=await draft.upload(location),
         store=SnapshotStore(location),
     )
+
+
+async def split_with_base(world: Services, partition_count: int, base: Base | None) -> Services:
+    """Split a stopped wallet, and return its successor in the same location."""
+    archive = archive_of(world)
+    root = folder_of(world).parent
+    slots = SlotMap(partition_count, world.slots.partition_counts)
+    store = SnapshotStore(archive.location, SECRET)
+    scratch = root / f"split-{partition_count}"
+    stopped = Split(world.connect(), slots, scratch, snapshots=store, now_ms=world.now_ms)
+    origin = await split_origin(stopped, archive)
+    new = use_backup(empty_world(origin, root / str(partition_count), archive), archive)
+    async with continuing(new.connect(), origin, archive, archive, base):
+        await hand_over_base(new.connect(), base, archive, archive, SECRET)
+    return new

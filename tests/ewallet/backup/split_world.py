@@ -19,9 +19,9 @@ from contracts.slot_map import SlotMap
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup, BackupWriter, Header
 from ewallet.backup.file_export import take_backup
-from ewallet.backup.file_import import check_restorable, import_file
+from ewallet.backup.file_import import check_restorable, extract_base, import_base, import_file
 from ewallet.backup.history import History
-from ewallet.backup.restore import Origin, continuing
+from ewallet.backup.restore import Origin, continuing, hand_over_base
 from ewallet.backup.restore_point import origin_at
 from ewallet.backup.split import Split
 from infra.backup.archive import Archive
@@ -55,9 +55,8 @@ def stopped(world: Services) -> WalletHistory:
 
 async def backed_up(history: History, path: Path) -> Backup:
     with path.open("wb") as file:
-        await take_backup(
-            history, BackupWriter(file, Header(HEADER.begun_at, history.partition_count))
-        )
+        header = Header(HEADER.begun_at, history.partition_count)
+        await take_backup(history, BackupWriter(file, header, history.base))
     return Backup(path)
 
 
@@ -68,8 +67,11 @@ async def restore_file(
     assert isinstance(broker, ArchivedJournals)
     archive = broker.archive = archive_in(folder)
     await check_restorable(backup, until_ms)
+    draft = await extract_base(backup, until_ms, folder.with_name(f"{folder.name}-scratch"))
+    base = await import_base(backup, draft, archive)
     origin = await import_file(backup, archive, until_ms)
-    async with continuing(broker, origin, archive, archive):
+    async with continuing(broker, origin, archive, archive, base):
+        await hand_over_base(broker, base, archive, archive, SECRET)
         return archive
 
 

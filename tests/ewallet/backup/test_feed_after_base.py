@@ -8,12 +8,8 @@ from msgspec import structs
 
 from contracts.messages.events import TransferCompleted
 from contracts.messages.feed import CallerQuery, CallerResponse, Position
-from contracts.slot_map import SlotMap
 from contracts.timestamps import format_timestamp
-from ewallet.backup.restore import continuing, hand_over_base
-from ewallet.backup.split import Split
 from infra.backup.base import Base
-from infra.backup.snapshot_store import SnapshotStore
 from proxy.gateway.gateway import Gateway
 from proxy.problems import HISTORY_REPLACED, JOURNAL_UNREADABLE, Problem
 from proxy.requests.feed_cursor import FeedCursor, parse_feed_cursor
@@ -27,18 +23,15 @@ from tests.ewallet.backup.based_wallet import (
     lose_backup,
     new_base,
     open_accounts,
-    use_backup,
+    split_with_base,
 )
-from tests.ewallet.backup.growing_wallet import SECRET
 from tests.ewallet.backup.split_world import (
     IDS,
-    empty_world,
     feed_after,
-    split_origin,
     started,
     trade,
 )
-from tests.proxy.world import Services, submit
+from tests.proxy.world import submit
 from tests.writer.world import transfer
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
@@ -63,20 +56,6 @@ async def resumed_after_loss(gateway: Gateway, cursor: FeedCursor, base: Base) -
     resumed = parse_feed_cursor(error.value.cursor)
     assert resumed
     return resumed
-
-
-async def split(world: Services, partition_count: int, base: Base | None) -> Services:
-    archive = archive_of(world)
-    root = folder_of(world).parent
-    slots = SlotMap(partition_count, world.slots.partition_counts)
-    store = SnapshotStore(archive.location, SECRET)
-    scratch = root / f"split-{partition_count}"
-    stopped = Split(world.connect(), slots, scratch, snapshots=store, now_ms=world.now_ms)
-    origin = await split_origin(stopped, archive)
-    new = use_backup(empty_world(origin, root / str(partition_count), archive), archive)
-    async with continuing(new.connect(), origin, archive, archive, base):
-        await hand_over_base(new.connect(), base, archive, archive, SECRET)
-    return new
 
 
 @pytest.mark.parametrize("partition_count", [1, 2])
@@ -122,7 +101,7 @@ async def test_the_feed_begins_at_the_base_between_two_splits(tmp_path: Path) ->
         await open_accounts(gateway)
         early = await gateway.feed.end()
         await trade(gateway, "one")
-    world = await split(world, 2, None)
+    world = await split_with_base(world, 2, None)
     async with started(world) as gateway:
         await trade(gateway, "two")
         at_split = await feed_until_split(gateway, early)
@@ -131,7 +110,7 @@ async def test_the_feed_begins_at_the_base_between_two_splits(tmp_path: Path) ->
         base = await new_base(world)
         await trade(gateway, "after")
         await asyncio.sleep(1)
-    async with started(await split(world, 4, base)) as gateway:
+    async with started(await split_with_base(world, 4, base)) as gateway:
         await trade(gateway, "four")
         records, begins_ms = await from_beginning(gateway)
         assert begins_ms == base.at_ms

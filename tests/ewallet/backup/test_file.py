@@ -77,9 +77,9 @@ async def test_missing_and_additional_bytes_are_found(frames: Frames, why: Why) 
 
 
 async def test_another_version_is_named(frames: Frames, why: Why) -> None:
-    reason = why(sealed(frames).replace(b"backup 1\n", b"backup 2\n", 1))
+    reason = why(sealed(frames).replace(b"backup 1\n", b"backup 3\n", 1))
     assert reason is not None
-    assert "version 2, and this program reads 1" in reason
+    assert "version 3, and this program reads 1 and 2" in reason
     assert "is not a wallet backup" in str(why(b"PK\3\4 an archive"))
 
 
