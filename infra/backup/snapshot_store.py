@@ -82,7 +82,7 @@ class StoredFile(Struct, frozen=True):
 class Manifest(Struct, frozen=True, omit_defaults=True):
     """The files of a writer or reader at one frame of a journal."""
 
-    journal: str
+    journal: _FileName
     """The journal's `Extent.archived_as`, which identifies the wallet too."""
     role: Role
     release: Version
@@ -92,7 +92,7 @@ class Manifest(Struct, frozen=True, omit_defaults=True):
     """That of the tip's frame."""
     files: tuple[StoredFile, ...]
     """The snapshot comes last."""
-    base_id: str = ""
+    base_id: _FileName = ""
     """Set for a snapshot of a base, whose record has the manifest. See `infra.backup.base`."""
 
     @property

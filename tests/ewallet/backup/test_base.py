@@ -412,3 +412,17 @@ async def test_a_default_backup_is_only_a_copy_and_fills_again(world: Services) 
         assert await holes_of(world) == []
         expected = await balances(gateway)
     await check_serves(await restored(world), paid, expected)
+
+
+@pytest.mark.parametrize("field", ["journal", "base_id", "name"])
+async def test_a_base_that_is_read_without_a_secret_names_nothing_outside_its_folder(
+    world: Services, field: str
+) -> None:
+    async with started(world) as gateway:
+        await fill(world, gateway)
+        lose_backup(world)
+        await new_base(world)
+    (record,) = folder_of(world).glob("recent/1/bases/*")
+    key = b'"%b":"' % field.encode()
+    record.write_bytes(seal_of(record, record.read_bytes()[64:].replace(key, key + b"../")))
+    assert read_base(archive_of(world).location, "1", None) is None
