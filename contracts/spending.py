@@ -102,6 +102,13 @@ class Spending:
             return 0
         return hold.amount_minor if at_ms < window.ends_ms else 0
 
+    def returnable_minor(self, account_id: str, transaction_id: str) -> int:
+        """Return what an account's latest window gets back if an unfinished payment fails."""
+        counted = self._payments.get((account_id, transaction_id))
+        if counted is None or counted.sequence < self.windows[account_id].first_sequence:
+            return 0
+        return counted.amount_minor
+
     # --- evolve ---
 
     def set_limit(self, account_id: str, limit: SpendingLimit | None, sequence: int) -> None:

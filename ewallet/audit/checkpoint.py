@@ -60,19 +60,30 @@ def parse_checkpoint(text: str) -> Checkpoint:
     return found
 
 
+def is_before_base(checkpoint: Checkpoint, slots: SlotMap, tips: Mapping[int, Tip]) -> bool:
+    """Return whether a checkpoint ends before a base that has this slot map and these tips."""
+    if len(checkpoint) - 1 in slots.former_counts:
+        return True
+    shared = checkpoint.keys() & tips.keys()
+    return any(checkpoint[each].sequence < tips[each].sequence for each in shared)
+
+
 class Extension:
     """Proves that journals extend a checkpoint: each must pass through its committed tip.
 
     They must do so while the wallet has the checkpoint's partitions. A later split continues them.
     """
 
-    def __init__(self, checkpoint: Checkpoint, first_slots: SlotMap) -> None:
+    def __init__(
+        self, checkpoint: Checkpoint, first_slots: SlotMap, first_tips: Mapping[int, Tip]
+    ) -> None:
+        """The checkpoint is not older than the base, at which `first_tips` are."""
         self._checkpoint = checkpoint
         self._partition_count = len(checkpoint) - 1
         self.passed: dict[int, Tip] = {}
         """The committed tips that the journals have reached."""
         for partition in checkpoint:
-            self.advance(partition, genesis(partition), first_slots)
+            self.advance(partition, first_tips.get(partition, genesis(partition)), first_slots)
 
     def advance(self, partition: int, tip: Tip, slots: SlotMap) -> None:
         """Take a journal's next tip, and the slot map that is in force there."""

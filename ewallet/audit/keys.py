@@ -21,6 +21,9 @@ from ewallet.audit.findings import Finding
 
 Words = NDArray[np.uint64]
 
+HOLD_SUFFIX: Final = " (hold)"
+"""Makes a name of a hold's id. No transaction id has a space."""
+
 _CHUNK_KEYS: Final = 4_096
 _SUSPECTS_MAX: Final = 4_096
 """Repeated fingerprints that one pass over the file looks up."""
@@ -88,7 +91,7 @@ class ConsumedKeys:
     def _compare(self, suspects: Words) -> Finding | None:
         """Compare the keys that have one of these fingerprints."""
         seen: dict[tuple[bytes, bytes], tuple[int, int]] = {}
-        for chunk in self._chunks():
+        for chunk in self.chunks():
             rows = np.isin(self.fingerprints(chunk.account_ids, chunk.names), suspects)
             partition, columns = chunk.partition.item(), (each[rows].tolist() for each in chunk[1:])
             for account_id, name, sequence in zip(*columns, strict=True):
@@ -105,7 +108,8 @@ class ConsumedKeys:
         self._rows.clear()
         self._row_count = 0
 
-    def _chunks(self) -> Iterator[_Chunk]:
+    def chunks(self) -> Iterator[_Chunk]:
+        """Yield all keys. Call it after `reused`."""
         self._file.seek(0)
         for _ in range(self._chunk_count):
             yield _Chunk(*(np.load(self._file) for _ in _Chunk._fields))

@@ -16,8 +16,10 @@ from ewallet.audit.findings import ViolationError
 class Replay:
     """The books of all partitions. Those of a fork are empty before its split."""
 
-    def __init__(self, partition_count: int) -> None:
+    def __init__(self, partition_count: int, at_base: Iterable[Books] = ()) -> None:
         self.books = [Books(partition) for partition in range(partition_count)]
+        for books in at_base:
+            self.books[books.partition] = books
 
     def add(self, partition: int, frame: JournalFrame) -> None:
         """Book the next of `History.frames`. Raise FindingError if that is impossible."""

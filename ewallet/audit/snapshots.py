@@ -4,7 +4,8 @@ The replay runs the writer's core. That finds a snapshot which the journal doesn
 the journal obeys the money rules is the question of `ewallet.audit.verifier`.
 
 A writer's snapshot is compared in full, with its idempotency records. Of a reader's, which moves no
-money, the balances and overdrafts are compared.
+money, the balances and overdrafts are compared. If the history has a base, the replay starts from
+its writers' snapshots.
 """
 
 import secrets
@@ -23,11 +24,13 @@ from msgspec.structs import replace
 
 from contracts.accounts import Accounts
 from contracts.chain import Tip, split_in
-from contracts.partitions import all_partitions, partition_name
+from contracts.partitions import COORDINATOR, all_partitions, partition_name
 from contracts.slot_map import SlotMap
+from ewallet.audit.base import BaseState
 from ewallet.audit.findings import Finding
-from ewallet.backup.history import Frame
+from ewallet.backup.history import Frame, History
 from ewallet.backup.snapshots import roles_of
+from infra.backup.base import Base, journal_base
 from infra.backup.locations import Location
 from infra.backup.snapshot_store import Role, SnapshotStore
 from infra.storage import sorted_runs
@@ -35,7 +38,7 @@ from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import read_chunks, read_snapshot
 from infra.storage.sorted_runs import Records, Run
 from reader.core.snapshot import state_in
-from writer.core.accounts.idempotency import RECORD_BYTES
+from writer.core.accounts.idempotency import RECORD_BYTES, may_be_totals
 from writer.core.machine import Machine
 from writer.core.snapshot import dump_state, load_state
 
@@ -59,12 +62,17 @@ class _Stored(Struct, frozen=True):
 class _Replayed:
     """One partition's state, with a checksum in place of its idempotency records."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: Machine, runs: Sequence[Run] = ()) -> None:
+        """`runs` have the records of a machine that was loaded from a snapshot."""
         self._machine = machine
         self._checksum = 0
         self._totals: dict[bytes, bytes] = {}
         """Refunded totals, whose superseded records a store may or may not have."""
         self._new_events = 0
+        for records in (part for run in runs for part in run.parts()):
+            is_total = may_be_totals(records)
+            self._checksum += _checksum(_words(records[~is_total]))
+            self._totals |= sorted_runs.find(runs, [*sorted_runs.by_fingerprint(records[is_total])])
 
     def apply(self, frame: Frame) -> None:
         self._machine.apply(frame.content, frame.tip)
@@ -118,7 +126,7 @@ class SnapshotAudit:
     """Takes snapshots, and then the frames of a history, in the order of `History.frames`.
 
     It ignores what no service would start from: a local snapshot that is corrupt or of another
-    version, and any whose frame the history lacks.
+    version, and any whose frame the history lacks, as when it is older than the base.
     """
 
     def __init__(self, first_slots: SlotMap, partition_count: int) -> None:
@@ -138,8 +146,10 @@ class SnapshotAudit:
                 role: Role = "reader" if folder.name == f"{prefix}reader" else "writer"
                 self._add(str(folder), folder, partition, role)
 
-    def add_backup(self, location: Location, secret: str, journals: Mapping[int, str]) -> None:
-        """Authenticate all files of these journals, and take their newest snapshots.
+    def add_backup(
+        self, location: Location, secret: str, journals: Mapping[int, str], base: Base | None = None
+    ) -> None:
+        """Authenticate these journals' files from the base on, and take their newest snapshots.
 
         Raise OSError.
         """
@@ -150,13 +160,29 @@ class SnapshotAudit:
         store = SnapshotStore(location, secret, on_rejected=reject)
         for partition, journal in journals.items():
             for role in roles_of(partition):
-                manifests = store.manifests(journal, role)
+                oldest = journal_base(base, partition).snapshot(role)
+                usable = store.manifests(journal, role, base=oldest)
+                manifests = [each for each in usable if each != oldest]  # `start` reads that one
                 for newest in manifests[:1]:
                     needed = newest.files if role == "writer" else newest.files[-1:]
                     with TemporaryDirectory() as folder:  # open files outlive it
                         if store.download(replace(newest, files=needed), Path(folder)):
                             self._add(f"{location}/{newest.name}", Path(folder), partition, role)
                 store.scrub(manifests)
+
+    async def start(self, history: History, base: BaseState) -> None:
+        """Begin the replay at a history's base, and authenticate its readers' files.
+
+        This takes over the machines of `base`. Raise DamagedHistoryError or OSError.
+        """
+        for partition, snapshot in base.snapshots.items():
+            if partition != COORDINATOR:
+                with TemporaryDirectory() as root:
+                    folder = Path(root) / "reader"
+                    await history.fetch_base(partition, "reader", folder)
+                    self._add("the reader's snapshot of the base", folder, partition, "reader")
+            self._replayed[partition] = _Replayed(snapshot.machine, snapshot.runs)
+            self._compare(partition, base.tips[partition])
 
     def _add(self, name: str, folder: Path, partition: int, role: Role) -> None:
         with suppress(Exception):  # as in `infra.storage.snapshotter.restored`
@@ -179,13 +205,16 @@ class SnapshotAudit:
         try:
             replayed = self._replayed.get(frame.partition) or self._begin(frame)
             replayed.apply(frame)
-            for stored in self._due.pop(frame.tip.hash, ()):
-                self.compared += 1
-                if difference := replayed.difference(stored):
-                    self._report(frame, f"{stored.name} has {difference} than a replay gives")
+            self._compare(frame.partition, frame.tip)
         except Exception as error:  # noqa: BLE001  # the core assumes that frames obey the rules
-            self._report(frame, f"a writer can't replay this frame: {error!r}")
+            self._report(frame.partition, frame.tip, f"a writer can't replay this frame: {error!r}")
             self._due.clear()
+
+    def _compare(self, partition: int, tip: Tip) -> None:
+        for stored in self._due.pop(tip.hash, ()):
+            self.compared += 1
+            if difference := self._replayed[partition].difference(stored):
+                self._report(partition, tip, f"{stored.name} has {difference} than a replay gives")
 
     def _begin(self, frame: Frame) -> _Replayed:
         machine = self._fresh(frame.partition)
@@ -194,8 +223,8 @@ class SnapshotAudit:
         self._replayed[frame.partition] = replayed
         return replayed
 
-    def _report(self, frame: Frame, detail: str) -> None:
-        self.findings.append(Finding(frame.partition, frame.tip.sequence, _RULE, detail))
+    def _report(self, partition: int, tip: Tip, detail: str) -> None:
+        self.findings.append(Finding(partition, tip.sequence, _RULE, detail))
 
 
 def _digest(chunks: Iterable[bytes]) -> bytes:

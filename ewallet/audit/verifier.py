@@ -8,7 +8,8 @@ A split is a barrier: all frames that were written before it, the coordinator's 
 and all others after it. Its own frames are consecutive, in descending order of partitions, and a
 fork's frames begin with its split. `History.frames` has this order.
 
-A history with refunds is read a second time, to find their originals.
+A history with refunds is read a second time, to find their originals. One that has a base
+is verified from there on: see `ewallet.audit.base`.
 """
 
 import sqlite3
@@ -30,10 +31,12 @@ from contracts.messages.events import EpochOpened, Event, FormatRaised
 from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, decode_events
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.slot_map import SlotMap
+from contracts.timestamps import format_timestamp
 from contracts.totals import Totals
 from ewallet.audit import batches
+from ewallet.audit.base import JOURNAL_FORMAT_AT_BASE, BaseState, load_base
 from ewallet.audit.books import Books
-from ewallet.audit.checkpoint import Checkpoint, Extension
+from ewallet.audit.checkpoint import Checkpoint, Extension, is_before_base
 from ewallet.audit.context import Context
 from ewallet.audit.findings import Finding, FindingError, MissingCauseError, ViolationError
 from ewallet.audit.keys import ConsumedKeys
@@ -49,6 +52,7 @@ from ewallet.backup.history import (
     Progress,
     no_progress,
 )
+from infra.backup.base import Base
 from infra.runtime.process import FatalError
 
 _T = TypeVar("_T")
@@ -68,6 +72,8 @@ class Verification(Struct):
     totals_not_compared: list[int] = []
     """On a running wallet, the partitions whose readers had no totals at the cut."""
     snapshots_compared: int = 0
+    base: Base | None = None
+    """Where the history begins, if it is partial. `privileges` has only what follows."""
 
 
 async def verify(
@@ -76,9 +82,17 @@ async def verify(
     progress: Progress = no_progress,
     snapshots: SnapshotAudit | None = None,
 ) -> Verification:
-    """Verify a history. Raise the errors of `History.frames` if it can't be read."""
-    with _opened(await history.first_slots(), history.partition_count, checkpoint) as verifier:
-        try:
+    """Verify a history. Raise the errors of `History.frames` if it can't be read.
+
+    Raise FatalError for a checkpoint that is older than the base.
+    """
+    if checkpoint is not None:
+        _check_provable(history, checkpoint)
+    try:
+        base = await load_base(history)
+        with _opened(base, history.partition_count, checkpoint) as verifier:
+            if snapshots is not None:
+                await snapshots.start(history, base)
             async for frame in history.frames(progress=progress):
                 verifier.add(frame)
                 if snapshots is not None:
@@ -86,13 +100,25 @@ async def verify(
             if verifier.needs_originals:
                 async for frame in history.frames(progress=progress):
                     verifier.add_again(frame)
-        except DamagedHistoryError as damage:
-            return Verification([finding_of(damage)])
-        result = verifier.end()
+            result = verifier.end()
+    except DamagedHistoryError as damage:
+        return Verification([finding_of(damage)])
+    result.base = history.base
     if snapshots is not None and not result.findings:
         result.findings = snapshots.findings
         result.snapshots_compared = snapshots.compared
     return result
+
+
+def _check_provable(history: History, checkpoint: Checkpoint) -> None:
+    base = history.base
+    if base and is_before_base(checkpoint, base.slots, history.first_tips):
+        raise FatalError(
+            "The checkpoint can be neither proved nor disproved: it is older than the base of"
+            f" {format_timestamp(base.at_ms)}, and the events before that are lost. Find out why"
+            " the backup was started afresh. Then verify a copy that has those events, or use a"
+            " later checkpoint."
+        )
 
 
 def finding_of(damage: DamagedHistoryError) -> Finding:
@@ -102,7 +128,7 @@ def finding_of(damage: DamagedHistoryError) -> Finding:
 
 @contextmanager
 def _opened(
-    first_slots: SlotMap, partition_count: int, checkpoint: Checkpoint | None
+    base: BaseState, partition_count: int, checkpoint: Checkpoint | None
 ) -> Iterator["_Verifier"]:
     with (
         TemporaryFile() as key_file,
@@ -111,11 +137,11 @@ def _opened(
     ):
         keys = ConsumedKeys(key_file)
         yield _Verifier(
-            first_slots,
+            base,
             partition_count,
             checkpoint,
             keys=keys,
-            refunds=Refunds(database, keys),
+            refunds=Refunds(database, keys, base),
             backlog=_Backlog(backlog),
         )
 
@@ -159,7 +185,7 @@ class _Verifier:
 
     def __init__(
         self,
-        first_slots: SlotMap,
+        base: BaseState,
         partition_count: int,
         checkpoint: Checkpoint | None,
         *,
@@ -167,18 +193,22 @@ class _Verifier:
         refunds: Refunds,
         backlog: _Backlog,
     ) -> None:
-        self._tips = {each: genesis(each) for each in all_partitions(partition_count)}
-        self._books = {each: Books(each) for each in self._tips}
-        self._slots = first_slots
+        self._tips = {each: genesis(each) for each in all_partitions(partition_count)} | base.tips
+        self._books = {each: Books(each) for each in self._tips} | base.books()
+        self._base = base
+        self._slots = base.slots
         """The slot map in force."""
         self._split_times: list[int] = []
-        self._rules = Rules(first_slots, refunds)
+        self._rules = Rules(base.slots, refunds)
+        base.start(self._rules, self._books)
         self._keys, self._refunds, self._backlog = keys, refunds, backlog
         self._read_again: set[int] = set()
         """The journals whose tips the second pass has reached."""
-        self._extension = None if checkpoint is None else Extension(checkpoint, first_slots)
+        self._extension = (
+            None if checkpoint is None else Extension(checkpoint, base.slots, base.tips)
+        )
         self._privileges, self._since_checkpoint = Privileges(), Privileges()
-        self._formats = defaultdict[int, int](int)
+        self._formats = defaultdict(int, dict.fromkeys(base.tips, JOURNAL_FORMAT_AT_BASE))
         """The highest format that each journal has recorded. No later epoch takes that back."""
         self._waiting: dict[int, tuple[_Wait, Iterator[_Wait]]] = {}
         """By partition, the event that waits, and the suspended check of its frames."""
@@ -231,15 +261,20 @@ class _Verifier:
         partition, tip = frame.partition, self._tips[frame.partition]
         if partition in self._with_originals and frame.tip.sequence <= tip.sequence:
             split_count = sum(at_ms <= frame.tip.at_ms for at_ms in self._split_times)
-            partition_count = self._slots.partition_counts[split_count]
+            partition_count = self._partition_counts[split_count]
             self._refunds.find_originals(partition, partition_count, frame.content)
             if frame.tip == tip:
                 self._read_again.add(partition)
 
     @cached_property
+    def _partition_counts(self) -> tuple[int, ...]:
+        """After the first pass, every number of partitions from the base on."""
+        return self._slots.partition_counts[len(self._base.slots.former_counts) :]
+
+    @cached_property
     def _with_originals(self) -> set[int]:
         """After the first pass, the journals that have refunds, and those they were forked from."""
-        counts = self._slots.partition_counts
+        counts = self._partition_counts
         return {partition % count for partition in self._refunds.journals for count in counts}
 
     def _run(self, partition: int, check: Iterator[_Wait]) -> None:
@@ -301,7 +336,7 @@ class _Verifier:
         totals = totals_of(books)
         findings = self._findings or self._without_cause() or self._unbalanced(totals)
         findings = findings or self._without_original()
-        reused = self._keys.reused()
+        reused = self._keys.reused() or self._base.reused(self._keys)
         if reused is not None and not any(each.rule == reused.rule for each in findings):
             findings.append(reused)
         result = Verification(findings, self._tips, books, totals, self._privileges)

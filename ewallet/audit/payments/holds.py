@@ -16,6 +16,7 @@ from contracts.messages.events import (
 from contracts.rejections import HOLD_ID_NOT_CONSUMED, Rejection
 from ewallet.audit.context import Context, check_amount
 from ewallet.audit.findings import ViolationError
+from ewallet.audit.keys import HOLD_SUFFIX
 
 _BINDING_FORMAT: Final = 11
 """The journal format from which a hold records who placed it."""
@@ -64,6 +65,10 @@ class Holds:
             self._end(event.account_id, event.replaced.hold_id, event.replaced.amount_minor)
         elif isinstance(event, HoldReplaced):
             raise ViolationError("hold", f"{event.hold_id} of {event.account_id} replaces no hold")
+        self.add(event)
+
+    def add(self, event: HoldPlaced) -> None:
+        """Open a hold without any check."""
         hold = _Hold(event.amount_minor, event.expires_at_ms, event.placed_by is PlacedBy.OTHER)
         self._open[event.account_id, event.hold_id] = hold
 
@@ -128,4 +133,4 @@ def _check_placer(at: Context, event: HoldPlaced) -> None:
 
 
 def _consume(at: Context, event: HoldPlaced | HoldRejected) -> None:
-    at.consume(event.account_id, f"{event.hold_id} (hold)")  # no transaction id has a space
+    at.consume(event.account_id, event.hold_id + HOLD_SUFFIX)

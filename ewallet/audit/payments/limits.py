@@ -143,10 +143,8 @@ class AccountLimits:
             self._end(key, has_failed=event.reason is not None)
         elif event.step in FIRST_DEBITS:
             self._debit(at, event.from_account_id, event.amount_minor, key)
-            if event.step is Step.DEBIT and (account := self._find(event.from_account_id)):
-                account.unsettled_minor += event.amount_minor
-                pending = self._payments.setdefault(key, _Pending())
-                pending.unsettled.append((account, event.amount_minor))
+            if event.step is Step.DEBIT:
+                self._keep_room(event.from_account_id, event.amount_minor, key)
         elif event.step in FIRST_CREDITS:
             self._credit(at, event.to_account_id, event.amount_minor)
             if event.step not in PAYING:
@@ -273,6 +271,11 @@ class AccountLimits:
             account.reserved_minor += amount_minor
             self._payments.setdefault(key, _Pending()).credits.append((account, amount_minor))
 
+    def _keep_room(self, account_id: str, amount_minor: int, key: IdempotencyKey) -> None:
+        if account := self._find(account_id):
+            account.unsettled_minor += amount_minor
+            self._payments.setdefault(key, _Pending()).unsettled.append((account, amount_minor))
+
     def _overfilled_minor(self, account: _Account, at: Context, amount_minor: int) -> int:
         """Return by how much a credit would pass the maximum balance; 0 if it wouldn't."""
         max_minor = account.limits.max_balance_minor
@@ -345,12 +348,16 @@ def _window_at(account: _Account, at: Context) -> _Window | None:
     """Return the window of an event, opening it if necessary; None without a spending limit."""
     if (limit := account.limits.spending) is None:
         return None
-    number = at.at_ms // _DAY_MS
-    if limit.per is Period.MONTH:
-        number = _month_of(number)
+    number = window_number(limit.per, at.at_ms)
     if account.window is None or account.window.number < number:
         account.window = _Window(number, at.sequence)
     return account.window
+
+
+def window_number(period: Period, at_ms: int) -> int:
+    """Return the number of UTC days or months from 1970 to a time, Unix ms."""
+    day = at_ms // _DAY_MS
+    return _month_of(day) if period is Period.MONTH else day
 
 
 @lru_cache(maxsize=4)

@@ -13,7 +13,7 @@ import sqlite3
 from collections import Counter
 from collections.abc import Iterator
 from functools import cached_property
-from typing import Final
+from typing import Final, Protocol
 
 import numpy as np
 
@@ -46,20 +46,33 @@ CREATE INDEX by_pair ON citations (original_payer, original_id, payer, payee);
 """`payer` and `payee` are the refund's. Amounts are in minor units."""
 _OF_PAIR: Final = "original_payer = ? AND original_id = ? AND payer = ? AND payee = ?"
 
-_Pair = tuple[str, str, str, str]
+Pair = tuple[str, str, str, str]
 """The original's key, and the refund's payer and payee."""
 _Payment = tuple[int, IdempotencyKey, dict[tuple[str, str], int]]
 """The sequence of a credit, its payment's key, and what that paid by payer and payee."""
 
 
+class LostPayments(Protocol):
+    """What is known of the payments before a history's base."""
+
+    def refund_totals(self, pair: Pair) -> tuple[int, int]:
+        """Return what was refunded and what was in flight at the base, in minor units."""
+
+    def may_have_paid(self, key: IdempotencyKey) -> bool:
+        """Return whether a payment was completed or in flight at the base."""
+
+
 class Refunds:
     """The refunds of a history. Methods that take an event's context raise ViolationError."""
 
-    def __init__(self, database: sqlite3.Connection, keys: ConsumedKeys) -> None:
+    def __init__(
+        self, database: sqlite3.Connection, keys: ConsumedKeys, lost: LostPayments
+    ) -> None:
         """`database` is empty. `keys` lends its hash function."""
         database.executescript(_SCHEMA)
         self._database = database
         self._keys = keys
+        self._lost = lost
         self.journals: set[int] = set()
         """The partitions in which refunds have cited an original."""
 
@@ -88,8 +101,8 @@ class Refunds:
 
     def exempted_minor(self, transaction: OfTransaction, refund: CountedRefund, payer: str) -> int:
         """Return the exempt parts that other refunds have left a payer, right after `reserve`."""
-        unused: dict[_Pair, int] = {}
-        for index, pair, amount_minor in _legs(transaction, refund, {payer}):
+        unused: dict[Pair, int] = {}
+        for index, pair, amount_minor in legs_of(transaction, refund, {payer}):
             unused.setdefault(pair, refund.exempt_minor[index] - sum(self._totals(pair)))
             unused[pair] += amount_minor  # the totals include this refund
         return sum(max(each, 0) for each in unused.values())
@@ -97,7 +110,7 @@ class Refunds:
     def reserve(self, transaction: OfTransaction, refund: Refund, payers: set[str]) -> None:
         """Check the debits of some payers, and count them as in flight."""
         self._check_totals(transaction, refund, payers)
-        for index, pair, amount_minor in _legs(transaction, refund, payers):
+        for index, pair, amount_minor in legs_of(transaction, refund, payers):
             refunded_minor, in_flight_minor = self._totals(pair)
             in_flight_minor += amount_minor
             if (excess_minor := refunded_minor + in_flight_minor - refund.paid_minor[index]) > 0:
@@ -114,14 +127,14 @@ class Refunds:
         """Post or release the debits that were reserved."""
         if is_posted:
             self._check_totals(transaction, refund, payers)
-        for _, pair, amount_minor in _legs(transaction, refund, payers):
+        for _, pair, amount_minor in legs_of(transaction, refund, payers):
             refunded_minor, in_flight_minor = self._totals(pair)
             refunded_minor += amount_minor if is_posted else 0
             self._store(pair, refunded_minor, in_flight_minor - amount_minor)
 
     def _check_totals(self, transaction: OfTransaction, refund: Refund, payers: set[str]) -> None:
         """Check what an event says was refunded before it: a writer relies on that in a replay."""
-        for index, pair, _ in _legs(transaction, refund, payers):
+        for index, pair, _ in legs_of(transaction, refund, payers):
             refunded_minor, _ = self._totals(pair)
             if refund.refunded_minor[index : index + 1] != (refunded_minor,):
                 raise ViolationError(
@@ -130,11 +143,11 @@ class Refunds:
                     f" units of {pair[1]} of {pair[0]} to {pair[3]}",
                 )
 
-    def _totals(self, pair: _Pair) -> tuple[int, int]:
+    def _totals(self, pair: Pair) -> tuple[int, int]:
         query = f"SELECT refunded, in_flight FROM totals WHERE {_OF_PAIR}"  # noqa: S608
-        return self._database.execute(query, pair).fetchone() or (0, 0)
+        return self._database.execute(query, pair).fetchone() or self._lost.refund_totals(pair)
 
-    def _store(self, pair: _Pair, refunded_minor: int, in_flight_minor: int) -> None:
+    def _store(self, pair: Pair, refunded_minor: int, in_flight_minor: int) -> None:
         row = (*pair, refunded_minor, in_flight_minor)
         self._database.execute("REPLACE INTO totals VALUES (?, ?, ?, ?, ?, ?)", row)
 
@@ -166,6 +179,8 @@ class Refunds:
         )
         for *row, cited_exempt, exempt, cited_received, received in self._database.execute(query):
             first_payer, original_id, payer, payee, partition, sequence, cited, paid = row
+            if not paid and self._lost.may_have_paid((first_payer, original_id)):
+                continue
             if paid < cited:
                 missing = "no such payment had completed, or it is a refund"
                 fact = f"it paid {paid}" if paid else missing
@@ -218,14 +233,14 @@ def _citable(sums: dict[tuple[str, str], int], payer: str, payee: str) -> tuple[
     return tuple(min(each, AMOUNT_MINOR_MAX) for each in amounts)
 
 
-def _pair(refund: Refund, transfer: LinkedTransfer) -> _Pair:
+def _pair(refund: Refund, transfer: LinkedTransfer) -> Pair:
     original = refund.from_account_id, refund.transaction_id
     return (*original, transfer.from_account_id, transfer.to_account_id)
 
 
-def _legs(
+def legs_of(
     transaction: OfTransaction, refund: Refund, payers: set[str]
-) -> Iterator[tuple[int, _Pair, int]]:
+) -> Iterator[tuple[int, Pair, int]]:
     """Yield the index, pair and amount of each transfer of some payers."""
     for index, each in enumerate(transaction.transfers):
         if each.from_account_id in payers:

@@ -19,6 +19,7 @@ from contracts.money import currency_code, format_amount
 from contracts.subjects import AUDIT_INBOX
 from contracts.timestamps import format_timestamp
 from ewallet.audit import verifier
+from ewallet.audit.base import load_base
 from ewallet.audit.books import Books
 from ewallet.audit.checkpoint import (
     Checkpoint,
@@ -31,7 +32,7 @@ from ewallet.audit.readers import compare_totals, compare_with_readers
 from ewallet.audit.replay import Replay, totals_of
 from ewallet.audit.snapshots import SnapshotAudit
 from ewallet.backup.cut import WalletHistory
-from ewallet.backup.history import DamagedHistoryError, History, proven_ms
+from ewallet.backup.history import DamagedHistoryError, History, check_begun, proven_ms
 from ewallet.backup.stored_history import StoredHistory
 from ewallet.cli.escaping import csv_cell, escape_line, json_line
 from ewallet.cli.operator.connection import connected, environment_of, marks_folder, run_command
@@ -152,7 +153,7 @@ async def _stored_snapshots(history: History, source: Mapping[str, Any]) -> Snap
     else:
         return snapshots
     if location and secret:
-        await in_snapshot_thread(snapshots.add_backup, location, secret, journals)
+        await in_snapshot_thread(snapshots.add_backup, location, secret, journals, history.base)
     elif location and location.folders(RECENT):
         click.echo(
             f"warning: snapshots in {location} are not checked. Set EWALLET_BACKUP_SECRET_FILE.",
@@ -180,8 +181,11 @@ async def _checkpoint(source: Mapping[str, Any]) -> str:
         with shown_progress("hashing") as progress:
             async for _ in history.frames(progress=progress):
                 pass
-    complete = format_timestamp(proven_ms(history.tips))
-    return format_checkpoint(history.tips, f"complete through {complete}")
+    through = format_timestamp(proven_ms(history.tips))
+    if history.base is None:
+        return format_checkpoint(history.tips, f"complete through {through}")
+    begins = format_timestamp(history.base.at_ms)
+    return format_checkpoint(history.tips, f"partial: from the base of {begins} through {through}")
 
 
 # --- replay ---
@@ -214,7 +218,9 @@ def replay(*, until_ms: int | None, as_csv: bool, **source: Any) -> None:
 
 async def _replay(source: Mapping[str, Any], until_ms: int | None) -> list[Books]:
     async with opened_history("replay", source) as history:
-        replayed = Replay(history.partition_count)
+        if history.base and until_ms is not None:
+            check_begun(until_ms, history.base.at_ms)  # before the base is downloaded
+        replayed = Replay(history.partition_count, (await load_base(history)).books().values())
         try:
             with shown_progress("replaying") as progress:
                 async for frame in history.frames(until_ms, progress):
@@ -222,6 +228,12 @@ async def _replay(source: Mapping[str, Any], until_ms: int | None) -> list[Books
         except FindingError as error:
             advice = "The history can't be replayed: run `ewallet verify`."
             raise FatalError(f"{escape_line(str(error))}. {advice}") from error
+    if history.base:
+        click.echo(
+            f"warning: the history begins at the base of {format_timestamp(history.base.at_ms)}."
+            " The balances at that time come from the wallet's own snapshots, not from events.",
+            err=True,
+        )
     warn_if_unproven(history, until_ms)
     return replayed.books
 

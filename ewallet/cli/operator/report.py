@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from msgspec import to_builtins
 
+from contracts.chain import Tip
 from contracts.messages.commands import Limits
 from contracts.money import currency_code, format_amount
 from contracts.partitions import partition_name
@@ -27,6 +28,7 @@ from ewallet.audit.verifier import Verification
 from ewallet.backup.history import proven_ms
 from ewallet.cli.escaping import escape_line
 from ewallet.cli.tables import counted, render_documents
+from infra.backup.base import Base
 
 TOTAL_FIELDS: Final = ("currency", "positive", "negative", "in_transit", "sum")
 SHOWN_MAX: Final = 10
@@ -65,19 +67,20 @@ def report_of(result: Verification, *, has_readers: bool) -> Document:
         return {"verified": False, "findings": to_builtins(result.findings)}
     tips, committed = result.tips, result.checkpoint_tips
     since = {"events": result.since_checkpoint.event_count, **_privileges(result.since_checkpoint)}
+    through = format_timestamp(proven_ms(committed or tips))
+    journals_through = format_timestamp(proven_ms(tips))
+    base = result.base
     return {
         "verified": True,
         "findings": [],
-        "complete_through": format_timestamp(proven_ms(committed or tips)),
-        "journals_complete_through": format_timestamp(proven_ms(tips)),
+        "complete_through": None if base else through,
+        "journals_complete_through": None if base else journals_through,
+        "partial": _partial(base, through, journals_through) if base else None,
         "events": result.privileges.event_count,
         "accounts": sum(len(books.numbers) for books in result.books),
         **_privileges(result.privileges),
         "above_max_balance": _above_max_balance(result),
-        "journals": [
-            {"partition": partition_name(each), "sequence": tip.sequence, "hash": tip.hash.hex()}
-            for each, tip in tips.items()
-        ],
+        "journals": _journal_rows(tips),
         "totals": total_rows(result.totals),
         "checkpoint_extended": bool(committed),
         "since_checkpoint": since if committed else None,
@@ -85,6 +88,25 @@ def report_of(result: Verification, *, has_readers: bool) -> Document:
         "snapshots_compared": result.snapshots_compared,
         "totals_not_compared": [*map(partition_name, result.totals_not_compared)],
     }
+
+
+def _partial(base: Base, through: str, journals_through: str) -> Document:
+    journals = base.journals.items()
+    tips = {partition: each.snapshots[0].tip for partition, each in journals if each.snapshots}
+    return {
+        "begins_at": format_timestamp(base.at_ms),
+        "through": through,
+        "journals_through": journals_through,
+        "base": _journal_rows(tips),
+        "base_audited": False,
+    }
+
+
+def _journal_rows(tips: Mapping[int, Tip]) -> list[Document]:
+    return [
+        {"partition": partition_name(each), "sequence": tip.sequence, "hash": tip.hash.hex()}
+        for each, tip in tips.items()
+    ]
 
 
 def total_rows(totals: Mapping[str, Totals]) -> list[dict[str, str]]:
@@ -213,14 +235,14 @@ def report_text(result: Verification, report: Document, now_ms: int) -> str:
         render_documents(("partition", "sequence", "hash"), report["journals"]),
         render_documents(TOTAL_FIELDS, report["totals"]),
         *_excess_text(report["above_max_balance"]),
-        *_lists(report, ""),
+        *_lists(report, " since the base" if report["partial"] else ""),
         *(_lists(since, " since the checkpoint") if since else ()),
         "\n".join(_verdict(report)),
     ]
     if proven_ms(result.tips) > now_ms + _CLOCK_SKEW_MS_MAX:
         paragraphs.append(
-            f"WARNING: the journals reach {report['journals_complete_through']}, which is in the"
-            " future. Their times are forged, or a clock is wrong."
+            f"WARNING: the journals reach {format_timestamp(proven_ms(result.tips))}, which is in"
+            " the future. Their times are forged, or a clock is wrong."
         )
     return "\n\n".join(paragraphs)
 
@@ -303,10 +325,21 @@ def _anonymous(part: Document) -> str:
 
 def _verdict(report: Document) -> Iterator[str]:
     since = report["since_checkpoint"]
-    yield (
-        f"VERIFIED: {counted(report['events'], 'event')}, {counted(report['accounts'], 'account')}"
-        f" and {counted(report['debits'], 'debit')}, complete through {report['complete_through']}."
+    counts = (
+        f"{counted(report['events'], 'event')}, {counted(report['accounts'], 'account')}"
+        f" and {counted(report['debits'], 'debit')}"
     )
+    if partial := report["partial"]:
+        yield (
+            f"PARTIAL HISTORY: no finding in {counts}, from the base of {partial['begins_at']}"
+            f" through {partial['through']}."
+        )
+        yield (
+            "The events before the base are lost. Its snapshots were built by the live wallet and"
+            " can't be audited any more, so the balances and overdrafts in them are taken on trust."
+        )
+    else:
+        yield f"VERIFIED: {counts}, complete through {report['complete_through']}."
     if anonymous := _anonymous(report):
         yield (
             f"No caller is recorded for {anonymous}, as when authentication is off, so"

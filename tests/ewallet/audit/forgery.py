@@ -86,7 +86,7 @@ def linked(frames: Frames) -> Iterator[Frame]:
         yield Frame(partition, link.tip, link.content, data)
 
 
-class _ListedHistory(History):
+class ListedHistory(History):
     """Frames in the order in which they are given. The constructor raises DamagedHistoryError."""
 
     complete_ms = 0
@@ -109,7 +109,7 @@ class _ListedHistory(History):
 
 def verified(frames: Frames, partitions: int) -> Verification:
     try:
-        history = _ListedHistory(frames, partitions)
+        history = ListedHistory(frames, partitions)
     except DamagedHistoryError as damage:
         return Verification([finding_of(damage)])
     with ThreadPoolExecutor(1) as thread:  # this one may be running an event loop

@@ -19,6 +19,7 @@ from contracts.messages.commands import (
 )
 from contracts.messages.events import Event
 from contracts.slot_map import SlotMap
+from ewallet.audit.base import BaseState
 from ewallet.audit.keys import ConsumedKeys
 from ewallet.audit.payments.refunds import Refunds
 from ewallet.audit.replay import Replay, totals_of
@@ -67,7 +68,9 @@ def check(world: Cores) -> None:
 
 def test_every_kind_of_event_has_a_rule() -> None:
     with closing(sqlite3.connect(":memory:")) as database:
-        rules = Rules(SlotMap(1), Refunds(database, ConsumedKeys(BytesIO())))
+        rules = Rules(
+            SlotMap(1), Refunds(database, ConsumedKeys(BytesIO()), BaseState(SlotMap(1), {}))
+        )
     known = {*rules.checks, *WITHOUT_EFFECT, *COORDINATOR_EVENTS}
     assert known == set(get_args(Event))
 

@@ -147,6 +147,12 @@ class TransferFingerprints:
         """Return fingerprints of validated account ids."""
         return self._keys.prefix_states(_words(ids))
 
+    def of_keys(self, account_ids: Texts, transaction_ids: Texts) -> NDArray[np.void]:
+        """Return `of_key` for each pair of validated ids."""
+        payers = self.of_accounts(account_ids)
+        keys = self._keys.of_all(payers, np.arange(len(payers)), _words(transaction_ids))
+        return keys.view(_TWO_WORDS).ravel()
+
     def of_batch(self, transfers: TransferBatch, columns: Columns) -> tuple[Words, Words, Words]:
         """Return the fingerprints of a batch's accounts, idempotency keys and contents.
 

@@ -17,7 +17,7 @@ from msgspec import Struct, msgpack
 from numpy.typing import NDArray
 
 from contracts.identifiers import IdempotencyKey
-from contracts.messages.batches import Columns, Numbers, TransferBatch
+from contracts.messages.batches import Columns, Mask, Numbers, TransferBatch
 from contracts.rejections import Rejection
 from infra.storage import sorted_runs
 from infra.storage.sorted_runs import FINGERPRINT, FingerprintList, Memtable
@@ -300,6 +300,12 @@ class IdempotencyStore:
 def records_in(data: bytes) -> Records:
     """Return a read-only view of consecutive records."""
     return np.frombuffer(data, _RECORD)
+
+
+def may_be_totals(records: sorted_runs.Records) -> Mask:
+    """Return which records have a 64-bit value: all totals, and outcomes of sequences below 256."""
+    is_small: Mask = records[:, _KEY_FINGERPRINT_BYTES:-8].max(axis=1) == 0
+    return is_small
 
 
 def _decoded(record: bytes) -> IdempotencyRecord:

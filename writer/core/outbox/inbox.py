@@ -46,6 +46,10 @@ class Inboxes:
         inbox = self._inboxes.get(sender)
         return 0 if inbox is None else inbox.end
 
+    def rejections(self, sender: int) -> dict[int, Rejection]:
+        """Return the reasons by offset, for at least the credits that a sender has not settled."""
+        return dict(self._inboxes.get(sender, _Inbox()).rejected)
+
     def decide(self, credit: Credit) -> CreditApplied | CreditRejected | None:
         """Decide a credit, which never waits. Return None unless it is its sender's next."""
         if credit.offset != self.next_offset(credit.sender):

@@ -243,6 +243,11 @@ class Outboxes:
         outbox = self._outboxes.get(receiver)
         return 0 if outbox is None else outbox.end
 
+    def unsettled(self, receiver: int) -> Iterator[tuple[int, int, Transfer | TransferSent]]:
+        """Yield (offset, sequence of the debit, transfer) for all that an outbox holds."""
+        if outbox := self._outboxes.get(receiver):
+            yield from _transfers_at(outbox, deque(range(outbox.settled, outbox.end)))
+
     def keys_of(self, account_id: str) -> Iterator[IdempotencyKey]:
         """Yield the idempotency keys of an account's unsettled transfers."""
         payer = self._accounts.numbers[account_id]
