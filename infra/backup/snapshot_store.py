@@ -228,13 +228,14 @@ class SnapshotStore:
 
     def scrub(self, manifests: Sequence[Manifest]) -> None:
         """Read all files of these manifests, and report those that a download would reject."""
-        files = {each.name_of(file): file for each in manifests for file in each.files}
-        for name, file in files.items():
+        files = {each.name_of(file): (each, file) for each in manifests for file in each.files}
+        for name, (manifest, file) in files.items():
             try:
                 for _ in _read(self.location, name, file):
                     pass
-            except FileNotFoundError:  # pruned since the listing
-                continue
+            except FileNotFoundError:
+                if manifest.base_id:  # any other snapshot may have been pruned since the listing
+                    self._reject(name, BrokenSealError(f"{name} is missing"))
             except BrokenSealError as error:
                 self._reject(name, error)
 

@@ -353,8 +353,8 @@ class OutboxState(NamedTuple):
 class State(Struct, frozen=True, array_like=True, tag=14):
     """A projection's state, excluding its history.
 
-    Increase the tag when a field, a row, its keys or the encoding of rows changes, so that the
-    stores of other versions are rebuilt.
+    Increase the tag when a field, a row, its keys or the encoding of rows changes, and keep reading
+    the earlier ones from 14 on. No replay can rebuild the snapshots of a base (ADR 57).
     """
 
     cursor: Cursor

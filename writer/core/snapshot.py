@@ -1,6 +1,6 @@
 """Snapshots: a partition's state at the tip of its journal, encoded as chunks of bytes.
 
-A snapshot can always be rebuilt from the journal, so one that this version can't read is skipped.
+A snapshot that this version can't read is skipped, and rebuilt from the journal or its base.
 The enclosing file detects corruption (see `infra.storage.checked_file`).
 """
 
@@ -18,7 +18,8 @@ from writer.core.partition import Partition
 class Head(Struct, frozen=True, array_like=True, tag=13):
     """The first chunk: the snapshot's position in its journal.
 
-    Increase the tag when any chunk changes, so that older snapshots are skipped.
+    Increase the tag when any chunk changes, and keep reading the earlier ones from 13 on. No replay
+    can rebuild the snapshots of a base (ADR 57).
     """
 
     stream_sequence: int
