@@ -205,9 +205,14 @@ RESEND_TICKS: Final = 2
 RESEND_TICKS_MAX: Final = 4
 """Ticks between all later resends. Queues retain steps, so few are lost."""
 SHARE_RESEND_TICKS_MAX: Final = 16
-"""The same for a transaction's requests, which are large, and may wait for funds for long."""
+"""The same for a transaction's requests, which are large, and may wait for funds."""
 IDLE_TICKS_MAX: Final = SHARE_RESEND_TICKS_MAX + 2
 """Ticks after which a waiting debit or refund that nobody resends loses its place."""
+
+TRANSACTION_WAIT_TICKS_MAX: Final = 20
+"""Ticks that a begun transaction may wait for funds or for its turn, before its driver aborts it:
+see `writer.core.transactions.timeout`.
+"""
 
 STEP_RESPONSE_TICKS_MAX: Final = 40
 """Ticks that the coordinator waits for a try or a vote before it aborts both branches. There are no
@@ -271,6 +276,8 @@ assert 2 * ACKNOWLEDGEMENT_REJECTIONS_MAX < STEP_FRAME_STEPS_MAX
 assert TRANSACTION_TRANSFERS_MAX < CALLER_WAITING_COMMANDS_MAX
 assert RESEND_TICKS < RESEND_TICKS_MAX < STEP_RESPONSE_TICKS_MAX
 assert SHARE_RESEND_TICKS_MAX * TICK_MS < WAIT_MS_DEFAULT, "a waiting request is resent in time"
+assert SHARE_RESEND_TICKS_MAX < TRANSACTION_WAIT_TICKS_MAX, "one response can't time a share out"
+assert ELECTION_MS_MAX < TRANSACTION_WAIT_TICKS_MAX * TICK_MS < WAIT_MS_DEFAULT
 assert min(WAIT_MS_DEFAULT, QUEUE_OUTAGE_MS_MAX, SEQUENCE_WAIT_MS) > ELECTION_MS_MAX
 assert (
     ELECTION_MS_MAX + RESEND_TICKS_MAX * TICK_MS

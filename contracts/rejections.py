@@ -55,7 +55,9 @@ class Rejection(IntEnum):
     HOLD_EXPIRED = 110
     """A hold was not captured in time, or a TCC reservation not confirmed, so it was released."""
     COORDINATION_TIMED_OUT = 120
-    """A branch did not respond in time, so both were aborted."""
+    """A branch did not respond in time, so both were aborted. Or a transaction that had begun
+    waited too long for funds or for its turn.
+    """
     CANCELLED = 130
     """The branch was aborted before its first step arrived. Only the coordinator sees this."""
     HOLD_BINDING = 139

@@ -390,8 +390,8 @@ HOLD_EXPIRED: Final = ProblemKind(
 COORDINATION_TIMED_OUT: Final = ProblemKind(
     "coordination_timed_out",
     422,
-    "A partition did not respond in time and the transfer was rolled back, so no money moved."
-    + _ID_IS_USED,
+    "The payment waited too long for funds that other payments had reserved, for its turn or for a"
+    " partition. It was rolled back, so no money moved and no hold was captured." + _ID_IS_USED,
 )
 CANCELLED: Final = ProblemKind(
     "cancelled",

@@ -179,12 +179,21 @@ class ShareResponse(StrictStruct, frozen=True, tag=13):
     may_decide: bool
     """Whether it responds to a `ReserveShare`. Only then may it cause the driver's decision."""
     reserved: Sides
-    """NONE once the share has ended."""
+    """NONE while the share waits, and once it has ended."""
     end_sequence: int = 0
     """Sequence of the event that posted or released the share; 0 before that."""
     reason: Rejection | None = None
     """Why it was released."""
     transfer_index: int = 0
+    """The transfer that failed, or the first debit of a share that waits."""
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the share's debits wait for funds or for their turn.
+
+        Release 2.0 sends no such response, and its drivers take it as one that confirms nothing.
+        """
+        return self.reserved is Sides.NONE and not self.end_sequence
 
 
 ShareRequest = ReserveShare | PostShare | ReleaseShare

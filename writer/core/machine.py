@@ -41,6 +41,7 @@ from contracts.messages.steps import (
     CreditRange,
     Ping,
     Pong,
+    ReserveShare,
     Tick,
 )
 from contracts.partitions import COORDINATOR
@@ -382,13 +383,7 @@ class Machine:
             return None
         event = rules.decide(message)
         if isinstance(event, Wait):
-            if isinstance(event, Blocked):
-                is_queued = self.waits.await_unlock(event.account, envelope)
-                if not is_queued and isinstance(message, RefundRequest):
-                    self.partition.transactions.refund_queues.pass_turn(message)
-                return None
-            self.waits.await_settlement(event, envelope)
-            return event
+            return self._wait(draft, envelope, event)
         if event is not None:
             draft.add(event, envelope.sender_id, envelope.number, caller)
             rules.evolve(event, draft.sequence, draft.at_ms)
@@ -397,6 +392,20 @@ class Machine:
         draft.outgoing += rules.after(message, event)
         if rules.unlocked:
             self._decide_unlocked(draft)
+        return None
+
+    def _wait(self, draft: Draft, envelope: Envelope, wait: Blocked | Awaits) -> Awaits | None:
+        """Keep a message that can't be decided yet. Return the settlement that it waits for."""
+        message = envelope.message
+        transactions = self.partition.transactions
+        if isinstance(message, ReserveShare) and not self.waits.is_woken(wait, envelope):
+            draft.outgoing.append(transactions.after_wait(message))
+        if not isinstance(wait, Blocked):
+            self.waits.await_settlement(wait, envelope)
+            return wait
+        has_room = self.waits.await_unlock(wait.account, envelope)
+        if not has_room and isinstance(message, RefundRequest):
+            transactions.leave_refund_queues(message)  # it may never get the lock
         return None
 
     def _decide_in_order(self, draft: Draft, envelope: Envelope, batch_sequence: int) -> None:

@@ -73,7 +73,7 @@ class AwaitsHold(Wait, frozen=True):
 
 
 class AwaitsRefund(Wait, frozen=True):
-    """A refund can't be decided until other ones of the same payment are."""
+    """A refund can't be decided until those that compete for its bound are."""
 
     request: RefundRequest
     """The refund itself, so that it is woken alone when its turn comes."""

@@ -19,7 +19,7 @@ from msgspec import Struct
 from contracts.limits import CALLER_WAITING_COMMANDS_MAX, WAIT_MS_DEFAULT
 from contracts.messages.commands import Command
 from writer.core.occupancy import Occupancy
-from writer.core.rules import Awaits, Message, caller_name, weight_of
+from writer.core.rules import Awaits, Blocked, Message, caller_name, weight_of
 
 _WAKE_COUNT: Final = 4
 """Messages that one settlement wakes."""
@@ -93,6 +93,13 @@ class Waits:
             (awaited, key), caller_name(message), weight_of(message)
         ):
             self.awaiting.setdefault(awaited, {})[key] = envelope
+
+    def is_woken(self, wait: Blocked | Awaits, envelope: Envelope) -> bool:
+        """Return whether a message has resumed from this wait, as opposed to having arrived."""
+        if isinstance(wait, Blocked):
+            return False
+        kept = self.awaiting.get(wait, {}).get((envelope.sender_id, envelope.message))
+        return kept is not None and kept.is_woken
 
     def wake(self, settlements: Iterable[Awaits], now_ms: int) -> Iterator[tuple[Awaits, Envelope]]:
         """Yield the messages that these settlements wake. Call `leave` if one stops waiting."""

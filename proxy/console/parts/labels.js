@@ -41,7 +41,7 @@ const REJECTIONS = {
   hold_not_found: ["Hold unknown", ({ from_account_id: payer }) => `${payer} has no such hold. Check its id.`],
   idempotency_conflict: ["Id already used", ({ from_account_id: payer }) =>
     `${payer} has used this transaction id for something else. Check its statement before you pay again.`],
-  coordination_timed_out: ["Timed out", () => "The transfer was rolled back. Try again."],
+  coordination_timed_out: ["Timed out", () => "The payment waited too long and was rolled back. Try again."],
   transfer_not_found: ["No such transfer", ({ from_account_id: payer }) =>
     `${payer} has made no transfer with this id so far. Check the payer and the id. A transaction is found `
     + "under its first payer."],

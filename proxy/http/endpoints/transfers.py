@@ -261,6 +261,7 @@ _REJECTED_TRANSFERS: Final = (
     problems.SPENDING_LIMIT_EXCEEDED,
     problems.MAX_BALANCE_EXCEEDED,
     problems.BALANCE_LIMIT_EXCEEDED,
+    problems.COORDINATION_TIMED_OUT,
     problems.HOLD_BINDING,
     problems.HOLD_NOT_FOUND,
     problems.HOLD_CAPTURED,
@@ -308,10 +309,7 @@ TRANSFERS: Final = EndpointSection(
                 ),
                 Reply(202, PENDING, (TransferPending,), PENDING_HEADERS),
             ),
-            problems=(
-                *_REJECTED_TRANSFERS,
-                problems.COORDINATION_TIMED_OUT,
-            ),
+            problems=_REJECTED_TRANSFERS,
         ),
         Endpoint(
             "POST",

@@ -2,9 +2,12 @@
 
 from collections.abc import Callable, Iterable
 from itertools import count, islice
+from random import Random
 from typing import Final
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Step
@@ -19,6 +22,9 @@ from contracts.messages.commands import (
     AccountStatus,
     Caller,
     Command,
+    Limits,
+    Period,
+    SpendingLimit,
     Transaction,
     Transfer,
     weight_of,
@@ -36,6 +42,7 @@ from contracts.messages.events import (
 from contracts.messages.steps import Coordinate, TakeStep
 from contracts.partitions import COORDINATOR
 from contracts.rejections import Rejection
+from tests.strategies import examples
 from tests.writer.transactions.market import ANN, Market, outcome_of
 from tests.writer.transactions.requests import chargeback, cited, forced, lock
 from tests.writer.world import changed
@@ -188,15 +195,86 @@ def test_a_stream_of_doomed_refunds_does_not_overtake_a_waiting_one(
     market.check_settled()
 
 
-def test_a_chargeback_does_not_wait_for_the_backlog_of_the_payee(
-    market: Market, refund: MakeRefund
+@pytest.mark.parametrize(
+    ("is_forced", "passed_by"), [(True, []), (False, ["doomed-1"])], ids=["forced", "not forced"]
+)
+def test_a_refund_does_not_wait_for_the_backlog_of_another_caller(
+    market: Market, refund: MakeRefund, passed_by: list[str], *, is_forced: bool
 ) -> None:
     backlog = (refund("ann cat 50, dan bob 1", f"doomed-{at}", GREEDY) for at in range(20))
     assert len(send(market, backlog)) == 1
-    market.command(chargeback(refund("ann cat 50", "chargeback", PLATFORM)))
-    begun = [each for each in market.deliver_all() if isinstance(each, TransactionBegun)]
-    assert [each.transaction_id for each in begun[:2]] == ["doomed-1", "chargeback"]
+    whole = refund("ann cat 50", "whole", PLATFORM)
+    assert market.command(chargeback(whole) if is_forced else whole) == [], "one is in flight"
+    events = market.deliver_all()
+    begun = [each.transaction_id for each in events if isinstance(each, TransactionBegun)]
+    assert begun[: begun.index("whole")] == passed_by
     assert market.posted("cat") == [150]
+
+
+@pytest.mark.parametrize(
+    ("text", "is_forced", "passes"),
+    [
+        ("ann amy 25", False, True),  # another payee
+        ("ann cat 20", False, True),  # the bound has room for both
+        ("ann cat 21", False, False),
+        ("ann cat 50", True, True),
+    ],
+)
+def test_a_waiting_refund_holds_up_only_those_that_compete_for_its_bound(
+    market: Market, text: str, *, is_forced: bool, passes: bool
+) -> None:
+    market.run(market.transfer("bank amy 50"))
+    sale = market.transaction("cat ann 50, amy ann 50", "sale")
+    assert market.run(sale) is None
+    market.command(market.transaction("ann nobody 175", "doomed"))
+    assert market.command(cited(market.transaction("ann cat 30", "short", caller=ANN), sale)) == []
+    other = cited(market.transaction(text, "other", caller=PLATFORM), sale)
+    assert bool(market.command(chargeback(other) if is_forced else other)) == passes
+
+
+def test_small_refunds_do_not_overtake_one_that_waits_for_the_exempt_part(market: Market) -> None:
+    sale = market.transaction("cat ann 50, ann dan 20", "sale")
+    market.run(sale)
+    limits = Limits(None, SpendingLimit(100, Period.DAY))
+    change = changed(market, market.ids["ann"], AccountStatus.OPEN, 0, "ann")
+    market.run(replace(change, limits=limits))
+    small = cited(market.transaction("ann cat 1, dan bob 1", "in flight", caller=GREEDY), sale)
+    assert market.command(small)
+    assert market.command(cited(market.transaction("ann cat 30", "exempt"), sale)) == []
+    assert market.command(replace(small, transaction_id="later")) == []
+
+
+def test_no_debit_queues_behind_a_refund_that_has_lost_its_turn(market: Market) -> None:
+    sale = market.transaction("cat ann 50", "sale")
+    market.run(sale)
+    market.run(market.transfer("ann bank 100", "payout"))
+    market.command(market.transaction("ann nobody 10", "fails"))
+    overtaken = cited(market.transaction("ann cat 50", "overtaken"), sale)
+    market.command(overtaken, market.transaction("ann bank 10", "overtakes"))
+    market.deliver_to("ann", "nobody")
+    assert market.command(market.transfer("ann amy 1", "queues")) == []
+    forced_refund = chargeback(cited(market.transaction("ann cat 1", "chargeback"), sale))
+    events = market.command(forced_refund, overtaken)
+    assert [type(each) for each in events] == [TransactionBegun, TransferCompleted]
+
+
+@examples(10)
+@given(st.integers(0, 2**32))
+def test_refunds_that_need_several_bounds_never_wait_for_each_other_in_a_cycle(seed: int) -> None:
+    """No request is resent and no time passes, so each refund must be woken in its turn."""
+    rng = Random(seed)
+    market = Market(4)
+    sale = market.transaction("cat ann 30, bob ann 30, dan ann 30", "sale")
+    market.run(sale)
+    market.run(market.transfer("bank ann 500"))
+    for number in range(12):
+        payees = rng.sample(["cat", "bob", "dan"], rng.randint(1, 3))
+        legs = [f"ann {payee} {rng.choice((16, 30))}" for payee in payees]
+        caller = rng.choice((ANN, GREEDY, PLATFORM))
+        doomed = market.transaction(", ".join([*legs, "dan bob 1"]), f"r{number}", caller=caller)
+        market.command(cited(doomed, sale))
+    finished = [each for each in market.deliver_all() if isinstance(each, TransactionFinished)]
+    assert len(finished) == 12
 
 
 def test_a_refund_keeps_its_place_while_it_waits_for_a_lock(
@@ -210,7 +288,7 @@ def test_a_refund_keeps_its_place_while_it_waits_for_a_lock(
     assert market.posted("cat") == [150]
 
 
-def test_a_refund_without_room_to_wait_for_a_lock_does_not_hold_up_a_chargeback(
+def test_a_refund_without_room_to_wait_for_a_lock_holds_up_no_other(
     market: Market, refund: MakeRefund
 ) -> None:
     """With a stream of votes, the payee could otherwise repeat this at every resend."""
@@ -218,7 +296,7 @@ def test_a_refund_without_room_to_wait_for_a_lock_does_not_hold_up_a_chargeback(
     numbers = range(CALLER_WAITING_COMMANDS_MAX)
     send(market, (replace(market.transfer("ann amy 500", f"t{at}"), caller=ANN) for at in numbers))
     dropped = refund("ann cat 1", "dropped", ANN)
-    whole = chargeback(refund("ann cat 50", "chargeback", PLATFORM))
+    whole = refund("ann cat 50", "whole", PLATFORM)
     assert market.command(dropped, whole, dropped) == []
     market.deliver_all()
     assert market.posted("cat") == [150]
@@ -230,8 +308,9 @@ def test_a_refund_that_no_longer_waits_holds_up_no_other(*, is_abandoned: bool) 
     sale = market.transaction("amy ann 50, ann amy 50", "sale")
     market.run(sale)
     market.command(market.transaction("ann nobody 100", "doomed"))
-    waiting = cited(market.transaction("ann amy 50", "waiting"), sale)
-    behind = chargeback(cited(market.transaction("ann amy 50", "behind", caller=PLATFORM), sale))
+    waiting = cited(market.transaction("ann amy 50", "waiting", caller=ANN), sale)
+    needs_no_funds = market.transaction("ann amy 50, amy ann 50", "behind", caller=PLATFORM)
+    behind = cited(needs_no_funds, sale)
     assert market.command(waiting, behind) == []
     if is_abandoned:
         market.now_ms += 60_000
@@ -239,7 +318,7 @@ def test_a_refund_that_no_longer_waits_holds_up_no_other(*, is_abandoned: bool) 
         for _ in range(IDLE_TICKS_MAX + 1):
             events += market.command(behind) + market.tick(1)
     else:
-        market.command(changed(market, market.ids["ann"], AccountStatus.FROZEN, 0, "ann"))
+        market.command(changed(market, market.ids["ann"], AccountStatus.OPEN, 0, "bob"))
         events = market.command(waiting)
     completed = [each for each in events if isinstance(each, TransactionCompleted)]
     assert [each.transaction_id for each in completed] == ["behind"]

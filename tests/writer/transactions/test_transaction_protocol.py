@@ -333,7 +333,9 @@ def test_a_silent_partition_gets_pings_and_then_one_copy_of_each_request(
     assert market.bag == lost
 
 
-def test_a_transaction_that_waits_for_funds_is_resent_less_and_less_often(market: Market) -> None:
+def test_a_waiting_transaction_is_resent_less_and_less_often_until_it_times_out(
+    market: Market,
+) -> None:
     market.command(market.transaction("bob dan 100", "stuck"))
     market.command(market.transaction("ann bob 1, bob cat 2"))
     market.lose_all()
@@ -343,5 +345,5 @@ def test_a_transaction_that_waits_for_funds_is_resent_less_and_less_often(market
         while market.bag:
             if type(market.bag[0].message) is ReserveShare:
                 resent.append(tick)
-            assert market.deliver() == []
-    assert resent == [2, 4, 8, 16, 32, 48]
+            market.deliver()
+    assert resent == [2, 4, 8, 16, 22], "the first request was lost, so the wait began at tick 2"

@@ -180,6 +180,15 @@ class Shortfalls:
             self._wake(AwaitsFunds(account, is_overtaken=True))
         self._wake(AwaitsFunds(account))
 
+    def withdraw(self, account: int, transaction_id: str) -> None:
+        """Let no debit queue behind that of a transaction which no longer waits for funds."""
+        payer = self.payers.get(account)
+        if payer is None or payer.overtaken is None:
+            return
+        debit = payer.overtaken
+        if debit.namespace is Namespace.TRANSACTION and debit.request_id == transaction_id:
+            self._forget(account, debit)
+
     def tick(self) -> None:
         """Forget the debits that are no longer resent."""
         for account, payer in [*self.payers.items()]:

@@ -8,5 +8,7 @@ Invariants:
 - A hold is captured, voided, replaced or expires exactly once, and its id is never used again.
 - Only its expiry, or a caller who may debit any account, ends a binding hold (`holds`).
 - Between two accounts, all refunds of a payment return at most what it paid (`refunds`).
-- No waiting refund is overtaken for ever (`refund_queues`).
+- While its partitions are available, a begun transaction ends within a bounded time (`timeout`).
+- A refund waits only for those that compete for its bound, and only forced ones overtake it for
+  ever (`refund_queues`).
 """

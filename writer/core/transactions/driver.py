@@ -4,6 +4,7 @@ A transaction within one partition is one event. Any other is TCC over the parti
 
     BEGUN ─ all rounds reserved ─▶ COMMITTED ─ all others posted ───▶ FINISHED
        └─── a share is rejected ─▶ ABORTED ─── all others released ─▶ FINISHED
+            or waits too long (`timeout`)
 
 Only these states are journaled, not the responses that lead to them. Requests are idempotent, so a
 new leader just asks again. `contracts.messages.events` lists the events.
@@ -13,13 +14,13 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from msgspec import Struct, msgpack
+from msgspec import Struct, field, msgpack
 from msgspec.structs import replace
 
 from contracts.coordination import Sides
 from contracts.exemptions import exemptions_of
 from contracts.identifiers import IdempotencyKey
-from contracts.limits import DESTINATION_TRANSFERS_MAX, SHARE_RESEND_TICKS_MAX
+from contracts.limits import DESTINATION_TRANSFERS_MAX
 from contracts.messages.commands import Force, OfTransaction, Refund, Transaction, UpTo
 from contracts.messages.events import (
     Event,
@@ -45,10 +46,10 @@ from contracts.rejections import Rejection
 from writer.core.accounts.keys import decide_duplicate, key_of
 from writer.core.accounts.layer import AccountLayer
 from writer.core.occupancy import Occupancy
-from writer.core.resends import count_tick
 from writer.core.rules import (
     Awaits,
     AwaitsOutcome,
+    AwaitsRefund,
     Blocked,
     Outgoing,
     RefundRequest,
@@ -56,10 +57,12 @@ from writer.core.rules import (
     caller_name,
 )
 from writer.core.transactions.holds import Holds
+from writer.core.transactions.refund_queues import identity_of
 from writer.core.transactions.refunds import Refunds
 from writer.core.transactions.rounds import Round, rounds_of
 from writer.core.transactions.share_checks import Failure, Passed, ShareChecks
 from writer.core.transactions.shares import Share, Shares
+from writer.core.transactions.timeout import Timer
 
 _Request = Transaction | TransactionBegun | TransactionCompleted | TransactionRejected
 """A command, or an event that has its content."""
@@ -75,8 +78,7 @@ class _Progress(Struct):
     """The reservations that are still to be confirmed, the current round first."""
     ends: dict[int, int] = {}
     """By partition, the sequence at which its share ended."""
-    ticks: int = 0
-    """Ticks since the latest requests were first sent."""
+    timer: Timer = field(default_factory=Timer)
 
 
 class Driven(Struct):
@@ -127,7 +129,8 @@ class Transactions:
 
     def response_keys(self, response: ShareResponse) -> list[bytes]:
         """Return the keys that `decide_response` may look up: those that an abort consumes."""
-        driven = None if response.reason is None else self.driven.get(key_of(response))
+        may_abort = response.reason is not None or response.is_waiting
+        driven = self.driven.get(key_of(response)) if may_abort else None
         return [] if driven is None else self._keys(driven.begun)
 
     def _keys(self, transaction: OfTransaction, hold_id: str = "") -> list[bytes]:
@@ -164,14 +167,27 @@ class Transactions:
         return decided
 
     def _queue_refund(self, request: RefundRequest, decided: Event | Wait | None) -> None:
-        """Keep a refund in its payment's queue for as long as it waits."""
+        """Keep a refund in the queues of its bounds for as long as it waits."""
         if not isinstance(request.terms, Refund):
             return
         # A duplicate has passed no check, so a stranger to the payment could have sent it.
         if isinstance(decided, Wait) and not isinstance(decided, AwaitsOutcome):
-            self.refund_queues.join(request)
+            self.refund_queues.join(request, self._refunds.claims(request.transfers, request.terms))
         else:
-            self.refund_queues.leave(request)
+            self.leave_refund_queues(request)
+        if isinstance(decided, AwaitsRefund):  # those that go first may need the same funds
+            self._withdraw_debits(self._checks.payers(request), request.transaction_id)
+
+    def leave_refund_queues(self, request: RefundRequest) -> None:
+        """Take a request out of the queues of refunds, if it is in any."""
+        self.refund_queues.leave(identity_of(request))
+
+    def _withdraw_debits(self, payer_ids: Iterable[str], transaction_id: str) -> None:
+        """Let no other debit of these payers queue behind those of a transaction."""
+        for payer_id in payer_ids:
+            payer = self._accounts.numbers.get(payer_id)
+            if payer is not None:
+                self._layer.reservations.shortfalls.withdraw(payer, transaction_id)
 
     def _decide_request(self, request: ShareRequest) -> Event | Blocked | Awaits | None:
         key = key_of(request)
@@ -261,6 +277,9 @@ class Transactions:
         if response.reason is not None:
             failure = Failure(response.reason, response.transfer_index)
             return self.shares.released(begun, failure, begun.caller)
+        if progress.timer.is_expired and _delays(response, progress.rounds[0]):
+            failure = Failure(Rejection.COORDINATION_TIMED_OUT, response.transfer_index)
+            return self.shares.released(begun, failure, begun.caller)
         current, *later = progress.rounds
         if later or len(current) > 1 or not _confirms(response, current):
             return None
@@ -299,6 +318,11 @@ class Transactions:
         response = self.shares.respond(request, partition)
         return [] if response is None else [Outgoing(driver, response)]
 
+    def after_wait(self, request: ReserveShare) -> Outgoing:
+        """Return the response that tells the driver that a share can't be reserved yet."""
+        driver = self._owners.slots.partition_of(request.from_account_id)
+        return Outgoing(driver, self.shares.respond_waiting(request, self._owners.partition))
+
     def after_response(self, response: ShareResponse, event: Event | None) -> list[Outgoing]:
         """Count a response as progress, and return the requests that it makes due."""
         driven = self.driven.get(key_of(response))
@@ -312,7 +336,7 @@ class Transactions:
         return [
             request
             for driven in self.driven.values()
-            if not is_tick or count_tick(driven.progress, SHARE_RESEND_TICKS_MAX)
+            if not is_tick or driven.progress.timer.tick()
             for request in self._requests(driven)
         ]
 
@@ -321,11 +345,13 @@ class Transactions:
         if driven.is_decided:
             if response.end_sequence:
                 progress.ends[response.partition] = response.end_sequence
+        elif _delays(response, progress.rounds[0]):
+            progress.timer.is_waiting = True
         elif _confirms(response, progress.rounds[0]):
             del progress.rounds[0][response.partition]
             if not progress.rounds[0]:
                 del progress.rounds[0]
-                progress.ticks = 0
+                progress.timer.next_requests()
                 return self._requests(driven)
         return []
 
@@ -405,11 +431,15 @@ class Transactions:
         self, key: IdempotencyKey, event: SharePosted | ShareReleased, sequence: int
     ) -> None:
         driven, hold = self.driven.get(key), self._hold_of(key)
+        if isinstance(event, ShareReleased):  # the share may have been waiting
+            self.refund_queues.leave(key)
+            self._withdraw_debits((event.from_account_id, *event.payer_ids), event.transaction_id)
         self.shares.end(event, sequence, is_driver=driven is not None)
         if driven is None:
             return
         assert not driven.is_decided, "a transaction is decided once"
-        driven.is_decided, driven.progress.ticks = True, 0
+        driven.is_decided = True
+        driven.progress.timer.next_requests()
         if isinstance(event, ShareReleased):
             driven.failure = Failure(event.reason, event.transfer_index)
             if hold:
@@ -470,6 +500,11 @@ def payer_ids_of(event: TransactionEvent) -> tuple[str, ...]:
 
 def _confirms(response: ShareResponse, round_: Round) -> bool:
     return bool(response.reserved & round_.get(response.partition, 0))
+
+
+def _delays(response: ShareResponse, round_: Round) -> bool:
+    """Return whether a share waits in this round. A late response may be of an earlier one."""
+    return response.is_waiting and bool(round_.get(response.partition, 0) & Sides.DEBITS)
 
 
 def _begun(command: Transaction) -> TransactionBegun:

@@ -8,7 +8,7 @@ carry that total, because a replay looks nothing up.
 A refund in flight counts as used. One that needs its allowance waits until it has ended, as a debit
 waits for money that may come back. So does one that competes with it for an exempt part. What a
 refund spends thus follows from the completed refunds alone, and never depends on one that fails.
-`refund_queues` orders the refunds that wait.
+A refund that waits holds up only those that compete for its bound, in the order of `refund_queues`.
 """
 
 from collections.abc import Iterator
@@ -20,7 +20,7 @@ from contracts.messages.commands import CountedRefund, LinkedTransfer, Refund, n
 from contracts.rejections import Rejection
 from writer.core.accounts.layer import AccountLayer
 from writer.core.rules import AwaitsRefund, RefundRequest
-from writer.core.transactions.refund_queues import RefundQueues
+from writer.core.transactions.refund_queues import Claims, RefundQueues
 
 Transfers = tuple[LinkedTransfer, ...]
 
@@ -52,7 +52,7 @@ class Refunds:
         """Return a rejection with its transfer's index, a wait, or None if the refund may pass."""
         transfers = request.transfers
         sums: dict[bytes, int] = {}
-        must_wait = not self.queues.is_turn_of(request)
+        must_wait = False
         for index, key in self._keys(transfers, refund):
             # A stranger to the original must not learn whether it exists, so both get one reason.
             if not refund.paid_minor[index]:
@@ -68,18 +68,34 @@ class Refunds:
                 transfers, refund, index, pair
             ):
                 must_wait = True
+            wanted_minor = sum_minor + self.queues.claimed_by_others_minor(request, key)
+            is_scarce = wanted_minor > left_minor - pair.in_flight_minor
+            is_contested = is_scarce or self._exempt_minor(transfers, refund, index, pair) > 0
+            if is_contested and not self.queues.is_turn_of(request, key):
+                must_wait = True
         return AwaitsRefund(request) if must_wait else None
+
+    def claims(self, transfers: Transfers, refund: Refund) -> Claims:
+        """Return what a refund needs of each bound in this partition."""
+        claims: Claims = {}
+        for index, key in self._keys(transfers, refund):
+            claims[key] = claims.get(key, 0) + transfers[index].amount_minor
+        return claims
 
     def _competes_for_exempt_part(
         self, transfers: Transfers, refund: Refund, index: int, pair: _Pair
     ) -> bool:
         """Return whether what a transfer's payer spends may depend on the refunds in flight."""
-        payer_id = transfers[index].from_account_id
-        has_limit = payer_id in self._layer.accounts.spending.windows
+        net_minor = net_debit_minor(transfers, transfers[index].from_account_id)
+        exempt_minor = self._exempt_minor(transfers, refund, index, pair)
+        return 0 < exempt_minor < pair.in_flight_minor + net_minor
+
+    def _exempt_minor(self, transfers: Transfers, refund: Refund, index: int, pair: _Pair) -> int:
+        """Return what is left of a transfer's exempt part; 0 if no spending limit applies."""
+        has_limit = transfers[index].from_account_id in self._layer.accounts.spending.windows
         if not (has_limit and isinstance(refund, CountedRefund)):
-            return False
-        unused_minor = refund.exempt_minor[index] - pair.refunded_minor
-        return 0 < unused_minor < pair.in_flight_minor + net_debit_minor(transfers, payer_id)
+            return 0
+        return max(refund.exempt_minor[index] - pair.refunded_minor, 0)
 
     def with_totals(self, transfers: Transfers, refund: Refund) -> Refund:
         """Return a refund's terms for an event: with what is refunded so far."""
@@ -121,7 +137,8 @@ class Refunds:
                 self._outcomes.put_total(key, refunded_minor)
             if in_flight_minor := pair.in_flight_minor - amount_minor:
                 self._in_flight[key] = _Pair(refunded_minor, in_flight_minor)
-        self.queues.wake_first((refund.from_account_id, refund.transaction_id))
+        if self.queues:
+            self.queues.wake_first(self.claims(transfers, refund))
 
     # --- snapshots ---
 

@@ -122,6 +122,17 @@ class Shares:
             return None
         return ShareResponse(*head, Sides.NONE, end.sequence, end.reason, end.transfer_index)
 
+    def respond_waiting(self, request: ReserveShare, partition: int) -> ShareResponse:
+        """Return the response for a share whose debits wait. It names the first of them."""
+        return ShareResponse(
+            *key_of(request),
+            partition,
+            transfer_count=len(request.transfers),
+            may_decide=True,
+            reserved=Sides.NONE,
+            transfer_index=min(self.checks.payers(request).values()),
+        )
+
     def _reserve(self, request: ReserveShare, hold_id: str) -> Event | Blocked | Awaits:
         verdict = self.checks.check(request, request.sides, hold_id)
         if isinstance(verdict, Passed):
