@@ -6,7 +6,8 @@ messages. Processes are crashed, paused, isolated and replaced, the broker crash
 skewed and jump. About two runs in three also split the wallet, some of them twice.
 A queue's only server is isolated or paused, and returns with its old copy and delayed commands.
 In half of the runs, one writer, one reader and one proxy stay out after the other faults, and the
-wallet must make progress without them.
+wallet must make progress without them. In some runs, a hostile caller then tries to keep
+transactions unfinished, and each must end within its bound.
 All randomness derives from one seed, and the same seed produces byte-identical journals.
 
     loop            virtual time; a hang is an error

@@ -48,6 +48,7 @@ RESERVED_AFTER_ABORT: Final = "share reserved after the abort"
 COMMITTED_WHILE_FROZEN: Final = "payer frozen between reservation and commit"
 REORDERED_RETRY: Final = "retry through another payer rejected"
 KEY_OF_TRANSACTION: Final = "transfer with a transaction's key rejected"
+TRANSACTION_TIMED_OUT: Final = "transaction timed out"
 CAPTURE_ABORTED: Final = "claimed hold left open"
 HOLD_REPEATED: Final = "closed hold placed again"
 PAGE_WITHIN_EVENT: Final = "page of a statement ends within an event"
@@ -170,6 +171,7 @@ REQUIRED: Final = (
     COMMITTED_WHILE_FROZEN,
     REORDERED_RETRY,
     KEY_OF_TRANSACTION,
+    TRANSACTION_TIMED_OUT,
     CAPTURE_ABORTED,
     HOLD_REPEATED,
     PAGE_WITHIN_EVENT,

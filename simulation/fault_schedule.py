@@ -63,6 +63,8 @@ class FaultSchedule:
         """The stages in which the coordinator is to die, once each."""
         self.wants_timeout = not self._per_s
         """In a calm run, the coordinator lives long enough to time out."""
+        self.healed_at_s = 0.0
+        """When the last outage that has begun so far ends, by the event loop's clock."""
         self._is_over = False
         world.listeners.append(self._after_message)
 
@@ -99,7 +101,7 @@ class FaultSchedule:
                 led = ({leader.partition for leader in writer.leaders} for writer in alive)
                 if self.wants_timeout and not any({partition, COORDINATOR} <= at for at in led):
                     self.wants_timeout = False
-                    self._world.delay_steps(partition, _BEYOND_TIMEOUT_S)
+                    self._world.delay_steps(partition, self._outage(_BEYOND_TIMEOUT_S))
 
     def _release_try(self, appended: Appended) -> None:
         """Let a delayed try arrive after its cancel."""
@@ -219,7 +221,12 @@ class FaultSchedule:
         self._world.damage_file(self._rng)
 
     def _length_s(self, lengths: tuple[float, ...]) -> float:
-        return self._rng.choice(lengths) * (0.5 + self._rng.random())
+        return self._outage(self._rng.choice(lengths) * (0.5 + self._rng.random()))
+
+    def _outage(self, for_s: float) -> float:
+        """Note that an outage begins, and return its length."""
+        self.healed_at_s = max(self.healed_at_s, self._world.now_s() + for_s)
+        return for_s
 
 
 def _events(appended: Appended) -> Sequence[Event]:

@@ -31,6 +31,8 @@ class SeededNetworkModel:
         self._late = rng.choice((0.0, 0.03, 0.15))
         self._late_s_max = rng.choice((0.05, 1.0, 8.0))
         self._unacknowledged = rng.choice((0.0, 0.0, 0.01))
+        self.extra_disk_s = 0.0
+        """What every fsync takes in addition, while all disks are slow."""
         self.is_over = False
         """Whether fault injection has ended: no more lost, late or duplicated messages."""
 
@@ -45,7 +47,7 @@ class SeededNetworkModel:
 
     def disk_s(self) -> float:
         """See the port."""
-        return self._disk_s * (0.5 + self._rng.random())
+        return self._disk_s * (0.5 + self._rng.random()) + self.extra_disk_s
 
     def copies_s(self, subject: str) -> Sequence[float]:
         """See the port."""

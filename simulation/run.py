@@ -7,6 +7,7 @@ import tempfile
 import traceback
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from hashlib import blake2b
+from math import inf
 from pathlib import Path
 from random import Random
 from typing import Any, Final, TypeVar
@@ -25,6 +26,7 @@ from simulation.checks.liveness import Liveness
 from simulation.checks.queries import Queries
 from simulation.checks.responses import Responses
 from simulation.checks.verification import check_verified
+from simulation.clients import hostile
 from simulation.clients.batches import BatchClient
 from simulation.clients.commands import Clients
 from simulation.clients.feed import FeedConsumer
@@ -40,6 +42,7 @@ from simulation.world import Appended, World
 _TIME_MAX_S: Final = 3_600.0
 _SETTLING_S_MAX: Final = 120.0
 _LIVENESS_SHARE: Final = 0.5
+_ATTACK_SHARE: Final = 0.3
 _LONG_OUTAGE_SHARE: Final = 0.1
 """The share of clusters in which a queue's server stays away for longer than `final_at`."""
 
@@ -181,6 +184,8 @@ class _Run:
             self._work.append(self._start(self._check_liveness()))
         await self._settle(asyncio.gather(*self._work))
         self._world.bring_back()
+        if Random(f"{self._seed} attack").random() < _ATTACK_SHARE:
+            await self._settle(self._attack())
         await self._reach_cases()
         finish = FinalChecks(
             self._world, self._auditor, self._queries, Random(f"{self._seed} finish")
@@ -194,6 +199,20 @@ class _Run:
     async def _check_liveness(self) -> None:
         rng = Random(f"{self._seed} liveness")
         await Liveness(self._world, self._auditor.books, self._clients, self._queries, rng).check()
+
+    async def _attack(self) -> None:
+        """Once all partitions are available, let a hostile caller try to keep payments waiting."""
+        world, timeouts = self._world, self._auditor.timeouts
+        if world.slots.partition_count < hostile.PARTITIONS_MIN:
+            return
+        await asyncio.sleep(max(0.0, self._fault_schedule.healed_at_s - world.now_s()))
+        caller = hostile.HostileCaller(self._clients, self._auditor.books, world.slots)
+        await caller.prepare()
+        timeouts.available_since_s = world.now_s()
+        world.network_model.extra_disk_s = hostile.DISK_S
+        await caller.attack()
+        world.network_model.extra_disk_s = 0.0
+        timeouts.available_since_s = inf
 
     async def _settle(self, work: Awaitable[object]) -> None:
         """Await work that must end soon, because the faults are over."""

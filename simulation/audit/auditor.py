@@ -91,6 +91,7 @@ from simulation.audit.outboxes import Outboxes
 from simulation.audit.phantoms import Phantoms
 from simulation.audit.records import Account, AccountSettings, Content, hold_name
 from simulation.audit.splits import Splits
+from simulation.audit.timeouts import Timeouts
 from simulation.audit.transactions import Transactions
 from simulation.cases import (
     COLUMNS_RECEIVED,
@@ -144,6 +145,7 @@ class Auditor:
         self.effective: set[Command] = set()
         """The commands that have started a transfer, moved money or changed an account."""
         self.phantoms = Phantoms(self.books, cases)
+        self.timeouts = Timeouts(self.books, cases)
         coordinations = Coordinations(self.books, cases)
         self._branches = Branches(self.books, coordinations, self.phantoms, cases)
         self._outboxes = Outboxes(self.books, self._branches, self.journals, cases)
@@ -263,6 +265,7 @@ class Auditor:
                 event, caller = next(events)
                 self._take_event(event, caller, position)
                 self._check_final_at(event, position, appended.at_s)
+                self.timeouts.take(event, journal.partition, appended.at_s)
                 if self.books.former_slots:
                     self._splits.count_cases(event, position, is_batch=stored is not frame)
                 self.stored_at_s[journal.partition, sequence] = appended.at_s

@@ -192,7 +192,9 @@ class Transactions:
         _check_content(transaction, event)
         check(not transaction.is_committed, "released, but the driver has committed")
         if position.partition == transaction.driver:
-            if all(share.fault != fault for share in transaction.shares.values()):
+            if event.reason is Rejection.COORDINATION_TIMED_OUT:
+                _check_may_wait(transaction, event.transfer_index)
+            elif all(share.fault != fault for share in transaction.shares.values()):
                 self._justify(transaction, fault, position)
             transaction.is_committed, transaction.fault = False, fault
             self._unclaim_hold(transaction)
@@ -489,6 +491,15 @@ def _check_content(
     check(content == (command.transaction_id, command.transfers), f"the request was {command}")
     if not isinstance(event, ShareReleased | SharePosted):
         _check_terms(transaction, event.terms)
+
+
+def _check_may_wait(transaction: Transaction, index: int) -> None:
+    """Check that a timeout names a debit that could wait. `timeouts` checks for how long."""
+    check(not transaction.is_forced, "a forced debit was timed out")
+    driver_ids = transaction.shares[transaction.driver].account_ids
+    payer_id = transaction.payer_ids[index]
+    is_reserved = not transaction.unreserved(transaction.driver) & Sides.DEBITS
+    check(not (payer_id in driver_ids and is_reserved), "it timed out for a reserved debit")
 
 
 def _check_terms(transaction: Transaction, terms: Terms | None) -> None:

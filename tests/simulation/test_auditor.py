@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Callable
 from functools import cache
+from math import inf
 from typing import Any, Final
 
 import pytest
@@ -77,6 +78,20 @@ def committed_despite_a_rejected_share(event: Event, partition: int) -> Event | 
 def aborted_without_a_reason(event: Event, partition: int) -> Event | None:
     if isinstance(event, SharePosted) and partition == driver(event):
         return ShareReleased(*head(event), SHORT, 0, (), event.reservations)
+    return None
+
+
+def timed_out_at_once(event: Event, partition: int) -> Event | None:
+    if isinstance(event, ShareReleased) and partition == driver(event) and not event.reservations:
+        return replace(event, reason=Rejection.COORDINATION_TIMED_OUT)
+    return None
+
+
+def timed_out_with_its_funds(event: Event, partition: int) -> Event | None:
+    if isinstance(event, SharePosted) and partition == driver(event):
+        return ShareReleased(
+            *head(event), Rejection.COORDINATION_TIMED_OUT, 0, (), event.reservations
+        )
     return None
 
 
@@ -193,6 +208,8 @@ def replaced_hold_left_open(event: Event, _partition: int) -> Event | None:
         (posted_after_the_abort, "the driver has not committed"),
         (committed_despite_a_rejected_share, "committed, but partition"),
         (aborted_without_a_reason, "the books justify only"),
+        (timed_out_at_once, "timed out after only"),
+        (timed_out_with_its_funds, "timed out for a reserved debit|forced debit was timed out"),
         (one_transfer_left_out, "the request was"),
         (reservation_not_released, "expected the reservations"),
         (key_not_consumed, "to consume the keys"),
@@ -249,6 +266,17 @@ def test_a_command_that_executes_after_its_final_at_is_caught() -> None:
             auditor.take(Appended(each.stream, each.message, each.at_s, each.at_s - FINAL_AFTER_S))
 
     with pytest.raises(InvariantError, match="after its final_at"):
+        audit()
+
+
+def test_a_transaction_that_outlives_its_bound_is_caught() -> None:
+    def audit() -> None:
+        auditor = Auditor(SLOTS, Counter(), OUTBOX_TRANSFERS_MAX)
+        auditor.timeouts.available_since_s = 0.0
+        for each in stored(SEEDS[0]):
+            auditor.take(Appended(each.stream, each.message, 100 * each.at_s, inf))
+
+    with pytest.raises(InvariantError, match="although its partitions were available"):
         audit()
 
 
