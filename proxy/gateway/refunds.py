@@ -119,13 +119,17 @@ class Refunds:
             if pair not in totals:
                 by_partition[self._slots.partition_of(pair[1])].append(pair)
         key = (original.from_account_id, original.transaction_id)
+        queries = [
+            self._query(partition, RefundedQuery(*key, pairs, consistency))
+            for partition, pairs in by_partition.items()
+        ]
         try:
             async with asyncio.timeout(_REFUNDED_WAIT_S):
-                for partition, pairs in by_partition.items():
-                    response = await self._query(partition, RefundedQuery(*key, pairs, consistency))
-                    if not isinstance(response, RefundedResponse):
-                        return None
-                    totals.update(response.refunded)
+                responses = await asyncio.gather(*queries)
         except (Problem, TimeoutError):
             return None
+        for response in responses:
+            if not isinstance(response, RefundedResponse):
+                return None
+            totals.update(response.refunded)
         return totals
