@@ -7,7 +7,7 @@ import os
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
-from attempts import current_attempt
+from attempts import current_attempt, repeat_after_timeout
 
 from ewallet_client import RejectedError, WalletClient
 
@@ -22,6 +22,7 @@ def authorise(wallet: WalletClient, ride_id: str, estimate: str, booked_at: date
     return hold["status"] in {"open", "captured"}
 
 
+@repeat_after_timeout
 def capture(wallet: WalletClient, ride_id: str, fare: str, fee: str) -> None:
     """Pay the driver and the platform from the hold, and release the rest of it."""
     wallet.transaction(

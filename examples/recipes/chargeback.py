@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 from uuid import uuid4
 
-from attempts import current_attempt
+from attempts import current_attempt, repeat_after_timeout
 
 from ewallet_client import UnavailableError, WalletClient
 from ewallet_client.types import RefundOf
@@ -18,6 +18,7 @@ RUN = uuid4().hex[:8]  # every run opens accounts of its own
 CARDS, SHOP, SUPPLIER = (f"{name}-{RUN}" for name in ("cards", "shop", "supplier"))
 
 
+@repeat_after_timeout
 def charge_back(wallet: WalletClient, dispute_id: str, order_id: str, usd: Decimal) -> Decimal:
     """Debit the shop, whatever it has left. Return the part that counts as a refund."""
     debit = partial(wallet.transfer, SHOP, CARDS, metadata={"dispute": dispute_id}, force=True)
@@ -36,6 +37,7 @@ def charge_back(wallet: WalletClient, dispute_id: str, order_id: str, usd: Decim
     return linked
 
 
+@repeat_after_timeout
 def win_dispute(wallet: WalletClient, dispute_id: str, order_id: str, usd: Decimal) -> str | None:
     """Return a chargeback to the shop. Return the id that later refunds name, if there is one."""
     linked = charge_back(wallet, dispute_id, order_id, usd)  # in case the verdict arrives first

@@ -5,24 +5,26 @@ Start a wallet (`make up`), then run this file. For another one, set EWALLET_URL
 
 import os
 from decimal import Decimal
+from functools import partial
 from uuid import uuid4
 
+from attempts import pay_or_decline
+
 from ewallet_client import RejectedError, WalletClient
+from ewallet_client.types import LegRequest
 
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, BUYER, SELLER, FEES = (f"{name}-{RUN}" for name in ("bank", "buyer", "seller", "fees"))
 
 
-def checkout(wallet: WalletClient, order_id: str, price: Decimal) -> None:
-    """Pay for an order, and take 3 % of the price from the seller."""
+def checkout(wallet: WalletClient, order_id: str, price: Decimal) -> str:
+    """Pay for an order, and take 3 % of the price from the seller. Return the payment's id."""
     fee = max((price * Decimal("0.03")).quantize(Decimal("0.01")), Decimal("0.01"))
-    wallet.transaction(
-        [
-            {"from_account_id": BUYER, "to_account_id": SELLER, "amount": price, "currency": "USD"},
-            {"from_account_id": SELLER, "to_account_id": FEES, "amount": fee, "currency": "USD"},
-        ],
-        transaction_id=order_id,
-    )
+    legs: list[LegRequest] = [
+        {"from_account_id": BUYER, "to_account_id": SELLER, "amount": price, "currency": "USD"},
+        {"from_account_id": SELLER, "to_account_id": FEES, "amount": fee, "currency": "USD"},
+    ]
+    return pay_or_decline(partial(wallet.transaction, legs), order_id)["transaction_id"]
 
 
 def main(wallet: WalletClient) -> None:

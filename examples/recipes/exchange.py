@@ -5,9 +5,13 @@ Start a wallet (`make up`), then run this file. For another one, set EWALLET_URL
 
 import os
 from decimal import ROUND_DOWN, Decimal
+from functools import partial
 from uuid import uuid4
 
+from attempts import pay_or_decline
+
 from ewallet_client import RejectedError, WalletClient
+from ewallet_client.types import LegRequest
 
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, ANN_USD, ANN_KRW, FX_USD, FX_KRW = (
@@ -18,13 +22,11 @@ BANK, ANN_USD, ANN_KRW, FX_USD, FX_KRW = (
 def exchange(wallet: WalletClient, quote_id: str, usd: Decimal, rate: Decimal) -> None:
     """Sell Ann's dollars for won at a quoted rate, rounded down to whole won."""
     krw = (usd * rate).quantize(Decimal(1), ROUND_DOWN)
-    wallet.transaction(
-        [
-            {"from_account_id": ANN_USD, "to_account_id": FX_USD, "amount": usd, "currency": "USD"},
-            {"from_account_id": FX_KRW, "to_account_id": ANN_KRW, "amount": krw, "currency": "KRW"},
-        ],
-        transaction_id=quote_id,
-    )
+    legs: list[LegRequest] = [
+        {"from_account_id": ANN_USD, "to_account_id": FX_USD, "amount": usd, "currency": "USD"},
+        {"from_account_id": FX_KRW, "to_account_id": ANN_KRW, "amount": krw, "currency": "KRW"},
+    ]
+    pay_or_decline(partial(wallet.transaction, legs), quote_id)
 
 
 def main(wallet: WalletClient) -> None:

@@ -7,7 +7,7 @@ import os
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
-from attempts import current_attempt, derive_id
+from attempts import current_attempt, derive_id, repeat_after_timeout
 
 from ewallet_client import RejectedError, WalletClient
 
@@ -28,6 +28,7 @@ def reserve(wallet: WalletClient, request_id: str, estimate: str, until: datetim
     return True
 
 
+@repeat_after_timeout
 def settle(wallet: WalletClient, request_id: str, cost: str) -> None:
     """Bill a request that was served, whatever it cost and whatever became of its hold."""
     closed = {"hold_expired", "hold_voided", "hold_captured"}

@@ -5,9 +5,10 @@ Start a wallet (`make up`), then run this file. For another one, set EWALLET_URL
 
 import os
 from datetime import date
+from functools import partial
 from uuid import uuid4
 
-from attempts import derive_id
+from attempts import derive_id, pay_or_decline
 
 from ewallet_client import RejectedError, WalletClient
 
@@ -17,9 +18,9 @@ BANK, SELLER = (f"{name}-{RUN}" for name in ("bank", "seller"))
 
 def pay_out(wallet: WalletClient, seller: str, day: date) -> str:
     """Move up to 10,000 to the bank's account, and return the amount to wire to the seller."""
-    payout_id = derive_id("payout", f"{seller} {day}")
+    pay = partial(wallet.transfer, seller, BANK, "10000.00", "USD", up_to=True)
     try:
-        paid = wallet.transfer(seller, BANK, "10000.00", "USD", payout_id, up_to=True)
+        paid = pay_or_decline(pay, derive_id("payout", f"{seller} {day}"))
     except RejectedError as error:
         if error.code not in {"insufficient_funds", "spending_limit_exceeded"}:
             raise

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
-from attempts import current_attempt, derive_id
+from attempts import current_attempt, derive_id, repeat_after_timeout
 
 from ewallet_client import RejectedError, WalletClient
 
@@ -17,8 +17,11 @@ BANK, BUYER, SHOP = (f"{name}-{RUN}" for name in ("bank", "buyer", "shop"))
 ORDERED_AT = datetime.now(UTC)
 
 
-def reserve(wallet: WalletClient, prices: Mapping[str, str], until: datetime) -> None:
-    """Hold the price of each item, by the item's id. If one is rejected, release the others."""
+def reserve(wallet: WalletClient, prices: Mapping[str, str], until: datetime) -> bool:
+    """Hold the price of each item, by the item's id. If one is rejected, release the others.
+
+    Return False for a repeat after one of the holds has been released.
+    """
     placed = []
     try:
         for item_id, price in prices.items():
@@ -29,8 +32,10 @@ def reserve(wallet: WalletClient, prices: Mapping[str, str], until: datetime) ->
             if hold["status"] == "open":
                 wallet.void_hold(BUYER, hold["hold_id"])
         raise
+    return all(hold["status"] in {"open", "captured"} for hold in placed)
 
 
+@repeat_after_timeout
 def ship(wallet: WalletClient, item_id: str, price: str) -> None:
     """Charge for an item. Send it only after this has returned."""
     attempt = current_attempt(wallet, BUYER, "parcel", item_id)

@@ -7,7 +7,7 @@ import os
 from decimal import ROUND_DOWN, Decimal
 from uuid import uuid4
 
-from attempts import current_attempt
+from attempts import current_attempt, repeat_after_timeout
 
 from ewallet_client import RejectedError, WalletClient
 from ewallet_client.types import LegRequest
@@ -16,6 +16,7 @@ RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, BUYER, SELLER, FEES = (f"{name}-{RUN}" for name in ("bank", "buyer", "seller", "fees"))
 
 
+@repeat_after_timeout
 def refund(wallet: WalletClient, order_id: str, claim_id: str, usd: Decimal) -> None:
     """Return an amount to the buyer, and the fee of 3 % on it to the seller."""
     legs = [leg(SELLER, BUYER, usd)]

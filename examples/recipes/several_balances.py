@@ -8,7 +8,7 @@ from datetime import date
 from decimal import Decimal
 from uuid import uuid4
 
-from attempts import derive_id, find_record
+from attempts import TIMEOUTS_MAX, derive_id, find_record
 
 from ewallet_client import RejectedError, WalletClient
 from ewallet_client.types import LegRequest
@@ -24,6 +24,7 @@ GRANTS_MAX = 14
 def charge(wallet: WalletClient, order_id: str, price: Decimal, today: date) -> None:
     """Pay for an order from grants and then cash, or raise RejectedError and take nothing."""
     attempt = 1
+    timeouts = 0
     while True:
         transaction_id = derive_id("charge", order_id, attempt)
         record = find_record(wallet, TILL, transaction_id)
@@ -41,9 +42,13 @@ def charge(wallet: WalletClient, order_id: str, price: Decimal, today: date) -> 
             payer = legs[error.leg or 0]["from_account_id"]
             if error.code == "idempotency_conflict" and record is None:
                 continue  # a concurrent repeat came first
-            if error.code != "insufficient_funds" or not payer.startswith(GRANTS):
+            if error.code == "coordination_timed_out":
+                timeouts += 1
+                if timeouts == TIMEOUTS_MAX:
+                    raise
+            elif error.code != "insufficient_funds" or not payer.startswith(GRANTS):
                 raise
-            attempt += 1  # another order spent the grant after `split` had read it
+            attempt += 1  # after a timeout, or another order spent the grant after `split` read it
         else:
             return
 

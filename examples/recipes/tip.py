@@ -7,7 +7,7 @@ import os
 from decimal import Decimal
 from uuid import uuid4
 
-from attempts import current_attempt, derive_id
+from attempts import current_attempt, derive_id, repeat_after_timeout
 
 from ewallet_client import RejectedError, WalletClient
 
@@ -15,6 +15,7 @@ RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, DINER, COURIER = (f"{name}-{RUN}" for name in ("bank", "diner", "courier"))
 
 
+@repeat_after_timeout
 def pay_with_tip(wallet: WalletClient, order_id: str, price: Decimal, tip: Decimal) -> str:
     """Capture the order's hold, with the tip if the diner can afford it. Return the amount paid."""
     expires_at = wallet.hold(DINER, order_id)["expires_at"]

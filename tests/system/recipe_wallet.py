@@ -4,15 +4,19 @@ import asyncio
 import runpy
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from functools import partial
+from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Final
+from typing import Any, Final
 from uuid import uuid4
 
+from contracts.partitions import all_partitions
+from contracts.subjects import queue_stream
 from ewallet_client import RejectedError, WalletClient
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
@@ -65,6 +69,54 @@ class RecipeWallet:
         self.office.open_account(account_id, "USD", owner="ann")
         self.move(self.new_bank(), account_id, usd)
 
+    def partition_of(self, account_id: str) -> int:
+        return self.served.world.slots.partition_of(account_id)
+
+    def relocate(self, recipe: SimpleNamespace, constant: str, partition: int) -> str:
+        """Give one of a recipe's accounts an id in a partition, before it is opened. Return it."""
+        ids = (f"{number}-{getattr(recipe, constant)}" for number in count())
+        account_id = next(each for each in ids if self.partition_of(each) == partition)
+        setattr(recipe, constant, account_id)
+        recipe.main.__globals__[constant] = account_id
+        return account_id
+
+    @contextmanager
+    def stalled(self, account_id: str) -> Iterator[None]:
+        """Lose all that is sent to the queue of an account's partition. Reads still work."""
+        leaderless = self.served.world.server.leaderless
+        leaderless.add(queue_stream(self.partition_of(account_id)))
+        try:
+            yield
+        finally:
+            leaderless.clear()
+
+
+WRITES: Final = frozenset({"open_account", "transfer", "transaction", "place_hold", "void_hold"})
+"""The client's methods with which recipes change the wallet."""
+
+
+@dataclass
+class TappedClient:
+    """A real client, whose calls a test can count, delay or lose on their way."""
+
+    client: WalletClient
+    carry: Callable[[str, Callable[[], object]], object]
+    """Gets the method's name and the call, and returns the result."""
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        if name.startswith("iter_"):  # so that each page passes the tap
+            return partial(self._items, name.removeprefix("iter_"))
+        method = getattr(self.client, name)
+        return lambda *args, **kwargs: self.carry(name, partial(method, *args, **kwargs))
+
+    def _items(self, name: str, *args: object, **kwargs: object) -> Iterator[object]:
+        while True:
+            page = getattr(self, name)(*args, **kwargs)
+            yield from page[name]
+            if page["next_page_token"] is None:
+                return
+            kwargs["page_token"] = page["next_page_token"]
+
 
 @contextmanager
 def serve() -> Iterator[RecipeWallet]:
@@ -81,7 +133,14 @@ def serve() -> Iterator[RecipeWallet]:
     async def run() -> None:
         authenticator = Authenticator()
         authenticator.use_keys([stored for _, stored in keys.values()])
-        async with run_wallet(partition_count=4, authenticator=authenticator) as served:
+        async with AsyncExitStack() as stack:
+            # With a writer for each partition, their steps pass the broker, where tests reach them.
+            served = await stack.enter_async_context(
+                run_wallet(partition_count=4, absent=range(4), authenticator=authenticator)
+            )
+            for partition in range(4):
+                others = set(all_partitions(4)) - {partition}
+                await stack.enter_async_context(served.world.writer(*others, name=f"w{partition}"))
             started.set_result(served)
             await asyncio.wrap_future(finished)
 

@@ -4,14 +4,27 @@ The first test meets each recipe with each obstacle. The others cover what is sp
 """
 
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 from datetime import timedelta
 from decimal import Decimal
 from functools import partial
 from types import SimpleNamespace
+from typing import Any
+from uuid import uuid4
 
 import pytest
 
+from contracts.coordination import Sides
+from contracts.messages.frames import STEP_FRAME, StepFrame
+from contracts.messages.steps import ReserveShare, ShareResponse
+from contracts.rejections import Rejection
+from contracts.subjects import step_subject
+from ewallet_client import UnknownOutcomeError
 from ewallet_client.types import RefundOf
+from infra.broker.port import StoredMessage
+from simulation.broker.jetstream import Stream
 from tests.polling import until
 from tests.system.recipe_cases import (
     CASES,
@@ -22,6 +35,7 @@ from tests.system.recipe_cases import (
     Obstacle,
     Step,
     chargeback,
+    checkout,
     closed_payer,
     frozen,
     full,
@@ -35,9 +49,18 @@ from tests.system.recipe_cases import (
     ride,
     short,
     tip,
+    top_up,
     usage,
 )
-from tests.system.recipe_wallet import RECIPES, RecipeWallet, at_once, load, serve
+from tests.system.recipe_wallet import (
+    RECIPES,
+    WRITES,
+    RecipeWallet,
+    TappedClient,
+    at_once,
+    load,
+    serve,
+)
 
 pytestmark = [pytest.mark.server, pytest.mark.slow, pytest.mark.xdist_group("recipes")]
 
@@ -117,6 +140,208 @@ def test_a_payee_in_another_currency_gets_nothing(
     funds = funds_of(wallet, recipe)
     assert at_once(step, step) + at_once(step) == ["currency_mismatch"] * 3
     assert funds_of(wallet, recipe) == funds
+
+
+# --- timeouts and unknown outcomes ---
+
+Prepare = Callable[[RecipeWallet, SimpleNamespace], Step]
+
+
+def across_partitions(wallet: RecipeWallet, prepare: Prepare) -> tuple[SimpleNamespace, str, str]:
+    """Return a recipe, its funded payer, and its payee in another partition."""
+    case = CASES[prepare]
+    recipe = load(case.recipe)
+    payer = getattr(recipe, case.payer)
+    payee = wallet.relocate(recipe, case.payee, (wallet.partition_of(payer) + 1) % 4)
+    wallet.fund(payer)
+    wallet.fund(payee, 0)
+    return recipe, payer, payee
+
+
+@contextmanager
+def timing_out(wallet: RecipeWallet, count: int) -> Iterator[set[str]]:
+    """Let their drivers abort the next cross-partition transactions. Yield the ids of those.
+
+    A driver that really waits takes ten seconds for each, and only for some mixes of payers. So the
+    broker responds to the first reservation with the timeout, and the wallet does all the rest.
+    """
+    server = wallet.served.world.server
+    aborted: set[str] = set()
+
+    def abort(_stream: Stream, message: StoredMessage) -> None:
+        for partition in range(4):
+            if message.subject == step_subject(partition):
+                for step in STEP_FRAME.decode(message.data).steps:
+                    if isinstance(step, ReserveShare):
+                        respond(partition, step)
+
+    def respond(partition: int, request: ReserveShare) -> None:
+        if len(aborted) == count or request.transaction_id in aborted:
+            return
+        aborted.add(request.transaction_id)
+        response = ShareResponse(
+            request.from_account_id,
+            request.transaction_id,
+            partition,
+            len(request.transfers),
+            may_decide=True,
+            reserved=Sides.NONE,
+            reason=Rejection.COORDINATION_TIMED_OUT,
+        )
+        driver = wallet.partition_of(request.from_account_id)
+        server.store(step_subject(driver), STEP_FRAME.encode(StepFrame(uuid4().hex, 1, [response])))
+
+    server.on_stored = abort
+    try:
+        yield aborted
+    finally:
+        server.on_stored = None
+
+
+@pytest.mark.parametrize("timeouts", [1, 2, 3])
+@pytest.mark.parametrize("prepare", [each for each in CASES if each is not top_up])
+def test_a_call_makes_up_to_three_attempts_that_time_out(
+    wallet: RecipeWallet, prepare: Prepare, timeouts: int
+) -> None:
+    recipe, _, payee = across_partitions(wallet, prepare)
+    step = prepare(wallet, recipe)
+    before = wallet.balance(payee)
+    funds = funds_of(wallet, recipe)
+    with timing_out(wallet, timeouts) as aborted:
+        (outcome,) = at_once(step)
+    assert len(aborted) == timeouts
+    if timeouts == 3:
+        assert outcome == "coordination_timed_out"
+        assert funds_of(wallet, recipe) == funds, "a hold stays open"
+    else:
+        assert wallet.balance(payee) == before + 40, outcome
+
+    (outcome,) = set(at_once(step, step, step))
+    is_declined = timeouts == 3 and CASES[prepare].is_final
+    assert (outcome == "coordination_timed_out") is is_declined
+    assert wallet.balance(payee) == before + (0 if is_declined else 40)
+
+
+def test_a_checkout_returns_the_id_that_its_refunds_name(wallet: RecipeWallet) -> None:
+    recipe, buyer, seller = across_partitions(wallet, checkout)
+    step = checkout(wallet, recipe)
+    with timing_out(wallet, 1):
+        (paid_id,) = set(at_once(step, step, step))
+    original = RefundOf(from_account_id=buyer, transaction_id=str(paid_id))
+    wallet.platform.transfer(seller, buyer, "40", "USD", "refund", refund_of=original)
+    assert wallet.balance(seller) == 0
+
+
+def test_a_top_up_that_its_coordinator_aborts_is_credited_by_the_next_delivery(
+    wallet: RecipeWallet,
+) -> None:
+    recipe, cards, ann = across_partitions(wallet, top_up)
+
+    def choose_tcc(name: str, call: Callable[..., object]) -> object:
+        return call(coordination="tcc") if name in WRITES else call()
+
+    with_tcc = TappedClient(wallet.platform, choose_tcc)
+    deliver = partial(recipe.top_up, with_tcc, "x", ann, "40")
+    find_record = load("attempts").find_record
+    first_id = recipe.current_attempt(wallet.office, cards, "top-up", "x").id
+
+    def steps() -> list[str]:
+        record = find_record(wallet.office, cards, first_id)
+        return [each["name"] for each in record["steps"]] if record else []
+
+    with ThreadPoolExecutor(1) as thread, wallet.stalled(ann):
+        delivery = thread.submit(deliver)
+        until(steps, lambda names: "cancel_debit" in names)
+    assert delivery.result() == 503
+    attempt = partial(recipe.current_attempt, wallet.office, cards, "top-up", "x")
+    until(attempt, lambda current: current.rejections == ["coordination_timed_out"])
+    assert at_once(deliver, deliver) == [200, 200]
+    assert wallet.balance(ann) == 40
+
+
+@pytest.mark.parametrize("lost", ["response", "request", "request, until after the repeat"])
+@pytest.mark.parametrize("prepare", CASES)
+def test_a_step_whose_outcome_stays_unknown_until_all_holds_have_expired_pays_at_most_once(
+    wallet: RecipeWallet, prepare: Prepare, lost: str
+) -> None:
+    recipe, payer, payee = across_partitions(wallet, prepare)
+    late: list[Callable[[], object]] = []
+    is_losing = False
+
+    def carry(name: str, call: Callable[[], object]) -> object:
+        if not is_losing or name not in {"transfer", "transaction"}:
+            return call()
+        late.append(call)
+        if lost == "response":
+            call()
+        raise UnknownOutcomeError("no response arrived")
+
+    tapped: Any = TappedClient(wallet.platform, carry)
+    step = prepare(replace(wallet, platform=tapped), recipe)
+    before = wallet.balance(payee)
+    is_losing = True
+    with suppress(UnknownOutcomeError):
+        step()
+    is_losing = False
+    assert len(late) == 1, "nothing follows a payment whose outcome is unknown"
+    wallet.pass_time(2 * DAY)
+    until(lambda: wallet.office.account(payer)["held"], lambda held: held == "0.00")
+
+    if lost == "request":
+        at_once(*late)
+    (outcome,) = set(at_once(step, step))
+    at_once(*late)
+    has_expired = prepare in {ride, tip, parcel} and lost != "response"
+    assert (outcome == "hold_expired") is has_expired
+    assert wallet.balance(payee) == before + (0 if has_expired else 40)
+
+
+@pytest.mark.parametrize("prepare", [ride, tip, parcel, usage])
+def test_a_capture_that_is_pending_while_its_hold_runs_out_pays_once(
+    wallet: RecipeWallet, prepare: Prepare
+) -> None:
+    recipe, payer, payee = across_partitions(wallet, prepare)
+    step = prepare(wallet, recipe)
+
+    def unfinished_payers() -> list[str]:
+        unfinished = wallet.office.unfinished_transfers()["transfers"]
+        return [each["from_account_id"] for each in unfinished]
+
+    with ThreadPoolExecutor(2) as threads, wallet.stalled(payee):
+        first = threads.submit(step)
+        until(unfinished_payers, lambda payers: payer in payers)
+        wallet.pass_time(2 * DAY)
+        wallet.office.change_account(payer, metadata={})  # expiries come before any decision
+        repeat = threads.submit(step)
+    assert first.result() == repeat.result()
+    assert wallet.balance(payee) == 40
+
+
+@pytest.mark.parametrize("arrives", [True, False], ids=["response lost", "request lost"])
+def test_a_reservation_whose_outcome_stays_unknown_until_its_expiry_is_not_confirmed(
+    wallet: RecipeWallet, *, arrives: bool
+) -> None:
+    def lose(_name: str, call: Callable[[], object]) -> object:
+        if arrives:
+            call()
+        raise UnknownOutcomeError("no response arrived")
+
+    rides, parcels, metered = map(load, ("authorise_and_capture", "parcels", "metered_usage"))
+    now = wallet.now()
+    reservations: dict[str, Callable[[object], object]] = {
+        rides.RIDER: lambda client: rides.authorise(client, "x", "9", now),
+        parcels.BUYER: lambda client: parcels.reserve(client, {"x": "9"}, now + DAY),
+        metered.USER: lambda client: metered.reserve(client, "x", "9", now + DAY),
+    }
+    for payer, reserve in reservations.items():
+        wallet.fund(payer)
+        with pytest.raises(UnknownOutcomeError):
+            reserve(TappedClient(wallet.platform, lose))
+    wallet.pass_time(2 * DAY)
+    for payer, reserve in reservations.items():
+        until(partial(wallet.office.account, payer), lambda account: account["held"] == "0.00")
+        outcome = False if arrives else "expiry_in_past"
+        assert at_once(partial(reserve, wallet.platform)) == [outcome]
 
 
 # --- holds ---
