@@ -2,7 +2,7 @@
 
 import asyncio
 import runpy
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
@@ -11,6 +11,8 @@ from decimal import Decimal
 from functools import partial
 from itertools import count
 from pathlib import Path
+from random import Random
+from threading import Semaphore
 from types import SimpleNamespace
 from typing import Any, Final
 from uuid import uuid4
@@ -30,7 +32,7 @@ PLATFORM_SCOPES: Final = ("read", "open", "issue", "transfer", "every-account", 
 
 @dataclass
 class RecipeWallet:
-    """A running wallet with four partitions, and its three clients."""
+    """A running wallet, and its three clients."""
 
     served: HttpWallet
     platform: WalletClient
@@ -118,8 +120,64 @@ class TappedClient:
             kwargs["page_token"] = page["next_page_token"]
 
 
+class CrashError(Exception):
+    """The process that runs a recipe has died."""
+
+
+def crashing(client: WalletClient, requests: int, of: str | None = None) -> TappedClient:
+    """Return a client that dies instead of getting the response to its nth request (of a kind)."""
+    numbers = count(1)
+
+    def carry(name: str, call: Callable[[], object]) -> object:
+        if of in {None, name} and next(numbers) == requests:
+            at_once(call)
+            raise CrashError
+        return call()
+
+    return TappedClient(client, carry)
+
+
+def interleave(
+    random: Random, client: WalletClient, calls: Sequence[Callable[[Any], object]], crashes: float
+) -> list[object]:
+    """Make calls that take a client concurrently, one request at a time, in a random order.
+
+    `crashes` is the chance that a call dies before a request. Return the results, or CrashError.
+    """
+    turns = [Semaphore(0) for _ in calls]
+    has_paused = Semaphore(0)
+    running = [*range(len(calls))]
+
+    def run(index: int) -> object:
+        def carry(_name: str, call: Callable[[], object]) -> object:
+            has_paused.release()
+            turns[index].acquire()
+            if random.random() < crashes:
+                raise CrashError
+            return call()
+
+        turns[index].acquire()
+        try:
+            return calls[index](TappedClient(client, carry))
+        except CrashError:
+            return CrashError
+        finally:
+            running.remove(index)
+            has_paused.release()
+
+    with ThreadPoolExecutor(len(calls)) as threads:
+        results = threads.map(run, range(len(calls)))
+        while running:
+            index = random.choice(running)
+            for _ in range(random.choice([1, 1, 1, 8])):  # so that one call can overtake another
+                if index in running:
+                    turns[index].release()
+                    has_paused.acquire()
+        return [*results]
+
+
 @contextmanager
-def serve() -> Iterator[RecipeWallet]:
+def serve(partition_count: int = 4) -> Iterator[RecipeWallet]:
     """Run the wallet in a thread of its own."""
     scopes = {
         "platform": [Scope(each) for each in PLATFORM_SCOPES],
@@ -133,13 +191,14 @@ def serve() -> Iterator[RecipeWallet]:
     async def run() -> None:
         authenticator = Authenticator()
         authenticator.use_keys([stored for _, stored in keys.values()])
+        partitions = range(partition_count)
         async with AsyncExitStack() as stack:
             # With a writer for each partition, their steps pass the broker, where tests reach them.
             served = await stack.enter_async_context(
-                run_wallet(partition_count=4, absent=range(4), authenticator=authenticator)
+                run_wallet(partition_count, absent=partitions, authenticator=authenticator)
             )
-            for partition in range(4):
-                others = set(all_partitions(4)) - {partition}
+            for partition in partitions:
+                others = set(all_partitions(partition_count)) - {partition}
                 await stack.enter_async_context(served.world.writer(*others, name=f"w{partition}"))
             started.set_result(served)
             await asyncio.wrap_future(finished)

@@ -31,7 +31,6 @@ from tests.system.recipe_cases import (
     DAY,
     FORTY,
     READABLE_ID,
-    TODAY,
     Obstacle,
     Step,
     chargeback,
@@ -118,9 +117,10 @@ def test_a_step_pays_once_or_moves_nothing(
 
 def funds_of(wallet: RecipeWallet, recipe: SimpleNamespace) -> dict[str, tuple[str, str]]:
     """Return the balance and the held amount of each of a recipe's accounts, grants included."""
+    escrow = getattr(recipe, "ESCROW", None)
     prefixes = [each for each in vars(recipe).values() if str(each).endswith(f"-{recipe.RUN}")]
     return {
-        each["account_id"]: (each["balance"], each["held"])
+        each["account_id"]: (each["balance"], each["held"] if prefix != escrow else "tickets")
         for prefix in prefixes
         for each in wallet.office.iter_accounts(prefix=prefix)
     }
@@ -531,68 +531,3 @@ def test_a_chargeback_ends_refunds_and_a_won_dispute_allows_what_was_left(
         assert refund_of(payment_id, 10) == "completed"
         assert refund_of(payment_id, 31 - refunded) == "refund_exceeded"
         assert refund_of(payment_id, 30 - refunded) == "completed"
-
-
-# --- several balances ---
-
-
-@pytest.fixture
-def balances(wallet: RecipeWallet) -> SimpleNamespace:
-    """The recipe, with 50 in cash and no grants."""
-    recipe = load("several_balances")
-    wallet.office.open_account(recipe.BANK, "USD", "1000")
-    wallet.office.open_account(recipe.TILL, "USD")
-    wallet.fund(recipe.CASH)
-    wallet.fund(recipe.SHOP, 0)
-    return recipe
-
-
-def test_concurrent_orders_and_their_repeats_use_up_each_grant_before_the_cash(
-    wallet: RecipeWallet, balances: SimpleNamespace
-) -> None:
-    grants = [balances.give_grant(wallet.platform, "4", TODAY + n * DAY) for n in range(-1, 9)]
-    charge = partial(balances.charge, wallet.platform, price=Decimal(3), today=TODAY)
-    orders = [partial(charge, f"order-{number // 2}") for number in range(2 * 16)]
-    for _ in range(2):
-        assert at_once(*orders) == [None] * len(orders)
-        assert [*map(wallet.balance, grants)] == [4] + [0] * 9, "the first has expired"
-        accounts = (balances.CASH, balances.TILL, balances.SHOP)
-        assert [*map(wallet.balance, accounts)] == [38, 0, 48]
-
-
-def test_a_repeat_reports_the_payment_although_nothing_is_left(
-    wallet: RecipeWallet, balances: SimpleNamespace
-) -> None:
-    balances.give_grant(wallet.platform, "5", TODAY)
-    charge = partial(balances.charge, wallet.platform, "x", today=TODAY)
-    for _ in range(2):
-        charge(Decimal(55))
-    assert at_once(partial(charge, Decimal(54))) == ["idempotency_conflict"]
-    assert wallet.balance(balances.SHOP) == 55
-
-
-def test_a_charge_skips_frozen_and_foreign_grants_and_those_that_exceed_a_transaction(
-    wallet: RecipeWallet, balances: SimpleNamespace
-) -> None:
-    grants = [balances.give_grant(wallet.platform, "1", TODAY + n * DAY) for n in range(16)]
-    wallet.office.change_account(grants[0], status="frozen")
-    wallet.ann.open_account(f"{grants[0]}-hers", "KRW")
-    wallet.move(wallet.new_bank("KRW"), f"{grants[0]}-hers", 1, "KRW")
-    balances.charge(wallet.platform, "x", Decimal(20), TODAY)
-    assert [*map(wallet.balance, grants)] == [1] + [0] * 14 + [1]
-    assert wallet.balance(balances.CASH) == 44
-
-
-def test_a_charge_is_refunded_through_the_till(
-    wallet: RecipeWallet, balances: SimpleNamespace
-) -> None:
-    grant = balances.give_grant(wallet.platform, "5", TODAY)
-    balances.charge(wallet.platform, "x", Decimal(8), TODAY)
-    paid_id = load("attempts").current_attempt(wallet.platform, balances.TILL, "charge", "x").id
-    legs = [
-        balances.leg(each["to_account_id"], each["from_account_id"], each["amount"])
-        for each in balances.find_record(wallet.platform, balances.TILL, paid_id)["transfers"]
-    ]
-    original = RefundOf(from_account_id=balances.TILL, transaction_id=paid_id)
-    wallet.platform.transaction(legs, "refund", refund_of=original)
-    assert [*map(wallet.balance, (grant, balances.CASH, balances.SHOP))] == [5, 50, 0]

@@ -36,9 +36,7 @@ OUTPUTS: Final = {
     ],
     "metered_usage": ["user -0.15", "revenue 2.15"],
     "tip": ["order-1 25.00", "order-1 25.00", "order-2 20.00", "available 2.00"],
-    "several_balances": [
-        *("order-1: insufficient_funds", "grants 5.00 0.00 0.00", "cash 19.00", "shop 11.00"),
-    ],
+    "several_balances": ["order-1: insufficient_funds", "expired 1.00", "cash 18.00", "shop 22.00"],
     "parcels": ["order-2: insufficient_funds", "balance 25.00, held 5.00"],
     "low_balance": ["low balance: 8.00", "low balance: 2.00"],
     "nightly_payout": [
