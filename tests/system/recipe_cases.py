@@ -86,6 +86,11 @@ def usage(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
     return partial(recipe.settle, wallet.platform, "x", "40")
 
 
+def clearing(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
+    assert recipe.authorise(wallet.platform, "x", Decimal(45), wallet.now() + DAY)
+    return partial(recipe.clear, wallet.platform, "x", "x", FORTY)
+
+
 def refund(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
     wallet.fund(recipe.FEES, 0)
     wallet.move(wallet.new_bank(), recipe.BUYER, 40)
@@ -250,6 +255,7 @@ CASES: Final[dict[Callable[[RecipeWallet, SimpleNamespace], Step], Case]] = {
     tip: Case("tip", "DINER", "COURIER", CAPTURE, AFTER_HOLD),
     parcel: Case("parcels", "BUYER", "SHOP", CAPTURE, AFTER_HOLD),
     usage: Case("metered_usage", "USER", "REVENUE", FORCED, AFTER_HOLD),
+    clearing: Case("card_authorisations", "CARD", "NETWORK", FORCED, AFTER_HOLD),
     refund: Case("partial_refund", "SELLER", "BUYER", REFUND, AFTER_PAYMENT),
     chargeback: Case("chargeback", "SHOP", "CARDS", ANY_PAYMENT, AFTER_PAYMENT),
     won_dispute: Case("chargeback", "CARDS", "SHOP", FORCED, AFTER_PAYMENT),

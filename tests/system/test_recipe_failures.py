@@ -35,6 +35,7 @@ from tests.system.recipe_cases import (
     Step,
     chargeback,
     checkout,
+    clearing,
     closed_payer,
     frozen,
     full,
@@ -296,7 +297,7 @@ def test_a_step_whose_outcome_stays_unknown_until_all_holds_have_expired_pays_at
     assert wallet.balance(payee) == before + (0 if has_expired else 40)
 
 
-@pytest.mark.parametrize("prepare", [ride, tip, parcel, usage])
+@pytest.mark.parametrize("prepare", [ride, tip, parcel, usage, clearing])
 def test_a_capture_that_is_pending_while_its_hold_runs_out_pays_once(
     wallet: RecipeWallet, prepare: Prepare
 ) -> None:

@@ -34,6 +34,12 @@ OUTPUTS: Final = {
         "200",
         "ann 50.00",
     ],
+    "card_authorisations": [
+        "authorised: balance 200.00, held 120.00",
+        "partly cleared: balance 160.00, held 80.00",
+        "cleared: balance 70.00, held 0.00",
+        "cleared late: balance -5.00, held 0.00",
+    ],
     "metered_usage": ["user -0.15", "revenue 2.15"],
     "tip": ["order-1 25.00", "order-1 25.00", "order-2 20.00", "available 2.00"],
     "several_balances": ["order-1: insufficient_funds", "expired 1.00", "cash 18.00", "shop 22.00"],
@@ -49,6 +55,7 @@ OUTPUTS: Final = {
 
 SHOW_PASSING_STATES: Final = {
     "authorise_and_capture",
+    "card_authorisations",
     "card_top_up",
     "chargeback",
     "low_balance",
