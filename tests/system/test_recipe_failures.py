@@ -10,6 +10,7 @@ from dataclasses import replace
 from datetime import timedelta
 from decimal import Decimal
 from functools import partial
+from itertools import count
 from types import SimpleNamespace
 from typing import Any
 from uuid import uuid4
@@ -21,8 +22,8 @@ from contracts.messages.frames import STEP_FRAME, StepFrame
 from contracts.messages.steps import ReserveShare, ShareResponse
 from contracts.rejections import Rejection
 from contracts.subjects import step_subject
-from ewallet_client import UnknownOutcomeError
-from ewallet_client.types import RefundOf
+from ewallet_client import RejectedError, UnknownOutcomeError
+from ewallet_client.types import LegRequest, RefundOf
 from infra.broker.port import StoredMessage
 from simulation.broker.jetstream import Stream
 from tests.polling import until
@@ -31,12 +32,14 @@ from tests.system.recipe_cases import (
     DAY,
     FORTY,
     READABLE_ID,
+    TODAY,
     Obstacle,
     Step,
     chargeback,
     checkout,
     clearing,
     closed_payer,
+    exchange,
     frozen,
     full,
     limited,
@@ -47,6 +50,7 @@ from tests.system.recipe_cases import (
     parcel,
     refund,
     ride,
+    several_balances,
     short,
     tip,
     top_up,
@@ -160,7 +164,7 @@ def across_partitions(wallet: RecipeWallet, prepare: Prepare) -> tuple[SimpleNam
 
 
 @contextmanager
-def timing_out(wallet: RecipeWallet, count: int) -> Iterator[set[str]]:
+def timing_out(wallet: RecipeWallet, transactions: int) -> Iterator[set[str]]:
     """Let their drivers abort the next cross-partition transactions. Yield the ids of those.
 
     A driver that really waits takes ten seconds for each, and only for some mixes of payers. So the
@@ -177,7 +181,7 @@ def timing_out(wallet: RecipeWallet, count: int) -> Iterator[set[str]]:
                         respond(partition, step)
 
     def respond(partition: int, request: ReserveShare) -> None:
-        if len(aborted) == count or request.transaction_id in aborted:
+        if len(aborted) == transactions or request.transaction_id in aborted:
             return
         aborted.add(request.transaction_id)
         response = ShareResponse(
@@ -221,6 +225,68 @@ def test_a_call_makes_up_to_three_attempts_that_time_out(
     is_declined = timeouts == 3 and CASES[prepare].is_final
     assert (outcome == "coordination_timed_out") is is_declined
     assert wallet.balance(payee) == before + (0 if is_declined else 40)
+
+
+def test_recipes_that_wait_for_reserved_funds_until_their_driver_aborts_pay_with_a_new_attempt(
+    wallet: RecipeWallet,
+) -> None:
+    """Only a transaction with payers in two partitions can wait after it has begun."""
+    # The partition of each account, and the payer whose funds are reserved. Partition 3 stalls.
+    layouts: dict[Prepare, tuple[dict[str, int], str]] = {
+        checkout: ({"SELLER": 0, "BUYER": 1, "FEES": 2}, "BUYER"),
+        exchange: ({"ANN_USD": 0, "FX_KRW": 1, "FX_USD": 2, "ANN_KRW": 2}, "FX_KRW"),
+        refund: ({"SELLER": 0, "FEES": 1, "BUYER": 2}, "FEES"),
+        cash_only: ({"TILL": 0, "CASH": 1, "ESCROW": 2, "SHOP": 2}, "CASH"),
+    }
+    codes: list[str | None] = []
+
+    def note_rejection(name: str, call: Callable[[], object]) -> object:
+        try:
+            return call()
+        except RejectedError as error:
+            if name in WRITES:
+                codes.append(error.code)
+            raise
+
+    tapped: Any = TappedClient(wallet.platform, note_rejection)
+    missing = next(each for each in map(str, count()) if wallet.partition_of(each) == 3)
+    steps: list[Step] = []
+    blockers: dict[str, Step] = {}
+    expected: dict[str, Decimal] = {}
+    for prepare, (partitions, blocked) in layouts.items():
+        case = CASES.get(prepare, CASES[several_balances])
+        recipe = load(case.recipe)
+        for constant, partition in partitions.items():
+            wallet.relocate(recipe, constant, partition)
+        payee = getattr(recipe, case.payee)
+        wallet.fund(getattr(recipe, case.payer))
+        wallet.fund(payee, 0)
+        steps.append(prepare(replace(wallet, platform=tapped), recipe))
+        expected[payee] = wallet.balance(payee) + 40
+        payer = wallet.office.account(getattr(recipe, blocked))
+        doomed = LegRequest(
+            from_account_id=payer["account_id"],
+            to_account_id=missing,
+            amount=payer["available"],
+            currency=payer["currency"],
+        )
+        blockers[payer["account_id"]] = partial(wallet.office.transaction, [doomed], "blocker")
+
+    with ThreadPoolExecutor(2) as threads, wallet.stalled(missing):
+        threads.submit(at_once, *blockers.values())
+        for payer_id in blockers:
+            until(partial(wallet.office.account, payer_id), lambda each: Decimal(each["held"]))
+        outcomes = threads.submit(at_once, *steps)
+        until(lambda: codes, lambda seen: len(seen) >= len(steps))
+    assert set(codes) == {"coordination_timed_out"}
+    assert outcomes.result() == at_once(*steps)
+    assert {payee: wallet.balance(payee) for payee in expected} == expected
+
+
+def cash_only(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
+    """Return an order without grants, whose accounts could be in any partition."""
+    recipe.open_till(wallet.platform)
+    return lambda: recipe.charge(wallet.platform, "x", FORTY, TODAY)[-1]["transaction_id"]
 
 
 def test_a_checkout_returns_the_id_that_its_refunds_name(wallet: RecipeWallet) -> None:
