@@ -111,13 +111,26 @@ def describe(sections: Sequence[EndpointSection]) -> dict[str, Any]:
         for endpoint in section.endpoints:
             operation = {"tags": [section.name]} | _operation(endpoint)
             paths.setdefault(endpoint.path, {})[endpoint.method.lower()] = operation
-    return {
+    document = {
         "openapi": "3.1.0",
         "info": {"title": "E-wallet", "version": version("ewallet"), "description": _ABOUT},
         "tags": [{"name": item.name, "description": item.introduction} for item in sections],
         "paths": paths,
         "components": {"schemas": _schemas(endpoints), "securitySchemes": _SECURITY_SCHEMES},
     }
+    _widen_integers(document)
+    return document
+
+
+def _widen_integers(node: object) -> None:
+    """Give every integer the format int64. Generators default to 32 bits, too few for sequences."""
+    if isinstance(node, dict):
+        if node.get("type") == "integer":
+            node["format"] = "int64"
+        _widen_integers(list(node.values()))
+    elif isinstance(node, list):
+        for child in node:
+            _widen_integers(child)
 
 
 def _schemas(endpoints: Iterable[Endpoint]) -> dict[str, Any]:

@@ -169,10 +169,8 @@ Timestamp = Annotated[
         extra_json_schema={"format": "date-time", "pattern": TIMESTAMP_PATTERN},
     ),
 ]
-DateOrTimestamp = Annotated[
-    str,
-    Meta(extra_json_schema={"anyOf": [{"format": "date"}, {"format": "date-time"}]}),
-]
+DateOrTimestamp = str
+"""The schema names no format: given two, generators write Go and Java that doesn't compile."""
 ListedHolds = Literal["open", "closed"]
 Sequence = Annotated[int, Meta(ge=1, le=SEQUENCE_MAX)]
 MinSequence = Annotated[int, Meta(ge=0, le=SEQUENCE_MAX)]

@@ -47,6 +47,9 @@ Pairs = list[tuple[str, object]]
 
 _METADATA_PREFIX: Final = "metadata."
 
+_FIRST: Final = "The first day (`2026-01-31`, in UTC) or instant (RFC 3339)."
+_LAST: Final = "The last day (`2026-01-31`, in UTC) or instant (RFC 3339)."
+
 _Account = Annotated[Identifier, Meta(examples=["alice"])]
 _MinSequence = Annotated[
     MinSequence,
@@ -117,15 +120,12 @@ class EntriesParameters(Struct, frozen=True, forbid_unknown_fields=True):
     """Parameters for listing statement entries."""
 
     account_id: _Account
-    from_ms: Annotated[DateOrTimestamp, Meta(description="The first day (UTC) or instant.")] = (
-        optional("from")
-    )
+    from_ms: Annotated[DateOrTimestamp, Meta(description=_FIRST)] = optional("from")
     until_ms: Annotated[
         DateOrTimestamp,
         Meta(
             description=(
-                "The last day (UTC) or instant. If it is in the past, the result is immutable."
-                " A future one means now."
+                f"{_LAST} If it is in the past, the result is immutable. A future one means now."
             )
         ),
     ] = optional("until")
@@ -150,11 +150,11 @@ class StatementParameters(Struct, frozen=True, forbid_unknown_fields=True):
     account_id: _Account
     first_ms: Annotated[
         DateOrTimestamp,
-        Meta(description="The first day (UTC) or instant. By default, the account's opening."),
+        Meta(description=f"{_FIRST} By default, the account's opening."),
     ] = optional("from")
     last_ms: Annotated[
         DateOrTimestamp,
-        Meta(description="The last day (UTC) or instant. By default, and at most, now."),
+        Meta(description=f"{_LAST} By default, and at most, now."),
     ] = optional("until")
 
 
@@ -218,12 +218,10 @@ class TransfersParameters(Struct, frozen=True, forbid_unknown_fields=True):
         Literal["completed", "rejected"],
         Meta(description="List only payments with this outcome."),
     ] = optional("status")
-    from_ms: Annotated[DateOrTimestamp, Meta(description="The first day (UTC) or instant.")] = (
-        optional("from")
-    )
+    from_ms: Annotated[DateOrTimestamp, Meta(description=_FIRST)] = optional("from")
     until_ms: Annotated[
         DateOrTimestamp,
-        Meta(description="The last day (UTC) or instant. Even a past range may gain payments."),
+        Meta(description=f"{_LAST} Even a past range may gain payments."),
     ] = optional("until")
     limit: Annotated[PageLimit, Meta(description="Transfers per page.")] = PAGE_ENTRIES_DEFAULT
     before: _PageToken = optional("page_token")

@@ -625,8 +625,12 @@ export interface components {
             detail: string;
             /** @description One entry per invalid field. */
             errors?: components["schemas"]["FieldProblem"][];
-            /** @description Index in a transaction's `transfers`, from 0, of the one that failed. */
+            /**
+             * Format: int64
+             * @description Index in a transaction's `transfers`, from 0, of the one that failed.
+             */
             leg?: number;
+            /** Format: int64 */
             status: number;
             title: string;
             /** @description URL of the error code's documentation. */
@@ -674,9 +678,15 @@ export interface components {
             overdraft_limit: string;
             /** @description Name of the client that may pay from the account; empty for none. */
             owner: string;
-            /** @description Partition of the account. */
+            /**
+             * Format: int64
+             * @description Partition of the account.
+             */
             partition: number;
-            /** @description Sequence of the opening. */
+            /**
+             * Format: int64
+             * @description Sequence of the opening.
+             */
             sequence: number;
             /** @description A debit or hold that would exceed it is rejected. null for none. */
             spending_limit: components["schemas"]["SpendingLimit"] | null;
@@ -858,9 +868,15 @@ export interface components {
             overdraft_limit: string;
             /** @description Name of the client that may pay from the account; empty for none. */
             owner: string;
-            /** @description Partition of the account. */
+            /**
+             * Format: int64
+             * @description Partition of the account.
+             */
             partition: number;
-            /** @description Partition sequence that this state reflects. */
+            /**
+             * Format: int64
+             * @description Partition sequence that this state reflects.
+             */
             sequence: number;
             /** @description A debit or hold that would exceed it is rejected. null for none. */
             spending_limit: components["schemas"]["SpendingLimit"] | null;
@@ -925,9 +941,15 @@ export interface components {
             entries: components["schemas"]["StatementEntry"][];
             /** @description null on the last page. */
             next_page_token: string | null;
-            /** @description Partition of the account. */
+            /**
+             * Format: int64
+             * @description Partition of the account.
+             */
             partition: number;
-            /** @description Partition sequence that this state reflects. */
+            /**
+             * Format: int64
+             * @description Partition sequence that this state reflects.
+             */
             sequence: number;
         };
         /**
@@ -977,7 +999,10 @@ export interface components {
              */
             reference: string;
             refund_of?: components["schemas"]["EntryOriginal"];
-            /** @description The entries of one transaction share it. */
+            /**
+             * Format: int64
+             * @description The entries of one transaction share it.
+             */
             sequence: number;
             /** @example order-4711 */
             transaction_id: string;
@@ -1078,7 +1103,10 @@ export interface components {
             metadata: {
                 [key: string]: string;
             };
-            /** @description Partition of the account. */
+            /**
+             * Format: int64
+             * @description Partition of the account.
+             */
             partition: number;
             /**
              * @description Free text shown on both statements: up to 140 Unicode code points, without control characters, line breaks or bidirectional overrides.
@@ -1091,13 +1119,19 @@ export interface components {
              * @example 10.50
              */
             requested_amount?: string;
-            /** @description Sequence of the deciding event; with choreography, of the debit. */
+            /**
+             * Format: int64
+             * @description Sequence of the deciding event; with choreography, of the debit.
+             */
             sequence: number;
             /** @enum {unknown} */
             status: "completed";
             /** @example alice */
             to_account_id: string;
-            /** @description Partition of the payee. */
+            /**
+             * Format: int64
+             * @description Partition of the payee.
+             */
             to_partition: number;
             /** @description A sequence at which `to_partition` includes the credit. Pass it as `min_sequence` in a stale read of the payee. null if it was not known in time; fetch it from the URL in `Location`. */
             to_sequence: number | null;
@@ -1257,12 +1291,18 @@ export interface components {
             metadata: {
                 [key: string]: string;
             };
-            /** @description Partition of the first payer. */
+            /**
+             * Format: int64
+             * @description Partition of the first payer.
+             */
             partition: number;
             refund_of?: components["schemas"]["Original"];
             /** @description One for each pair of accounts. Only in the record that is retrieved by its key, not in listings. Absent for a refund, and if a payee's partition can't be read right now. */
             refunds?: components["schemas"]["RefundedPair"][];
-            /** @description Sequence of the outcome, or of the start. */
+            /**
+             * Format: int64
+             * @description Sequence of the outcome, or of the start.
+             */
             sequence: number;
             /** @description One for each partition involved, in ascending order. Pass it as `min_sequence` in a stale read of an account in that partition. */
             sequences: components["schemas"]["PartitionSequence"][];
@@ -1302,7 +1342,9 @@ export interface components {
          * @description A sequence at which a partition includes the transaction.
          */
         PartitionSequence: {
+            /** Format: int64 */
             partition: number;
+            /** Format: int64 */
             sequence: number;
         };
         /**
@@ -1478,9 +1520,15 @@ export interface components {
             headers: {
                 [key: string]: string;
             };
-            /** @description The number of the line in the request, from 0. */
+            /**
+             * Format: int64
+             * @description The number of the line in the request, from 0.
+             */
             index: number;
-            /** @description The HTTP status. */
+            /**
+             * Format: int64
+             * @description The HTTP status.
+             */
             status: number;
         };
         /**
@@ -1531,7 +1579,10 @@ export interface components {
             metadata: {
                 [key: string]: string;
             };
-            /** @description Partition of the account. */
+            /**
+             * Format: int64
+             * @description Partition of the account.
+             */
             partition: number;
             /**
              * @description Free text shown on both statements: up to 140 Unicode code points, without control characters, line breaks or bidirectional overrides.
@@ -1544,7 +1595,10 @@ export interface components {
              * @example 10.50
              */
             requested_amount?: string;
-            /** @description Sequence of the outcome; with choreography, of the debit. */
+            /**
+             * Format: int64
+             * @description Sequence of the outcome; with choreography, of the debit.
+             */
             sequence: number;
             /** @enum {unknown} */
             status: "completed" | "rejected";
@@ -1601,7 +1655,10 @@ export interface components {
             metadata: {
                 [key: string]: string;
             };
-            /** @description Partition of the account. */
+            /**
+             * Format: int64
+             * @description Partition of the account.
+             */
             partition: number;
             /**
              * @description Free text shown on both statements: up to 140 Unicode code points, without control characters, line breaks or bidirectional overrides.
@@ -1619,7 +1676,10 @@ export interface components {
              * @example 10.50
              */
             requested_amount?: string;
-            /** @description Sequence of the deciding event; with choreography, of the debit. */
+            /**
+             * Format: int64
+             * @description Sequence of the deciding event; with choreography, of the debit.
+             */
             sequence: number;
             /**
              * @description discriminator enum property added by openapi-typescript
@@ -1630,7 +1690,10 @@ export interface components {
             steps: components["schemas"]["TransferStep"][];
             /** @example alice */
             to_account_id: string;
-            /** @description Partition of the payee. */
+            /**
+             * Format: int64
+             * @description Partition of the payee.
+             */
             to_partition: number;
             /** @description A sequence at which `to_partition` includes the credit. Pass it as `min_sequence` in a stale read of the payee. null if it was not known in time; fetch it from the URL in `Location`. */
             to_sequence: number | null;
@@ -1655,9 +1718,15 @@ export interface components {
              * @enum {string}
              */
             name: "start" | "debit" | "credit" | "complete" | "refund" | "try_debit" | "try_credit" | "confirm_debit" | "confirm_credit" | "cancel_debit" | "cancel_credit" | "expire_debit" | "prepare_debit" | "prepare_credit" | "commit_debit" | "commit_credit" | "abort_debit" | "abort_credit";
-            /** @description Partition of the account. */
+            /**
+             * Format: int64
+             * @description Partition of the account.
+             */
             partition: number;
-            /** @description Sequence in that partition. */
+            /**
+             * Format: int64
+             * @description Sequence in that partition.
+             */
             sequence: number;
         };
         /**
@@ -1697,7 +1766,10 @@ export interface components {
             metadata: {
                 [key: string]: string;
             };
-            /** @description Partition of the account. */
+            /**
+             * Format: int64
+             * @description Partition of the account.
+             */
             partition: number;
             /**
              * @description Free text shown on both statements: up to 140 Unicode code points, without control characters, line breaks or bidirectional overrides.
@@ -1716,7 +1788,10 @@ export interface components {
              * @example 10.50
              */
             requested_amount?: string;
-            /** @description Sequence of the deciding event, or of the start. */
+            /**
+             * Format: int64
+             * @description Sequence of the deciding event, or of the start.
+             */
             sequence: number;
             /**
              * @description discriminator enum property added by openapi-typescript
@@ -1727,7 +1802,10 @@ export interface components {
             steps: components["schemas"]["TransferStep"][];
             /** @example alice */
             to_account_id: string;
-            /** @description Partition of the payee. */
+            /**
+             * Format: int64
+             * @description Partition of the payee.
+             */
             to_partition: number;
             /** @example order-4711 */
             transaction_id: string;
@@ -1767,7 +1845,10 @@ export interface components {
             metadata: {
                 [key: string]: string;
             };
-            /** @description Partition of the account. */
+            /**
+             * Format: int64
+             * @description Partition of the account.
+             */
             partition: number;
             /**
              * @description Free text shown on both statements: up to 140 Unicode code points, without control characters, line breaks or bidirectional overrides.
@@ -1780,7 +1861,10 @@ export interface components {
              * @example 10.50
              */
             requested_amount?: string;
-            /** @description Sequence of the deciding event, or of the start. */
+            /**
+             * Format: int64
+             * @description Sequence of the deciding event, or of the start.
+             */
             sequence: number;
             /**
              * Format: date-time
@@ -1797,7 +1881,10 @@ export interface components {
             steps: components["schemas"]["TransferStep"][];
             /** @example alice */
             to_account_id: string;
-            /** @description Partition of the payee. */
+            /**
+             * Format: int64
+             * @description Partition of the payee.
+             */
             to_partition: number;
             /** @example order-4711 */
             transaction_id: string;
@@ -1821,7 +1908,10 @@ export interface components {
             metadata: {
                 [key: string]: string;
             };
-            /** @description Partition of the first payer. */
+            /**
+             * Format: int64
+             * @description Partition of the first payer.
+             */
             partition: number;
             refund_of?: components["schemas"]["Original"];
             /**
@@ -1830,7 +1920,10 @@ export interface components {
              * @example 2031-02-03T04:05:06.789Z
              */
             rejected_at: string;
-            /** @description Sequence of the outcome, or of the start. */
+            /**
+             * Format: int64
+             * @description Sequence of the outcome, or of the start.
+             */
             sequence: number;
             /**
              * @description discriminator enum property added by openapi-typescript
@@ -1857,10 +1950,16 @@ export interface components {
             metadata: {
                 [key: string]: string;
             };
-            /** @description Partition of the first payer. */
+            /**
+             * Format: int64
+             * @description Partition of the first payer.
+             */
             partition: number;
             refund_of?: components["schemas"]["Original"];
-            /** @description Sequence of the outcome, or of the start. */
+            /**
+             * Format: int64
+             * @description Sequence of the outcome, or of the start.
+             */
             sequence: number;
             /**
              * Format: date-time
@@ -1923,7 +2022,10 @@ export interface components {
             metadata: {
                 [key: string]: string;
             };
-            /** @description Partition of the account. */
+            /**
+             * Format: int64
+             * @description Partition of the account.
+             */
             partition: number;
             /**
              * Format: date-time
@@ -1946,7 +2048,10 @@ export interface components {
              * @example ride-17
              */
             replaces?: string;
-            /** @description Sequence of the event that gave it its status. */
+            /**
+             * Format: int64
+             * @description Sequence of the event that gave it its status.
+             */
             sequence: number;
             /**
              * @description Only an `open` hold reserves funds. A `rejected` one never did.
@@ -2031,6 +2136,7 @@ export interface components {
              * @example PTS
              */
             code: string;
+            /** Format: int64 */
             decimals: number;
             /**
              * Format: date-time
@@ -2059,7 +2165,10 @@ export interface components {
          * @description The definition of a custom asset.
          */
         DefineAssetRequest: {
-            /** @description Decimal places of the asset's amounts. */
+            /**
+             * Format: int64
+             * @description Decimal places of the asset's amounts.
+             */
             decimals: number;
         };
         /**
@@ -2200,9 +2309,15 @@ export interface components {
             overdraft_limit: string;
             /** @description Name of the client that may pay from the account; empty for none. */
             owner: string;
-            /** @description Partition of the account. */
+            /**
+             * Format: int64
+             * @description Partition of the account.
+             */
             partition: number;
-            /** @description Sequence in the account's partition. */
+            /**
+             * Format: int64
+             * @description Sequence in the account's partition.
+             */
             sequence: number;
             /** @description A debit or hold that would exceed it is rejected. null for none. */
             spending_limit: components["schemas"]["SpendingLimit"] | null;
@@ -2283,7 +2398,10 @@ export interface components {
             metadata: {
                 [key: string]: string;
             };
-            /** @description Partition of the account. */
+            /**
+             * Format: int64
+             * @description Partition of the account.
+             */
             partition: number;
             /**
              * @description Free text shown on both statements: up to 140 Unicode code points, without control characters, line breaks or bidirectional overrides.
@@ -2291,7 +2409,10 @@ export interface components {
              */
             reference: string;
             refund_of?: components["schemas"]["EntryOriginal"];
-            /** @description Sequence in the account's partition. */
+            /**
+             * Format: int64
+             * @description Sequence in the account's partition.
+             */
             sequence: number;
             /** @description Empty for `hold`, `void` and `expiry`. */
             transaction_id: string;
@@ -2419,9 +2540,15 @@ export interface components {
             overdraft_limit: string;
             /** @description Name of the client that may pay from the account; empty for none. */
             owner: string;
-            /** @description Partition that recorded the event. */
+            /**
+             * Format: int64
+             * @description Partition that recorded the event.
+             */
             partition: number;
-            /** @description Orders the events of that partition. */
+            /**
+             * Format: int64
+             * @description Orders the events of that partition.
+             */
             sequence: number;
             /** @description A debit or hold that would exceed it is rejected. null for none. */
             spending_limit: components["schemas"]["SpendingLimit"] | null;
@@ -2454,15 +2581,22 @@ export interface components {
              * @example USD
              */
             code: string;
+            /** Format: int64 */
             decimals: number;
             /**
              * @description Unique and permanent. It is not reused, even after a restore.
              * @example evt_0_7_9c1185a5
              */
             id: string;
-            /** @description Partition that recorded the event. */
+            /**
+             * Format: int64
+             * @description Partition that recorded the event.
+             */
             partition: number;
-            /** @description Orders the events of that partition. */
+            /**
+             * Format: int64
+             * @description Orders the events of that partition.
+             */
             sequence: number;
             /**
              * @description discriminator enum property added by openapi-typescript
@@ -2519,7 +2653,10 @@ export interface components {
             metadata: {
                 [key: string]: string;
             };
-            /** @description Partition that recorded the event. */
+            /**
+             * Format: int64
+             * @description Partition that recorded the event.
+             */
             partition: number;
             /**
              * @description Free text shown on both statements: up to 140 Unicode code points, without control characters, line breaks or bidirectional overrides.
@@ -2532,7 +2669,10 @@ export interface components {
              * @example 10.50
              */
             requested_amount?: string;
-            /** @description Orders the events of that partition. */
+            /**
+             * Format: int64
+             * @description Orders the events of that partition.
+             */
             sequence: number;
             /** @example alice */
             to_account_id: string;
@@ -2579,10 +2719,16 @@ export interface components {
             metadata: {
                 [key: string]: string;
             };
-            /** @description Partition that recorded the event. */
+            /**
+             * Format: int64
+             * @description Partition that recorded the event.
+             */
             partition: number;
             refund_of?: components["schemas"]["Original"];
-            /** @description Orders the events of that partition. */
+            /**
+             * Format: int64
+             * @description Orders the events of that partition.
+             */
             sequence: number;
             /** @example order-4711 */
             transaction_id: string;
@@ -2656,7 +2802,10 @@ export interface components {
             metadata: {
                 [key: string]: string;
             };
-            /** @description Partition that recorded the event. */
+            /**
+             * Format: int64
+             * @description Partition that recorded the event.
+             */
             partition: number;
             /**
              * @description That of the hold.
@@ -2665,7 +2814,10 @@ export interface components {
             reference: string;
             /** @description The hold that it voids. No `hold_voided` reports that. */
             replaces?: string;
-            /** @description Orders the events of that partition. */
+            /**
+             * Format: int64
+             * @description Orders the events of that partition.
+             */
             sequence: number;
             /**
              * @description discriminator enum property added by openapi-typescript
@@ -2684,7 +2836,10 @@ export interface components {
              * @example 2031-02-03T04:05:06.789Z
              */
             as_of: string;
-            /** @description Total number of unfinished transfers. */
+            /**
+             * Format: int64
+             * @description Total number of unfinished transfers.
+             */
             count: number;
             transfers: components["schemas"]["Unfinished"][];
         };
@@ -2693,7 +2848,10 @@ export interface components {
          * @description A transfer that has started but has no outcome yet.
          */
         Unfinished: {
-            /** @description Milliseconds from its start to `as_of`. */
+            /**
+             * Format: int64
+             * @description Milliseconds from its start to `as_of`.
+             */
             age_ms: number;
             /**
              * @description Decimal string with all decimals of the currency.
@@ -2730,7 +2888,10 @@ export interface components {
             metadata: {
                 [key: string]: string;
             };
-            /** @description Partition of the account. */
+            /**
+             * Format: int64
+             * @description Partition of the account.
+             */
             partition: number;
             /**
              * @description Free text shown on both statements: up to 140 Unicode code points, without control characters, line breaks or bidirectional overrides.
@@ -2743,7 +2904,10 @@ export interface components {
              * @example 10.50
              */
             requested_amount?: string;
-            /** @description Sequence of its start. */
+            /**
+             * Format: int64
+             * @description Sequence of its start.
+             */
             sequence: number;
             /**
              * Format: date-time
@@ -2790,15 +2954,22 @@ export interface components {
          * @description The status of a coordinator, which drives cross-partition transfers.
          */
         CoordinatorOverview: {
+            /** Format: int64 */
             epoch: number;
             name: string;
             /** @description Start of the oldest unfinished transfer. */
             oldest_unfinished_at: string | null;
-            /** @description Sequence of the last durable event. */
+            /**
+             * Format: int64
+             * @description Sequence of the last durable event.
+             */
             sequence: number;
             /** @description Ids of the writers that can take over immediately. */
             standbys: string[];
-            /** @description Transfers that it is driving. */
+            /**
+             * Format: int64
+             * @description Transfers that it is driving.
+             */
             unfinished: number;
             /** @description Id of the writer that runs it. */
             writer: string;
@@ -2820,13 +2991,19 @@ export interface components {
         MetricsSummary: {
             /** @description Completed transfers per second. */
             completed_per_s: number;
-            /** @description Length of the sampling interval. */
+            /**
+             * Format: int64
+             * @description Length of the sampling interval.
+             */
             interval_ms: number;
             /** @description Milliseconds from receiving a transfer to knowing its outcome, rounded up by at most 19 %. null if there were no transfers. */
             latency_p50_ms: number | null;
             /** @description Milliseconds from receiving a transfer to knowing its outcome, rounded up by at most 19 %. null if there were no transfers. */
             latency_p99_ms: number | null;
-            /** @description Number of proxy processes sampled. */
+            /**
+             * Format: int64
+             * @description Number of proxy processes sampled.
+             */
             proxies: number;
             /** @description Rejected transfers per second. */
             rejected_per_s: number;
@@ -2838,6 +3015,7 @@ export interface components {
         PartitionOverview: {
             /** @description Start of the oldest unfinished transfer. */
             oldest_unfinished_at: string | null;
+            /** Format: int64 */
             partition: number;
             readers: components["schemas"]["ReaderOverview"][];
             /** @description Ids of the writers that can take over immediately. */
@@ -2851,19 +3029,35 @@ export interface components {
          * @description A reader that consumes a partition's journal.
          */
         ReaderOverview: {
+            /** Format: int64 */
             accounts: number;
-            /** @description Later events have changed nothing: reads may cause such events. */
+            /**
+             * Format: int64
+             * @description Later events have changed nothing: reads may cause such events.
+             */
             active_sequence: number;
             id: string;
-            /** @description Frames received but not yet applied. */
+            /**
+             * Format: int64
+             * @description Frames received but not yet applied.
+             */
             lag_frames: number;
-            /** @description Sequence of the last event it has applied. */
+            /**
+             * Format: int64
+             * @description Sequence of the last event it has applied.
+             */
             sequence: number;
-            /** @description Sequence of the last event in its store. */
+            /**
+             * Format: int64
+             * @description Sequence of the last event in its store.
+             */
             stored_sequence: number;
             /** @description Hash of the frame at `sequence`, hexadecimal. It is the same in all processes. */
             tip_hash: string;
-            /** @description Frames ignored since it started because they did not extend the hash chain, such as those of a fenced writer. */
+            /**
+             * Format: int64
+             * @description Frames ignored since it started because they did not extend the hash chain, such as those of a fenced writer.
+             */
             unchained_frames: number;
         };
         /**
@@ -2871,10 +3065,15 @@ export interface components {
          * @description The writer that leads a partition.
          */
         WriterOverview: {
+            /** Format: int64 */
             accounts: number;
+            /** Format: int64 */
             epoch: number;
             id: string;
-            /** @description Sequence of the last durable event. */
+            /**
+             * Format: int64
+             * @description Sequence of the last durable event.
+             */
             sequence: number;
             /** @description Hash of the frame at `sequence`, hexadecimal. It is the same in all processes. */
             tip_hash: string;
@@ -3286,10 +3485,10 @@ export interface operations {
     list_entries: {
         parameters: {
             query?: {
-                /** @description The first day (UTC) or instant. */
-                from?: string | unknown | unknown;
-                /** @description The last day (UTC) or instant. If it is in the past, the result is immutable. A future one means now. */
-                until?: string | unknown | unknown;
+                /** @description The first day (`2026-01-31`, in UTC) or instant (RFC 3339). */
+                from?: string;
+                /** @description The last day (`2026-01-31`, in UTC) or instant (RFC 3339). If it is in the past, the result is immutable. A future one means now. */
+                until?: string;
                 /** @description List only entries with this other account. */
                 counterparty_id?: string;
                 /** @description List only debits, or only credits. */
@@ -3364,10 +3563,10 @@ export interface operations {
     download_statement: {
         parameters: {
             query?: {
-                /** @description The first day (UTC) or instant. By default, the account's opening. */
-                from?: string | unknown | unknown;
-                /** @description The last day (UTC) or instant. By default, and at most, now. */
-                until?: string | unknown | unknown;
+                /** @description The first day (`2026-01-31`, in UTC) or instant (RFC 3339). By default, the account's opening. */
+                from?: string;
+                /** @description The last day (`2026-01-31`, in UTC) or instant (RFC 3339). By default, and at most, now. */
+                until?: string;
             };
             header?: never;
             path: {
@@ -3738,10 +3937,10 @@ export interface operations {
                 };
                 /** @description List only payments with this outcome. */
                 status?: "completed" | "rejected";
-                /** @description The first day (UTC) or instant. */
-                from?: string | unknown | unknown;
-                /** @description The last day (UTC) or instant. Even a past range may gain payments. */
-                until?: string | unknown | unknown;
+                /** @description The first day (`2026-01-31`, in UTC) or instant (RFC 3339). */
+                from?: string;
+                /** @description The last day (`2026-01-31`, in UTC) or instant (RFC 3339). Even a past range may gain payments. */
+                until?: string;
                 /** @description Transfers per page. */
                 limit?: number;
                 /** @description `next_page_token` of the previous page. */

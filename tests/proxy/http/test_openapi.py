@@ -92,6 +92,27 @@ def test_defaults_are_stated_in_words_because_generators_would_require_their_fie
     assert fields["OpenAccountRequest.overdraft_limit"]["description"].endswith("Defaults to `0`.")
 
 
+def _objects(node: Any) -> Iterator[dict[str, Any]]:
+    """Yield every JSON object in a document."""
+    if isinstance(node, dict):
+        yield node
+        yield from _objects(list(node.values()))
+    elif isinstance(node, list):
+        for child in node:
+            yield from _objects(child)
+
+
+def test_no_value_has_a_choice_of_formats_because_generated_clients_would_not_compile() -> None:
+    choices = [each for node in _objects(DOCUMENT) for each in node.get("anyOf", [])]
+    assert choices
+    assert [each for each in choices if not {"type", "$ref"} & set(each)] == []
+
+
+def test_integers_have_64_bits_because_generated_clients_would_overflow_on_sequences() -> None:
+    integers = [node for node in _objects(DOCUMENT) if node.get("type") == "integer"]
+    assert {each.get("format") for each in integers} == {"int64"}
+
+
 def test_every_body_has_a_schema_in_each_of_its_formats() -> None:
     untyped = [
         (operation["operationId"], media_type)
