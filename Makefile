@@ -155,6 +155,13 @@ typescript: $(DEV) $(NODE)        ## the TypeScript client: its types, its packa
 typescript-types: $(DEV) $(NODE)  ## generate the TypeScript client's types from the OpenAPI document
 	$(BIN)/python -m tests.typescript.generate
 
+.PHONY: go-java
+go-java: $(DEV)       ## generate clients for Go and Java, and run their examples against a wallet; the tools are fetched if missing
+	tests/provide-program go go-nocgo
+	tests/provide-program java openjdk
+	tests/provide-program mvn maven
+	$(BIN)/pytest -m external tests/go_java
+
 .PHONY: dist test-dist
 dist: $(RUN) $(NODE)  ## build the wheels, the npm package and the chart into dist/, with checksums
 	tests/provide-program helm kubernetes-helm
@@ -267,3 +274,4 @@ wheels:                 ## for `docker compose build` without access to a packag
 clean:                  ## remove everything installed or cached, but never the data
 	rm -rf $(VENV) *.egg-info clients/python/src/*.egg-info clients/python/build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .coverage .wheels .tools site dist
 	rm -rf $(TS)/node_modules $(TS)/dist $(TS)/build $(TS)/test/examples
+	rm -rf examples/go/wallet examples/java/target

@@ -40,7 +40,7 @@ class Result(NamedTuple):
 
 _FIRST_SEED: Final = int(VERSION.replace(".", "")) * 10_000
 """Each release gets fresh seeds."""
-_PHASES: Final = ("browser", "s3", "nginx", "chart", "monitoring", "packages", "cluster")
+_PHASES: Final = ("browser", "s3", "nginx", "chart", "monitoring", "go-java", "packages", "cluster")
 CHECKS: Final = {
     "gate": Check(".ci/run", quoted_lines=5),
     **{phase: Check(f".ci/run {phase}") for phase in _PHASES},

@@ -10,7 +10,7 @@ from docs.generate import FOLDER, PAGES
 ROOT = Path(__file__).parents[1]
 SERVICES = ("ewallet", "infra", "proxy", "reader", "writer")
 PAGES_OF_TEXT = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *ROOT.glob("clients/*/*.md")]
-LINK = re.compile(r"\]\(([^)#:]+)(#[^)]+)?\)")
+LINK = re.compile(r"\]\(([^)#:\s]+)(#[^)]+)?\)")
 BROKEN_STRING = re.compile(r'"\n\s*f?"')
 """Matches the break where a string literal continues on the next line."""
 CODE_SPAN = re.compile(r"`([^`]+)`")

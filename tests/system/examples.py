@@ -6,7 +6,8 @@ The language of a fenced block says what it is:
 - `console`: commands after `$ `, each followed by its output, if that is shown.
 - `python`: statements. The blocks of a page share their variables.
 - `sql`: a query for `ewallet sql`.
-- `typescript` and `javascript` are left to tests/typescript. Other `json` and `text` are not run.
+- `typescript` and `javascript` are left to tests/typescript, and `go` and `java` to tests/go_java.
+  Other `json` and `text` are not run.
 """
 
 import re
@@ -65,7 +66,7 @@ def blocks_of(page: Path) -> Iterator[list[Example]]:
             case "sql":
                 yield [Example(f'.venv/bin/ewallet sql "{code}"')]
             case _:
-                known = {"typescript", "javascript", "json", "text"}
+                known = {"typescript", "javascript", "go", "java", "json", "text"}
                 assert language in known, f"{page.name}: name the language of this block:\n{code}"
 
 

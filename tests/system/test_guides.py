@@ -40,8 +40,8 @@ IN_PYTHON: Final = {
 
 NEED_PROCESSES: Final = ("live-balances", "audit", "sql")
 """The wallet of `run_wallet` is cheaper, but has no subscriptions and no data folder."""
-TESTED_ELSEWHERE: Final = ("recipes", "testing")
-"""See test_recipes.py and tests/client/test_testing_guide.py."""
+TESTED_ELSEWHERE: Final = ("recipes", "testing", "go-and-java")
+"""See test_recipes.py, tests/client/test_testing_guide.py and tests/go_java."""
 
 NOT_RUN: Final = ("make ", ".venv/bin/pip install ", ".venv/bin/ewallet webhooks https://")
 """These install the wallet, or need the reader's own server."""

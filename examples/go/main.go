@@ -1,0 +1,135 @@
+// Pays with a generated client: see docs/guide/go-and-java.md. It is safe to run again.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log"
+	"math/rand/v2"
+	"net/http"
+	"net/url"
+	"os"
+	"strconv"
+	"time"
+
+	"example.com/checkout/wallet"
+)
+
+const bank, alice, shop = "go-bank", "go-alice", "go-shop"
+
+// Rejection is a final response: the request had no effect.
+type Rejection struct {
+	// Code is a string, because the generated enum fails on codes that a later release adds.
+	Code   string `json:"code"`
+	Detail string `json:"detail"`
+}
+
+func (r Rejection) Error() string { return r.Code + ": " + r.Detail }
+
+// ErrUnknownOutcome means that the money may have moved. Send the same request again later.
+var ErrUnknownOutcome = errors.New("the outcome is unknown")
+
+// retry sends the same request until it succeeds, is rejected, or ctx ends.
+func retry[T any](ctx context.Context, send func() (T, *http.Response, error)) (T, error) {
+	var none T
+	for backoff := 100 * time.Millisecond; ; backoff = min(2*backoff, 2*time.Second) {
+		result, response, err := send()
+		delay := backoff/2 + rand.N(backoff/2)
+		switch {
+		case response == nil:
+			if !errors.As(err, new(*url.Error)) {
+				return none, err // the client found the request invalid, and sent nothing
+			}
+		case err == nil && response.StatusCode != http.StatusAccepted:
+			return result, nil
+		case isRejection(response.StatusCode):
+			rejection := Rejection{Detail: response.Status}
+			_ = json.NewDecoder(response.Body).Decode(&rejection) // a gateway may send HTML
+			return none, rejection
+		default:
+			if seconds, err := strconv.Atoi(response.Header.Get("Retry-After")); err == nil {
+				delay = time.Duration(seconds) * time.Second
+			}
+		}
+		select {
+		case <-time.After(delay):
+		case <-ctx.Done():
+			return none, errors.Join(ErrUnknownOutcome, err)
+		}
+	}
+}
+
+func isRejection(status int) bool {
+	return status/100 == 4 && status != 408 && status != 429
+}
+
+func must[T any](result T, err error) T {
+	if err != nil {
+		log.Fatal(err)
+	}
+	return result
+}
+
+func main() {
+	config := wallet.NewConfiguration()
+	config.Servers[0].URL = os.Args[1]
+	config.HTTPClient = &http.Client{Timeout: 20 * time.Second} // the wallet waits up to 15 s
+	if key := os.Getenv("EWALLET_KEY"); key != "" {
+		config.AddDefaultHeader("Authorization", "Bearer "+key)
+	}
+	client := wallet.NewAPIClient(config)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+	defer cancel()
+
+	open := func(id, overdraftLimit string) {
+		account := wallet.OpenAccountRequest{Currency: "USD", OverdraftLimit: &overdraftLimit}
+		request := client.AccountsAPI.OpenAccount(ctx, id).OpenAccountRequest(account)
+		must(retry(ctx, request.Execute))
+	}
+	open(bank, "1000.00")
+	open(alice, "0")
+	open(shop, "0")
+
+	pay := func(transfer *wallet.SingleTransferRequest) (*wallet.TransferCompleted, error) {
+		request := client.TransfersAPI.CreateTransfer(ctx).SingleTransferRequest(*transfer)
+		return retry(ctx, request.Execute)
+	}
+	topUp := wallet.NewSingleTransferRequest(bank, alice, "20.00", "USD", "top-up-1")
+	fmt.Println("paid, the bank has", must(pay(topUp)).Balance)
+	fmt.Println("paid again, the bank has", must(pay(topUp)).Balance)
+
+	_, err := pay(wallet.NewSingleTransferRequest(alice, shop, "99.00", "USD", "order-1"))
+	var rejection Rejection
+	if !errors.As(err, &rejection) {
+		log.Fatal("expected a rejection, but got: ", err)
+	}
+	fmt.Println("rejected:", rejection.Code)
+
+	lookup := client.TransfersAPI.GetRecordedTransfer(ctx, alice, "order-1")
+	record := *must(retry(ctx, lookup.Execute))
+	fmt.Println("recorded as", record["status"])
+
+	hold := wallet.HoldRequest{Amount: "8.00"}
+	placement := client.HoldsAPI.PlaceHold(ctx, alice, "ride-1").HoldRequest(hold)
+	fmt.Println("held", must(retry(ctx, placement.Execute)).Amount)
+	capture := wallet.NewSingleTransferRequest(alice, shop, "6.50", "USD", "ride-1")
+	capture.SetHoldId("ride-1")
+	fmt.Println("captured", must(pay(capture)).Amount)
+
+	entries := client.AccountsAPI.ListEntries(ctx, alice).From("2020-01-01").Limit(1)
+	for {
+		page := must(retry(ctx, entries.Execute))
+		for _, entry := range page.Entries {
+			fmt.Println(entry.TransactionId, entry.Direction, entry.Amount, "leaves", entry.Balance)
+		}
+		if page.GetNextPageToken() == "" {
+			break
+		}
+		entries = entries.PageToken(page.GetNextPageToken())
+	}
+
+	feed := must(retry(ctx, client.EventsAPI.ListEvents(ctx).Execute))
+	fmt.Println("first event:", feed.Events[0].AccountEvent.Type)
+}
