@@ -10,7 +10,7 @@ import { AccountsView } from "./views/accounts.js";
 import { HoldView } from "./views/hold.js";
 import { NewTransferView } from "./views/new_transfer.js";
 import { OverviewView } from "./views/overview.js";
-import { ReceiptView } from "./views/receipt.js";
+import { ReceiptView, TimelineView } from "./views/receipt.js";
 import { RefundView } from "./views/refund.js";
 import { SearchView } from "./views/search.js";
 import { SystemView } from "./views/system.js";
@@ -25,6 +25,7 @@ const VIEWS = {
   "accounts/0": AccountsView, "accounts/1": AccountView,
   "find/1": SearchView,
   "transfers/0": TransfersView, "transfers/2": ReceiptView, "transfers/4": ReceiptView,
+  "timeline/2": TimelineView,
   "new/0": NewTransferView, "new/1": NewTransferView, "new/4": NewTransferView,
   "refund/0": RefundView, "refund/2": RefundView, "refund/6": RefundView,
   "holds/2": HoldView,

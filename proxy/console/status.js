@@ -1,10 +1,11 @@
-// The status of the whole wallet, polled every second. Throughput and latency samples since this tab was
-// opened survive a reload.
+// The status of the whole wallet, polled every second. Throughput, latency and leader changes since this tab
+// was opened survive a reload.
 
 import { PREFIX, request, useStaleReads } from "./api.js";
 import { trackProblems } from "./parts/health.js";
 
 const KEPT = `${PREFIX}samples`;
+const KEPT_CHANGES = `${PREFIX}leader-changes`;
 const KEPT_S = 3600;
 const GAP_S = 5; // a longer time without reports is shown as a gap
 const EVERY_MS = 1000;
@@ -15,19 +16,25 @@ export class Status {
   state = "resting"; // of the connection
   samples = restored(); // times, then completed, rejected, median and 99 % latency at each
   problems = new Map(); // each current problem, and the time at which this tab first saw it
+  leaderChanges = JSON.parse(sessionStorage.getItem(KEPT_CHANGES) ?? "[]"); // each `{ atS, journals }`
+  #epochs = new Map(); // each journal's highest epoch since polling began
   #onChange;
   #end = null; // aborts the requests; null while no reports are wanted
 
   /** `onChange` is called with each report, and with each state of the connection. */
   constructor(onChange) {
     this.#onChange = onChange;
-    addEventListener("pagehide", () => sessionStorage.setItem(KEPT, JSON.stringify(this.samples)));
+    addEventListener("pagehide", () => {
+      sessionStorage.setItem(KEPT, JSON.stringify(this.samples));
+      sessionStorage.setItem(KEPT_CHANGES, JSON.stringify(this.leaderChanges));
+    });
   }
 
   /** Start or stop polling. */
   want(isWanted) {
     if (isWanted === (this.#end !== null)) return;
     this.#end?.abort();
+    this.#epochs.clear(); // the time of a change during a pause would be unknown
     this.#end = isWanted ? new AbortController() : null;
     this.state = isWanted ? "connecting" : "resting";
     this.#onChange();
@@ -66,11 +73,33 @@ export class Status {
     this.problems = trackProblems(this.problems, report, this.report === null);
     this.report = report;
     useStaleReads(report.missing.some(({ code }) => code === "no_writer")); // as when NATS has no quorum
+    this.#noteLeaderChanges(report);
     const { at, metrics } = report;
     if (metrics === null) return;
     this.samples = withPoint(this.samples, [Date.parse(at) / 1000,
       metrics.completed_per_s, metrics.rejected_per_s, metrics.latency_p50_ms, metrics.latency_p99_ms]);
   }
+
+  /** Every new leader opens a higher epoch. A deposed one may still report its own for a moment. */
+  #noteLeaderChanges(report) {
+    const journals = [];
+    for (const [journal, epoch] of epochsIn(report)) {
+      const known = this.#epochs.get(journal) ?? epoch;
+      if (epoch > known) journals.push(journal);
+      this.#epochs.set(journal, Math.max(epoch, known));
+    }
+    if (journals.length === 0) return;
+    const atS = Date.parse(report.at) / 1000;
+    this.leaderChanges = [...this.leaderChanges.filter((each) => each.atS > atS - KEPT_S), { atS, journals }];
+  }
+}
+
+/** Return `[journal, epoch]` for each journal that has a leader. A partition's is named by its number. */
+function epochsIn({ partitions, coordinators }) {
+  return [
+    ...partitions.filter((each) => each.writer).map((each) => [each.partition, each.writer.epoch]),
+    ...coordinators.map((each) => ["coordinator", each.epoch]),
+  ];
 }
 
 /** Return the columns with one more point and without old ones. The first column has the times. */

@@ -100,6 +100,38 @@ def test_metrics_are_shown_and_survive_a_reload(visit: Visit, wallet: BrowsedWal
     assert any(re.search(r"· [1-9]\S* done, 0 rejected", each) for each in readouts)
 
 
+def test_the_charts_mark_a_change_of_leader_even_after_a_reload(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    wallet.pay(wallet.open("marks-payer", "10"), wallet.open("marks-payee"), "1.00", "marks-1")
+    visit.expected = "status of 503"
+    visit.page.add_init_script(
+        """const fill = CanvasRenderingContext2D.prototype.fillText;
+        window.marked = new Set();
+        CanvasRenderingContext2D.prototype.fillText = function (text, ...place) {
+            if (text === "New leader") window.marked.add(this.canvas);
+            fill.call(this, text, ...place);
+        };"""
+    )
+    page = visit.go()
+    expect(page.locator(".readout").first).to_have_text(re.compile(r"last ([2-9]|\d\d) s"))
+    assert page.evaluate("window.marked.size") == 0
+    wallet.stack.kill("writer")  # `ewallet up` starts another
+    page.wait_for_function("() => window.marked.size === 2")
+    expect(page.get_by_role("heading", level=1)).to_contain_text("Working normally")
+    page.reload()
+    page.wait_for_function("() => window.marked.size === 2")
+    slider = page.get_by_role("slider", name="Latency")
+    slider.focus()
+    page.keyboard.press("Home")
+    readouts = ""
+    for _ in range(int(slider.get_attribute("max") or "0")):
+        page.keyboard.press("ArrowRight")
+        readouts += page.locator(".readout").last.inner_text()
+    assert re.search("new leader of partitions? 0", readouts)
+    assert "the coordinator" in readouts
+
+
 def test_the_totals_follow_the_transfers(visit: Visit, wallet: BrowsedWallet) -> None:
     payer, payee = wallet.open("totals-payer", "9000000000"), wallet.open("totals-payee")
     wallet.pay(payer, payee, "1.00", "totals-1")

@@ -216,6 +216,17 @@ def test_the_timeline_shows_the_steps_of_both_branches(
     expect(rows.filter(has_text="partition 1").first).to_be_visible()
 
 
+def test_a_link_opens_a_receipt_with_its_timeline_unfolded(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    payer = wallet.open(wallet.id_in(0, "linked-payer"), "1000")
+    payee = wallet.open(wallet.id_in(1, "linked-payee"))
+    wallet.pay(payer, payee, "1.00", "linked-1")
+    page = visit.go(f"timeline/{payer}/linked-1")
+    expect_paid(page, "1.00 USD")
+    expect(page.locator(".bars")).to_be_visible()
+
+
 def test_a_receipt_shows_the_stages_of_the_request(visit: Visit, wallet: BrowsedWallet) -> None:
     payer = wallet.open(wallet.id_in(0, "stage-payer"), "1000")
     payee = wallet.open(wallet.id_in(0, "stage-payee"))

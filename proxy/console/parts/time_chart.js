@@ -7,6 +7,8 @@ import { short } from "./format.js";
 
 const HEIGHT = 168;
 const LABEL_PX = 56;
+const MARK_LABEL_PX = 18; // the height of the row above the plot
+const MARK_GAP_PX = 8; // marks that are closer share a line, or they would hide the data
 const SHORTEST_S = 60;
 const DAY_S = 86_400;
 const SPIKE = 3; // values this many times above the sustained level are clipped
@@ -45,9 +47,10 @@ class TimeChart extends HTMLElement {
   #size = new ResizeObserver(() => this.#plot?.setSize(this.#measure()));
   #scheme = matchMedia("(prefers-color-scheme: dark)");
 
-  /** Show `{ name, isTitled, note, data, range, series, describe }`. `range` is the scale's minimum and
-   * maximum. `series` has each line's color (a CSS custom property), and whether it `isFilled` or
-   * `isStepped`. `describe(index)` returns the readout for a point. */
+  /** Show `{ name, isTitled, note, data, range, series, describe, marks }`. `range` is the scale's minimum
+   * and maximum. `series` has each line's color (a CSS custom property), and whether it `isFilled` or
+   * `isStepped`. `describe(index)` returns the readout for a point. `marks` is optional: each
+   * `{ atS, label }`, in order of time, is drawn as a vertical line. */
   set content(content) {
     if (content === this.#content) return; // drawing costs more than all else on the page
     this.#content = content;
@@ -128,7 +131,7 @@ class TimeChart extends HTMLElement {
     const axis = { stroke: color("--muted"), ticks: { show: false }, font: `12px ${style.fontFamily}` };
     return {
       legend: { show: false },
-      padding: [8, null, null, 0],
+      padding: [this.#content.marks ? MARK_LABEL_PX : 8, null, null, 0],
       cursor: {
         y: false, drag: { x: false, y: false },
         dataIdx: (plot, _, near, at) => before(plot.data[0], near, at),
@@ -144,7 +147,10 @@ class TimeChart extends HTMLElement {
         x: { range: ({ data: [times] }) => timeRange(times) },
         y: { range: () => this.#content.range },
       },
-      hooks: { draw: [(plot) => markCuts(plot, color("--warn"))] },
+      hooks: { draw: [
+        (plot) => markCuts(plot, color("--warn")),
+        (plot) => drawMarks(plot, this.#content.marks ?? [], color("--muted"), style.fontFamily),
+      ] },
       series: [{}, ...series.map((each) => ({
         stroke: color(each.color), width: 1.75,
         points: { show: false, filter: (plot, number) => isolated(plot.data[number]), size: 4 },
@@ -164,6 +170,36 @@ function markCuts(plot, color) {
     const isCut = lines.some((line) => line[index] > plot.scales.y.max);
     if (isCut) ctx.fillRect(plot.valToPos(at, "x", true) - size / 2, top, size, size);
   }
+}
+
+/** Draw a dashed line for each mark, with its label above unless that would overlap the previous one. */
+function drawMarks(plot, marks, color, fontFamily) {
+  const { bbox: { left, top, width, height }, ctx, scales: { x: scale } } = plot;
+  const px = devicePixelRatio;
+  ctx.save();
+  Object.assign(ctx, {
+    strokeStyle: color, fillStyle: color, lineWidth: px,
+    font: `${12 * px}px ${fontFamily}`, textAlign: "left", textBaseline: "bottom",
+  });
+  ctx.setLineDash([3 * px, 3 * px]);
+  let free = left; // where the next label may begin
+  let previous = -Infinity; // the position of the last line
+  for (const { atS, label } of marks) {
+    if (atS < scale.min || atS > scale.max) continue;
+    const x = plot.valToPos(atS, "x", true);
+    if (x - previous < MARK_GAP_PX * px) continue;
+    previous = x;
+    ctx.beginPath();
+    ctx.moveTo(x, top);
+    ctx.lineTo(x, top + height);
+    ctx.stroke();
+    const labelWidth = ctx.measureText(label).width;
+    const begin = Math.max(left, Math.min(x - labelWidth / 2, left + width - labelWidth));
+    if (begin < free) continue;
+    ctx.fillText(label, begin, top - 2 * px);
+    free = begin + labelWidth + 8 * px;
+  }
+  ctx.restore();
 }
 
 /** Return the first and last timestamp of a chart. */

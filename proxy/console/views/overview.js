@@ -48,11 +48,12 @@ export class OverviewView {
 
   /** Redraw the charts only once they have moved by a pixel: an hour of data is costly to draw. */
   #refreshCharts() {
-    const { samples } = this.#status;
+    const { samples, leaderChanges } = this.#status;
     const [first, last] = [samples[0][0], samples[0].at(-1)];
     if (last < this.#drawnS + (last - first) / STEPS) return;
     this.#drawnS = last ?? 0;
-    this.#charts = [throughputChart(samples), latencyChart(samples)];
+    this.#charts = [throughputChart(samples), latencyChart(samples)]
+      .map((chart) => withLeaderChanges(chart, leaderChanges));
   }
 
   template() {
@@ -113,6 +114,26 @@ function latencyChart([times, , , median, slow]) {
     describe: (index) => readout(times[index], median[index] === null ? "no transfers"
       : `median ${duration(median[index])}, 99 % within ${duration(slow[index])}`),
   };
+}
+
+/** Mark each change of leader on a chart, and name it in the readout of the point that follows it. */
+function withLeaderChanges(chart, changes) {
+  const [times] = chart.data;
+  const describe = (index) => {
+    const journals = changes
+      .filter(({ atS }) => atS > times[index - 1] && atS <= times[index])
+      .flatMap((each) => each.journals);
+    return journals.length === 0 ? chart.describe(index) : `${chart.describe(index)} · ${newLeader(journals)}`;
+  };
+  return { ...chart, describe, marks: changes.map(({ atS }) => ({ atS, label: "New leader" })) };
+}
+
+function newLeader(journals) {
+  const numbers = journals.filter(Number.isInteger);
+  const names = [];
+  if (numbers.length > 0) names.push(`${numbers.length > 1 ? "partitions" : "partition"} ${numbers.join(", ")}`);
+  if (journals.includes("coordinator")) names.push("the coordinator");
+  return `new leader of ${names.join(" and ")}`;
 }
 
 /** Return series with their scale. If a spike is clipped, the note gives the peak. */

@@ -21,6 +21,7 @@ const EVENTS = {
 export class ReceiptView {
   title = "Receipt";
   area = "transfers";
+  isUnfolded = false; // whether the technical details are open at first
   #session;
   #update;
   #named;
@@ -142,7 +143,7 @@ export class ReceiptView {
 
   #details() {
     const transfer = this.#transfer;
-    return html`<details class="card"><summary>Technical details</summary>
+    return html`<details class="card" ?open=${this.isUnfolded}><summary>Technical details</summary>
       ${facts({
         "Commit protocol": PROTOCOLS[transfer.coordination] ?? null,
         [eventLabel(transfer)]: `event ${count(transfer.sequence)} of partition ${transfer.partition}`,
@@ -163,6 +164,11 @@ export class ReceiptView {
         : "The stages of its request are shown only in the tab that sent it, until you reload that tab."}</p>
     </section>`;
   }
+}
+
+/** A receipt that opens with its timeline in view. */
+export class TimelineView extends ReceiptView {
+  isUnfolded = true;
 }
 
 /** Return what the event at a transfer's `sequence` did. */
