@@ -1,7 +1,7 @@
 """A marketplace that keeps paying while its wallet's writers are killed: `make demo`.
 
-The wallet has four partitions, two writers and all four commit protocols. It listens on a free
-port, and its data is removed at the end. Ctrl-C ends the payments, and a second one the audit.
+The wallet has four partitions, two writers and all four commit protocols. Its data is removed at
+the end. Ctrl-C ends the payments, and a second one the audit.
 """
 
 import argparse
@@ -10,8 +10,10 @@ import os
 import random
 import re
 import signal
+import socket
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -20,15 +22,21 @@ from math import inf
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from time import monotonic
-from typing import Any, Final
+from typing import Any, Final, TypeVar
+from urllib.parse import urlsplit
 
 from ewallet.host.parent_death import die_with
+from ewallet.host.ports import http_url
 from ewallet_client import AsyncWalletClient, RejectedError, WalletError
 from ewallet_client.types import LegRequest
+from infra.runtime.settings import is_loopback
 
-UP: Final = ("up", "--http-port=0", "--partitions=4", "--writers=2", "--proxies=1")
+T = TypeVar("T")
+
+UP: Final = ("up", "--partitions=4", "--writers=2", "--proxies=1")
 OUTPUT: Final = "up.log"
 """The file in the data folder that gets the output of `ewallet up`."""
+CHECKPOINT: Final = "checkpoint.txt"
 PROTOCOLS: Final = {
     "choreography": "saga, choreographed",
     "orchestration": "saga, orchestrated",
@@ -43,6 +51,10 @@ FEE: Final = Decimal("0.30")
 SHARE_WITH_FEE: Final = 0.25
 PAUSE_S: Final = 0.4
 """Mean time between a customer's purchases."""
+STAFF: Final = tuple(f"staff-{number:03}" for number in range(1_000))
+PAYROLL_S: Final = 3.0
+"""The payroll is sized by time, so that it and its audit take seconds on any machine."""
+COORDINATOR: Final = "c0"
 POLL_S: Final = 0.2
 ATTEMPTS: Final = 3
 TIMEOUT_S: Final = 300.0
@@ -130,42 +142,111 @@ def _leg(payer: str, payee: str, amount: Decimal, reference: str) -> LegRequest:
     }
 
 
+def _wages(until_s: float) -> Iterator[dict[str, str]]:
+    """Yield a payment for one shift after the other, until a monotonic time."""
+    for shift in count():
+        if monotonic() > until_s:
+            return
+        for employee in STAFF:
+            yield {
+                "transaction_id": f"shift-{shift}-{employee}",
+                "from_account_id": "employer",
+                "to_account_id": employee,
+                "amount": "96.00",
+                "currency": "USD",
+            }
+
+
+async def run_payroll(client: AsyncWalletClient) -> None:
+    """Pay wages as a batch, and print the rate."""
+    await client.open_account("employer", "USD", overdraft_limit="1000000000000")
+    await client.open_accounts([{"account_id": each, "currency": "USD"} for each in STAFF])
+    print(f"{_clock()} An employer pays the shifts of {len(STAFF):,} staff as a batch.")
+    completed = 0
+    began_s = monotonic()
+    async for outcome in client.transfer_batch(_wages(began_s + PAYROLL_S)):
+        if outcome["status"] == "completed":
+            completed += 1
+    elapsed_s = monotonic() - began_s
+    rate = f"{completed / elapsed_s:,.0f} per second"
+    print(f"{'':8} {completed:,} transfers in {elapsed_s:.1f} s: {rate}, all of them on disk.")
+
+
+def _clock() -> str:
+    return f"{datetime.now(UTC):%H:%M:%S}"
+
+
 async def introduce(market: Marketplace, url: str) -> None:
     """Open the marketplace, make a transfer with each commit protocol, and print the links."""
     await market.open()
-    print("\nOne transfer with each commit protocol. Its steps are under Technical details:")
+    print("\nOne transfer with each commit protocol, and the timeline of its steps:")
     for protocol, title in PROTOCOLS.items():
         key = f"demo-{protocol}"  # alice and the bakery are in different partitions
         await market.client.transfer("alice", "bakery", "12.30", "USD", key, coordination=protocol)
-        print(f"  {title:<20} {url}/console#/transfers/alice/{key}")
+        print(f"  {title:<20} {url}/console#/timeline/alice/{key}")
     print(f"\nWatch the payments:    {url}/console")
     print(f"Try the API:           {url}/docs")
 
 
-async def keep_killing(market: Marketplace, folder: Path, interval_s: float) -> None:
-    """Kill the leader of partition 0, again and again. `ewallet up` restarts it as a standby."""
-    print(f"\n{len(CUSTOMERS)} customers keep paying. A writer is killed every {interval_s:g} s.")
+async def disturb(market: Marketplace, folder: Path, interval_s: float) -> None:
+    """Run the payroll, and then kill writers until cancelled."""
+    print(f"\n{len(CUSTOMERS)} customers keep paying. That load is small on purpose, so that you")
+    print(f"can follow it. A large payroll comes next, then a kill -9 every {interval_s:g} s.")
+    print("The charts mark each new leader, also when the writers rebalance their partitions.")
     print("Ctrl-C stops, and audits the books.\n")
+    await asyncio.sleep(interval_s / 2)  # time to open the console
+    await run_payroll(market.client)
+    await keep_killing(market, folder, interval_s)
+
+
+async def keep_killing(market: Marketplace, folder: Path, interval_s: float) -> None:
+    """Kill the leader of each journal in turn. `ewallet up` restarts it as a standby."""
+    kills: Counter[str] = Counter()
     while True:
         await asyncio.sleep(interval_s)
         leaders = await settled_leaders(market.client)
-        victim = leaders[0]
-        led = ", ".join(str(number) for number, each in enumerate(leaders) if each == victim)
+        victim = next_victim(leaders, kills)
+        led = [journal for journal, leader in leaders.items() if leader == victim]
+        kills.update(led)
         market.slowest_s = 0.0
         with suppress(ProcessLookupError):  # the user was faster
             os.kill(process_of(victim, folder), signal.SIGKILL)
-        print(f"{datetime.now(UTC):%H:%M:%S} kill -9 {victim}, the leader of partitions {led}")
+        print(f"{_clock()} kill -9 {victim}, the leader of {_in_words(led)}")
         await settled_leaders(market.client, without=victim)
         await market.await_payments_in_flight()
         print(f"{'':8} Recovered. The slowest payment waited {market.slowest_s:.1f} s.")
 
 
-async def settled_leaders(client: AsyncWalletClient, without: str = "") -> list[str]:
-    """Wait until each partition has a leader and a standby, and return the leaders' ids."""
+def next_victim(leaders: dict[str, str], kills: Counter[str]) -> str:
+    """Return the leader of the journal whose leaders have been killed least often."""
+    most_spared = min(leaders, key=lambda journal: kills[journal])
+    return leaders[most_spared]
+
+
+def _in_words(journals: list[str]) -> str:
+    partitions = [each for each in journals if each != COORDINATOR]
+    parts = []
+    if partitions:
+        noun = "partition" if len(partitions) == 1 else "partitions"
+        parts.append(f"{noun} {', '.join(partitions)}")
+    if COORDINATOR in journals:
+        parts.append("the coordinator")
+    return " and ".join(parts)
+
+
+async def settled_leaders(client: AsyncWalletClient, without: str = "") -> dict[str, str]:
+    """Wait until each journal has a leader and a standby, and return journal → leader's id."""
     while True:
         status = await client.status()
-        leaders = [each["writer"]["id"] for each in status["partitions"] if each["writer"]]
-        if not status["missing"] and not status["without_standby"] and without not in leaders:
+        leaders = {
+            str(each["partition"]): each["writer"]["id"]
+            for each in status["partitions"]
+            if each["writer"]
+        }
+        leaders |= {each["name"]: each["writer"] for each in status["coordinators"]}
+        journals = (*status["partitions"], *status["coordinators"])
+        has_standbys = all(each["standbys"] for each in journals)
+        if not status["missing"] and has_standbys and without not in leaders.values():
             return leaders
         await asyncio.sleep(POLL_S)
 
@@ -177,42 +258,60 @@ def process_of(writer_id: str, folder: Path) -> int:
     return int(process_id)
 
 
-async def audit(client: AsyncWalletClient, folder: Path, past: datetime) -> None:
-    """Show a past balance from a reader and from a replay, and verify the whole history."""
+async def recall(client: AsyncWalletClient, past: datetime) -> str:
+    """Print a past balance as a reader serves it, and return its timestamp."""
     moment = past.isoformat(timespec="milliseconds").replace("+00:00", "Z")
     now = await client.account("alice")
     then = await client.account("alice", at=moment)
     print(f"\nalice has {now['balance']} USD. Halfway through, she had {then['balance']} USD.")
-    print("The journals alone give the same answer (c0 is the journal of the coordinator):")
-    await show(folder, "replay", "--until", moment, timeout_status=1)
-    await show(folder, "verify", timeout_status=os.EX_UNAVAILABLE)
+    return moment
 
 
-async def show(folder: Path, *arguments: str, timeout_status: int) -> None:
-    """Print an `ewallet` command and its output. Retry it if it may only have timed out."""
+async def audit(folder: Path, moment: str) -> None:
+    """Replay a stopped wallet up to a timestamp, take a checkpoint, and verify against it."""
+    print("The wallet has stopped. Its journals alone give the same answer (staff left out):")
+    balances = await output_of(folder, "replay", "--until", moment, timeout_status=1)
+    print(re.sub(r"(?m)^staff-.*\n", "", balances), end="")
+
+    print("\nA checkpoint commits to the whole history (c0 is the coordinator's journal).")
+    print("An auditor who keeps it will detect any later change to that history:")
+    checkpoint = await output_of(folder, "checkpoint", timeout_status=1)
+    print(checkpoint, end="")
+    (folder / CHECKPOINT).write_text(checkpoint)
+
+    verify = ("verify", "--checkpoint", CHECKPOINT)
+    print(await output_of(folder, *verify, timeout_status=os.EX_UNAVAILABLE), end="")
+
+
+async def output_of(folder: Path, *arguments: str, timeout_status: int) -> str:
+    """Print an `ewallet` command, and return its output. Retry it if it may only have timed out."""
     for _ in range(ATTEMPTS):
         print("\n$ ewallet", *arguments)
-        async with ewallet(folder, *arguments) as process:
-            status = await process.wait()
-        if status != timeout_status:
+        async with ewallet(folder, *arguments, stdout=asyncio.subprocess.PIPE) as process:
+            output, _ = await process.communicate()
+        if process.returncode != timeout_status:
             break
-    if status != 0:
-        raise DemoError(f"`ewallet {arguments[0]}` exited with {status}.")
+    if process.returncode != 0:
+        failure = f"`ewallet {arguments[0]}` exited with {process.returncode}."
+        raise DemoError(f"{failure}\n{output.decode()}")
+    return output.decode()
 
 
 @asynccontextmanager
 async def ewallet(
-    folder: Path, *arguments: str, **streams: Any
+    folder: Path, *arguments: str, host_name: str = "", **streams: Any
 ) -> AsyncIterator[asyncio.subprocess.Process]:
     """Run an `ewallet` command on a data folder, and stop it at the end of the block."""
     # The user's own settings could name a real wallet, or its backup.
     environment = {name: each for name, each in os.environ.items() if "EWALLET_" not in name}
     environment["EWALLET_DATA_DIR"] = str(folder)
     environment["EWALLET_COORDINATION_CHOICES"] = ",".join(PROTOCOLS)
+    environment["EWALLET_HTTP_HOSTS"] = host_name
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-P", "-m", "ewallet", *arguments),
+        cwd=folder,
         env=environment,
-        start_new_session=True,  # the audit needs the wallet after Ctrl-C
+        start_new_session=True,  # the demo still queries the wallet after Ctrl-C
         preexec_fn=die_with(os.getpid()),
         **streams,
     )
@@ -224,8 +323,8 @@ async def ewallet(
         await process.wait()
 
 
-async def race(*coroutines: Coroutine[Any, Any, object]) -> None:
-    """Run coroutines until one returns or raises, and cancel the others."""
+async def race(*coroutines: Coroutine[Any, Any, T | None]) -> T | None:
+    """Run coroutines until one returns or raises, cancel the others, and return its result."""
     tasks = [asyncio.create_task(each) for each in coroutines]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -233,32 +332,47 @@ async def race(*coroutines: Coroutine[Any, Any, object]) -> None:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-    for task in done:
-        task.result()
+    results = [task.result() for task in done]
+    return results[0]
 
 
-async def present(folder: Path, stop: asyncio.Event, options: argparse.Namespace) -> None:
-    """Set the marketplace up, run it until `stop` or for the given time, and audit it."""
+async def until(stop: asyncio.Event) -> None:
+    """Return at the next Ctrl-C."""
+    await stop.wait()
+
+
+async def present(folder: Path, stop: asyncio.Event, options: argparse.Namespace) -> str | None:
+    """Run the marketplace until `stop` or for the given time.
+
+    Return the timestamp of a past balance to audit, or None if the user has interrupted the demo.
+    """
     while not (ready := re.search(r"ready: (http\S+) ", (folder / OUTPUT).read_text())):
         if stop.is_set():
-            return
+            return None
         await asyncio.sleep(POLL_S)
     url = ready[1]
     async with AsyncWalletClient(url, timeout_s=TIMEOUT_S) as client:
         market = Marketplace(client)
-        await race(stop.wait(), introduce(market, url))
+        link = http_url(name_in_links(options.http_host), urlsplit(url).port or 80)
+        await race(until(stop), introduce(market, link))
         if stop.is_set():
-            return
+            return None
         began = datetime.now(UTC)
         await race(
-            stop.wait(),
+            until(stop),
             asyncio.sleep(options.seconds),
-            keep_killing(market, folder, options.kill_every),
+            disturb(market, folder, options.kill_every),
             *map(market.keep_buying, CUSTOMERS),
         )
         halfway = began + (datetime.now(UTC) - began) / 2
         stop.clear()
-        await race(stop.wait(), audit(client, folder, halfway))
+        return await race(until(stop), recall(client, halfway))
+
+
+def name_in_links(http_host: str) -> str:
+    """Return the host at which a browser reaches a wallet that listens on `http_host`."""
+    is_every_address = http_host in {"0.0.0.0", "::"}  # noqa: S104 - binds nothing
+    return socket.gethostname() if is_every_address else http_host
 
 
 async def fail_on_exit(wallet: asyncio.subprocess.Process, folder: Path) -> None:
@@ -267,24 +381,40 @@ async def fail_on_exit(wallet: asyncio.subprocess.Process, folder: Path) -> None
     raise DemoError(f"`ewallet up` exited with {code}:\n{(folder / OUTPUT).read_text()}")
 
 
+async def run_wallet(folder: Path, stop: asyncio.Event, options: argparse.Namespace) -> str | None:
+    """Start the wallet, `present` it, and stop it."""
+    up = [*UP, f"--http-host={options.http_host}", f"--http-port={options.http_port}"]
+    if not is_loopback(options.http_host):
+        print("It has no authentication: whoever can reach its port can move its play money.")
+        up.append("--insecure")
+    name = name_in_links(options.http_host)
+    host_name = "" if ":" in name else name  # the setting takes no IPv6 address, and needs none
+    with (folder / OUTPUT).open("w") as log:
+        async with ewallet(folder, *up, host_name=host_name, stdout=log, stderr=log) as wallet:
+            return await race(present(folder, stop, options), fail_on_exit(wallet, folder))
+
+
 async def main(options: argparse.Namespace) -> None:
-    """Run the wallet in a temporary folder. No signal interrupts its stop, or the removal."""
+    """Run the demo in a temporary folder. No signal interrupts the wallet's stop or the removal."""
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     with TemporaryDirectory(prefix="ewallet-demo-") as name:
         folder = Path(name)
         print(f"Starting a wallet with four partitions and two writers in {folder}")
-        with (folder / OUTPUT).open("w") as output:
-            async with ewallet(folder, *UP, stdout=output, stderr=output) as wallet:
-                await race(present(folder, stop, options), fail_on_exit(wallet, folder))
-    print("\nThe wallet has stopped, and its data is removed. `make up` starts one that keeps it.")
+        print("The demo removes that folder at the end. `make up` starts a wallet that lasts.")
+        if moment := await run_wallet(folder, stop, options):
+            await race(until(stop), audit(folder, moment))
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=inf, help="stop paying after this time")
     parser.add_argument("--kill-every", type=float, default=20, help="seconds between failovers")
+    parser.add_argument(
+        "--http-host", default="127.0.0.1", help="0.0.0.0 lets other machines watch, and pay"
+    )
+    parser.add_argument("--http-port", type=int, default=0, help="by default, a free one")
     try:
         asyncio.run(main(parser.parse_args()))
     except (DemoError, WalletError) as error:

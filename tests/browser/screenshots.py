@@ -13,7 +13,7 @@ from tests.system.demo import Demo, running_demo
 
 FOLDER: Final = Path(__file__).parents[2] / "docs" / "images"
 BYTES_MAX: Final = 200_000
-KILL_EVERY_S: Final = 45
+KILL_EVERY_S: Final = 30
 RECOVERED_MS: Final = 15_000
 """Time from the first failover to the pictures, so that their charts show it."""
 
@@ -28,7 +28,7 @@ def take(page: Page, name: str) -> None:
 
 
 def take_all(demo: Demo, browser: Browser) -> None:
-    url = demo.read_until(r"Watch the payments: +(\S+)/console")[1]
+    url, timeline = demo.read_until(r"try-confirm-cancel +(\S+)/console#/(\S+)").groups()
     desk = Visit(browser, url, viewport={"width": 1100, "height": 900})
     page = desk.go()
     demo.read_until("Recovered")
@@ -48,6 +48,10 @@ def take_all(demo: Demo, browser: Browser) -> None:
     expect(page.locator(".bars")).to_have_count(2)
     page.set_viewport_size({"width": 1100, "height": 780})
     take(page, "console-transfer")
+    page.set_viewport_size({"width": 1100, "height": 700})
+    desk.go(timeline)
+    expect(page.locator(".bars")).to_be_visible()
+    take(page, "console-timeline")
     desk.check()
 
 

@@ -27,6 +27,11 @@ class Demo:
             skipped += line
         raise AssertionError(f"The demo ended without printing {pattern}:\n{skipped}")
 
+    def rest(self) -> str:
+        """Read until the demo ends."""
+        assert self.process.stdout is not None
+        return "".join(self.process.stdout)
+
 
 @contextmanager
 def running_demo(temporary: Path, *options: str, **settings: str) -> Iterator[Demo]:
