@@ -90,7 +90,7 @@ class Snapshot:
 
     def __init__(self, machine: Machine, runs: Sequence[Run] = ()) -> None:
         self.machine = machine
-        """`ewallet.audit.snapshots` replays it further, once the rules have started from it."""
+        """The rules start from this state. `ewallet.audit.snapshots` then replays it further."""
         self.runs = runs
         self.outcomes = IdempotencyStore()
         """Has only the records that `fetch` has read last."""
@@ -201,7 +201,8 @@ class BaseState:
                 inboxes = self._partitions[receiver].inboxes
                 outbox.received = inboxes.next_offset(sender.number)
                 reasons = inboxes.rejections(sender.number)
-            outbox.sent = outbox.settled = sender.outboxes.next_offset(receiver)
+            outbox.sent = sender.outboxes.next_offset(receiver)
+            outbox.settled = outbox.sent
             for offset, sequence, sent in sender.outboxes.unsettled(receiver):
                 outbox.settled = min(outbox.settled, offset)
                 debit = Debit(content_of(sent), sequence)
@@ -229,16 +230,19 @@ class BaseState:
             elif number == driver:
                 if driven.is_decided:
                     _end_share(share, begun, driven.failure.reason if driven.failure else None)
-            elif (outcomes := self._outcomes_for(number, key)) and (
-                tombstone := outcomes.find_tombstone(key)
-            ):
-                _end_share(share, begun, tombstone.reason)
+            elif outcomes := self._outcomes_for(number, key):
+                tombstone = outcomes.find_tombstone(key)
+                if tombstone:
+                    _end_share(share, begun, tombstone.reason)
         rules._transactions._transactions[key] = shares.Transaction(begun, 0, driver, by_partition)
 
     # --- orchestration, TCC and 2PC ---
 
     def _coordinated_transfers(self) -> Iterator[branches.Transfer]:
-        """Yield those in flight. While a payee's branch is open, so is the coordinator's part."""
+        """Yield the coordinated transfers in flight.
+
+        Payees' branches need no search: while one is open, the coordinator has its transfer.
+        """
         running: dict[IdempotencyKey, CoordinatedTransfer] = {}
         if snapshot := self.snapshots.get(COORDINATOR):
             assert isinstance(snapshot.machine.rules, Coordinator)  # noqa: S101 - by its number
@@ -288,7 +292,7 @@ class BaseState:
         else:  # whether it took its first step before it failed no longer matters
             transfer.payer_steps = steps[:1]
         if transfer.coordination is Coordination.ORCHESTRATION:
-            transfer.is_payee_done = True  # after a rejected debit, the payee never hears of it
+            transfer.is_payee_done = True  # a rejected debit never reaches the payee
 
 
 async def load_base(history: History) -> BaseState:

@@ -77,7 +77,7 @@ class Extension:
     def __init__(
         self, checkpoint: Checkpoint, first_slots: SlotMap, first_tips: Mapping[int, Tip]
     ) -> None:
-        """The checkpoint is not older than the base, at which `first_tips` are."""
+        """`first_tips` are the tips at the base. The checkpoint must not be older."""
         self._checkpoint = checkpoint
         self._partition_count = len(checkpoint) - 1
         self.passed: dict[int, Tip] = {}

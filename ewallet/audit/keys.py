@@ -22,7 +22,7 @@ from ewallet.audit.findings import Finding
 Words = NDArray[np.uint64]
 
 HOLD_SUFFIX: Final = " (hold)"
-"""Makes a name of a hold's id. No transaction id has a space."""
+"""Keeps a hold's id apart from transaction ids, none of which has a space."""
 
 _CHUNK_KEYS: Final = 4_096
 _SUSPECTS_MAX: Final = 4_096

@@ -47,7 +47,7 @@ from reader.core.lineage import Cursor
 _log = logging.getLogger(__name__)
 
 _OFFER_ROUNDS_MAX: Final = 120
-"""Each takes a second. A snapshot of ten million accounts takes less than a minute."""
+"""A round takes a second. A snapshot of ten million accounts takes less than a minute."""
 _SILENT_ROUNDS_MAX: Final = 10
 
 
@@ -106,7 +106,7 @@ class Draft:
 
 
 async def record_base(broker: Broker, archive: Archive, base: Base, secret: str) -> None:
-    """Make a base that of the wallet in a broker. Raise BrokerError or OSError."""
+    """Let a wallet's history begin at an uploaded base. Raise BrokerError or OSError."""
     await broker.put(BASE_SUBJECT, base.digest)
     timeline = await wallet_timeline(broker)
     await in_archive_thread(store_base, archive.location, timeline, base, secret)
@@ -168,7 +168,7 @@ async def take_base(
 
 
 async def _download(broker: Broker, draft: Draft, partition: int, role: Role) -> Cursor:
-    """Fetch a snapshot from which NATS alone leads on, and return its position."""
+    """Fetch a snapshot whose later frames are all in NATS, and return its position."""
     title = partition_title(partition)
     for rounds in range(_OFFER_ROUNDS_MAX):
         wanted = max((await broker.extent(journal_stream(partition))).first, 1)

@@ -297,10 +297,13 @@ class Backup(History):
         """Yield a file of the base. Then raise DamagedHistoryError unless it was intact."""
         digest = sha256()
         missing_bytes = stored.size_bytes
-        while missing_bytes > 0 and (record := self._record(file))[0] == _CHUNK:
-            digest.update(record[1])
-            missing_bytes -= len(record[1])
-            yield record[1]
+        while missing_bytes > 0:
+            kind, chunk = self._record(file)
+            if kind != _CHUNK:
+                break
+            digest.update(chunk)
+            missing_bytes -= len(chunk)
+            yield chunk
         if missing_bytes or digest.hexdigest() != stored.sha256:
             raise self._damaged(None, 0, "a file of the base is damaged")
 

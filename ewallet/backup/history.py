@@ -205,8 +205,7 @@ class History(ABC):
     @property
     def first_tips(self) -> dict[int, Tip]:
         """Where the journals are at the `base`. It is empty if the history is whole."""
-        journals = self.base.journals.items() if self.base else ()
-        return {partition: each.snapshots[0].tip for partition, each in journals if each.snapshots}
+        return self.base.tips if self.base else {}
 
     async def fetch_base(self, partition: int, role: Role, folder: Path) -> None:
         """Put a snapshot of the `base` into a history folder, if that journal has one.

@@ -175,12 +175,11 @@ async def hand_over_snapshots(
         for role in roles_of(partition):
             found = await in_snapshot_thread(source.manifests, tail.journal, role, tail.last)
             for manifest in found:
-                is_usable = manifest.stream_sequence > base_sequence and await _is_in_journal(
-                    broker, partition, manifest
-                )
-                if is_usable and await in_snapshot_thread(
-                    _hand_over, manifest, partition, source, target
-                ):
+                if manifest.stream_sequence <= base_sequence:
+                    continue
+                if not await _is_in_journal(broker, partition, manifest):
+                    continue
+                if await in_snapshot_thread(_hand_over, manifest, partition, source, target):
                     break
             else:
                 if not base_sequence:

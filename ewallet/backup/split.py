@@ -175,7 +175,7 @@ class Split:
             shutil.rmtree(self.scratch, ignore_errors=True)
 
     async def _reaches(self, folder: Path, partition: int, start: JournalBase) -> bool:
-        """Return whether a replay leads on from a folder's snapshot, which may predate the base."""
+        """Return whether a folder's snapshot is at or after the base, so a replay can follow."""
         if not start.stream_sequence:
             return True
         cursor = await in_snapshot_thread(

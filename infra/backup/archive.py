@@ -220,8 +220,8 @@ def copy_past(
 ) -> int:
     """Copy a journal's lineage and the parts that `target` lacks, inherited ones first.
 
-    Copy only those from stream sequence `first_part` on that begin `before` another. Return the
-    number of bytes of their frames. Raise the errors of `Archive.messages` and `Archive.store`.
+    Copy only the parts that begin at or after stream sequence `first_part`, and before `before`.
+    Return the bytes of their frames. Raise the errors of `Archive.messages` and `Archive.store`.
     """
     if parents := source.lineage(journal):
         store_lineage(target, journal, parents)

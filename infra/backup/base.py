@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
+from contracts.chain import Tip
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from infra.backup.locations import Location
@@ -22,10 +23,10 @@ from infra.backup.snapshot_store import Manifest, Role
 from infra.backup.timeline import BrokenSealError, recent, seal, unseal
 
 RECORD_BYTES_MAX: Final = 64 * 1_024 * 1_024
-"""A record is read before it is authenticated."""
+"""Bounds the memory for a record, which is read before it is authenticated."""
 
 ADVICE: Final = "If they are lost, run `ewallet backup base` on the running wallet."
-"""Follows a message that names missing parts, and says where to look for them."""
+"""The last sentence of a message that has named missing files, and where to look for them."""
 
 
 class JournalBase(Struct, frozen=True):
@@ -38,7 +39,7 @@ class JournalBase(Struct, frozen=True):
 
     @property
     def stream_sequence(self) -> int:
-        """That of the last frame that the snapshots include, or 0."""
+        """The stream sequence of the last frame that the snapshots include, or 0."""
         return self.snapshots[0].stream_sequence if self.snapshots else 0
 
     def snapshot(self, role: Role) -> Manifest | None:
@@ -56,8 +57,14 @@ class Base(Struct, frozen=True):
 
     @property
     def snapshots(self) -> list[Manifest]:
-        """Those of all journals."""
+        """The snapshots of all journals."""
         return [each for journal in self.journals.values() for each in journal.snapshots]
+
+    @property
+    def tips(self) -> dict[int, Tip]:
+        """By partition, where its snapshots are. Journals that are empty at the base have none."""
+        journals = self.journals.items()
+        return {partition: each.snapshots[0].tip for partition, each in journals if each.snapshots}
 
     @property
     def at_ms(self) -> int:

@@ -74,18 +74,19 @@ class Inventory:
     ) -> list[Hole]:
         """Return what is lost between the base and these ends, which are given by partition.
 
-        Unless it `may_read`, this trusts a file that is unread, or has kept its size.
+        Without `may_read`, a file counts as intact if it is unread, or has kept its size.
         """
         holes: list[Hole] = []
         for partition, end in ends.items():
             start = journal_base(base, partition)
             holes += self._holes_in_parts(partition, start.first_part, end, may_read=may_read)
-        for partition, start in base.journals.items() if base else ():
-            holes += self._holes_in_base(partition, start, may_read=may_read)
+        if base:
+            for partition, start in base.journals.items():
+                holes += self._holes_in_base(partition, start, may_read=may_read)
         return holes
 
     def store(self, secret: str) -> None:
-        """Store what `holes` has learned, if that is anything."""
+        """Store what `holes` has learned, unless nothing has changed."""
         if self._entries != self._stored:
             self._store(self._timeline, self._entries, secret)
 
@@ -197,7 +198,7 @@ class Inventory:
 
 def describe_holes(holes: Iterable[Hole]) -> str:
     """Return the names of the first few holes, for a message."""
-    names = list(dict.fromkeys(each.name for each in holes))  # forks share their parent's
+    names = list(dict.fromkeys(each.name for each in holes))  # forks share inherited holes
     shown = ", ".join(names[:_NAMES_SHOWN])
     return shown if len(names) <= _NAMES_SHOWN else f"{shown} and {len(names) - _NAMES_SHOWN} more"
 

@@ -151,7 +151,7 @@ class SnapshotStore:
 
         They include those of the journal's ancestors, according to parent records that are not
         authenticated. So the caller must check that its journal passes through a manifest's tip.
-        A journal's `base` replaces all older manifests, from which no replay leads on.
+        A journal's `base` replaces all older manifests, because the frames after those are lost.
         """
         found = []
         ancestors = [(each.journal, each.last_shared) for each in self._ancestors(journal)]

@@ -43,7 +43,7 @@ async def checked_mark(
 async def check_mark(broker: Broker, partition: int, mark: HighWaterMark | None, what: str) -> None:
     """Like `check_journal`, but pass a mark whose frame was truncated and is no longer stored.
 
-    The journal has then gone beyond the mark. It is old, as that of a process that was away.
+    Such a mark is merely old, as after a long downtime: the journal has gone beyond it.
     """
     if mark is None:
         return

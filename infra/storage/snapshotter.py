@@ -100,7 +100,7 @@ class Snapshotter:
         self.written_sequence = 0
         """Sequence of the last snapshot that was written."""
         self.stream_sequence = 0
-        """That of the last frame in the snapshot on disk. The owner sets it after a restore."""
+        """Stream sequence of the snapshot on disk. The owner sets it after a restore."""
         self._name = name
         self._files = files
         self._due_events = due_events

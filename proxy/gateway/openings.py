@@ -78,7 +78,7 @@ class OpeningSender:
             try:
                 waiters.append(self._commands.enqueue(opening, wait_ms).waiter)
             except Problem as problem:
-                not_admitted.append(problem.with_traceback(None))  # or it is a reference cycle
+                not_admitted.append(problem.with_traceback(None))  # avoids a reference cycle
                 break
         return [await _outcome_of(waiter) for waiter in waiters] + not_admitted
 
@@ -87,4 +87,4 @@ async def _outcome_of(waiter: Waiter) -> Opening:
     try:
         return await waiter
     except Problem as problem:
-        return problem.with_traceback(None)  # or the waiter is in a reference cycle
+        return problem.with_traceback(None)  # avoids a reference cycle through the waiter

@@ -127,7 +127,7 @@ class _Payments:
         """Apply the limits of a single request to a line. Raise Problem if it exceeds one.
 
         A transaction's further transfers are charged when it is parsed. Admit a line just before
-        that, so that the next line meets the debt.
+        parsing it, so that the rate check of the next line sees that charge.
         """
         if index > 0:  # the request itself was counted as one
             self._request.quota.check_rate()

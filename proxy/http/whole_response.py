@@ -222,7 +222,7 @@ def problem_response(problem: Problem) -> WholeResponse:
     if status == HTTPStatus.UNAUTHORIZED:
         headers.append(("WWW-Authenticate", "Bearer"))
     response = WholeResponse(status, PROBLEM_JSON, orjson.dumps(document(problem)), headers)
-    # Tracebacks refer to the frames that will hold the response, which would be a reference cycle.
+    # Tracebacks refer to the stack frames that will hold the response: a reference cycle.
     problem.__traceback__ = problem.__context__ = problem.__cause__ = None
     response.problem = problem
     return response

@@ -111,7 +111,7 @@ def line_changes(row: LinesRow, ids: Sequence[str]) -> list[Change]:
 def _line_changes(row: LinesRow, lines: Sequence[Line], ids: Sequence[str]) -> list[Change]:
     remaining = Counter(line.account for line in lines)
     # An event changes what is held in one step. Readers before 2.1 stored another amount in the
-    # first line of a hold's replacement, so every change takes that of its account's last line.
+    # first line of a hold's replacement, so all changes use their account's last line.
     held_minor = {line.account: line.held_minor for line in lines}
     changes = []
     for line in lines:

@@ -290,10 +290,10 @@ class QueryDispatcher:
     def _respond_changes(self, query: ChangesQuery) -> Response | Lookup:
         gaps = [(gap, self._directory.account(gap.account_id, gap.owner)) for gap in query.gaps]
         tip, limit = self._tip(), min(max(query.limit, 1), REPLAY_CHANGES_MAX)
-        ledger = self._projection.accounts
+        all_accounts = self._projection.accounts
 
         def lookup(history: History | None) -> ChangesResponse:
-            accounts = changed_accounts(history, gaps, ledger, tip.sequence, limit)
+            accounts = changed_accounts(history, gaps, all_accounts, tip.sequence, limit)
             for at, (gap, found) in enumerate(zip(query.gaps, accounts, strict=False)):
                 if found is None or gap.after_sequence is None or gap.after_ms is None:
                     continue

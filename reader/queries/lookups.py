@@ -123,7 +123,7 @@ class Lookups:
         with page_cache_only():
             outcome = _outcome_of(lookup)
         if isinstance(outcome, NotCachedError):
-            outcome.__traceback__ = None  # it refers to this frame, which is a reference cycle
+            outcome.__traceback__ = None  # avoids a reference cycle through this stack frame
             return None
         return outcome
 

@@ -97,8 +97,8 @@ class Holds:
             replaced = Replaced(command.replaces, old.command.amount_minor)
             old.replaced_by = hold_id
             self._cases[HOLD_REPLACED] += amount_minor > account.available_minor
-            is_frozen = account.settings.status == AccountStatus.FROZEN
-            self._cases[HOLD_LOWERED_WHILE_FROZEN] += is_frozen
+            if account.settings.status == AccountStatus.FROZEN:
+                self._cases[HOLD_LOWERED_WHILE_FROZEN] += 1
             self._books.close_hold(old, HoldStatus.VOIDED, sequence, at_ms)
         terms = amount_minor, account.opened.currency, command.expires_at_ms, command.memo
         kind = HoldReplaced if command.replaces else HoldPlaced

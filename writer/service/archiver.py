@@ -86,7 +86,7 @@ class Archiver:
         self._first_parts: dict[int, int] = {}
         """Each `JournalBase.first_part`. It is read only when the scrub fails."""
         self._losses: dict[str, tuple[int, int]] = {}
-        """What the scrub has found → its partition, and the `JournalBase.first_part` of then."""
+        """Each loss that the scrub has found → its partition, and `first_part` at that time."""
         self._broker = broker
         self._archive = archive
         self._faults = faults

@@ -27,12 +27,12 @@ _START_S_MAX: Final = 3.0
 _POLLS_WITHOUT_CUT_MAX: Final = 9
 """Even an idle wallet gets cuts."""
 _POLLS_PER_CUT_LISTING: Final = 6
-"""While cuts appear. A bucket charges for each listing."""
+"""The interval while new cuts appear. A bucket charges for each listing."""
 _POLLS_PER_FAULT_CHECK: Final = 30
 _FIRST_POLLS: Final = 6
-"""These all look for faults, because the backup service may still be reading a new location."""
+"""Each of the first polls looks for faults: the backup service may be reading a new location."""
 _CUTS_LISTED: Final = 100
-"""A listing of cuts resumes this many before the highest, which may be junk."""
+"""The highest number may be a stray object's, so a listing resumes this many cuts before it."""
 
 _T = TypeVar("_T")
 

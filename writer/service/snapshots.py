@@ -87,7 +87,7 @@ class Snapshots:
 
     @property
     def stream_sequence(self) -> int:
-        """That of the last frame in the snapshot on disk, or 0."""
+        """The stream sequence of the last frame in the snapshot on disk, or 0."""
         return self._snapshotter.stream_sequence
 
     # --- recovery ---
@@ -164,8 +164,10 @@ class Snapshots:
             return
         if durable is None:
             self._is_wanted = True
-        elif durable[1] > self.stream_sequence:
-            self._take(*durable)
+            return
+        machine, stream_sequence = durable
+        if stream_sequence > self.stream_sequence:
+            self._take(machine, stream_sequence)
 
     async def take_last(self, durable: Callable[[], tuple[Machine, int] | None]) -> None:
         """Write a snapshot unless the last one is current, and wait for it. A failure is logged.

@@ -48,7 +48,7 @@ _RETRY_S: Final = 3.0
 """Each attempt after a failure reads up to a part of every journal again."""
 _CHECK_S: Final = 300.0
 _RECHECK_S: Final = 10.0
-"""While the backup has holes, so that their cure shows soon."""
+"""The interval while the backup has holes, so that a repair is noticed soon."""
 _IDLE_LISTING_MS: Final = 60_000
 _LAST_CUT_S_MAX: Final = 12.0
 """In a cluster whose writers have stopped, each round of a cut waits 3 s for them."""
@@ -124,7 +124,7 @@ def _check_folder(location: Location) -> None:
 
 
 async def _keep_folder(location: Folder) -> None:
-    """Create a default location again once it is deleted. Any other may only be unmounted."""
+    """Recreate a deleted default location. A named one is left alone: it may just be unmounted."""
     while True:
         await asyncio.sleep(_RETRY_S)
         with suppress(OSError):  # storing a cut reports it

@@ -43,7 +43,7 @@ _log = logging.getLogger(__name__)
 _IN_FLIGHT_MS: Final = int(1_000 * APPEND_S_MAX)
 """A frame may be stored this long after its timestamp."""
 _JUNK_NUMBER_MIN: Final = CUT_NUMBER_MAX // 10
-"""No wallet gets this far in 3,000 years. After such an object, numbers may run out."""
+"""No wallet stores this many cuts in 3,000 years. After a stray object, numbers may run out."""
 
 
 class Limits(NamedTuple):
@@ -86,9 +86,9 @@ def check_may_store(location: Location, journal: str, secret: str) -> None:
                 f"{location}/{error}. Nothing was changed. Set EWALLET_BACKUP_SECRET_FILE as for"
                 " the wallet. If it is right, let the wallet run, which stores a new cut."
             ) from error
-    if reason := why_superseded(location, timeline, secret) or why_stale(
-        location, timeline, secret
-    ):
+    if reason := why_superseded(location, timeline, secret):
+        raise FatalError(reason)
+    if reason := why_stale(location, timeline, secret):
         raise FatalError(reason)
 
 
@@ -111,7 +111,7 @@ class CutWriter:
         self.covered_ms = 0
         """Unix ms. The location has all that was acknowledged until then. 0 while unknown."""
         self.loss_count = 0
-        """How often stored cuts have vanished, and so perhaps everything else."""
+        """How often stored cuts have vanished. Other files may have vanished with them."""
         self._broker = broker
         self._location = location
         self._secret = secret
@@ -358,10 +358,8 @@ class CutWriter:
                 self._increment_bytes += sum(len(each.data) for each in journal.messages)
 
     def _may_build_on(self, previous: Cut) -> bool:
-        if (
-            self._needs_full_cut
-            or previous.number - previous.full_number >= self._limits.increments
-        ):
+        increment_count = previous.number - previous.full_number
+        if self._needs_full_cut or increment_count >= self._limits.increments:
             return False
         return self._increment_bytes < self._limits.increment_bytes * len(previous.journals)
 

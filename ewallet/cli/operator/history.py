@@ -151,7 +151,7 @@ async def opened_wallet(name: str, source: Mapping[str, Any]) -> AsyncIterator[W
 async def base_and_store(
     broker: Broker, settings: ServerSettings
 ) -> tuple[Base | None, SnapshotStore | None]:
-    """Return a wallet's base and what has its files, or None twice. Raise BrokerError."""
+    """Return a wallet's base and the store of its files, or (None, None). Raise BrokerError."""
     location, secret = settings.backup, settings.backup_secret
     if location is None:
         return None, None

@@ -91,13 +91,11 @@ def report_of(result: Verification, *, has_readers: bool) -> Document:
 
 
 def _partial(base: Base, through: str, journals_through: str) -> Document:
-    journals = base.journals.items()
-    tips = {partition: each.snapshots[0].tip for partition, each in journals if each.snapshots}
     return {
         "begins_at": format_timestamp(base.at_ms),
         "through": through,
         "journals_through": journals_through,
-        "base": _journal_rows(tips),
+        "base": _journal_rows(base.tips),
         "base_audited": False,
     }
 

@@ -316,7 +316,7 @@ def _check_holes_allowed(location: Location, holes: Sequence[Hole], request: _Re
 
 
 def _holes_before(origin: Origin, holes: Iterable[Hole]) -> list[Hole]:
-    """Return the holes in the past of the new wallet, which may end before others."""
+    """Return the holes in the new wallet's past. With `--until`, later ones don't matter."""
     return [
         each
         for each in holes
@@ -392,7 +392,7 @@ class _NewWallet(NamedTuple):
 
 
 async def _check_location(request: _Request, split_parent: str | None) -> list[str]:
-    """Raise FatalError unless the new wallet may have its location. Return whom it supersedes."""
+    """Return the timelines to supersede. Raise FatalError if the location can't be used."""
     location = request.settings.backup
     if location is None:
         return []

@@ -345,7 +345,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
                 consumer.reset()
 
     async def _on_error(self, error: Exception) -> None:
-        error.__traceback__ = None  # that of a failed attempt to connect is a reference cycle
+        error.__traceback__ = None  # after a failed connection, the traceback is a reference cycle
         if repr(error) != self._last_logged:  # the same error may recur ten times a second
             self._last_logged = repr(error)
             _log.warning("the NATS client reports %s", self._last_logged)

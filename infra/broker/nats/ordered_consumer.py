@@ -109,7 +109,8 @@ class NatsConsumer:
         self._on_close(self)
         for task in self._tasks:
             task.cancel()
-        self._tasks.clear()  # a cancelled task's traceback refers to this consumer: a cycle
+        # A cancelled task's traceback refers to this consumer, which would be a reference cycle.
+        self._tasks.clear()
         self._buffer.close()
         await self._consumer.drop()
 

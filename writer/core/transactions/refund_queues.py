@@ -37,7 +37,7 @@ Identity = Transaction | IdempotencyKey
 
 
 class _Sender(Struct, frozen=True):
-    """Those whose refunds keep their order of arrival."""
+    """A caller's forced refunds, or its other ones. Each kind keeps its order of arrival."""
 
     caller_name: str
     is_forced: bool

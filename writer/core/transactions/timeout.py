@@ -1,4 +1,4 @@
-"""How long a begun transaction has waited for funds or for its turn. Its driver then aborts it.
+"""Counts how long a begun transaction waits for funds or its turn, so that its driver can abort it.
 
 A partition that can't reserve a share yet responds that the share *waits*. The driver counts its
 ticks from that response until the share is reserved or the request is resent, and adds them up over
