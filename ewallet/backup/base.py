@@ -51,7 +51,7 @@ _OFFER_ROUNDS_MAX: Final = 120
 _SILENT_ROUNDS_MAX: Final = 10
 
 
-class Draft:
+class BaseDraft:
     """A base in a scratch folder. Fill its folders, `add` its journals, `advance`, and `upload`."""
 
     def __init__(self, root: Path, slots: SlotMap) -> None:
@@ -149,7 +149,7 @@ async def take_base(
 
     `scratch` is an empty folder. Raise FatalError, BrokerError, CorruptFileError or OSError.
     """
-    draft = Draft(scratch, slots)
+    draft = BaseDraft(scratch, slots)
     starts = {}
     for partition in all_partitions(slots.partition_count):
         cursors = [await _download(broker, draft, partition, role) for role in roles_of(partition)]
@@ -167,7 +167,7 @@ async def take_base(
     return base
 
 
-async def _download(broker: Broker, draft: Draft, partition: int, role: Role) -> Cursor:
+async def _download(broker: Broker, draft: BaseDraft, partition: int, role: Role) -> Cursor:
     """Fetch a snapshot whose later frames are all in NATS, and return its position."""
     title = partition_title(partition)
     for rounds in range(_OFFER_ROUNDS_MAX):

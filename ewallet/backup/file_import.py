@@ -17,7 +17,7 @@ from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream, journal_subject
 from contracts.versions import RELEASE
-from ewallet.backup.base import Draft
+from ewallet.backup.base import BaseDraft
 from ewallet.backup.file import Backup
 from ewallet.backup.history import Frame, Progress, check_begun, no_progress
 from ewallet.backup.restore import Origin, Tail
@@ -72,14 +72,14 @@ async def check_restorable(
     check_begun(until_ms, first_ms)
 
 
-async def extract_base(backup: Backup, until_ms: int | None, scratch: Path) -> Draft | None:
+async def extract_base(backup: Backup, until_ms: int | None, scratch: Path) -> BaseDraft | None:
     """Put a file's base into an empty folder, if it has one. See `import_base`.
 
     Raise FatalError if a service could not start from one of its snapshots, or OSError.
     """
     if backup.base is None:
         return None
-    draft = Draft(scratch, backup.base.slots)
+    draft = BaseDraft(scratch, backup.base.slots)
     for partition, journal in backup.base.journals.items():
         name = _journal_name(backup, until_ms, partition)
         draft.add(partition, name, first_part=max(journal.stream_sequence, 1))
@@ -100,8 +100,8 @@ async def extract_base(backup: Backup, until_ms: int | None, scratch: Path) -> D
     return draft
 
 
-async def import_base(backup: Backup, draft: Draft | None, archive: Archive) -> Base | None:
-    """Store the result of `extract_base`, and return it. Raise the errors of `Draft.upload`."""
+async def import_base(backup: Backup, draft: BaseDraft | None, archive: Archive) -> Base | None:
+    """Store the result of `extract_base`, and return it. Raise the errors of `BaseDraft.upload`."""
     if draft is None:
         return None
     return await draft.upload(archive.location, backup.checksum.hex()[:16])

@@ -31,7 +31,7 @@ from infra.backup.base import Base, journal_base
 from infra.backup.lineage import Parent
 from infra.backup.locations import Location
 from infra.backup.snapshot_store import SnapshotStore, in_snapshot_thread
-from infra.backup.succession import claim, family_of, superseded_by
+from infra.backup.succession import claim, superseded_by, superseded_by_split
 from infra.backup.timeline import BrokenSealError, cut_numbers, timelines, timelines_with_cuts
 from infra.broker.port import (
     AppendRejectedError,
@@ -176,7 +176,7 @@ def timelines_to_supersede(
             each for each in owners if split_parent in superseded_by(location, each, None)
         ]
         if not successors:
-            return family_of(location, split_parent)
+            return superseded_by_split(location, split_parent)
     if owners and not may_supersede:
         raise FatalError(
             f"The new wallet would take over {location}, and the wallet that is backed up there"

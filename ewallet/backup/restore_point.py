@@ -15,7 +15,7 @@ from contracts.messages.frames import frame_hash
 from contracts.partitions import all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
-from ewallet.backup.base import Draft
+from ewallet.backup.base import BaseDraft
 from ewallet.backup.history import IncompleteHistoryError, check_begun
 from ewallet.backup.restore import Origin, tail_at
 from ewallet.backup.snapshots import links_between, roles_of, stored_messages
@@ -113,16 +113,16 @@ async def draft_base(  # noqa: PLR0917
     base: Base | None,
     snapshots: SnapshotStore | None,
     scratch: Path,
-) -> Draft:
+) -> BaseDraft:
     """Build a base at the origin, for a backup with holes before it. This writes only `scratch`.
 
     `base` is the one that the backup has. Raise FatalError if no snapshot follows a hole, and the
-    errors of `Draft.advance`.
+    errors of `BaseDraft.advance`.
     """
     slots = SlotMap.of(origin.slots.former_counts) if origin.split_frames else origin.slots
     if snapshots is None:
         raise _no_snapshot_error(holes[0].partition)
-    draft = Draft(scratch, slots)
+    draft = BaseDraft(scratch, slots)
     for partition, tail in origin.tails.items():
         start = journal_base(base, partition)
         after_holes = [

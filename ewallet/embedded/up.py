@@ -31,7 +31,7 @@ from ewallet.nats.permissions import Role
 from ewallet.nats.server import nats_program
 from infra.backup.archive import UNTRUNCATABLE, in_archive_thread
 from infra.backup.locations import Folder
-from infra.backup.succession import why_stranger
+from infra.backup.succession import why_foreign
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import BrokerError, FatalBrokerError
 from infra.broker.slot_map import raise_cluster_version
@@ -337,7 +337,7 @@ async def _check_backup(plan: Plan) -> tuple[str, bool]:
     broker = await _connect(plan.nats)
     try:
         extents = [await broker.extent(journal_stream(n)) for n in all_partitions(plan.partitions)]
-        if reason := await in_archive_thread(why_stranger, location, extents[0].archived_as):
+        if reason := await in_archive_thread(why_foreign, location, extents[0].archived_as):
             plan.folder.reset_location_record(plan.location_record)
             return reason, False
         await in_archive_thread(location.probe)

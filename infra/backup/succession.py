@@ -1,10 +1,10 @@
 """Which wallet owns a location, after restores and splits have added timelines to it.
 
-A restore or split stores a sealed *claim*, which lists the timelines that it supersedes. For a
-split those are its parent's family. For a restore they are all in the location, which takes the
-operator's word. The claim takes effect with the new timeline's first cut, so a restore that is
-never started succeeds nobody. Nor does a rehearsal, which has a location of its own. Any other
-wallet that comes to an occupied location is a *stranger*, and is not backed up there.
+A restore or split stores a sealed *claim*, which lists the timelines that it supersedes. A split
+supersedes those that have its parent's accounts. A restore supersedes all in the location, if the
+operator allows it. The claim takes effect with the new timeline's first cut, so a restore that is
+never started succeeds nobody. Nor does a rehearsal, which has a location of its own. To any other
+wallet, an occupied location is *foreign*, and that wallet is not backed up there.
 
 The claim also has each timeline's *length*: the sum of its journals' last stream sequences, which
 only grows. If one grows before the claim takes effect, the new wallet is stale and must not run.
@@ -67,7 +67,7 @@ def claim(
         location.create(name, seal(secret, name, msgspec.json.encode(lengths)))
 
 
-def family_of(location: Location, parent: str) -> list[str]:
+def superseded_by_split(location: Location, parent: str) -> list[str]:
     """Return the timelines that a split supersedes: all that have its parent's accounts.
 
     Those are the parent, its predecessors, and restores that were to replace it but never ran.
@@ -81,7 +81,7 @@ def family_of(location: Location, parent: str) -> list[str]:
     ]
 
 
-def why_stranger(location: Location, journal: str, predecessors: Collection[str] = ()) -> str:
+def why_foreign(location: Location, journal: str, predecessors: Collection[str] = ()) -> str:
     """Return why a wallet must not store anything in a location, or "" if it may.
 
     `journal` is the `Extent.archived_as` of its partition 0. A second copy has no claims, so it

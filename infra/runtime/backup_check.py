@@ -8,7 +8,7 @@ from infra.backup.archive import Archive, in_archive_thread
 from infra.backup.base import ADVICE, Base, read_base
 from infra.backup.inventory import Hole, Inventory, StoredEnd, describe_holes
 from infra.backup.locations import Folder, Location
-from infra.backup.succession import why_stranger
+from infra.backup.succession import why_foreign
 from infra.backup.timeline import timeline_of
 from infra.broker.port import Broker
 
@@ -54,7 +54,7 @@ async def backup_fault(broker: Broker, archive: Archive, secret: str, partition_
     if isinstance(location, Folder) and not await in_archive_thread(location.path.is_dir):
         return f"There is no folder {location} for the backup. Create it, or mount its disk."
     journal = (await broker.extent(journal_stream(0))).archived_as
-    if reason := await in_archive_thread(why_stranger, location, journal):
+    if reason := await in_archive_thread(why_foreign, location, journal):
         return reason
     holes = await lasting_holes(broker, archive, secret, partition_count, may_read=False)
     return holes_message(location, holes)

@@ -23,7 +23,7 @@ from ewallet.backup.stored_cuts import IDLE_CUT_MS, Cut, SplitPlan, load_cut, st
 from infra.backup.archive import PART_BYTES, Archive, in_archive_thread
 from infra.backup.base import Base, read_base
 from infra.backup.locations import Location
-from infra.backup.succession import confirm, superseded_by, why_stale, why_stranger, why_superseded
+from infra.backup.succession import confirm, superseded_by, why_foreign, why_stale, why_superseded
 from infra.backup.timeline import (
     CUT_NUMBER_MAX,
     BrokenSealError,
@@ -66,7 +66,7 @@ class Limits(NamedTuple):
 _LIMITS: Final = Limits()
 
 
-class StrangerError(FatalError):
+class ForeignLocationError(FatalError):
     """The location has the backup of another wallet. See `infra.backup.succession`."""
 
 
@@ -76,8 +76,8 @@ def check_may_store(location: Location, journal: str, secret: str) -> None:
     `journal` is the `Extent.archived_as` of its partition 0.
     """
     timeline = timeline_of(journal)
-    if reason := why_stranger(location, journal):
-        raise StrangerError(reason)
+    if reason := why_foreign(location, journal):
+        raise ForeignLocationError(reason)
     for number in cut_numbers(location, timeline)[-1:]:
         try:
             load_cut(location, timeline, number, secret)
@@ -233,14 +233,14 @@ class CutWriter:
             read_base, self._archive.location, self._timeline, self._secret
         )
 
-    async def _check_not_stranger(self) -> None:
+    async def _check_not_foreign(self) -> None:
         journal = (await self._broker.extent(journal_stream(0))).archived_as
         predecessors: Collection[str] = ()
         if self._archive and self._archive.location != self._location:
             own = self._archive.location
             predecessors = await in_archive_thread(superseded_by, own, self._timeline, None)
-        if reason := await in_archive_thread(why_stranger, self._location, journal, predecessors):
-            raise StrangerError(reason)
+        if reason := await in_archive_thread(why_foreign, self._location, journal, predecessors):
+            raise ForeignLocationError(reason)
 
     async def _with_split(self, cut: Cut) -> Cut:
         planned = self._planned or self.cut
@@ -266,7 +266,7 @@ class CutWriter:
         numbers = await in_archive_thread(cut_numbers, self._location, self._timeline, after)
         newest = max(numbers, default=0)
         if not numbers:
-            await self._check_not_stranger()
+            await self._check_not_foreign()
         if known is None or newest != known.number:
             await self._adopt(numbers)
         is_far_junk = self.cut is None and newest >= _JUNK_NUMBER_MIN

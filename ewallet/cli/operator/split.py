@@ -19,7 +19,7 @@ from contracts.subjects import LEASES_STREAM
 from ewallet.backup.embedded import locked_server
 from ewallet.backup.restore import claim_location, continuing, hand_over_base
 from ewallet.backup.restore_point import origin_at
-from ewallet.backup.service.cut_writer import StrangerError
+from ewallet.backup.service.cut_writer import ForeignLocationError
 from ewallet.backup.split import Split, WriterRunningError
 from ewallet.backup.stored_cuts import base_of
 from ewallet.cli.operator.connection import (
@@ -44,7 +44,7 @@ from infra.backup.archive import Archive
 from infra.backup.inventory import Inventory
 from infra.backup.locations import Folder
 from infra.backup.snapshot_store import SnapshotStore
-from infra.backup.succession import family_of
+from infra.backup.succession import superseded_by_split
 from infra.broker.port import Broker, BrokerError, FatalBrokerError, JournalLostError
 from infra.broker.slot_map import read_slot_map
 from infra.runtime.backup_check import wallet_timeline
@@ -119,7 +119,7 @@ async def _split_embedded(
     try:
         with new_draft(folder) as draft:
             await _build(draft, folder, partition_count, binary, lock)
-    except StrangerError:
+    except ForeignLocationError:
         folder.reset_location_record(recorded)
         raise
     except FatalBrokerError:
@@ -173,7 +173,8 @@ async def _build(
         connected("split", new) as broker,
         continuing(broker, origin, archive, archive, base),
     ):
-        await claim_location(broker, location, secret, family_of(location, cut.timeline), cut)
+        superseded = superseded_by_split(location, cut.timeline)
+        await claim_location(broker, location, secret, superseded, cut)
         await hand_over_base(broker, base, archive, archive, secret)
         inventory = Inventory(archive, cut.timeline, secret)
         inventory.hand_over(await wallet_timeline(broker), secret)

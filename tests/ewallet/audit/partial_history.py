@@ -7,7 +7,7 @@ from contracts.chain import split_in, tip_after
 from contracts.messages.frames import decode_events
 from contracts.partitions import all_partitions, partition_name
 from contracts.slot_map import SlotMap
-from ewallet.backup.base import Draft
+from ewallet.backup.base import BaseDraft
 from ewallet.backup.history import Frame, Progress
 from ewallet.backup.snapshots import Messages
 from infra.backup.base import Base
@@ -60,7 +60,7 @@ class Bases:
         lost = self.world.written[:length]
         splits = [*filter(None, (split_in(decode_events(data)) for _, data in lost))]
         counts = splits[-1].partition_counts if splits else self.world.slots.partition_counts[:1]
-        draft = Draft(self.scratch, SlotMap.of(counts))
+        draft = BaseDraft(self.scratch, SlotMap.of(counts))
         for partition in all_partitions(counts[-1]):
             draft.add(partition, f"EVT_{partition_name(partition)}-1", 1)
         ends = {

@@ -10,7 +10,7 @@ from contracts.messages.commands import OpenAccount
 from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
-from ewallet.backup.base import Draft, take_base
+from ewallet.backup.base import BaseDraft, take_base
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.restore import continuing, hand_over_base
 from ewallet.backup.service.cut_writer import CutWriter, Limits
@@ -135,7 +135,7 @@ async def history_from_base(
 
     `slots` is the slot map at that cut. The broker must have no fenced frames.
     """
-    draft = Draft(folder / "scratch", slots)
+    draft = BaseDraft(folder / "scratch", slots)
     ends = {}
     for partition in all_partitions(slots.partition_count):
         journal = [data for number, data in past if number == partition]

@@ -14,7 +14,7 @@ from contracts.slot_map import SlotMap
 from ewallet.audit.snapshots import SnapshotAudit
 from ewallet.backup.restore import claim_location, timelines_to_supersede
 from ewallet.backup.restore_point import origin_at
-from ewallet.backup.service.cut_writer import CutWriter, StrangerError, check_may_store
+from ewallet.backup.service.cut_writer import CutWriter, ForeignLocationError, check_may_store
 from ewallet.backup.stored_cuts import choose_timeline, store_cut
 from ewallet.host.data_folder import DataFolder, open_data_folder
 from infra.backup.archive import Archive
@@ -199,9 +199,9 @@ async def test_a_location_stores_nothing_of_a_stranger(wallet: ArchivedWallet) -
     await wallet.back_up()
     before = files_in(wallet.location.path)
     stranger = await new_wallet(wallet.root, generation=77)
-    with pytest.raises(StrangerError, match="has the backup of another wallet, timeline 1"):
+    with pytest.raises(ForeignLocationError, match="has the backup of another wallet, timeline 1"):
         await stranger.back_up()
-    with pytest.raises(StrangerError):
+    with pytest.raises(ForeignLocationError):
         await stranger.split(2)
     fault = await backup_fault(stranger.world.connect(), wallet.archive, SECRET, 1)
     assert "is not backed up there" in fault
