@@ -39,14 +39,14 @@ from infra.backup.snapshot_store import Role, SnapshotStore, in_snapshot_thread
 from infra.broker.port import Broker, FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, Link
 from infra.runtime.backup_check import lasting_holes, wallet_base, wallet_timeline
-from infra.runtime.local_snapshots import collect_offers, download
+from infra.runtime.local_snapshots import collect_positions, download
 from infra.runtime.process import FatalError
 from infra.storage.partition_store import history_folder
 from reader.core.lineage import Cursor
 
 _log = logging.getLogger(__name__)
 
-_OFFER_ROUNDS_MAX: Final = 120
+_ROUNDS_MAX: Final = 120
 """A round takes a second. A snapshot of ten million accounts takes less than a minute."""
 _SILENT_ROUNDS_MAX: Final = 10
 
@@ -170,15 +170,15 @@ async def take_base(
 async def _download(broker: Broker, draft: BaseDraft, partition: int, role: Role) -> Cursor:
     """Fetch a snapshot whose later frames are all in NATS, and return its position."""
     title = partition_title(partition)
-    for rounds in range(_OFFER_ROUNDS_MAX):
+    for rounds in range(_ROUNDS_MAX):
         wanted = max((await broker.extent(journal_stream(partition))).first, 1)
-        offers = await collect_offers(broker, role, partition, wanted)
-        if not offers and rounds >= _SILENT_ROUNDS_MAX:
+        positions = await collect_positions(broker, role, partition, wanted)
+        if not positions and rounds >= _SILENT_ROUNDS_MAX:
             raise FatalError(
                 f"{title} has no running {role}, so its state can't be copied. Start the wallet,"
                 " wait until `ewallet status` shows it as ready, and run the command again."
             )
-        usable = [each for each in offers if each.stream_sequence >= wanted]
+        usable = [each for each in positions if each.stream_sequence >= wanted]
         if not usable:
             continue
         folder = draft.folder(partition, role)

@@ -1,6 +1,6 @@
 """Asks running writers and readers about the snapshots on their own disks.
 
-    leader, before it truncates   ── Offer? ──▶  each process: where its snapshot is
+    leader, before it truncates   ── Position ──▶  each process: where its snapshot is
     `ewallet backup base`         ── Open, Read ──▶  one process: that snapshot's files
 
 A running process must be able to restart from its own disk and NATS alone, so truncation waits for
@@ -27,8 +27,8 @@ from infra.storage.partition_store import SNAPSHOT, snapshot_files
 
 _log = logging.getLogger(__name__)
 
-OFFERS_S: Final = 1.0
-"""How long offers are collected."""
+_COLLECTION_S: Final = 1.0
+"""How long positions are collected."""
 _RESPONSE_S_MAX: Final = 10.0
 _OPEN_S_MAX: Final = 60.0
 """Open files that nobody has read for this long are closed, which frees those that were deleted."""
@@ -47,7 +47,7 @@ class LocalSnapshot(Protocol):
 
     @property
     def stream_sequence(self) -> int:
-        """That of the last frame that it includes, or 0 if there is none."""
+        """The stream sequence of the last frame that it includes, or 0 if there is none."""
 
     async def renew(self) -> None:
         """Begin a snapshot of the present state, as soon as that is possible."""
@@ -58,11 +58,11 @@ class _Request(Struct, frozen=True, tag=True):
     partition: int
 
 
-class _OfferRequest(_Request, frozen=True):
-    """Asks every process for an `Offer`, and those whose snapshot is too old for a new one."""
+class _PositionRequest(_Request, frozen=True):
+    """Asks every process for its `SnapshotPosition`. A snapshot that is too old is renewed."""
 
     wanted: int
-    """A stream sequence."""
+    """The stream sequence that a snapshot should reach."""
     journal_bytes: int | None
     """The journal's size in NATS, if a large snapshot may wait until that is as large."""
 
@@ -80,11 +80,11 @@ class _ReadRequest(_Request, frozen=True):
     offset: int
 
 
-_REQUEST: Final = msgspec.msgpack.Decoder(_OfferRequest | _OpenRequest | _ReadRequest)
+_REQUEST: Final = msgspec.msgpack.Decoder(_PositionRequest | _OpenRequest | _ReadRequest)
 
 
-class Offer(Struct, frozen=True):
-    """One process's snapshot of a partition."""
+class SnapshotPosition(Struct, frozen=True):
+    """How far one process's snapshot of a partition reaches."""
 
     process: str
     stream_sequence: int
@@ -127,7 +127,7 @@ class SnapshotServer:
         except (msgspec.DecodeError, DisconnectedError, CorruptFileError, OSError) as error:
             _log.warning("A request for a snapshot was not served: %s", error)
 
-    async def _respond(self, request: _OfferRequest | _OpenRequest | _ReadRequest) -> object:
+    async def _respond(self, request: _PositionRequest | _OpenRequest | _ReadRequest) -> object:
         """Return the response, or None if the request is for other processes."""
         if isinstance(request, _ReadRequest):
             return await self._read(request)
@@ -140,7 +140,7 @@ class SnapshotServer:
         is_too_old = snapshot.stream_sequence < request.wanted
         if is_too_old and _is_worth_renewing(snapshot, request.journal_bytes):
             await snapshot.renew()
-        return Offer(self._process, snapshot.stream_sequence)
+        return SnapshotPosition(self._process, snapshot.stream_sequence)
 
     async def _open(self, folder: Path, reply_to: str) -> dict[str, int]:
         self._close_files()
@@ -198,7 +198,7 @@ def _open_files(folder: Path) -> dict[str, BinaryIO]:
                 return files
 
 
-# --- the other side ---
+# --- the client ---
 
 
 class _Exchange:
@@ -233,34 +233,37 @@ async def _exchange(broker: Broker, role: Role) -> AsyncIterator[_Exchange]:
         await subscription.end()
 
 
-async def collect_offers(
+async def collect_positions(
     broker: Broker, role: Role, partition: int, wanted: int, journal_bytes: int | None = None
-) -> list[Offer]:
+) -> list[SnapshotPosition]:
     """Return the snapshots of a role's running processes. Raise BrokerError.
 
-    Those before the stream sequence `wanted` are renewed, so a later call finds newer ones. One of
-    millions of accounts waits until it is smaller than `journal_bytes`.
+    Those before the stream sequence `wanted` are renewed, so a later call finds newer ones. A large
+    snapshot is renewed only if it is no larger than `journal_bytes`.
     """
     async with _exchange(broker, role) as exchange:
-        await exchange.send(_OfferRequest(exchange.reply_to, partition, wanted, journal_bytes))
-        await asyncio.sleep(OFFERS_S)
-    offers = []
+        await exchange.send(_PositionRequest(exchange.reply_to, partition, wanted, journal_bytes))
+        await asyncio.sleep(_COLLECTION_S)
+    positions = []
     while not exchange.responses.empty():
+        response = exchange.responses.get_nowait()
         with suppress(msgspec.DecodeError):
-            offers.append(msgspec.msgpack.decode(exchange.responses.get_nowait(), type=Offer))
-    return offers
+            positions.append(msgspec.msgpack.decode(response, type=SnapshotPosition))
+    return positions
 
 
-async def download(broker: Broker, role: Role, partition: int, offer: Offer, folder: Path) -> None:
+async def download(
+    broker: Broker, role: Role, partition: int, position: SnapshotPosition, folder: Path
+) -> None:
     """Copy a process's present snapshot into a new history folder. Raise BrokerError or OSError."""
     await asyncio.to_thread(folder.mkdir, parents=True)
     async with _exchange(broker, role) as exchange:
-        opening = _OpenRequest(exchange.reply_to, partition, offer.process)
+        opening = _OpenRequest(exchange.reply_to, partition, position.process)
         for name, size_bytes in (await exchange.request(opening, dict[str, int])).items():
             with (folder / Path(name).name).open("xb") as file:
                 while file.tell() < size_bytes:
                     reading = _ReadRequest(exchange.reply_to, partition, name, file.tell())
                     chunk = await exchange.request(reading, bytes)
                     if not chunk:
-                        raise NoResponseError(f"{offer.process} sent only a part of {name}")
+                        raise NoResponseError(f"{position.process} sent only a part of {name}")
                     file.write(chunk)

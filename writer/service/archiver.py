@@ -23,7 +23,7 @@ from infra.backup.base import ADVICE, journal_base
 from infra.broker.port import Broker, BrokerError, Extent, FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError
 from infra.runtime.backup_check import wallet_base
-from infra.runtime.local_snapshots import collect_offers
+from infra.runtime.local_snapshots import collect_positions
 from infra.storage.integrity import Fault, count_fault
 
 _log = logging.getLogger(__name__)
@@ -44,9 +44,9 @@ class OldestSnapshots:
         self._broker = broker
         self._own = own
         self._oldest: dict[int, float] = {}
-        """By partition, the lowest stream sequence that the processes last offered."""
+        """By partition, the lowest stream sequence that the processes last reported."""
         self._expiries_s: dict[int, float] = {}
-        """Until then an offer is trusted, so that a busy journal needs no request for each part."""
+        """When `_oldest` expires. Caching it saves a busy journal a request for each part."""
 
     async def include(self, partition: int, stream_sequence: int, journal_bytes: int) -> bool:
         """Return whether all snapshots include a frame. Ask for new ones if not."""
@@ -54,13 +54,13 @@ class OldestSnapshots:
         is_known = now_s < self._expiries_s.get(partition, -inf)
         if not is_known or self._oldest[partition] < stream_sequence:
             request = partition, stream_sequence, journal_bytes
-            collections = [collect_offers(self._broker, "writer", *request)]
+            collections = [collect_positions(self._broker, "writer", *request)]
             if partition != COORDINATOR:
-                collections.append(collect_offers(self._broker, "reader", *request))
-            offers = [each for found in await asyncio.gather(*collections) for each in found]
-            self._oldest[partition] = min((each.stream_sequence for each in offers), default=inf)
+                collections.append(collect_positions(self._broker, "reader", *request))
+            positions = [each for found in await asyncio.gather(*collections) for each in found]
+            self._oldest[partition] = min((each.stream_sequence for each in positions), default=inf)
             self._expiries_s[partition] = now_s + _PAUSE_S
-        # This process is never absent, even if its own offer was late.
+        # This process is never absent, even if its own response was late.
         return min(self._oldest[partition], self._own(partition)) >= stream_sequence
 
 
