@@ -285,6 +285,7 @@ class CutWriter:
             _log.warning("Cuts have vanished from %s. Storing a full one.", self._location)
             self._needs_full_cut = True
             self.loss_count += 1
+            self.covered_ms = 0
             await self._close_copier()  # parts may have vanished too
         return max(newest, known.number if known else 0)
 

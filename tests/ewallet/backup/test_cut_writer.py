@@ -229,6 +229,20 @@ async def test_a_service_replaces_cuts_that_vanish(
     assert await backed_up(folder) == 60
 
 
+async def test_a_backup_whose_cuts_have_vanished_covers_nothing_until_the_next_one(
+    wallet: GrowingWallet, folder: Folder
+) -> None:
+    async with wallet.cut_writer(folder) as service:
+        await wallet.grow()
+        await service.advance()
+        shutil.rmtree(folder.path / "recent")
+        with pytest.raises(OSError, match="File too large"), full_disk():
+            await service.advance()
+        assert service.covered_ms == 0
+        await service.advance()
+        assert service.covered_ms > 0
+
+
 @pytest.mark.parametrize("has_cuts", [True, False])
 async def test_an_older_copy_of_nats_never_supersedes_the_backup(
     tmp_path: Path, folder: Folder, *, has_cuts: bool
