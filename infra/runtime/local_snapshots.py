@@ -21,7 +21,7 @@ from msgspec import Struct
 
 from contracts.subjects import AUDIT_INBOX, is_response_subject, response_subject, snapshot_subject
 from infra.backup.snapshot_store import Role
-from infra.broker.port import Broker, DisconnectedError, NoResponseError
+from infra.broker.port import Broker, DisconnectedError, Extent, NoResponseError
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import SNAPSHOT, snapshot_files
 
@@ -51,6 +51,15 @@ class LocalSnapshot(Protocol):
 
     async def renew(self) -> None:
         """Begin a snapshot of the present state, as soon as that is possible."""
+
+
+def needs_backup(stream_sequence: int, extent: Extent) -> bool:
+    """Return whether a restart from a snapshot (0 for none) needs frames that NATS lacks.
+
+    Truncation waits only for running processes. So a process that has just caught up checks this,
+    because it may have been absent, or its wallet may come from a restore or a split.
+    """
+    return max(stream_sequence, 1) < extent.first
 
 
 class _Request(Struct, frozen=True, tag=True):

@@ -107,6 +107,10 @@ class Flusher:
         if not is_busy and self._projection.cursor.stream_sequence > self.stream_sequence:
             await self._begin_flush()
 
+    async def flushed(self) -> None:
+        """Wait until no flush is in progress."""
+        await self._snapshotter.written()
+
     async def run(self) -> None:
         """Run flushes and compactions until a file is damaged, then discard the store."""
         async with self._tasks:

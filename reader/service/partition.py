@@ -18,6 +18,7 @@ from infra.broker.port import Broker, Consumer, StoredMessage, SubjectSubscripti
 from infra.broker.verifier import ChainVerifier, Link, foreign_journal_error
 from infra.runtime.coalescer import Coalescer
 from infra.runtime.journal_check import check_journal, check_mark, is_anchored, journal_end
+from infra.runtime.local_snapshots import needs_backup
 from infra.runtime.process import FatalError, retry_until_success
 from infra.runtime.waits import PROGRESS_S, Progress, first_of, progress_bar
 from reader.core.lineage import Cursor
@@ -106,6 +107,7 @@ class Partition:
                     await self._reach(await self._end_now(mark))
                 self._check_lineage()
                 _log.info("partition %s: replayed %s frames", self.number, end - start)
+                tasks.create_task(self._flush_if_behind_nats())
                 await self._serve_queries()
                 await self._end_now(mark)  # a round trip: NATS now has all subscriptions
                 ready()
@@ -148,6 +150,14 @@ class Partition:
         if extent.is_replicated:
             return partial(request_end, broker, self.number)
         return partial(broker.last_sequence, stream)
+
+    async def _flush_if_behind_nats(self) -> None:
+        """Make sure that a restart needs only this reader's files and NATS."""
+        stream = journal_stream(self.number)
+        extent = await self._retry(partial(self._shared.broker.extent, stream))
+        await self.flusher.flushed()
+        if needs_backup(self.flusher.stream_sequence, extent):
+            await self.flusher.renew()
 
     async def _check(self, mark: HighWaterMark | None) -> StoredMessage | None:
         """Return the journal message at the cursor. Raise JournalMismatchError if it differs."""

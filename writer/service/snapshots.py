@@ -158,6 +158,11 @@ class Snapshots:
         if is_due and not snapshotter.is_writing:
             self._take(machine, stream_sequence)
 
+    def take_soon(self, machine: Machine, stream_sequence: int) -> None:
+        """Like `take_if_due`, but make a snapshot due. It may have to wait for a later frame."""
+        self._is_wanted = True
+        self.take_if_due(machine, stream_sequence)
+
     def renew(self, durable: tuple[Machine, int] | None) -> None:
         """Start a snapshot of a durable state. Without one, `take_if_due` starts the next."""
         if self._snapshotter.is_writing:

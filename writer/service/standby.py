@@ -16,6 +16,7 @@ from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import BrokerError, Consumer, StoredMessage
 from infra.broker.verifier import ChainVerifier, foreign_journal_error
 from infra.runtime.journal_check import check_mark, is_anchored, journal_end
+from infra.runtime.local_snapshots import needs_backup
 from infra.runtime.waits import Progress, first_of, progress_bar
 from writer.core.machine import Machine
 from writer.service.shared import PartitionContext
@@ -94,6 +95,7 @@ class Standby:
                 raise foreign_journal_error(self._partition, machine.tip.sequence)
             machine.rules.check()
             _log.info("%s: replayed %s frames", self._name, end - start)
+            await self._snapshot_if_behind_nats()
             self.has_caught_up = True
             self._leadership.note(is_ready=True, is_new=True)
             await _unless_ended(replaying, self._leadership.granted.wait(), timeout_s=_NEW_S)
@@ -125,6 +127,12 @@ class Standby:
                     self._position.advance(message.sequence)
         finally:
             self._machine = None
+
+    async def _snapshot_if_behind_nats(self) -> None:
+        """Make sure that a restart needs only this writer's files and NATS."""
+        extent = await self._broker.extent(journal_stream(self._partition))
+        if self.replayed and needs_backup(self._snapshots.stream_sequence, extent):
+            self._snapshots.take_soon(*self.replayed)
 
     async def _is_anchored(self, machine: Machine) -> bool:
         tip = HighWaterMark(machine.tip.sequence, machine.tip.hash, self._tip_position)

@@ -45,6 +45,7 @@ from tests.ewallet.backup.based_wallet import (
     lose_backup,
     new_base,
     open_accounts,
+    split_with_base,
     stored_history,
     use_backup,
     wallet_history,
@@ -370,6 +371,26 @@ async def test_a_wallet_that_crashes_without_its_backup_serves_again(world: Serv
         expected = await balances(gateway)
     lose_backup(world)
     await check_serves(world, paid, expected)
+
+
+@pytest.mark.parametrize("past", ["restore", "split", "absence"])
+async def test_a_process_that_caught_up_from_the_backup_can_restart_without_it(
+    world: Services, past: str
+) -> None:
+    async with started(world) as gateway:
+        paid = await fill(world, gateway)
+        expected = await balances(gateway)
+    if past == "restore":
+        world = await restored(world)
+    elif past == "split":
+        world = await split_with_base(world, 2, None)
+    else:
+        shutil.rmtree(world.settings.data_dir / "history")
+    async with started(world):
+        await asyncio.sleep(TRUNCATION_S)
+    lose_backup(world)
+    async with asyncio.timeout(TRUNCATION_S):  # virtual time; a doomed wallet never gets ready
+        await check_serves(world, paid, expected)
 
 
 async def test_every_running_process_can_restart_from_its_own_disk(world: Services) -> None:
