@@ -104,11 +104,16 @@ def store_base(location: Location, timeline: str, base: Base, secret: str) -> No
         location.create(name, seal(secret, name, content))
 
 
+def find_base(location: Location, timeline: str, digest: bytes) -> Base | None:
+    """Return the base with this trusted digest, whichever secret has sealed it. Raise OSError."""
+    records = _records(location, timeline, None)
+    return next((each for each in records if each.digest == digest), None)
+
+
 def seal_again(location: Location, timeline: str, digest: bytes, secret: str) -> None:
     """Record the base with this trusted digest under the present secret. Raise OSError."""
-    for base in _records(location, timeline, None):
-        if base.digest == digest:
-            store_base(location, timeline, base, secret)
+    if base := find_base(location, timeline, digest):
+        store_base(location, timeline, base, secret)
 
 
 def _records(location: Location, timeline: str, secret: str | None) -> list[Base]:

@@ -3,9 +3,9 @@
 from functools import partial
 
 from contracts.partitions import all_partitions
-from contracts.subjects import journal_stream
+from contracts.subjects import BASE_SUBJECT, journal_stream
 from infra.backup.archive import Archive, in_archive_thread
-from infra.backup.base import ADVICE, Base, read_base
+from infra.backup.base import ADVICE, Base, find_base, read_base
 from infra.backup.inventory import Hole, Inventory, StoredEnd, describe_holes
 from infra.backup.locations import Folder, Location
 from infra.backup.succession import why_foreign
@@ -41,6 +41,9 @@ async def lasting_holes(
         return []
     timeline = timeline_of(ends[0].journal)
     base = await in_archive_thread(read_base, archive.location, timeline, secret)
+    # After a change of the secret, the backup service has yet to seal the base again.
+    if base is None and (trusted := await broker.value(BASE_SUBJECT)):
+        base = await in_archive_thread(find_base, archive.location, timeline, trusted.data)
     inventory = await in_archive_thread(Inventory, archive, timeline, secret)
     return await in_archive_thread(partial(inventory.holes, ends, base, may_read=may_read))
 

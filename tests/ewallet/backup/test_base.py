@@ -307,7 +307,9 @@ async def test_a_new_secret_seals_the_base_that_nats_knows_and_no_other(world: S
     record.write_bytes(seal_of(record, forged))
     assert await holes_of(world, "new")
     assert read_base(location, "1", "new") is None
+    assert await backup_fault(world.connect(), archive_of(world), "new", 1)
     record.write_bytes(genuine)
+    assert not await backup_fault(world.connect(), archive_of(world), "new", 1)
     assert await holes_of(world, "new") == []
     assert read_base(location, "1", "new") == base
 
