@@ -12,7 +12,7 @@ from uuid import uuid4
 
 from attempts import TIMEOUTS_MAX, current_attempt, derive_id, find_record, repeat_after_timeout
 
-from ewallet_client import RejectedError, WalletClient
+from ewallet_client import RejectedError, UnknownOutcomeError, WalletClient
 from ewallet_client.types import LegRequest, Problem, RefundOf
 
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
@@ -73,7 +73,16 @@ class Order(NamedTuple):
 
 def charge(wallet: WalletClient, order_id: str, price: Decimal, today: date) -> list[Any]:
     """Pay from credit and then cash, and return the steps. Or raise RejectedError."""
-    steps = finish(wallet, Order(order_id, str(price)), today)
+    if price != round(price, 2):  # the wallet would object only once credit is in escrow
+        raise rejection("invalid_request", f"{price} has a fraction of a cent. Round it.")
+    try:
+        steps = finish(wallet, Order(order_id, str(price)), today)
+    except RejectedError as error:
+        if error.code == "invalid_request":  # the order's first write was invalid
+            raise
+        # Only a recorded step declines an order. With a ticket, the next order would pay this one.
+        message = f"{order_id} is unfinished: {error}. Remove the cause, and charge it again."
+        raise UnknownOutcomeError(message, problem=error.problem) from error
     last = steps[-1]
     if Decimal(last["metadata"]["price"]) != price:
         raise rejection("idempotency_conflict", f"{order_id} has another price. Use a new id.")

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from ewallet_client import RejectedError
+from ewallet_client import RejectedError, UnknownOutcomeError, WalletClient
 from tests.polling import until
 from tests.system.recipe_cases import DAY, TODAY, closed_payee
 from tests.system.recipe_wallet import (
@@ -264,6 +264,36 @@ def test_the_next_order_that_needs_cash_finishes_a_large_one_that_crashed_at_any
         assert customer.books() == before
         if not has_crashed:
             break
+
+
+def test_a_price_with_a_fraction_of_a_cent_takes_nothing_and_blocks_no_later_order(
+    wallet: RecipeWallet,
+) -> None:
+    customer = Customer(wallet, cash=50)
+    customer.grant(1, range(20))
+    before = customer.books()
+    charge = partial(customer.recipe.charge, wallet.platform)
+    assert at_once(partial(charge, "taxed", Decimal("15.005"), TODAY)) == ["invalid_request"]
+    assert customer.books() == before
+    charge("next", Decimal("25.000"), TODAY)
+    assert customer.books().shop == 25
+
+
+def test_an_order_that_the_next_one_will_pay_is_not_reported_as_declined(
+    wallet: RecipeWallet,
+) -> None:
+    """The platform's key stops working once the order has credit in escrow."""
+    customer = Customer(wallet, cash=50)
+    customer.grant(1, range(15))
+    with WalletClient(wallet.served.url, key="revoked") as revoked:
+
+        def lose_the_key(_name: str, call: Callable[[], object]) -> object:
+            return revoked.account("any") if wallet.balance(customer.recipe.ESCROW) else call()
+
+        with pytest.raises(UnknownOutcomeError, match="unauthenticated"):
+            customer.charge("x", 15, client=TappedClient(wallet.platform, lose_the_key))
+    assert customer.charge("next", 5) == "paid"
+    assert customer.books().shop == 20
 
 
 def test_an_order_takes_no_cash_while_credit_returns_from_escrow(wallet: RecipeWallet) -> None:
