@@ -6,6 +6,7 @@ Start a wallet (`make up`), then run this file. For another one, set EWALLET_URL
 import os
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from functools import partial
 from uuid import uuid4
 
 from attempts import current_attempt, derive_id, find_record, repeat_after_timeout
@@ -71,6 +72,8 @@ def clear(
     wallet: WalletClient, auth_id: str, clearing_id: str, usd: Decimal, *, is_final: bool = True
 ) -> None:
     """Book a clearing, whatever became of its authorisation. A final one releases the rest."""
+    # With the metadata, another authorisation's clearing with this id can't pass for a repeat.
+    debit = partial(wallet.transfer, CARD, NETWORK, metadata={"authorisation": auth_id}, force=True)
     while True:
         attempt = current_attempt(wallet, CARD, "clearing", clearing_id)
         hold = current_hold(wallet, auth_id)
@@ -79,7 +82,7 @@ def clear(
         else:
             hold_id = hold["hold_id"] if is_final and hold and is_open(hold) else None
         try:
-            wallet.transfer(CARD, NETWORK, usd, "USD", attempt.id, hold_id=hold_id, force=True)
+            debit(usd, "USD", attempt.id, hold_id=hold_id)
         except RejectedError as error:
             is_overtaken = error.code == "idempotency_conflict" and not attempt.amount
             if error.code not in HOLD_CLOSED and not is_overtaken:

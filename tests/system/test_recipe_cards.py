@@ -52,6 +52,7 @@ class Card:
             "reverse": lambda client: recipe.adjust(client, "x", message_id, -usd),
             "part": lambda client: recipe.clear(client, "x", message_id, usd, is_final=False),
             "clear": lambda client: recipe.clear(client, "x", message_id, usd),
+            "unrelated": lambda client: recipe.clear(client, "y", message_id, usd),
         }
         return handlers[kind]
 
@@ -99,6 +100,13 @@ SCENARIOS: Final[dict[str, list[Row]]] = {
         ("part 7", None, 98, 0),
     ],
     "a part beyond the hold": [AUTHORISED, ("part 150", None, 50, 0)],
+    "a card that a clearing has overdrawn": [
+        ("authorise 200", True, 200, 200),
+        ("part 10", None, 190, 190),
+        ("unrelated 150", None, 40, 190),
+        ("reverse 30", True, 40, 160),
+        ("part 60", None, -20, 100),
+    ],
     "a late clearing": [
         AUTHORISED,
         ("increment 1", True, 200, 101),
@@ -178,6 +186,15 @@ def test_a_clearing_with_another_amount_is_rejected(wallet: RecipeWallet) -> Non
     card = Card(wallet)
     card.message("1", "clear 5")(wallet.platform)
     other = partial(card.message("1", "clear 6"), wallet.platform)
+    assert at_once(other) == ["idempotency_conflict"]
+
+
+def test_a_clearing_with_the_id_of_another_authorisations_is_not_taken_for_a_repeat(
+    wallet: RecipeWallet,
+) -> None:
+    card = Card(wallet)
+    card.message("1", "clear 5")(wallet.platform)
+    other = partial(card.message("1", "unrelated 5"), wallet.platform)
     assert at_once(other) == ["idempotency_conflict"]
 
 
