@@ -19,7 +19,8 @@ import (
 
 const bank, alice, shop = "go-bank", "go-alice", "go-shop"
 
-// Rejection is a final response: the request had no effect.
+// Rejection means that the last attempt had no effect. An error such as a 401 says nothing about
+// earlier attempts, so send the same request again once you have removed its cause.
 type Rejection struct {
 	// Code is a string, because the generated enum fails on codes that a later release adds.
 	Code   string `json:"code"`

@@ -21,7 +21,10 @@ public class Checkout {
   static final String ALICE = "java-alice";
   static final String SHOP = "java-shop";
 
-  /** A final response: the request had no effect. */
+  /**
+   * The last attempt had no effect. An error such as a 401 says nothing about earlier attempts, so
+   * send the same request again once you have removed its cause.
+   */
   static class Rejection extends Exception {
     /** A string, because the generated enum fails on codes that a later release adds. */
     final String code;
