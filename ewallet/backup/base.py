@@ -138,7 +138,7 @@ async def describe_loss(
     except DamagedHistoryError as damage:
         return damage.evidence
     except FatalBrokerError as error:
-        return str(error).partition(". Mount")[0]
+        return str(error).removesuffix(".")
     return ""
 
 
