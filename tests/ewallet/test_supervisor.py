@@ -264,7 +264,8 @@ async def main(script, trace):
         for name, behaviour in (("a", "run"), ("b", "stubborn"))
     ]
     supervised = Children([children], [children])
-    pids = lambda: print(*(child.process_id for child in children), flush=True)
+    async def pids():
+        print(*(child.process_id for child in children), flush=True)
     await supervise(supervised, asyncio.Event(), pids)
 
 uvloop.run(main(*sys.argv[1:]))

@@ -161,6 +161,7 @@ async def test_after_a_new_base_a_restore_has_every_balance_and_key(
     assert await holes_of(new) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("world", [4], indirect=True)
 async def test_a_base_under_load_is_a_consistent_cut_that_can_be_split(world: Services) -> None:
     paid: list[Transfer] = []
