@@ -317,7 +317,7 @@ async def test_each_call_is_denied_as_it_would_be_alone(credential: str) -> None
 
 
 @pytest.mark.parametrize("has_key", [False, True])
-@pytest.mark.parametrize("method", ["request", "_request"])
+@pytest.mark.parametrize("method", ["request", "_request", "_prepare_headers", "update_headers"])
 async def test_a_call_never_gets_the_key_that_a_wrapper_of_aiohttp_adds_for_another(
     monkeypatch: pytest.MonkeyPatch, method: str, *, has_key: bool
 ) -> None:
@@ -326,14 +326,19 @@ async def test_a_call_never_gets_the_key_that_a_wrapper_of_aiohttp_adds_for_anot
     authenticator = Authenticator()
     authenticator.use_keys([office_record, anns_record])
     users_key = ContextVar("users_key", default=office)
-    original = getattr(aiohttp.ClientSession, method)
+    wrapped = aiohttp.ClientRequest if method == "update_headers" else aiohttp.ClientSession
+    original = getattr(wrapped, method)
 
     @wraps(original)
     def with_users_key(*arguments: Any, **options: Any) -> Any:
-        options["headers"] = {**options["headers"], "Authorization": f"Bearer {users_key.get()}"}
+        authorization = {"Authorization": f"Bearer {users_key.get()}"}
+        if method.endswith("_headers"):
+            instance, headers = arguments
+            return original(instance, {**headers, **authorization})
+        options["headers"] = {**options["headers"], **authorization}
         return original(*arguments, **options)
 
-    monkeypatch.setattr(aiohttp.ClientSession, method, with_users_key)
+    monkeypatch.setattr(wrapped, method, with_users_key)
     async with (
         run_wallet(authenticator=authenticator) as wallet,
         AsyncWalletClient(wallet.url, key=office if has_key else None) as client,

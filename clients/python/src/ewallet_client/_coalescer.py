@@ -55,8 +55,8 @@ _PAUSE_S: Final = 60.0
 _JSON_LINES: Final = "application/x-ndjson"
 
 _SENDING_METHODS: Final = {
-    "ClientSession": ("__init__", "request", "post", "_request"),
-    "ClientRequest": ("__init__", "send"),
+    "ClientSession": ("__init__", "request", "post", "_request", "_prepare_headers"),
+    "ClientRequest": ("__init__", "update_headers", "update_auto_headers", "update_auth", "send"),
 }
 """By class of aiohttp, the methods that applications and libraries wrap to add headers."""
 
