@@ -120,7 +120,7 @@ class Refunds:
                 by_partition[self._slots.partition_of(pair[1])].append(pair)
         key = (original.from_account_id, original.transaction_id)
         queries = [
-            self._query(partition, RefundedQuery(*key, pairs, consistency))
+            asyncio.ensure_future(self._query(partition, RefundedQuery(*key, pairs, consistency)))
             for partition, pairs in by_partition.items()
         ]
         try:
@@ -128,6 +128,9 @@ class Refunds:
                 responses = await asyncio.gather(*queries)
         except (Problem, TimeoutError):
             return None
+        finally:
+            for query in queries:  # if one fails, `gather` leaves the others running
+                query.cancel()
         for response in responses:
             if not isinstance(response, RefundedResponse):
                 return None
