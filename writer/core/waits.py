@@ -6,12 +6,16 @@ settlement, so they resume in the next commit groups. To avoid a thundering herd
 only the first few, and each one that gets through wakes as many more (passing the baton). One that
 must wait again keeps its place. Any message behind it is still decided whenever it is resent.
 
+Callers take turns at each settlement (round robin). In order of arrival, a debit would wait for
+another caller's whole backlog, in which each transaction may reserve the funds until it times out.
+
 A command that its proxy has not resent for WAIT_MS_DEFAULT is dropped, because its client may soon
 learn that it will never execute.
 """
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Final
 
 from msgspec import Struct
@@ -50,7 +54,8 @@ class Waits:
         self._blocked: dict[int, _Queue] = {}
         """By the number of a locked account."""
         self._blocked_occupancy = Occupancy(CALLER_WAITING_COMMANDS_MAX)
-        self.awaiting: dict[Awaits, _Queue] = {}
+        self.awaiting: dict[Awaits, dict[str, _Queue]] = {}
+        """For each settlement, the queues by caller's name, in the order of the callers' turns."""
         self._awaiting_occupancy = Occupancy(CALLER_AWAITING_MAX)
 
     @property
@@ -89,23 +94,24 @@ class Waits:
         """Queue a message until a settlement. Drop it if its caller has no room."""
         message = envelope.message
         key = envelope.sender_id, message
-        if self._awaiting_occupancy.try_add(
-            (awaited, key), caller_name(message), weight_of(message)
-        ):
-            self.awaiting.setdefault(awaited, {})[key] = envelope
+        caller = caller_name(message)
+        if self._awaiting_occupancy.try_add((awaited, key), caller, weight_of(message)):
+            queues = self.awaiting.setdefault(awaited, {})
+            queues.setdefault(caller, {})[key] = envelope
 
     def is_woken(self, wait: Blocked | Awaits, envelope: Envelope) -> bool:
         """Return whether a message has resumed from this wait, as opposed to having arrived."""
         if isinstance(wait, Blocked):
             return False
-        kept = self.awaiting.get(wait, {}).get((envelope.sender_id, envelope.message))
+        queue = self.awaiting.get(wait, {}).get(caller_name(envelope.message), {})
+        kept = queue.get((envelope.sender_id, envelope.message))
         return kept is not None and kept.is_woken
 
     def wake(self, settlements: Iterable[Awaits], now_ms: int) -> Iterator[tuple[Awaits, Envelope]]:
         """Yield the messages that these settlements wake. Call `leave` if one stops waiting."""
         for awaited, count in Counter(filter(self.awaiting.__contains__, settlements)).items():
             left = count * _WAKE_COUNT
-            for envelope in self.awaiting[awaited].values():
+            for envelope in self._envelopes(awaited):
                 if not envelope.is_woken and _is_recent(envelope, now_ms):
                     envelope.is_woken = True
                     yield awaited, envelope
@@ -113,20 +119,30 @@ class Waits:
                         break
 
     def leave(self, awaited: Awaits, envelope: Envelope) -> None:
-        """Remove a message that no longer waits for a settlement."""
-        queue = self.awaiting.get(awaited, {})
+        """Remove a message that no longer waits for a settlement. That ends its caller's turn."""
+        caller = caller_name(envelope.message)
+        queues = self.awaiting.get(awaited, {})
+        queue = queues.get(caller, {})
         key = envelope.sender_id, envelope.message
         if queue.pop(key, None) is None:
             return
         self._awaiting_occupancy.remove((awaited, key))
-        if not queue:
+        del queues[caller]
+        if queue:
+            queues[caller] = queue  # behind all other callers
+        if not queues:
             del self.awaiting[awaited]
 
     def expire(self, now_ms: int) -> None:
         """Drop the messages that await a settlement, but that their senders no longer resend."""
-        for awaited, queue in [*self.awaiting.items()]:
-            for envelope in [each for each in queue.values() if not _is_recent(each, now_ms)]:
+        for awaited in [*self.awaiting]:
+            stale = [each for each in self._envelopes(awaited) if not _is_recent(each, now_ms)]
+            for envelope in stale:
                 self.leave(awaited, envelope)
+
+    def _envelopes(self, awaited: Awaits) -> Iterator[Envelope]:
+        """Return the messages that wait for a settlement, in the order in which it wakes them."""
+        return chain.from_iterable(queue.values() for queue in self.awaiting[awaited].values())
 
 
 def _is_recent(envelope: Envelope, now_ms: int) -> bool:

@@ -152,10 +152,10 @@ def test_a_caller_at_its_limit_of_waiting_debits_leaves_room_for_another(market:
     large = market.transaction(", ".join(["ann amy 6"] * TRANSACTION_TRANSFERS_MAX), caller=GREEDY)
     room = CALLER_AWAITING_MAX // weight_of(large)
     send(market, (replace(large, transaction_id=f"t{at}") for at in range(room + 50)), size=16)
-    (queue,) = market.machines[1].waits.awaiting.values()
-    assert len(queue) == room
+    (queues,) = market.machines[1].waits.awaiting.values()
+    assert [*map(len, queues.values())] == [room]
     market.command(replace(large, transaction_id="other", caller=ANN))
-    assert len(queue) == room + 1
+    assert [*map(len, queues.values())] == [room, 1]
 
 
 # --- refunds ---

@@ -328,6 +328,20 @@ def test_a_seller_cannot_delay_her_chargeback_or_the_refund_of_another(wallet: W
     assert wallet.outcomes["hers"] == (Rejection.REFUND_EXCEEDED, 0)
 
 
+@pytest.mark.parametrize("backlog_count", [5, 50])
+def test_a_charge_does_not_wait_for_its_customers_whole_backlog(
+    wallet: Wallet, backlog_count: int
+) -> None:
+    """Each of Ann's transactions begins only when it gets her funds, and then fails."""
+    for number in range(backlog_count):
+        wallet.send(wallet.transaction("ann nobody 100", f"doomed-{number}", caller=ANN))
+    wallet.send(wallet.transaction("ann amy 100", "charge", caller=PLATFORM))
+    while "charge" not in wallet.outcomes:
+        wallet.wait(HOP_MS)
+    assert wallet.outcomes["charge"] is None
+    assert len(wallet.begun_ms) <= 3
+
+
 @pytest.mark.slow
 def test_a_customer_cannot_fill_the_quota_of_the_platform_that_charges_her(wallet: Wallet) -> None:
     attack = Attack(wallet)
