@@ -149,6 +149,32 @@ def confirm(location: Location, timeline: str, secret: str) -> None:
             location.create(name, seal(secret, name, b""))
 
 
+class ClaimKeeper:
+    """Stores a confirmed claim again if it vanishes, as when a lifecycle rule expires old objects.
+
+    Without it, the superseded wallets could start again.
+    """
+
+    def __init__(self, location: Location) -> None:
+        self._location = location
+        self._objects: dict[str, bytes] = {}
+        """By name, as they are stored, because only their own secret convinces those wallets."""
+
+    def check(self, timeline: str) -> None:
+        """Remember the claim of a running wallet's timeline, or replace what is gone of it."""
+        names = _claim_name(timeline), _confirmation_name(timeline)
+        stored = {}
+        for name in names:
+            with suppress(FileNotFoundError), self._location.open(name) as source:
+                stored[name] = source.read(_CLAIM_BYTES_MAX)
+        if len(stored) == len(names):
+            self._objects = stored
+        for name in names:
+            if name in self._objects and name not in stored:
+                with suppress(FileExistsError):
+                    self._location.create(name, self._objects[name])
+
+
 def successor_of(location: Location, timeline: str, secret: str) -> str | None:
     """Return a timeline whose authentic, confirmed claim proves that it has replaced this one."""
     for other in reversed(timelines(location)):

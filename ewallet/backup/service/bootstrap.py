@@ -17,11 +17,12 @@ from ewallet.backup.snapshots import SnapshotPublisher
 from ewallet.backup.stored_cuts import Cut, read_cut
 from ewallet.host.data_folder import PRIVATE_FOLDER, try_lock
 from ewallet.nats.permissions import Role
-from infra.backup.archive import Archive
+from infra.backup.archive import Archive, in_archive_thread
 from infra.backup.base import read_base
 from infra.backup.inventory import Hole
 from infra.backup.locations import Folder, Location
 from infra.backup.snapshot_store import SnapshotStore, in_snapshot_thread
+from infra.backup.succession import ClaimKeeper
 from infra.broker.port import Broker
 from infra.broker.slot_map import ObsoleteReleaseError
 from infra.runtime.backup_check import holes_message, lasting_holes
@@ -188,12 +189,14 @@ async def _check_parts(
     due_s = 0.0
     loss_count = 0
     logged = ""
+    claim = ClaimKeeper(archive.location)
     while True:
         await asyncio.sleep(_INTERVAL_S)
         if cuts.cut is None or (clock() < due_s and cuts.loss_count == loss_count):
             continue
         loss_count = cuts.loss_count
         try:
+            await in_archive_thread(claim.check, cuts.cut.timeline)
             holes = await _find_holes(broker, cuts.cut, metrics, archive, settings)
         except (FatalError, *STORAGE_ERRORS) as error:
             failures.inc()

@@ -19,6 +19,7 @@ from ewallet.backup.stored_cuts import choose_timeline, store_cut
 from ewallet.host.data_folder import DataFolder, open_data_folder
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
+from infra.backup.succession import ClaimKeeper
 from infra.backup.timeline import seal, timelines
 from infra.runtime.backup_check import backup_fault
 from infra.runtime.process import FatalError
@@ -193,6 +194,21 @@ async def test_no_empty_wallet_starts_in_a_location_with_a_backup(wallet: Archiv
     await wallet.back_up()
     with pytest.raises(FatalError, match="has the backup of a wallet"):
         await watch(wallet, empty).check_start()
+
+
+async def test_a_replaced_wallet_stays_stopped_when_its_successors_claim_expires(
+    wallet: ArchivedWallet,
+) -> None:
+    old = wallet.world
+    timeline = await restore(wallet)
+    await wallet.back_up()
+    keeper = ClaimKeeper(wallet.location)
+    keeper.check(timeline)
+    shutil.rmtree(wallet.location.path / "recent")
+    await watch(wallet, old).check_start()
+    keeper.check(timeline)
+    with pytest.raises(FatalError, match="has been replaced"):
+        await watch(wallet, old).check_start()
 
 
 async def test_a_location_stores_nothing_of_a_stranger(wallet: ArchivedWallet) -> None:
