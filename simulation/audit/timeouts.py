@@ -21,8 +21,10 @@ from simulation.cases import TRANSACTION_TIMED_OUT
 
 _WAIT_S_MIN: Final = 9.0
 """Ten seconds, less the ticks that may have been under way when the wait began."""
-_LIFE_S_MAX: Final = 15.0
-"""Ten seconds of waiting, and the round trips before and after."""
+_LIFE_S_MAX: Final = 20.0
+"""Ten seconds of waiting, and the round trips, which the driver doesn't count. A transaction makes
+about ten, and on the slow disks of the attack each takes up to a second.
+"""
 
 
 class Timeouts:
