@@ -18,6 +18,7 @@ from simulation.cases import LOST_IN_FLIGHT
 from simulation.checks.queries import Queries
 from simulation.clients.commands import Clients
 from simulation.clients.workload import id_in
+from simulation.fault_schedule import PROBE_ID
 from simulation.world import Outage, World
 
 _PROTOCOLS: Final = tuple(each for each in Coordination if each is not Coordination.NONE)
@@ -53,7 +54,7 @@ class Liveness:
         await asyncio.gather(interrupted, self._take_out())
         while self._books.in_flight():  # noqa: ASYNC110  # the books announce nothing
             await asyncio.sleep(_POLL_S)
-        for result in await self._clients.send_all(self._transfers("new")):
+        for result in await self._clients.send_all(self._transfers(PROBE_ID)):
             check(result.rejection is None, f"a new payment returned {result}")
         await asyncio.gather(*map(self._read, self._account_ids))
 
