@@ -194,7 +194,7 @@ async def test_a_cluster_restored_from_a_split_backup_has_every_acknowledged_out
 
 
 async def test_a_cluster_that_has_lost_its_backup_starts_afresh_under_load_and_is_split(
-    cluster: Cluster, session: aiohttp.ClientSession, books: PacedBank
+    cluster: Cluster, books: PacedBank
 ) -> None:
     """After the split above, only the location has the past."""
     if address := cluster.variables.get("EWALLET_BACKUP"):
@@ -203,7 +203,7 @@ async def test_a_cluster_that_has_lost_its_backup_starts_afresh_under_load_and_i
             (bucket / name).delete()
     else:
         cluster.run_in("backup", "sh", "-c", "mkdir /backup/x && mv /backup/[Er]* /backup/x")
-    async with loaded(books, session, "the backup starts afresh") as load:
+    async with connected() as clients, loaded(books, clients, "the backup starts afresh") as load:
         base = "ewallet", "backup", "base", "--accept-loss"
         assert "history now begins" in await asyncio.to_thread(cluster.run_in, "writer-1", *base)
         await load.settle()

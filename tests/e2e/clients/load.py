@@ -273,6 +273,8 @@ class PacedBank(Bank):
         for (payer, _), response in self.reported.items():
             if "partition" in response:
                 response["partition"] = slots.partition_of(payer)
+            if response.get("to_partition") is not None:
+                response["to_partition"] = slots.partition_of(response["to_account_id"])
         self.history.reads = [
             replace(each, partition=slots.partition_of(each.account)) for each in self.history.reads
         ]
