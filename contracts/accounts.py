@@ -16,8 +16,8 @@ import numpy as np
 from msgspec import Struct, msgpack
 from numpy.typing import NDArray
 
+from contracts.arrays import Numbers
 from contracts.limits import AMOUNT_MINOR_MAX
-from contracts.messages.batches import Numbers
 from contracts.messages.commands import NO_LIMITS, AccountStatus, Limits
 from contracts.messages.events import AccountChanged, AccountOpened, PartitionSplit
 from contracts.postings import (

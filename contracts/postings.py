@@ -21,9 +21,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
+from contracts.arrays import Numbers
 from contracts.coordination import CREDIT_STEPS, Coordination, Step
 from contracts.memos import with_metadata_of
-from contracts.messages.batches import Numbers
 from contracts.messages.changes import Kind
 from contracts.messages.events import (
     CreditApplied,

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 import numpy as np
 
-from contracts.messages.batches import Numbers
+from contracts.arrays import Numbers
 from contracts.postings import total_minor
 
 Totals = tuple[int, int, int]

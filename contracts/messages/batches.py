@@ -17,6 +17,7 @@ import numpy as np
 from msgspec import Meta
 from numpy.typing import NDArray
 
+from contracts.arrays import Mask, Numbers
 from contracts.identifiers import has_id_characters
 from contracts.limits import BATCH_FRAME_TRANSFERS_MAX, ID_LENGTH_MAX
 from contracts.messages.commands import Caller, Currency, Id, Memo, Transfer
@@ -42,8 +43,6 @@ SENT: Final = 254
 DUPLICATE: Final = 255
 """Outcome code of a transfer that was already decided."""
 
-Numbers = NDArray[np.int64]
-Mask = NDArray[np.bool_]
 Texts = NDArray[np.bytes_]
 """Fixed-width byte strings. The width is the longest length, rounded up to a multiple of 4."""
 _Content = tuple[str, str, int, str, str]

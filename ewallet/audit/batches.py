@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from contracts.arrays import Mask, Numbers
 from contracts.messages.batches import (
     COMPLETED,
     DEFERRED,
@@ -18,8 +19,6 @@ from contracts.messages.batches import (
     SENT,
     Columns,
     InvalidBatchError,
-    Mask,
-    Numbers,
     Outcomes,
     ReceivedRange,
     TransferBatch,

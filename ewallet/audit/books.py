@@ -11,9 +11,10 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from contracts.arrays import Numbers
 from contracts.identifiers import IdempotencyKey, has_id_characters
 from contracts.limits import ID_LENGTH_MAX
-from contracts.messages.batches import Numbers, Outcomes, Texts, numbers_of
+from contracts.messages.batches import Outcomes, Texts, numbers_of
 from contracts.messages.commands import NO_LIMITS, AccountStatus, Caller, Limits
 from contracts.messages.events import (
     AccountChanged,

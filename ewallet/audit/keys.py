@@ -16,7 +16,8 @@ from typing import IO, Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from contracts.messages.batches import Numbers, Texts
+from contracts.arrays import Numbers
+from contracts.messages.batches import Texts
 from ewallet.audit.findings import Finding
 
 Words = NDArray[np.uint64]

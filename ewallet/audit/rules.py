@@ -6,10 +6,11 @@ from typing import Any, Final
 
 import numpy as np
 
+from contracts.arrays import Numbers
 from contracts.assets import ASSET_PARTITION
 from contracts.coordination import Step
 from contracts.messages import events
-from contracts.messages.batches import Numbers, ReceivedRange, SentRange, sent_ranges
+from contracts.messages.batches import ReceivedRange, SentRange, sent_ranges
 from contracts.messages.commands import NO_LIMITS, AccountStatus, Caller, Limits, is_forced
 from contracts.messages.frames import DecidedBatch
 from contracts.money import asset_currency, currency_code

@@ -6,7 +6,8 @@ import numpy as np
 import pyarrow as pa
 from numpy.typing import NDArray
 
-from contracts.messages.batches import Numbers, TransferBatch
+from contracts.arrays import Numbers
+from contracts.messages.batches import TransferBatch
 from contracts.messages.changes import Kind
 from ewallet.export.rows import EntryRow, TransferRow, batch_of_columns
 

@@ -14,9 +14,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.arrays import Numbers
 from contracts.limits import ASSET_DECIMALS_MAX
 from contracts.memos import PAIR_SEPARATOR, metadata_of, reference_of
-from contracts.messages.batches import Numbers
 from contracts.money import currency_code, decimals_of, is_currency
 
 _DECIMAL: Final = pa.decimal128(38, ASSET_DECIMALS_MAX)

@@ -13,8 +13,8 @@ import numpy as np
 import pyarrow as pa
 from msgspec import Struct, structs
 
+from contracts.arrays import Numbers
 from contracts.coordination import COORDINATION_NAMES
-from contracts.messages.batches import Numbers
 from contracts.messages.commands import AccountStatus, Period
 from ewallet.export.columns import (
     ACCOUNT_AS_BALANCE,

@@ -9,8 +9,8 @@ import numpy as np
 import pyarrow as pa
 from msgspec import Struct, structs
 
+from contracts.arrays import Numbers
 from contracts.limits import AMOUNT_MINOR_MAX
-from contracts.messages.batches import Numbers
 from contracts.messages.events import PartitionSplit
 from contracts.postings import OpenBranch
 from contracts.slot_map import SlotMap

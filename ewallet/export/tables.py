@@ -12,6 +12,7 @@ import pyarrow as pa
 from msgspec import Struct
 
 from contracts import postings
+from contracts.arrays import Numbers
 from contracts.coordination import Coordination, Step
 from contracts.memos import with_metadata_of
 from contracts.messages import events
@@ -20,7 +21,6 @@ from contracts.messages.batches import (
     DEFERRED,
     DUPLICATE,
     SENT,
-    Numbers,
     Outcomes,
     codes_of,
     numbers_of,

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
-from contracts.messages.batches import Numbers
+from contracts.arrays import Numbers
 from contracts.partitions import partition_name
 from infra.storage import segments, sorted_runs
 from infra.storage.checked_file import CheckedFile, CorruptFileError, write_file

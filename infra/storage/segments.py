@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from contracts.messages.batches import Numbers
+from contracts.arrays import Numbers
 from infra.storage.checked_file import CONTENT_BYTES, CheckedFile, CorruptFileError, write_file
 from infra.storage.rows import RowGranules, Rows, StoredRow, first_row, row_after, row_until
 

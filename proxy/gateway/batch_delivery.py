@@ -16,8 +16,8 @@ import numpy as np
 from msgspec import Struct
 from msgspec.structs import replace
 
+from contracts.arrays import Numbers
 from contracts.limits import BATCH_FRAME_TRANSFERS_MAX, RESEND_AFTER_MS
-from contracts.messages.batches import Numbers
 from contracts.messages.results import BatchResult, Result
 from contracts.rejections import PROVISIONAL
 from proxy.gateway.admission import Admission

@@ -24,7 +24,8 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from contracts.messages.batches import COMPLETED, DUPLICATE, Mask, Numbers
+from contracts.arrays import Mask, Numbers
+from contracts.messages.batches import COMPLETED, DUPLICATE
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from proxy.gateway.batch_split import BatchOutcomes, Lanes
 from proxy.requests.columns import Transfers

@@ -12,13 +12,13 @@ from typing import Final
 
 import numpy as np
 
+from contracts.arrays import Numbers
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import (
     BATCH_FRAME_TRANSFERS_MAX,
     FUNDS_QUERY_ACCOUNTS_MAX,
     OUTCOMES_QUERY_KEYS_MAX,
 )
-from contracts.messages.batches import Numbers
 from contracts.messages.queries import (
     FundsQuery,
     FundsResponse,

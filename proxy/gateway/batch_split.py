@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 import numpy as np
 from msgspec.msgpack import Encoder
 
+from contracts.arrays import Mask, Numbers
 from contracts.coordination import COORDINATED, Coordination
 from contracts.limits import (
     BATCH_FRAME_BYTES_MAX,
@@ -24,8 +25,6 @@ from contracts.messages.batches import (
     DEFERRED,
     DUPLICATE,
     SENT,
-    Mask,
-    Numbers,
     TransferBatch,
     indexes_in,
 )

@@ -7,8 +7,9 @@ import numpy as np
 from msgspec import Struct
 from numpy.typing import NDArray
 
+from contracts.arrays import Numbers
 from contracts.coordination import Coordination
-from contracts.messages.batches import Numbers, Texts, texts_in
+from contracts.messages.batches import Texts, texts_in
 from contracts.messages.commands import Caller, Transfer
 from proxy.requests.schemas import TransferRequest
 

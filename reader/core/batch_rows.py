@@ -10,6 +10,7 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
+from contracts.arrays import Mask, Numbers
 from contracts.identifiers import IdempotencyKey
 from contracts.memos import PAIR_SEPARATOR
 from contracts.messages.batches import (
@@ -17,8 +18,6 @@ from contracts.messages.batches import (
     DEFERRED,
     DUPLICATE,
     SENT,
-    Mask,
-    Numbers,
     Texts,
     TransferBatch,
     accounts_of,

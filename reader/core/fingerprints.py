@@ -15,9 +15,10 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
+from contracts.arrays import Numbers
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import ID_LENGTH_MAX
-from contracts.messages.batches import Numbers, Texts, texts_in
+from contracts.messages.batches import Texts, texts_in
 
 Sums = NDArray[np.uint64]
 """Shape (keys, 4): the sums for each idempotency key, or for one of its two ids."""

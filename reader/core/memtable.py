@@ -14,8 +14,8 @@ from typing import Final, TypeVar, cast
 
 import numpy as np
 
+from contracts.arrays import Numbers
 from contracts.identifiers import IdempotencyKey
-from contracts.messages.batches import Numbers
 from infra.storage.rows import Rows
 from infra.storage.segments import NO_KEYS, index_range, sequences_in, sorted_index
 from reader.core.batch_rows import ColumnarRows

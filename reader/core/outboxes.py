@@ -16,8 +16,9 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from contracts.accounts import Accounts
+from contracts.arrays import Numbers
 from contracts.coordination import Coordination
-from contracts.messages.batches import COMPLETED, Numbers, sent_ranges
+from contracts.messages.batches import COMPLETED, sent_ranges
 from contracts.messages.events import (
     CreditApplied,
     CreditRejected,

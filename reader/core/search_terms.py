@@ -8,8 +8,9 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from contracts.arrays import Numbers
 from contracts.memos import PAIR_SEPARATOR
-from contracts.messages.batches import Numbers, Texts
+from contracts.messages.batches import Texts
 from reader.core.fingerprints import KeyFingerprints, Sums, texts_of
 from reader.core.rows import SEARCH_TERMS, OutcomeRow, PostingsRow
 

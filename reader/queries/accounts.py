@@ -12,9 +12,9 @@ from typing import Final
 import numpy as np
 from msgspec.structs import replace
 
+from contracts.arrays import Numbers
 from contracts.cursors import EventCursor
 from contracts.limits import AMOUNT_MINOR_MAX, PAGE_ENTRIES_MAX
-from contracts.messages.batches import Numbers
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,

@@ -13,9 +13,9 @@ from typing import Final, TypeVar, cast
 import numpy as np
 
 from contracts.accounts import AccountSettings
+from contracts.arrays import Numbers
 from contracts.coordination import CREDIT_STEPS
 from contracts.identifiers import IdempotencyKey
-from contracts.messages.batches import Numbers
 from contracts.messages.commands import AccountStatus
 from contracts.messages.queries import Pair
 from contracts.totals import Totals, decode_totals

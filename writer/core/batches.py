@@ -18,6 +18,7 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
+from contracts.arrays import Mask, Numbers
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.batches import (
     COMPLETED,
@@ -25,8 +26,6 @@ from contracts.messages.batches import (
     DUPLICATE,
     SENT,
     Columns,
-    Mask,
-    Numbers,
     Outcomes,
     ReceivedRange,
     Texts,

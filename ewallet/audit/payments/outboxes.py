@@ -9,7 +9,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from contracts.messages.batches import Columns, Numbers, ReceivedRange, TransferBatch, commands_of
+from contracts.arrays import Numbers
+from contracts.messages.batches import Columns, ReceivedRange, TransferBatch, commands_of
 from contracts.messages.events import (
     CreditApplied,
     CreditRejected,

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from contracts.messages.batches import Numbers
+from contracts.arrays import Numbers
 from infra.storage import segments
 from infra.storage.segments import Segment, due_for_compaction, merge, write_segment
 from tests.infra.storage.notes import Note

@@ -15,8 +15,8 @@ import numpy as np
 from msgspec.structs import replace
 
 from contracts.accounts import Accounts
+from contracts.arrays import Mask, Numbers
 from contracts.limits import AMOUNT_MINOR_MAX
-from contracts.messages.batches import Mask, Numbers
 from contracts.messages.commands import AccountStatus, Transfer
 from contracts.rejections import Rejection
 from writer.core.accounts.open_holds import OpenHolds

@@ -19,8 +19,9 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.cmac import CMAC
 from numpy.typing import NDArray
 
+from contracts.arrays import Numbers
 from contracts.limits import ID_LENGTH_MAX
-from contracts.messages.batches import Columns, Numbers, Texts, TransferBatch, memos_of
+from contracts.messages.batches import Columns, Texts, TransferBatch, memos_of
 
 _KEY_BYTES: Final = 16
 FINGERPRINT_KEY_BYTES: Final = 2 * _KEY_BYTES

@@ -16,8 +16,9 @@ import numpy as np
 from msgspec import Struct, msgpack
 from numpy.typing import NDArray
 
+from contracts.arrays import Mask, Numbers
 from contracts.identifiers import IdempotencyKey
-from contracts.messages.batches import Columns, Mask, Numbers, TransferBatch
+from contracts.messages.batches import Columns, TransferBatch
 from contracts.rejections import Rejection
 from infra.storage import sorted_runs
 from infra.storage.sorted_runs import FINGERPRINT, FingerprintList, Memtable

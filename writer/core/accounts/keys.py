@@ -11,8 +11,8 @@ from typing import Protocol, Self
 import numpy as np
 from msgspec import Struct
 
+from contracts.arrays import Mask
 from contracts.identifiers import IdempotencyKey
-from contracts.messages.batches import Mask
 from contracts.messages.events import TransferAwaited, TransferDeduplicated
 from contracts.rejections import Rejection
 from writer.core.accounts.idempotency import (

@@ -21,8 +21,8 @@ from typing import Final, Protocol
 import numpy as np
 
 from contracts.accounts import Accounts
+from contracts.arrays import Numbers
 from contracts.identifiers import IdempotencyKey
-from contracts.messages.batches import Numbers
 from contracts.protocols.lifecycle import Move
 from writer.core.accounts.shortfalls import Shortfalls
 from writer.core.rules import Awaits, Blocked

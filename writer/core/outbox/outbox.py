@@ -23,9 +23,10 @@ from typing import Final
 import numpy as np
 from msgspec import Struct, msgpack
 
+from contracts.arrays import Numbers
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import OUTBOX_BYTES_MAX, OUTBOX_TRANSFERS_MAX, RESEND_TICKS
-from contracts.messages.batches import Numbers, TransferBatch, columns_of, commands_of
+from contracts.messages.batches import TransferBatch, columns_of, commands_of
 from contracts.messages.commands import Transfer
 from contracts.messages.events import Event, OutboxSettled, TransferReturned, TransferSent
 from contracts.messages.steps import Acknowledgement, Credit, CreditRange, Probe, Resend
