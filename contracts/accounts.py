@@ -3,20 +3,22 @@
 Accounts are numbered from 0 in the order they were opened. Writers and readers both keep their
 balances here, and change them only by applying double-entry postings (`contracts.postings`).
 
+Each column is an `array`, which is fast for a single account. Batches use the same memory through
+NumPy views, so there is no second copy to keep in step.
+
 An account that leaves in a split keeps its number, because the history refers to it. But its id no
 longer resolves, so to all other code it is an account of another partition.
 """
 
 from array import array
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from itertools import chain, count
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 from msgspec import Struct, msgpack
-from numpy.typing import NDArray
 
-from contracts.arrays import Numbers
+from contracts.arrays import Mask, Numbers, sums_by_account
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import NO_LIMITS, AccountStatus, Limits
 from contracts.messages.events import AccountChanged, AccountOpened, PartitionSplit
@@ -46,6 +48,25 @@ class AccountSettings(Struct, frozen=True, array_like=True):
     sequence: int
     """Sequence of the event that opened the account or last changed its settings."""
     limits: Limits = NO_LIMITS
+
+
+class LimitColumns(NamedTuple):
+    """What decides whether accounts can pay and receive, with one row for each account."""
+
+    posted_minor: Numbers
+    held_minor: Numbers
+    incoming_minor: Numbers
+    overdraft_limit_minor: Numbers
+
+
+class _Mutable(NamedTuple):
+    """Copies of the columns that events change in place, for a snapshot that is encoded later."""
+
+    posted_minor: "array[int]"
+    held_minor: "array[int]"
+    incoming_minor: "array[int]"
+    currencies: list[str]
+    changed: dict[int, AccountSettings]
 
 
 class _Columns(Struct, frozen=True, array_like=True):
@@ -80,7 +101,7 @@ class Accounts:
         """
         self._keeps_totals = keeps_totals
         self._sums: list[BalanceSums] = []
-        """For each of `currencies`."""
+        """The running totals of each of `currencies`."""
         self._checks_limits = checks_limits
         self.numbers: dict[str, int] = {}
         self.departed: dict[str, int] = {}
@@ -112,7 +133,7 @@ class Accounts:
         self.current_limits: dict[int, Limits] = {}
         """The current limits of the accounts that have any."""
         self.spending = Spending()
-        """Its owner applies events to it; opening and changing an account does so by itself."""
+        """`open` and `change` set its limits. The writer or reader applies the other events."""
         self.in_transit_minor: dict[str, int] = {}
         """Balance of the clearing account by currency. With all posted balances it sums to 0."""
 
@@ -125,7 +146,7 @@ class Accounts:
         number = len(self)
         self.numbers[opened.account_id] = number
         self.account_ids.append(opened.account_id)
-        self.currency_numbers.append(self._currency_number(opened.currency))
+        self.currency_numbers.append(self._register_currency(opened.currency))
         self._opening_owners.append(opened.owner)
         self.posted_minor.append(0)
         self.held_minor.append(0)
@@ -145,7 +166,7 @@ class Accounts:
         settings = AccountSettings(
             changed.owner, changed.overdraft_limit_minor, changed.status, sequence, changed.limits
         )
-        self._set(self.numbers[changed.account_id], settings)
+        self._store_settings(self.numbers[changed.account_id], settings)
         self.spending.set_limit(changed.account_id, changed.limits.spending, sequence)
 
     def split(self, split: PartitionSplit) -> None:
@@ -153,7 +174,8 @@ class Accounts:
         assert not any(self.incoming_minor), "nothing is in flight during a split"
         self._latest_split = split
         for number in self._depart(split):
-            if posted_minor := self.posted_minor[number]:
+            posted_minor = self.posted_minor[number]
+            if posted_minor:
                 self._add(number, -posted_minor)
                 self._post_in_transit(self.currency(number), posted_minor)
             self.held_minor[number] = 0
@@ -163,7 +185,9 @@ class Accounts:
         """Stop resolving the ids that a split assigns elsewhere, and return their numbers."""
         partition_of = SlotMap.of(split.partition_counts).partition_of
         leaving = {
-            id_: n for id_, n in self.numbers.items() if partition_of(id_) != split.partition
+            account_id: number
+            for account_id, number in self.numbers.items()
+            if partition_of(account_id) != split.partition
         }
         for account_id, number in leaving.items():
             del self.numbers[account_id]
@@ -171,7 +195,7 @@ class Accounts:
         self.departed |= leaving
         return leaving.values()
 
-    def _set(self, number: int, settings: AccountSettings) -> None:
+    def _store_settings(self, number: int, settings: AccountSettings) -> None:
         self.changed[number] = settings
         self.current_overdraft_minor[number] = settings.overdraft_limit_minor
         self.statuses[number] = settings.status
@@ -184,7 +208,8 @@ class Accounts:
         """Return the currency of an account."""
         return self.currencies[self.currency_numbers[number]]
 
-    def _currency_number(self, currency: str) -> int:
+    def _register_currency(self, currency: str) -> int:
+        """Return a currency's index in `currencies`, where it is appended if it is new."""
         if currency not in self.currencies:
             self.currencies.append(currency)
             self._sums.append(BalanceSums())
@@ -241,50 +266,61 @@ class Accounts:
             number = self.numbers[posting.account_id]
             if posting.posted_minor:
                 self._add(number, posting.posted_minor)
-            self.held_minor[number] = held = self.held_minor[number] + posting.held_minor
+            held = self.held_minor[number] + posting.held_minor
             incoming = self.incoming_minor[number] + posting.incoming_minor
+            self.held_minor[number] = held
             self.incoming_minor[number] = incoming
-            assert held >= 0 <= incoming, "only amounts that were set aside are released"
-            if self._checks_limits:
-                assert self.headroom_minor(number) >= 0, "no account passes a limit"
-                assert (
-                    self.available_minor(number) >= 0
-                    or is_forced
-                    or _available_change(postings, posting.account_id) >= 0
-                ), "no account passes a limit"
+            assert held >= 0, "only amounts that were set aside are released"
+            assert incoming >= 0, "only amounts that were set aside are released"
+            if not self._checks_limits:
+                continue
+            assert self.headroom_minor(number) >= 0, "no account passes a limit"
+            if self.available_minor(number) < 0 and not is_forced:
+                # An earlier forced debit has overdrawn the account. This event may not add to that.
+                change_minor = _available_change(postings, posting.account_id)
+                assert change_minor >= 0, "no account passes a limit"
 
     def post_transfer(self, payer: int, payee: int, amount_minor: int) -> None:
-        """Apply `transfer_postings` without allocating them, which would cost readers a fifth."""
+        """Move an amount between two accounts, given their numbers.
+
+        This is `post` of `transfer_postings`. Allocating those would cost readers a fifth more.
+        """
         if self._checks_limits:
             assert payer != payee, "a transfer has two accounts"
             assert 0 < amount_minor <= self.available_minor(payer), "no account passes its limit"
         posted = self.posted_minor
-        if self._keeps_totals and (posted[payer] < amount_minor or posted[payee] < 0):
-            self._add(payer, TO_PAYER * amount_minor)
-            self._add(payee, TO_PAYEE * amount_minor)
-        else:  # money that moves between positive balances changes no total
+        # Money that moves between two positive balances changes no total.
+        changes_totals = self._keeps_totals and (posted[payer] < amount_minor or posted[payee] < 0)
+        if not changes_totals:
             posted[payer] += TO_PAYER * amount_minor
             posted[payee] += TO_PAYEE * amount_minor
+            return
+        self._add(payer, TO_PAYER * amount_minor)
+        self._add(payee, TO_PAYEE * amount_minor)
 
     def post_move(self, move: Move, number: int, amount_minor: int) -> None:
-        """Apply `move_postings` without allocating them."""
-        self.held_minor[number] = held = self.held_minor[number] + move.held * amount_minor
+        """Apply one side of a cross-partition transfer: `move_postings`, but not allocated."""
+        held = self.held_minor[number] + move.held * amount_minor
         incoming = self.incoming_minor[number] + move.incoming * amount_minor
+        self.held_minor[number] = held
         self.incoming_minor[number] = incoming
-        assert held >= 0 <= incoming, "only amounts that were set aside are released"
-        if move.posted:
-            change_minor = move.posted * amount_minor
-            self._add(number, change_minor)
-            self._post_in_transit(self.currency(number), -change_minor)
-            if self._checks_limits:
-                has_funds = change_minor > 0 or self.available_minor(number) >= 0
-                assert has_funds, "no account passes a limit"
-                assert self.headroom_minor(number) >= 0, "no account passes a limit"
+        assert held >= 0, "only amounts that were set aside are released"
+        assert incoming >= 0, "only amounts that were set aside are released"
+        if not move.posted:
+            return
+        change_minor = move.posted * amount_minor
+        self._add(number, change_minor)
+        self._post_in_transit(self.currency(number), -change_minor)
+        if self._checks_limits:
+            has_funds = change_minor > 0 or self.available_minor(number) >= 0
+            assert has_funds, "no account passes a limit"
+            assert self.headroom_minor(number) >= 0, "no account passes a limit"
 
     def _add(self, number: int, change_minor: int) -> None:
         """Change a posted balance, and the totals with it."""
         before = self.posted_minor[number]
-        self.posted_minor[number] = after = before + change_minor
+        after = before + change_minor
+        self.posted_minor[number] = after
         if self._keeps_totals:
             self._sums[self.currency_numbers[number]].replace(before, after)
 
@@ -299,7 +335,23 @@ class Accounts:
     def _post_in_transit(self, currency: str, amount_minor: int) -> None:
         self.in_transit_minor[currency] = self.in_transit_minor.get(currency, 0) + amount_minor
 
-    # --- vectorised operations ---
+    # --- batches: each method takes a column of account numbers ---
+
+    def post_net(self, numbers: Numbers, changes_minor: Numbers) -> None:
+        """Apply a batch's net change to each of its accounts.
+
+        An account that was never opened has the number -1, and its change must be 0.
+        """
+        is_unknown = numbers < 0
+        assert changes_minor.sum() == 0, "no money is made or lost"
+        assert not changes_minor[is_unknown].any(), "only accounts that were opened have money"
+        # An account whose balance stays the same may be unknown, or have another currency.
+        changed_rows = np.flatnonzero(changes_minor)
+        numbers = numbers[changed_rows]
+        changes_minor = changes_minor[changed_rows]
+        self._add_columns(numbers, changes_minor)
+        if self._checks_limits:
+            assert self._are_within_limits(numbers, changes_minor), "no account passes a limit"
 
     def post_moves(self, move: Move, numbers: Numbers, amounts_minor: Numbers) -> None:
         """Apply `post_move` for each pair of account and amount. The accounts share a currency.
@@ -307,44 +359,20 @@ class Accounts:
         For a decided batch, call `post_net` first: its credits may fund what is sent.
         """
         assert not move.held, "batches hold no funds"
-        if not len(numbers):
+        if len(numbers) == 0:
             return
         assert numbers.min() >= 0, "only accounts that were opened have money"
         if move.incoming:
-            incoming = np.frombuffer(self.incoming_minor, np.int64)
+            incoming = _view(self.incoming_minor)
             np.add.at(incoming, numbers, move.incoming * amounts_minor)
             assert incoming[numbers].min() >= 0, "only amounts that were set aside are released"
         if move.posted:
             changes_minor = move.posted * amounts_minor
             self._add_columns(numbers, changes_minor)
-            self._post_in_transit(self.currency(int(numbers[0])), in_transit_change(changes_minor))
-            assert not self._checks_limits or self._within_limits(numbers, changes_minor), (
-                "no account passes a limit"
-            )
-
-    def are_open_in(self, numbers: Numbers, currency: str) -> NDArray[np.bool_]:
-        """Return which accounts have this currency, and are neither frozen nor closed."""
-        is_wanted = np.array([code == currency for code in self.currencies], np.bool_)
-        are_open = is_wanted[np.frombuffer(self.currency_numbers, np.uint16)[numbers]]
-        are_open &= np.frombuffer(self.statuses, np.uint8)[numbers] == AccountStatus.OPEN.value
-        return are_open
-
-    def funds_and_headroom(self, numbers: Numbers) -> tuple[Numbers, Numbers]:
-        """Return `available_minor` and `headroom_minor` of many accounts, capped at 2^63 - 1."""
-        posted, held, incoming, limit = self.limit_columns(numbers)
-        available = np.minimum(posted - held, AMOUNT_MINOR_MAX - limit) + limit
-        return available, AMOUNT_MINOR_MAX - np.maximum(posted + incoming, 0)
-
-    def post_net(self, numbers: Numbers, changes_minor: Numbers) -> None:
-        """Apply the net changes of a batch. An account that was never opened has the number -1."""
-        is_known = numbers >= 0
-        assert changes_minor.sum() == 0, "no money is made or lost"
-        assert not changes_minor[~is_known].any(), "only accounts that were opened have money"
-        moved = np.flatnonzero(changes_minor)  # the others may be in another currency
-        self._add_columns(numbers[moved], changes_minor[moved])
-        assert not self._checks_limits or self._within_limits(
-            numbers[moved], changes_minor[moved]
-        ), "no account passes a limit"
+            currency = self.currency(int(numbers[0]))
+            self._post_in_transit(currency, in_transit_change(changes_minor))
+            if self._checks_limits:
+                assert self._are_within_limits(numbers, changes_minor), "no account passes a limit"
 
     def count_spending(
         self, payers: Numbers, amounts_minor: Numbers, first_sequence: int, at_ms: int
@@ -352,97 +380,125 @@ class Accounts:
         """Count the debits of a batch that begins at `first_sequence` against spending limits."""
         if not self.spending.windows:
             return
-        numbers, indexes = np.unique(payers, return_inverse=True)
-        sums = np.zeros(len(numbers), np.int64)  # only a payer without a limit can overflow
-        np.add.at(sums, indexes, amounts_minor)
-        for number, sum_minor in zip(numbers.tolist(), sums.tolist(), strict=True):
+        distinct_payers, payer_indexes = np.unique(payers, return_inverse=True)
+        # A sum can overflow only for a payer without a limit, whom `Spending.count` ignores.
+        sums_minor = sums_by_account(payer_indexes, amounts_minor, len(distinct_payers))
+        for number, sum_minor in zip(distinct_payers.tolist(), sums_minor.tolist(), strict=True):
             self.spending.count(self.account_ids[number], sum_minor, first_sequence, at_ms)
+
+    def are_open_in(self, numbers: Numbers, currency: str) -> Mask:
+        """Return which accounts have this currency, and are neither frozen nor closed."""
+        is_wanted_currency = np.array([code == currency for code in self.currencies], np.bool_)
+        currency_numbers = np.frombuffer(self.currency_numbers, np.uint16)[numbers]
+        statuses = np.frombuffer(self.statuses, np.uint8)[numbers]
+        is_open: Mask = statuses == AccountStatus.OPEN.value
+        return is_wanted_currency[currency_numbers] & is_open
+
+    def limit_columns(self, numbers: Numbers) -> LimitColumns:
+        """Return copies of some accounts' balances and current overdraft limits."""
+        return LimitColumns(
+            posted_minor=_view(self.posted_minor)[numbers],
+            held_minor=_view(self.held_minor)[numbers],
+            incoming_minor=_view(self.incoming_minor)[numbers],
+            overdraft_limit_minor=_view(self.current_overdraft_minor)[numbers],
+        )
+
+    def funds_and_headroom(self, numbers: Numbers) -> tuple[Numbers, Numbers]:
+        """Return `available_minor` and `headroom_minor` of many accounts, capped at 2^63 - 1."""
+        posted, held, incoming, overdraft_limit = self.limit_columns(numbers)
+        # Either result could overflow 64 bits, so cap one term before the last operation.
+        own_funds = np.minimum(posted - held, AMOUNT_MINOR_MAX - overdraft_limit)
+        used_room = np.maximum(posted + incoming, 0)
+        return own_funds + overdraft_limit, AMOUNT_MINOR_MAX - used_room
 
     def _add_columns(self, numbers: Numbers, changes_minor: Numbers) -> None:
         """Apply `_add` for each pair of account and change. The accounts share a currency."""
-        posted = np.frombuffer(self.posted_minor, np.int64)
-        if not (self._keeps_totals and len(numbers)):
+        posted = _view(self.posted_minor)
+        if not self._keeps_totals or len(numbers) == 0:
             np.add.at(posted, numbers, changes_minor)
             return
         before = posted[numbers]
         np.add.at(posted, numbers, changes_minor)
-        sums = self._sums[self.currency_numbers[numbers[0]]]
-        sums.post(numbers, changes_minor, before, posted[numbers])
+        after = posted[numbers]
+        currency_number = self.currency_numbers[numbers[0]]
+        self._sums[currency_number].post(numbers, changes_minor, before, after)
+
+    def _are_within_limits(self, numbers: Numbers, changes_minor: Numbers) -> bool:
+        """Return whether changes that were just applied overdrew or overfilled no account."""
+        posted, held, incoming, overdraft_limit = self.limit_columns(numbers)
+        # These are `available_minor >= 0` and `headroom_minor >= 0`, rearranged so that both sides
+        # of each comparison fit in 64 bits.
+        has_funds = posted - held >= -overdraft_limit
+        has_headroom = -posted >= incoming - AMOUNT_MINOR_MAX
+        # After a forced debit, a credit may leave its account overdrawn.
+        is_credit = changes_minor > 0
+        is_within_limits = (has_funds | is_credit) & has_headroom
+        return bool(is_within_limits.all())
+
+    # --- all accounts ---
 
     def check(self) -> None:
         """Assert that the books balance: posted balances and money in transit sum to 0."""
-        sums, sent = self.sums(), self.in_transit_minor
-        lost = {currency: sums.get(currency, 0) + sent.get(currency, 0) for currency in sums | sent}
-        assert not any(lost.values()), f"money was made or lost: {lost}"
+        posted = self.sums()
+        in_transit = self.in_transit_minor
+        imbalances = {
+            currency: posted.get(currency, 0) + in_transit.get(currency, 0)
+            for currency in posted | in_transit
+        }
+        assert not any(imbalances.values()), f"money was made or lost: {imbalances}"
 
     def sums(self) -> dict[str, int]:
         """Return the sum of all posted balances in each currency."""
-        posted = np.frombuffer(self.posted_minor, np.int64)
-        currency_numbers = np.frombuffer(self.currency_numbers, np.uint16)
         return {
-            currency: total_minor(posted[currency_numbers == number])
-            for number, currency in enumerate(self.currencies)
+            currency: total_minor(self._balances_in(currency_number))
+            for currency_number, currency in enumerate(self.currencies)
         }
 
-    def _within_limits(self, numbers: Numbers, changes_minor: Numbers) -> bool:
-        """Return whether these changes left every account its headroom, and overdrew none."""
-        posted, held, incoming, limit = self.limit_columns(numbers)
-        # Both sides of each comparison fit in 64 bits; available funds and headroom may not.
-        has_funds = (-limit <= posted - held) | (changes_minor > 0)
-        return bool((has_funds & (incoming - AMOUNT_MINOR_MAX <= -posted)).all())
-
-    def limit_columns(self, numbers: Numbers) -> tuple[Numbers, Numbers, Numbers, Numbers]:
-        """Return the posted, held and incoming amounts, and the current overdraft limits."""
-        posted, held, incoming, limit = (
-            np.frombuffer(column, np.int64)[numbers]
-            for column in (
-                self.posted_minor,
-                self.held_minor,
-                self.incoming_minor,
-                self.current_overdraft_minor,
-            )
-        )
-        return posted, held, incoming, limit
+    def _balances_in(self, currency_number: int) -> Numbers:
+        """Return the posted balances of all accounts in one currency."""
+        has_currency: Mask = np.frombuffer(self.currency_numbers, np.uint16) == currency_number
+        return _view(self.posted_minor)[has_currency]
 
     # --- snapshots ---
 
     def dump_state(self) -> Iterator[bytes]:
         """Return the current state as lazily encoded chunks, which another thread may consume."""
-        columns = self.posted_minor[:], self.held_minor[:], self.incoming_minor[:]
+        mutable = _Mutable(
+            posted_minor=self.posted_minor[:],
+            held_minor=self.held_minor[:],
+            incoming_minor=self.incoming_minor[:],
+            currencies=self.currencies.copy(),
+            changed=self.changed.copy(),
+        )
         # As decimal digits, because a sum of amounts may overflow 64 bits.
         in_transit = {currency: str(sent) for currency, sent in self.in_transit_minor.items()}
-        chunks = self._chunks(columns, [*self.currencies], {**self.changed})
-        return chain(
-            [msgpack.encode((in_transit, self._latest_split))], self.spending.dump_state(), chunks
-        )
+        header = msgpack.encode((in_transit, self._latest_split))
+        return chain([header], self.spending.dump_state(), self._chunks(mutable))
 
-    def _chunks(
-        self,
-        columns: Sequence["array[int]"],
-        currencies: list[str],
-        changed: dict[int, AccountSettings],
-    ) -> Iterator[bytes]:
-        posted, held, incoming = columns
-        limits = self._opening_limits  # it is append-only
-        for at in range(0, len(posted), _CHUNK_ACCOUNTS):
-            end = min(at + _CHUNK_ACCOUNTS, len(posted))
-            rows = slice(at, end)
-            yield msgpack.encode(
-                _Columns(
-                    account_ids=self.account_ids[rows],
-                    currencies=currencies,
-                    currency_numbers=self.currency_numbers[rows].tobytes(),
-                    posted_minor=posted[rows].tobytes(),
-                    held_minor=held[rows].tobytes(),
-                    incoming_minor=incoming[rows].tobytes(),
-                    overdraft_limit_minor=self._opening_overdraft_minor[rows].tobytes(),
-                    opened_sequence=self.opened_sequence[rows].tobytes(),
-                    opened_at_ms=self.opened_at_ms[rows].tobytes(),
-                    owners=self._opening_owners[rows],
-                    changed={n: changed[n] for n in range(at, end) if n in changed},
-                    opening_limits={n: limits[n] for n in range(at, end) if n in limits},
-                )
+    def _chunks(self, mutable: _Mutable) -> Iterator[bytes]:
+        """Encode the accounts of a snapshot. The append-only columns need no copy."""
+        changed = mutable.changed
+        opening_limits = self._opening_limits
+        account_count = len(mutable.posted_minor)
+        for start in range(0, account_count, _CHUNK_ACCOUNTS):
+            stop = min(start + _CHUNK_ACCOUNTS, account_count)
+            rows = slice(start, stop)
+            numbers = range(start, stop)
+            columns = _Columns(
+                account_ids=self.account_ids[rows],
+                currencies=mutable.currencies,
+                currency_numbers=self.currency_numbers[rows].tobytes(),
+                posted_minor=mutable.posted_minor[rows].tobytes(),
+                held_minor=mutable.held_minor[rows].tobytes(),
+                incoming_minor=mutable.incoming_minor[rows].tobytes(),
+                overdraft_limit_minor=self._opening_overdraft_minor[rows].tobytes(),
+                opened_sequence=self.opened_sequence[rows].tobytes(),
+                opened_at_ms=self.opened_at_ms[rows].tobytes(),
+                owners=self._opening_owners[rows],
+                changed={n: changed[n] for n in numbers if n in changed},
+                opening_limits={n: opening_limits[n] for n in numbers if n in opening_limits},
             )
+            yield msgpack.encode(columns)
 
     def load_state(self, chunks: Iterator[bytes]) -> None:
         """Restore the output of `dump_state` into an empty instance."""
@@ -453,37 +509,52 @@ class Accounts:
             self.in_transit_minor[currency] = int(sent)
         self.spending.load_state(chunks)
         for chunk in chunks:
-            columns = msgpack.decode(chunk, type=_Columns)
-            self.numbers.update(zip(columns.account_ids, count(len(self)), strict=False))
-            self.account_ids += columns.account_ids
-            currency_numbers = [*map(self._currency_number, columns.currencies)]
-            self.currency_numbers.extend(
-                map(currency_numbers.__getitem__, array("H", columns.currency_numbers))
-            )
-            self.posted_minor.frombytes(columns.posted_minor)
-            self.held_minor.frombytes(columns.held_minor)
-            self.incoming_minor.frombytes(columns.incoming_minor)
-            self._opening_overdraft_minor.frombytes(columns.overdraft_limit_minor)
-            self.opened_sequence.frombytes(columns.opened_sequence)
-            self.opened_at_ms.frombytes(columns.opened_at_ms)
-            self._opening_owners += columns.owners
-            self.current_overdraft_minor.frombytes(columns.overdraft_limit_minor)
-            self.statuses.extend([AccountStatus.OPEN] * len(columns.account_ids))
-            self._opening_limits |= columns.opening_limits
-            self.current_limits |= columns.opening_limits
-            for number, settings in columns.changed.items():
-                self._set(number, settings)
+            self._append_accounts(msgpack.decode(chunk, type=_Columns))
         assert len(self.numbers) == len(self.opened_sequence), "every account has a number"
+
+        # A snapshot stores neither which accounts have departed nor the totals, so derive both.
         if self._latest_split is not None:
             self._depart(self._latest_split)
         if self._keeps_totals:
-            posted = np.frombuffer(self.posted_minor, np.int64)
-            currencies = np.frombuffer(self.currency_numbers, np.uint16)
-            for number, sums in enumerate(self._sums):
-                sums.add(posted[currencies == number])
+            for currency_number, sums in enumerate(self._sums):
+                sums.add(self._balances_in(currency_number))
+
+    def _append_accounts(self, columns: _Columns) -> None:
+        """Add the accounts of one snapshot chunk."""
+        new_numbers = count(len(self))
+        self.numbers.update(zip(columns.account_ids, new_numbers, strict=False))
+        self.account_ids += columns.account_ids
+        # The chunk's currency numbers are indexes into its own list of currencies.
+        own_numbers = [self._register_currency(currency) for currency in columns.currencies]
+        stored_numbers = array("H", columns.currency_numbers)
+        self.currency_numbers.extend(map(own_numbers.__getitem__, stored_numbers))
+        self.posted_minor.frombytes(columns.posted_minor)
+        self.held_minor.frombytes(columns.held_minor)
+        self.incoming_minor.frombytes(columns.incoming_minor)
+
+        self._opening_overdraft_minor.frombytes(columns.overdraft_limit_minor)
+        self.opened_sequence.frombytes(columns.opened_sequence)
+        self.opened_at_ms.frombytes(columns.opened_at_ms)
+        self._opening_owners += columns.owners
+        self._opening_limits |= columns.opening_limits
+
+        # The current settings are those of the opening, unless the account has changed since.
+        self.current_overdraft_minor.frombytes(columns.overdraft_limit_minor)
+        self.statuses.extend([AccountStatus.OPEN] * len(columns.account_ids))
+        self.current_limits |= columns.opening_limits
+        for number, settings in columns.changed.items():
+            self._store_settings(number, settings)
+
+
+def _view(column: "array[int]") -> Numbers:
+    """Return a 64-bit column as a writable NumPy array. The column can't grow while that exists."""
+    return np.frombuffer(column, np.int64)
 
 
 def _available_change(postings: Postings, account_id: str) -> int:
     """Return what an event's postings add to an account's available funds."""
-    own = (each for each in postings if each.account_id == account_id)
-    return sum(each.posted_minor - each.held_minor for each in own)
+    return sum(
+        posting.posted_minor - posting.held_minor
+        for posting in postings
+        if posting.account_id == account_id
+    )

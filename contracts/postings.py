@@ -89,22 +89,28 @@ def transfer_postings(transfer: TransferCompleted) -> Postings:
     )
 
 
-_UNIT_POSTINGS: Final = transfer_postings(TransferCompleted("payer", "payee", 1, "USD", "unit"))
-TO_PAYER: Final = _UNIT_POSTINGS[0].posted_minor
-TO_PAYEE: Final = _UNIT_POSTINGS[1].posted_minor
-"""`transfer_postings` in units of the amount, for code that can't afford to allocate postings."""
+_UNIT_DEBIT, _UNIT_CREDIT = transfer_postings(TransferCompleted("payer", "payee", 1, "USD", "unit"))
+TO_PAYER: Final = _UNIT_DEBIT.posted_minor
+TO_PAYEE: Final = _UNIT_CREDIT.posted_minor
+"""-1 and +1: the signs of `transfer_postings`, for code that can't afford to allocate postings."""
 
 
 def batch_postings(
     payers: NDArray[np.integer], payees: NDArray[np.integer], amounts_minor: Numbers
 ) -> tuple[PostingColumn, PostingColumn]:
     """Return `transfer_postings` as columns. Pass an amount of 0 for what was not completed."""
-    debits, credits_ = TO_PAYER * amounts_minor, TO_PAYEE * amounts_minor
-    return PostingColumn(payers, debits), PostingColumn(payees, credits_)
+    debits = PostingColumn(payers, TO_PAYER * amounts_minor)
+    credits_ = PostingColumn(payees, TO_PAYEE * amounts_minor)
+    return debits, credits_
 
 
 def net_changes(columns: Iterable[PostingColumn], account_count: int) -> Numbers:
-    """Return the sum of the postings for each account of a batch. Interim overflows cancel out."""
+    """Return the sum of the postings for each account of a batch. Interim overflows cancel out.
+
+    >>> payers, payees = np.array([0, 0, 1]), np.array([1, 2, 2])
+    >>> net_changes(batch_postings(payers, payees, np.array([10, 5, 4])), 3).tolist()
+    [-15, 6, 9]
+    """
     sums = np.zeros(account_count, np.int64)
     for accounts, posted_minor in columns:
         np.add.at(sums, accounts, posted_minor)
@@ -115,6 +121,8 @@ def net_changes(columns: Iterable[PostingColumn], account_count: int) -> Numbers
 
 OutboxEvent = TransferSent | TransferReturned | CreditApplied
 
+# A `Move` is one step of a commit protocol. It says what the step adds to an account's posted, held
+# and incoming amounts, as -1, 0 or +1 times the transfer's amount.
 OUTBOX_MOVES: Final[dict[type, Move]] = {
     TransferSent: PROTOCOLS[Coordination.CHOREOGRAPHY].start,
     TransferReturned: MOVES[BranchState.DEBITED, Step.REFUND],
@@ -131,7 +139,7 @@ READER_OUTBOX_MOVES: Final[dict[type, Move]] = {
 }
 """`OUTBOX_MOVES` without the headroom that is reserved for returns, which only writers need.
 
-Releasing it would take the payer and the amount of every unsettled transfer.
+To release that headroom, a reader would have to keep every unsettled transfer's payer and amount.
 """
 assert READER_OUTBOX_MOVES[OutboxSettled] == Move(BranchState.DONE), (
     "a settlement changes no balance"
@@ -158,14 +166,24 @@ def in_transit_change(changes_minor: Numbers) -> int:
 def move_postings(move: Move, account_id: str, amount_minor: int, currency: str) -> Postings:
     """Return the postings of a move: to its account, then to IN_TRANSIT if money moves."""
     posted = move.posted * amount_minor
-    held, incoming = move.held * amount_minor, move.incoming * amount_minor
-    own = Posting(account_id, currency, posted, held, incoming)
-    return (own, Posting(IN_TRANSIT, currency, -posted)) if posted else (own,)
+    held = move.held * amount_minor
+    incoming = move.incoming * amount_minor
+    to_account = Posting(account_id, currency, posted, held, incoming)
+    if not posted:
+        return (to_account,)
+    return to_account, Posting(IN_TRANSIT, currency, -posted)
 
 
 def total_minor(amounts_minor: Numbers) -> int:
-    """Return the exact sum of amounts. It is computed in two halves, as it may overflow 64 bits."""
-    return (int((amounts_minor >> 32).sum()) << 32) + int((amounts_minor & 0xFFFF_FFFF).sum())
+    """Return the exact sum of amounts, even if it overflows 64 bits.
+
+    >>> total_minor(np.array([2**62, 2**62, 5])) == 2**63 + 5
+    True
+    """
+    # Sum the upper and the lower 32 bits apart, and join the two sums as Python integers.
+    upper_halves = amounts_minor >> 32
+    lower_halves = amounts_minor & 0xFFFF_FFFF
+    return (int(upper_halves.sum()) << 32) + int(lower_halves.sum())
 
 
 # --- branches of cross-partition transfers ---
@@ -196,8 +214,11 @@ def move_of(event: BranchEvent, branch: Branch | None) -> Move:
     """Return the transition that an event records. `branch` is None if the event is its first."""
     if isinstance(event, TransferStarted):
         return PROTOCOLS[event.coordination].start
-    move = MOVES[BranchState.ABSENT if branch is None else branch.state, event.step]
-    if move.may_be_rejected and not isinstance(event, StepTaken) and event.reason is not None:
+    state = BranchState.ABSENT if branch is None else branch.state
+    move = MOVES[state, event.step]
+    if isinstance(event, StepTaken):
+        return move
+    if move.may_be_rejected and event.reason is not None:
         return _REJECTED
     return move
 
@@ -217,13 +238,17 @@ def branch_postings(event: BranchEvent, branch: Branch | None) -> Postings:
     move = move_of(event, branch)
     if not (move.posted or move.held or move.incoming):
         return ()
-    return move_postings(move, account_of(event), *_amount_of(event, branch))
+    amount_minor, currency = _amount_of(event, branch)
+    return move_postings(move, account_of(event), amount_minor, currency)
 
 
 def branch_after(event: BranchEvent, branch: Branch | None) -> OpenBranch | None:
     """Return the branch after an event, or None if the event ends it."""
     state = move_of(event, branch).to
-    return None if state in FINAL else OpenBranch(*_amount_of(event, branch), state)
+    if state in FINAL:
+        return None
+    amount_minor, currency = _amount_of(event, branch)
+    return OpenBranch(amount_minor, currency, state)
 
 
 def _amount_of(event: BranchEvent, branch: Branch | None) -> tuple[int, str]:
@@ -255,18 +280,24 @@ def transaction_entries(event: TransactionCompleted | SharePosted) -> list[Trans
 
     In this order no running balance passes a limit. An account may have several entries.
     """
-    here = {each.account_id for each in event.reservations} if type(event) is SharePosted else None
-    credits_, debits, first_memo = [], [], event.transfers[0].memo
+    # A share has a reservation for each of its accounts. Otherwise all accounts are local.
+    local_ids = None
+    if type(event) is SharePosted:
+        local_ids = {reservation.account_id for reservation in event.reservations}
+    first_memo = event.transfers[0].memo
+    credits_ = []
+    debits = []
     for index, transfer in enumerate(event.transfers):
-        payer, payee = transfer.from_account_id, transfer.to_account_id
+        payer = transfer.from_account_id
+        payee = transfer.to_account_id
         amount_minor = transfer.amount_minor
-        memo = (
-            with_metadata_of(first_memo, transfer.memo) if index and first_memo else transfer.memo
-        )
+        memo = transfer.memo
+        if index > 0 and first_memo:  # only the first transfer stores the transaction's metadata
+            memo = with_metadata_of(first_memo, memo)
         details = (transfer.currency, memo, event.transaction_id, index)
-        if here is None or payee in here:
+        if local_ids is None or payee in local_ids:
             credits_.append(TransactionEntry(payee, payer, TO_PAYEE * amount_minor, *details))
-        if here is None or payer in here:
+        if local_ids is None or payer in local_ids:
             debits.append(TransactionEntry(payer, payee, TO_PAYER * amount_minor, *details))
     return credits_ + debits
 
@@ -274,7 +305,7 @@ def transaction_entries(event: TransactionCompleted | SharePosted) -> list[Trans
 def entry_kind(event: TransactionCompleted | SharePosted, entry: TransactionEntry) -> Kind:
     """Return the kind that statements and SQL show for one of an event's `transaction_entries`."""
     if event.capture and entry.amount_minor < 0 and entry.account_id == event.from_account_id:
-        return Kind.CAPTURE
+        return Kind.CAPTURE  # a debit of the account that had the hold
     return Kind.TRANSACTION if len(event.transfers) > 1 else Kind.TRANSFER
 
 
@@ -295,14 +326,15 @@ def transaction_postings(event: TransactionEvent | HoldEvent) -> Postings:
         case HoldPlaced():
             released_minor = event.replaced.amount_minor if event.replaced else 0
             held_minor = event.amount_minor - released_minor
-            return (Posting(event.account_id, event.currency, 0, held_minor),)
+            return (Posting(event.account_id, event.currency, 0, held_minor=held_minor),)
         case HoldVoided() | HoldExpired():
-            return (Posting(event.account_id, event.currency, 0, -event.amount_minor),)
+            return (Posting(event.account_id, event.currency, 0, held_minor=-event.amount_minor),)
         case _:
             return ()
 
 
 def _set_aside(reservations: Iterable[Reservation], sign: int) -> list[Posting]:
+    """Return the postings that make reservations (`sign` +1) or release them (-1)."""
     return [
         Posting(
             each.account_id, each.currency, 0, sign * each.held_minor, sign * each.incoming_minor
@@ -313,18 +345,20 @@ def _set_aside(reservations: Iterable[Reservation], sign: int) -> list[Posting]:
 
 
 def _posted(event: TransactionCompleted | SharePosted) -> Postings:
+    # Release what was set aside: a share's reservations, and a hold that is captured.
     postings = _set_aside(event.reservations, -1) if type(event) is SharePosted else []
     if event.capture is not None:
         first = event.transfers[0]
-        postings.append(
-            Posting(first.from_account_id, first.currency, 0, -event.capture.held_minor)
-        )
+        released_minor = event.capture.held_minor
+        postings.append(Posting(first.from_account_id, first.currency, 0, -released_minor))
+
+    # Move the money. The clearing account stands in for a counterparty in another partition.
     entries = transaction_entries(event)
-    here = {entry.account_id for entry in entries}
+    local_ids = {entry.account_id for entry in entries}
     in_transit = []
     for entry in entries:
         postings.append(Posting(entry.account_id, entry.currency, entry.amount_minor))
-        if entry.counterparty_id not in here:
+        if entry.counterparty_id not in local_ids:
             in_transit.append(Posting(IN_TRANSIT, entry.currency, -entry.amount_minor))
     return (*postings, *in_transit)
 

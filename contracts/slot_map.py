@@ -21,6 +21,7 @@ import numpy as np
 from msgspec import Meta, Struct
 from numpy.typing import NDArray
 
+from contracts.arrays import Numbers
 from contracts.limits import PARTITION_COUNT_MAX, SLOT_COUNT
 
 
@@ -45,7 +46,8 @@ class SlotMap(Struct, frozen=True, omit_defaults=True, dict=True):
 
     def __post_init__(self) -> None:
         for before, after in pairwise(self.partition_counts):
-            if not 0 < before < after <= PARTITION_COUNT_MAX or after % before:
+            has_grown = 0 < before < after <= PARTITION_COUNT_MAX
+            if not has_grown or after % before != 0:
                 raise ValueError(f"{before} partitions can't be split into {after}")
 
     @classmethod
@@ -68,13 +70,14 @@ class SlotMap(Struct, frozen=True, omit_defaults=True, dict=True):
 
     def ancestor_of(self, partition: int) -> int:
         """Return the original partition from which a fork descends, and any other unchanged."""
-        return (
-            partition % self.partition_counts[0] if partition < self.partition_count else partition
-        )
+        if partition >= self.partition_count:  # the coordinator is never forked
+            return partition
+        return partition % self.partition_counts[0]
 
     def any_account_of(self, partition: int) -> str:
         """Return an account id of a partition, to route a command that concerns no account."""
-        return next(each for each in map(str, count()) if self.partition_of(each) == partition)
+        candidates = map(str, count())  # "0", "1", "2", …
+        return next(id_ for id_ in candidates if self.partition_of(id_) == partition)
 
     def encode(self) -> bytes:
         """Return the map as JSON."""
@@ -86,26 +89,43 @@ class SlotMap(Struct, frozen=True, omit_defaults=True, dict=True):
             return 0
         return self._by_slot[slot_of(account_id)]
 
-    def partitions_of(self, account_ids: NDArray[np.bytes_]) -> NDArray[np.int64]:
+    def partitions_of(self, account_ids: NDArray[np.bytes_]) -> Numbers:
         """Return `partition_of` for each id of an array."""
         if self.partition_count == 1:
             return np.zeros(len(account_ids), np.int64)
-        crcs = np.fromiter(map(crc_hqx, account_ids.tolist(), repeat(0)), np.int64)
-        return self._partitions.take(crcs % SLOT_COUNT)
+        # This is `slot_of` for each id, without a Python call for each.
+        crcs = map(crc_hqx, account_ids.tolist(), repeat(0))
+        slots = np.fromiter(crcs, np.int64) % SLOT_COUNT
+        return self._partitions.take(slots)
 
     @cached_property
-    def _partitions(self) -> NDArray[np.int64]:
+    def _partitions(self) -> Numbers:
         """The partition of each slot."""
-        slots, partitions = np.arange(SLOT_COUNT), np.zeros(SLOT_COUNT, np.int64)
-        for before, after in pairwise((1, *self.partition_counts)):
-            partitions += before * (slots * after // SLOT_COUNT % (after // before))
-        return partitions
+        return _assign_slots(self.partition_counts, SLOT_COUNT)
 
     @cached_property
     def _by_slot(self) -> list[int]:
         """`_partitions` as a list, which is faster for a single slot."""
         by_slot: list[int] = self._partitions.tolist()
         return by_slot
+
+
+def _assign_slots(partition_counts: Sequence[int], slot_count: int) -> Numbers:
+    """Return the partition of each slot, after a wallet has had these numbers of partitions.
+
+    >>> _assign_slots([2], 4).tolist()
+    [0, 0, 1, 1]
+    >>> _assign_slots([2, 4], 4).tolist()
+    [0, 2, 1, 3]
+    """
+    slots = np.arange(slot_count)
+    partitions = np.zeros(slot_count, np.int64)
+    # The first assignment works like a split of a single partition.
+    for before, after in pairwise((1, *partition_counts)):
+        ranges = slots * after // slot_count  # which of the `after` equal ranges has the slot
+        parts = ranges % (after // before)  # which part of its parent's range that is, from 0
+        partitions += parts * before
+    return partitions
 
 
 NEVER_SPLIT: Final = SlotMap(1)

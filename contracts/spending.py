@@ -3,13 +3,16 @@
     counted    a debit, when it passes its check: as it is posted, reserved, held or voted on
     returned   if the payment fails, or as far as a hold is released
 
-An amount returns only to the window that it was counted in. A hold that was raised may have parts
-in several windows, and releases the newest first. `contracts.exemptions` says how much a payment
-spends. Windows follow the events' time, so writers and readers derive the same sums from a journal.
+An amount returns only to the window that it was counted in: a debit is in an account's latest
+window if its sequence is at least the window's `first_sequence`. A hold that was raised may have
+parts in several windows, and releases the newest first. `contracts.exemptions` says how much a
+payment spends. Windows follow the events' time, so writers and readers derive the same sums from a
+journal.
 """
 
 from collections.abc import Container, Iterator
-from itertools import chain, islice
+from itertools import islice
+from math import ceil
 from typing import Any, Final
 
 import numpy as np
@@ -47,9 +50,15 @@ _RequestKey = tuple[str, str]
 
 
 def window_end_ms(period: Period, at_ms: int) -> int:
-    """Return the start of the UTC day or month after the one that contains a time, Unix ms."""
+    """Return the start of the UTC day or month after the one that contains a time, Unix ms.
+
+    >>> window_end_ms(Period.DAY, 5)
+    86400000
+    """
+    # NumPy serves as a calendar: converting a time to days or months rounds it down.
     window = np.datetime64(at_ms, "ms").astype(_UNITS[period])
-    return int((window + 1).astype("datetime64[ms]").astype(np.int64))
+    next_start = (window + 1).astype("datetime64[ms]")
+    return int(next_start.astype(np.int64))
 
 
 class Window(Struct, frozen=True, array_like=True, gc=False):
@@ -57,7 +66,7 @@ class Window(Struct, frozen=True, array_like=True, gc=False):
 
     limit: SpendingLimit
     first_sequence: int
-    """Debits from this sequence on are counted in it."""
+    """The debits from this sequence on are counted in the window."""
     ends_ms: int = 0
     spent_minor: int = 0
 
@@ -88,7 +97,9 @@ class Spending:
     def allowance_minor(self, account_id: str, at_ms: int) -> int | None:
         """Return what an account may still spend, which may be negative; None without a limit."""
         window = self.windows.get(account_id)
-        return None if window is None else window.limit.amount_minor - window.spent_at(at_ms)
+        if window is None:
+            return None
+        return window.limit.amount_minor - window.spent_at(at_ms)
 
     def spent_minor(self, account_id: str, at_ms: int) -> int | None:
         """Return what an account has spent in the window of a time; None without a limit."""
@@ -97,10 +108,12 @@ class Spending:
 
     def counted_minor(self, account_id: str, hold_id: str, at_ms: int) -> int:
         """Return the allowance that releasing a hold would return at this time."""
-        window, hold = self.windows.get(account_id), self._holds.get((account_id, hold_id))
-        if window is None or hold is None or hold.sequence < window.first_sequence:
+        window = self.windows.get(account_id)
+        hold = self._holds.get((account_id, hold_id))
+        if window is None or hold is None:
             return 0
-        return hold.amount_minor if at_ms < window.ends_ms else 0
+        is_in_current_window = hold.sequence >= window.first_sequence and at_ms < window.ends_ms
+        return hold.amount_minor if is_in_current_window else 0
 
     def returnable_minor(self, account_id: str, transaction_id: str) -> int:
         """Return what an account's latest window gets back if an unfinished payment fails."""
@@ -119,12 +132,21 @@ class Spending:
         elif window is not None and window.limit.per is limit.per:
             self.windows[account_id] = replace(window, limit=limit)
         else:
-            self.windows[account_id], self.is_active = Window(limit, sequence), True
+            self.windows[account_id] = Window(limit, sequence)
+            self.is_active = True
 
     def forget(self, account_ids: Container[str]) -> None:
         """Drop the windows and the holds of accounts that have no unfinished payment."""
-        self.windows = {id_: each for id_, each in self.windows.items() if id_ not in account_ids}
-        self._holds = {key: each for key, each in self._holds.items() if key[0] not in account_ids}
+        self.windows = {
+            account_id: window
+            for account_id, window in self.windows.items()
+            if account_id not in account_ids
+        }
+        self._holds = {
+            (account_id, hold_id): hold
+            for (account_id, hold_id), hold in self._holds.items()
+            if account_id not in account_ids
+        }
 
     def apply(self, event: Event, sequence: int, at_ms: int) -> None:
         """Count what any event spends or returns. For batches, see `Accounts.count_spending`."""
@@ -157,15 +179,17 @@ class Spending:
             case TransactionCompleted():
                 self._complete(event, sequence, at_ms)
             case TransactionBegun() | ShareReserved():
-                for each in event.reservations:
-                    payer_id = each.account_id
-                    spent = spending_minor(event.terms, event.transfers, payer_id, each.held_minor)
+                for reservation in event.reservations:
+                    payer_id = reservation.account_id
+                    held_minor = reservation.held_minor
+                    spent_minor = spending_minor(event.terms, event.transfers, payer_id, held_minor)
                     key = payer_id, event.transaction_id
-                    self._begin(self._payments, key, spent, sequence, at_ms)
+                    self._begin(self._payments, key, spent_minor, sequence, at_ms)
             case SharePosted() | ShareReleased():
-                for each in event.reservations:
-                    if each.held_minor:  # a payee may use the same id for a payment of its own
-                        key = each.account_id, event.transaction_id
+                for reservation in event.reservations:
+                    # Skip the payees, who may use the same id for a payment of their own.
+                    if reservation.held_minor:
+                        key = reservation.account_id, event.transaction_id
                         self._end(self._payments, key, is_undone=type(event) is ShareReleased)
                 if isinstance(event, SharePosted):
                     self._capture(event.from_account_id, event.capture)
@@ -173,34 +197,50 @@ class Spending:
                 pass
 
     def _complete(self, event: TransactionCompleted, sequence: int, at_ms: int) -> None:
+        """Count a transaction that one event has decided and posted."""
         self._capture(event.from_account_id, event.capture)
-        for payer_id in dict.fromkeys(each.from_account_id for each in event.transfers):
+        payer_ids = dict.fromkeys(transfer.from_account_id for transfer in event.transfers)
+        for payer_id in payer_ids:
             net_minor = net_debit_minor(event.transfers, payer_id)
             if event.capture is not None and payer_id == event.from_account_id:
+                # The amount on hold was counted when the hold was placed.
                 net_minor = max(net_minor - event.capture.held_minor, 0)
             spent_minor = spending_minor(event.terms, event.transfers, payer_id, net_minor)
             self.count(payer_id, spent_minor, sequence, at_ms)
 
     def _replace_hold(self, event: HoldReplaced, sequence: int, at_ms: int) -> None:
+        """Move what a hold has counted to its replacement, and count only the difference."""
         assert event.replaced is not None, "a replacement names the old hold"
         account_id = event.account_id
         key = account_id, event.hold_id
-        if old := self._holds.pop((account_id, event.replaced.hold_id), None):
-            self._holds[key] = old
+        old_part = self._holds.pop((account_id, event.replaced.hold_id), None)
+        if old_part is not None:
+            self._holds[key] = old_part
+
         increase_minor = event.amount_minor - event.replaced.amount_minor
         if increase_minor <= 0:
             self._lower_hold(key, -increase_minor)
-        elif self.count(account_id, increase_minor, sequence, at_ms):
-            self._holds[key] = _Counted(self.counted_minor(*key, at_ms) + increase_minor, sequence)
+            return
+        is_counted = self.count(account_id, increase_minor, sequence, at_ms)
+        if is_counted:
+            earlier_minor = self.counted_minor(account_id, event.hold_id, at_ms)
+            self._holds[key] = _Counted(earlier_minor + increase_minor, sequence)
 
     def _lower_hold(self, key: _RequestKey, released_minor: int) -> None:
-        if part := self._holds.get(key):
-            returned_minor = min(released_minor, part.amount_minor)
-            self._return(key[0], returned_minor, part.sequence)
-            self._holds[key] = _Counted(part.amount_minor - returned_minor, part.sequence)
+        """Return the allowance of a released amount, as far as the hold's newest part covers it."""
+        part = self._holds.get(key)
+        if part is None:
+            return
+        account_id, _ = key
+        returned_minor = min(released_minor, part.amount_minor)
+        self._return(account_id, returned_minor, part.sequence)
+        self._holds[key] = _Counted(part.amount_minor - returned_minor, part.sequence)
 
     def count(self, account_id: str, amount_minor: int, sequence: int, at_ms: int) -> bool:
-        """Count a debit, in a new window if its time has come. Return False if it has no limit."""
+        """Count a debit, in a new window if the latest has ended.
+
+        Return False if there is nothing to count: the account has no limit, or the amount is 0.
+        """
         window = self.windows.get(account_id)
         if window is None or not amount_minor:
             return False
@@ -217,23 +257,32 @@ class Spending:
         sequence: int,
         at_ms: int,
     ) -> None:
-        if self.count(key[0], amount_minor, sequence, at_ms):
+        """Count a payment or a hold, and remember it in `pending` in case it is undone."""
+        account_id, _ = key
+        is_counted = self.count(account_id, amount_minor, sequence, at_ms)
+        if is_counted:
             pending[key] = _Counted(amount_minor, sequence)
 
     def _end(
         self, pending: dict[_RequestKey, _Counted], key: _RequestKey, *, is_undone: bool
     ) -> None:
+        """Forget a payment or a hold. If it `is_undone`, its allowance returns."""
         counted = pending.pop(key, None)
         if counted is not None and is_undone:
-            self._return(key[0], counted.amount_minor, counted.sequence)
+            account_id, _ = key
+            self._return(account_id, counted.amount_minor, counted.sequence)
 
     def _capture(self, account_id: str, capture: Capture | None) -> None:
-        if capture is not None:
-            key = account_id, capture.hold_id
-            self._lower_hold(key, max(capture.held_minor - capture.captured_minor, 0))
-            self._end(self._holds, key, is_undone=False)
+        """End a captured hold. The captured part stays spent, and the remainder returns."""
+        if capture is None:
+            return
+        key = account_id, capture.hold_id
+        remainder_minor = max(capture.held_minor - capture.captured_minor, 0)
+        self._lower_hold(key, remainder_minor)
+        self._end(self._holds, key, is_undone=False)
 
     def _return(self, account_id: str, amount_minor: int, debit_sequence: int) -> None:
+        """Give allowance back, unless the debit was counted in an earlier window."""
         window = self.windows.get(account_id)
         if window is not None and debit_sequence >= window.first_sequence:
             assert amount_minor <= window.spent_minor, "only what was counted is returned"
@@ -245,22 +294,30 @@ class Spending:
 
     def dump_state(self) -> Iterator[bytes]:
         """Return lazily encoded chunks, which later changes don't affect."""
-        tables: list[dict[Any, Any]] = [{**self.windows}, {**self._payments}, {**self._holds}]
-        counts = [-(-len(table) // _CHUNK_ITEMS) for table in tables]
-        chunks = (
-            [*islice(items, _CHUNK_ITEMS)]
-            for items, count in zip((iter(each.items()) for each in tables), counts, strict=True)
-            for _ in range(count)
+        return _encode_tables(
+            [self.windows.copy(), self._payments.copy(), self._holds.copy()],
+            is_active=self.is_active,
         )
-        return map(msgpack.encode, chain([(self.is_active, counts)], chunks))
 
     def load_state(self, chunks: Iterator[bytes]) -> None:
         """Take the output of `dump_state` from a snapshot's chunks."""
-        self.is_active, (windows, payments, holds) = msgpack.decode(
+        self.is_active, chunk_counts = msgpack.decode(
             next(chunks), type=tuple[bool, tuple[int, int, int]]
         )
-        for chunk in islice(chunks, windows):
+        window_chunk_count, payment_chunk_count, hold_chunk_count = chunk_counts
+        for chunk in islice(chunks, window_chunk_count):
             self.windows.update(msgpack.decode(chunk, type=list[tuple[str, Window]]))
-        for pending, count in ((self._payments, payments), (self._holds, holds)):
-            for chunk in islice(chunks, count):
-                pending.update(msgpack.decode(chunk, type=list[tuple[_RequestKey, _Counted]]))
+        for chunk in islice(chunks, payment_chunk_count):
+            self._payments.update(msgpack.decode(chunk, type=list[tuple[_RequestKey, _Counted]]))
+        for chunk in islice(chunks, hold_chunk_count):
+            self._holds.update(msgpack.decode(chunk, type=list[tuple[_RequestKey, _Counted]]))
+
+
+def _encode_tables(tables: list[dict[Any, Any]], *, is_active: bool) -> Iterator[bytes]:
+    """Yield a header with each table's number of chunks, and then the chunks, table by table."""
+    chunk_counts = [ceil(len(table) / _CHUNK_ITEMS) for table in tables]
+    yield msgpack.encode((is_active, chunk_counts))
+    for table in tables:
+        items = iter(table.items())
+        while chunk := list(islice(items, _CHUNK_ITEMS)):
+            yield msgpack.encode(chunk)

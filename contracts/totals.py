@@ -51,24 +51,46 @@ class BalanceSums:
         else:
             self.positive_minor += after_minor
 
-    def add(self, balances_minor: Numbers, sign: int = 1) -> None:
-        """Add balances to the sums, or remove them with a `sign` of -1."""
-        self.positive_minor += sign * total_minor(np.maximum(balances_minor, 0))
-        self.negative_minor += sign * total_minor(np.minimum(balances_minor, 0))
+    def add(self, balances_minor: Numbers) -> None:
+        """Add balances to the sums."""
+        self.positive_minor += total_minor(np.maximum(balances_minor, 0))
+        self.negative_minor += total_minor(np.minimum(balances_minor, 0))
+
+    def _remove(self, balances_minor: Numbers) -> None:
+        self.positive_minor -= total_minor(np.maximum(balances_minor, 0))
+        self.negative_minor -= total_minor(np.minimum(balances_minor, 0))
 
     def post(
         self, numbers: Numbers, changes_minor: Numbers, before_minor: Numbers, after_minor: Numbers
     ) -> None:
-        """Account for postings, given their accounts' balances before and after all of them.
+        """Account for many postings. Each column has one row for each posting.
 
-        An account may occur many times. Only those whose balance changed its sign are deduplicated,
-        which saves sorting the rest.
+        `numbers` are the accounts, which may repeat. `before_minor` and `after_minor` are the
+        account's balance before the first posting and after the last.
         """
-        was_negative, is_negative = before_minor < 0, after_minor < 0
-        self.negative_minor += total_minor(changes_minor[was_negative & is_negative])
-        self.positive_minor += total_minor(changes_minor[~(was_negative | is_negative)])
-        crossed = np.flatnonzero(was_negative != is_negative)
-        if len(crossed):
-            crossed = crossed[np.unique(numbers[crossed], return_index=True)[1]]
-            self.add(before_minor[crossed], -1)
-            self.add(after_minor[crossed])
+        was_negative = before_minor < 0
+        is_negative = after_minor < 0
+
+        # Where a balance keeps its sign, each of its changes goes to the same sum.
+        stays_negative = was_negative & is_negative
+        stays_positive = ~(was_negative | is_negative)
+        self.negative_minor += total_minor(changes_minor[stays_negative])
+        self.positive_minor += total_minor(changes_minor[stays_positive])
+
+        # A balance that changes its sign moves from one sum to the other, once for all its rows.
+        # Finding one row for each account takes a sort, but few balances change their sign.
+        crossing_rows = np.flatnonzero(was_negative != is_negative)
+        if len(crossing_rows) > 0:
+            one_per_account = crossing_rows[_first_rows(numbers[crossing_rows])]
+            self._remove(before_minor[one_per_account])
+            self.add(after_minor[one_per_account])
+
+
+def _first_rows(accounts: Numbers) -> Numbers:
+    """Return the row in which each account first occurs, in ascending order of accounts.
+
+    >>> _first_rows(np.array([7, 3, 7])).tolist()
+    [1, 0]
+    """
+    _, rows = np.unique(accounts, return_index=True)
+    return rows

@@ -7,7 +7,8 @@ decided batch leaves out the deferred transfers, and its transfer n has the firs
 
 All transfers of a batch share one currency and one caller, and their payers are in one partition.
 Those whose payee is elsewhere go into the outbox. The payee's partition records them, again as
-columns, in a `ReceivedRange`. Numeric columns are little-endian.
+columns, in a `ReceivedRange`. Numeric columns are little-endian: "<u4" is NumPy's name for unsigned
+32-bit integers in that order, and "<i8" for signed 64-bit ones.
 """
 
 from collections.abc import Iterator, Sequence
@@ -17,7 +18,7 @@ import numpy as np
 from msgspec import Meta
 from numpy.typing import NDArray
 
-from contracts.arrays import Mask, Numbers
+from contracts.arrays import Mask, Numbers, distinct
 from contracts.identifiers import has_id_characters
 from contracts.limits import BATCH_FRAME_TRANSFERS_MAX, ID_LENGTH_MAX
 from contracts.messages.commands import Caller, Currency, Id, Memo, Transfer
@@ -44,9 +45,19 @@ DUPLICATE: Final = 255
 """Outcome code of a transfer that was already decided."""
 
 Texts = NDArray[np.bytes_]
-"""Fixed-width byte strings. The width is the longest length, rounded up to a multiple of 4."""
+"""Byte strings, padded with zero bytes to the longest length, rounded up to a multiple of 4."""
 _Content = tuple[str, str, int, str, str]
 """The first fields of a transfer and its events: payer, payee, amount, currency, transaction id."""
+
+_INDEX_BYTES: Final = 4
+"""The size of an entry of `payers`, `payees` and `id_ends`."""
+_AMOUNT_BYTES: Final = 8
+_TRANSFER_BYTES: Final = 3 * _INDEX_BYTES + _AMOUNT_BYTES
+_HEADER_BYTES_MAX: Final = 512
+"""Room for the field names and for the fields that don't grow with the batch."""
+_MEMO_HEADER_BYTES_MAX: Final = 3
+"""MessagePack's prefix of a string below 64 KiB."""
+_SPACE: Final = ord(" ")
 
 
 class TransferBatch(StrictStruct, frozen=True):
@@ -78,13 +89,14 @@ class TransferBatch(StrictStruct, frozen=True):
     @property
     def count(self) -> int:
         """Number of transfers."""
-        return len(self.id_ends) // 4
+        return len(self.id_ends) // _INDEX_BYTES
 
     @property
     def size(self) -> int:
         """An upper bound on its encoded size in bytes."""
-        memos = len("".join(self.memos).encode()) + 3 * len(self.memos)
-        return 512 + len(self.account_ids) + len(self.transaction_ids) + 20 * self.count + memos
+        id_bytes = len(self.account_ids) + len(self.transaction_ids)
+        memo_bytes = len("".join(self.memos).encode()) + _MEMO_HEADER_BYTES_MAX * len(self.memos)
+        return _HEADER_BYTES_MAX + id_bytes + _TRANSFER_BYTES * self.count + memo_bytes
 
 
 class Columns(NamedTuple):
@@ -105,45 +117,62 @@ class InvalidBatchError(Exception):
 
 def columns_of(transfers: TransferBatch) -> Columns:
     """Validate a batch and return its columns. Raise InvalidBatchError."""
+    _check_column_sizes(transfers)
+    if not transfers.currency.isascii():
+        raise InvalidBatchError("a currency that is not ASCII")
+
+    account_ids = accounts_of(transfers)
+    payers = np.frombuffer(transfers.payers, "<u4").astype(np.int64)
+    payees = np.frombuffer(transfers.payees, "<u4").astype(np.int64)
+    if max(payers.max(), payees.max()) >= len(account_ids):
+        raise InvalidBatchError("an account index that is out of range")
+
+    amounts_minor = np.frombuffer(transfers.amounts_minor, "<i8").astype(np.int64)
+    if amounts_minor.min() < 1:
+        raise InvalidBatchError("an amount below 1")
+
+    id_ends = np.frombuffer(transfers.id_ends, "<u4").astype(np.int64)
+    transaction_ids = _ids_in(transfers.transaction_ids, _lengths_between(id_ends))
+    return Columns(account_ids, payers, payees, amounts_minor, transaction_ids)
+
+
+def _check_column_sizes(transfers: TransferBatch) -> None:
+    """Raise InvalidBatchError unless each column has one entry for each transfer."""
     count = transfers.count
     sizes = [
         len(transfers.payers),
         len(transfers.payees),
-        len(transfers.amounts_minor) // 2,
+        len(transfers.amounts_minor) // 2,  # an amount is twice as wide as an index
         len(transfers.id_ends),
     ]
-    if not 0 < count <= BATCH_FRAME_TRANSFERS_MAX or sizes != [4 * count] * 4:
+    is_count_allowed = 0 < count <= BATCH_FRAME_TRANSFERS_MAX
+    if not is_count_allowed or set(sizes) != {_INDEX_BYTES * count}:
         raise InvalidBatchError(f"columns of {sizes} bytes")
-    if len(transfers.amounts_minor) % 8 or len(transfers.memos) not in {0, count}:
+    has_partial_amount = len(transfers.amounts_minor) % _AMOUNT_BYTES != 0
+    if has_partial_amount or len(transfers.memos) not in {0, count}:
         raise InvalidBatchError("columns of different length")
-    payers = np.frombuffer(transfers.payers, "<u4").astype(np.int64)
-    payees = np.frombuffer(transfers.payees, "<u4").astype(np.int64)
-    amounts_minor = np.frombuffer(transfers.amounts_minor, "<i8").astype(np.int64)
-    if not transfers.currency.isascii():
-        raise InvalidBatchError("a currency that is not ASCII")
-    account_ids = accounts_of(transfers)
-    if max(payers.max(), payees.max()) >= len(account_ids):
-        raise InvalidBatchError("an account index that is out of range")
-    if amounts_minor.min() < 1:
-        raise InvalidBatchError("an amount below 1")
-    ends = np.frombuffer(transfers.id_ends, "<u4").astype(np.int64)
-    transaction_ids = _ids_in(transfers.transaction_ids, _lengths_between(ends))
-    return Columns(account_ids, payers, payees, amounts_minor, transaction_ids)
 
 
 def accounts_of(transfers: TransferBatch) -> Texts:
     """Return the account ids of a batch. Raise InvalidBatchError."""
     text = transfers.account_ids
+    # With a space appended, each id ends at a space. `_ids_in` rejects what is not ASCII.
     characters = np.frombuffer(text.encode("ascii", "replace") + b" ", np.uint8)
-    (spaces,) = (characters == ord(" ")).nonzero()
-    if len(spaces) > 2 * BATCH_FRAME_TRANSFERS_MAX:
+    (space_offsets,) = (characters == _SPACE).nonzero()
+    if len(space_offsets) > 2 * BATCH_FRAME_TRANSFERS_MAX:
         raise InvalidBatchError("more accounts than transfers can have")
-    ends = spaces - np.arange(len(spaces))  # without the spaces
+    # Id n follows n spaces, so without the spaces it ends n characters earlier.
+    ends = space_offsets - np.arange(len(space_offsets))
     return _ids_in(text.replace(" ", ""), _lengths_between(ends))
 
 
 def _lengths_between(ends: Numbers) -> Numbers:
-    """Return `np.diff(ends, prepend=0)`, whose fixed cost is ten times as high."""
+    """Return the lengths of consecutive strings that end at these offsets.
+
+    >>> _lengths_between(np.array([2, 5, 6])).tolist()
+    [2, 3, 1]
+    """
+    # `np.diff(ends, prepend=0)` does the same, at ten times the fixed cost.
     lengths = ends.copy()
     lengths[1:] -= ends[:-1]
     return lengths
@@ -161,28 +190,55 @@ def _ids_in(text: str, lengths: Numbers) -> Texts:
 
 def subset_of(transfers: TransferBatch, columns: Columns, rows: Numbers) -> TransferBatch:
     """Return a batch of the transfers at these indexes, with only their accounts and no caller."""
-    payers, payees = columns.payers[rows], columns.payees[rows]
+    # Keep the accounts that these transfers use, and give them consecutive indexes.
+    payers = columns.payers[rows]
+    payees = columns.payees[rows]
     is_used = np.zeros(len(columns.account_ids), np.bool_)
-    is_used[payers] = is_used[payees] = True
-    used = np.flatnonzero(is_used)
-    indexes = np.empty(len(is_used), "<u4")
-    indexes[used] = np.arange(len(used))
-    spaced = np.full((len(used), columns.account_ids.itemsize + 1), ord(" "), np.uint8)
-    spaced[:, :-1] = columns.account_ids.take(used).view(np.uint8).reshape(len(used), -1)
-    transaction_ids, memos = columns.transaction_ids.take(rows), transfers.memos
+    is_used[payers] = True
+    is_used[payees] = True
+    used_accounts = np.flatnonzero(is_used)
+    new_indexes = np.empty(len(is_used), "<u4")
+    new_indexes[used_accounts] = np.arange(len(used_accounts))
+
+    transaction_ids = columns.transaction_ids.take(rows)
+    id_ends = np.cumsum(np.char.str_len(transaction_ids), dtype="<u4")
+    memos: tuple[str, ...] = ()
+    if transfers.memos:
+        memos = tuple(map(transfers.memos.__getitem__, rows.tolist()))
     return TransferBatch(
         sender_id=transfers.sender_id,
         first_number=transfers.first_number,
         caller=None,
         currency=transfers.currency,
-        account_ids=spaced.tobytes().translate(None, b"\0")[:-1].decode(),
-        payers=indexes[payers].tobytes(),
-        payees=indexes[payees].tobytes(),
+        account_ids=_joined_by_spaces(columns.account_ids.take(used_accounts)),
+        payers=new_indexes[payers].tobytes(),
+        payees=new_indexes[payees].tobytes(),
         amounts_minor=columns.amounts_minor[rows].astype("<i8").tobytes(),
-        transaction_ids=transaction_ids.tobytes().translate(None, b"\0").decode(),
-        id_ends=np.cumsum(np.char.str_len(transaction_ids), dtype="<u4").tobytes(),
-        memos=tuple(map(memos.__getitem__, rows.tolist())) if memos else (),
+        transaction_ids=_without_padding(transaction_ids).decode(),
+        id_ends=id_ends.tobytes(),
+        memos=memos,
     )
+
+
+def _joined_by_spaces(ids: Texts) -> str:
+    """Return what `" ".join` would, without making a Python string of each id.
+
+    >>> _joined_by_spaces(np.array([b"ann", b"bo", b"cy"]))
+    'ann bo cy'
+    """
+    # Make a table of characters with one row for each id, and one more column for the space.
+    table = np.full((len(ids), ids.itemsize + 1), _SPACE, np.uint8)
+    table[:, :-1] = ids.view(np.uint8).reshape(len(ids), -1)
+    return _without_padding(table)[:-1].decode()
+
+
+def _without_padding(ids: NDArray[Any]) -> bytes:
+    """Concatenate ids, which contain no zero bytes of their own.
+
+    >>> _without_padding(np.array([b"ann", b"bo", b"cy"]))
+    b'annbocy'
+    """
+    return ids.tobytes().translate(None, b"\0")
 
 
 def transfers_of(transfers: TransferBatch) -> list[Transfer]:
@@ -213,7 +269,9 @@ def _contents_of(
         _decoded(columns.transaction_ids[rows]),
         strict=True,
     )
-    memos = [transfers.memos[index] for index in indexes] if transfers.memos else [""] * len(rows)
+    if not transfers.memos:
+        return zip(contents, [""] * len(rows), strict=True)
+    memos = [transfers.memos[index] for index in indexes]
     return zip(contents, memos, strict=True)
 
 
@@ -270,8 +328,13 @@ def codes_of(transfers: TransferBatch, outcomes: Outcomes) -> NDArray[np.uint8]:
 
 
 def indexes_in(bitmap: bytes) -> Numbers:
-    """Return the indexes of the bits that are set in `Outcomes.stored`."""
-    return np.flatnonzero(np.unpackbits(np.frombuffer(bitmap, np.uint8)))
+    """Return the indexes of the bits that are set in `Outcomes.stored`.
+
+    >>> indexes_in(bytes([0b1011_0000])).tolist()
+    [0, 2, 3]
+    """
+    bits = np.unpackbits(np.frombuffer(bitmap, np.uint8))
+    return np.flatnonzero(bits)
 
 
 class SentRange(NamedTuple):
@@ -287,13 +350,14 @@ def sent_ranges(outcomes: Outcomes) -> list[SentRange]:
     """Return the SENT transfers of a batch by receiver, in ascending order of receivers."""
     if not outcomes.receivers:
         return []
-    rows = np.flatnonzero(np.frombuffer(outcomes.codes, np.uint8) == SENT)
-    receivers = np.frombuffer(outcomes.receivers, "<u2")
-    distinct = np.flatnonzero(np.bincount(receivers)).tolist()
+    codes = np.frombuffer(outcomes.codes, np.uint8)
+    sent_rows = np.flatnonzero(codes == SENT)
+    receivers = np.frombuffer(outcomes.receivers, "<u2")  # one for each of `sent_rows`
+    distinct_receivers = distinct(receivers).tolist()
     first_offsets = np.frombuffer(outcomes.first_offsets, "<i8").tolist()
     return [
-        SentRange(receiver, first_offset, rows[receivers == receiver])
-        for receiver, first_offset in zip(distinct, first_offsets, strict=True)
+        SentRange(receiver, first_offset, sent_rows[receivers == receiver])
+        for receiver, first_offset in zip(distinct_receivers, first_offsets, strict=True)
     ]
 
 
@@ -313,7 +377,8 @@ class ReceivedRange(StrictStruct, frozen=True):
         codes = self.outcomes.codes or bytes(self.transfers.count)
         contents = _contents_of(self.transfers, columns_of(self.transfers), rows)
         for row, (content, memo) in zip(rows, contents, strict=True):
-            code, offset = codes[row], self.first_offset + row
+            code = codes[row]
+            offset = self.first_offset + row
             if code == COMPLETED:
                 yield CreditApplied(*content, self.sender, offset, memo)
             else:
@@ -321,28 +386,50 @@ class ReceivedRange(StrictStruct, frozen=True):
 
 
 def texts_in(data: bytes, lengths: NDArray[Any]) -> Texts:
-    """Split bytes into strings of the given lengths."""
+    """Split bytes into strings of the given lengths.
+
+    >>> texts_in(b"annbocy", np.array([3, 2, 2])).tolist()
+    [b'ann', b'bo', b'cy']
+    """
     longest = int(lengths.max(initial=1))
-    size = 4 * -(-longest // 4)
+    width = (longest + 3) // 4 * 4
     if len(data) == longest * len(lengths):  # generated ids usually have one length
-        return np.frombuffer(data, f"S{longest}").astype(f"S{size}", copy=False)
-    padded = np.zeros((len(lengths), size), np.uint8)
-    padded[np.arange(size) < lengths[:, None]] = np.frombuffer(data, np.uint8)
-    return padded.view(f"S{size}").ravel()
+        return np.frombuffer(data, f"S{longest}").astype(f"S{width}", copy=False)
+    # Make a table with one row for each string. A mask assigns in row order, so the data fills the
+    # beginning of each row, and the remainder stays zero.
+    table = np.zeros((len(lengths), width), np.uint8)
+    is_character = np.arange(width) < lengths[:, None]
+    table[is_character] = np.frombuffer(data, np.uint8)
+    return table.view(f"S{width}").ravel()
 
 
 def memos_of(transfers: TransferBatch) -> tuple[Texts, Numbers]:
     """Return each transfer's memo in UTF-8, and its length in bytes."""
-    memos, count = transfers.memos, transfers.count
-    if not memos:
+    count = transfers.count
+    if not transfers.memos:
         return np.zeros(count, "S4"), np.zeros(count, np.int64)
-    text = "".join(memos)
-    data, lengths = text.encode(), np.fromiter(map(len, memos), np.int64, count)
-    if len(data) > len(text):
-        # Every byte but a continuation byte (10xxxxxx) starts a character.
-        starts = np.flatnonzero(np.frombuffer(data, np.uint8) & 0xC0 != 0x80)  # noqa: PLR2004
-        lengths = np.diff(np.append(starts, len(data))[np.cumsum(lengths)], prepend=0)
+    # Encode all memos with one call. If they are ASCII, each character is one byte.
+    text = "".join(transfers.memos)
+    data = text.encode()
+    character_counts = np.fromiter(map(len, transfers.memos), np.int64, count)
+    is_ascii = len(data) == len(text)
+    lengths = character_counts if is_ascii else _utf8_lengths(data, character_counts)
     return texts_in(data, lengths), lengths
+
+
+def _utf8_lengths(data: bytes, character_counts: Numbers) -> Numbers:
+    """Return the length in bytes of each of the UTF-8 strings that `data` concatenates.
+
+    >>> _utf8_lengths("aéb€".encode(), np.array([2, 1, 1])).tolist()
+    [3, 1, 3]
+    """
+    # Every byte but a continuation byte (10xxxxxx) starts a character.
+    top_bits = np.frombuffer(data, np.uint8) & 0b1100_0000
+    character_starts = np.flatnonzero(top_bits != 0b1000_0000)  # noqa: PLR2004
+    # A string ends where the character after its last one starts, or with the data.
+    boundaries = np.append(character_starts, len(data))
+    ends = boundaries[np.cumsum(character_counts)]
+    return _lengths_between(ends)
 
 
 def numbers_of(outcomes: Outcomes) -> Numbers:
@@ -356,18 +443,18 @@ def numbers_of(outcomes: Outcomes) -> Numbers:
 def events_of(transfers: TransferBatch, outcomes: Outcomes, rows: range) -> Iterator[Event]:
     """Yield the events at consecutive indexes of a decided batch. Raise InvalidBatchError."""
     codes = outcomes.codes or bytes(transfers.count)
-    duplicates_before = codes.count(DUPLICATE, 0, rows.start)
-    first_sequences = map(int, np.frombuffer(outcomes.first_sequences, "<i8")[duplicates_before:])
     contents = _contents_of(transfers, columns_of(transfers), rows)
-    positions = {}
-    for sent in sent_ranges(outcomes):
-        start, stop = np.searchsorted(sent.rows, (rows.start, rows.stop)).tolist()
-        for offset, row in enumerate(sent.rows[start:stop].tolist(), sent.first_offset + start):
-            positions[row] = (sent.receiver, offset)
+    outbox_positions = _outbox_positions(outcomes, rows)
+    # Only duplicates have a first sequence, so skip those of the duplicates before `rows`.
+    duplicates_before = codes.count(DUPLICATE, 0, rows.start)
+    all_first_sequences = np.frombuffer(outcomes.first_sequences, "<i8")
+    first_sequences = map(int, all_first_sequences[duplicates_before:])
+
     for row, (content, memo) in zip(rows, contents, strict=True):
         code = codes[row]
         if code == SENT:
-            yield TransferSent(*content, *positions[row], memo)
+            receiver, offset = outbox_positions[row]
+            yield TransferSent(*content, receiver, offset, memo)
         elif code == COMPLETED:
             yield TransferCompleted(*content, memo)
         elif code == DUPLICATE:
@@ -377,3 +464,15 @@ def events_of(transfers: TransferBatch, outcomes: Outcomes, rows: range) -> Iter
             yield TransferDeferred()
         else:
             yield TransferRejected(*content, Rejection(code), memo)
+
+
+def _outbox_positions(outcomes: Outcomes, rows: range) -> dict[int, tuple[int, int]]:
+    """Return the receiver and the outbox offset of each SENT transfer among `rows`, by its row."""
+    positions = {}
+    for sent in sent_ranges(outcomes):
+        # `sent.rows` is sorted, so the wanted rows are one slice of it.
+        start, stop = np.searchsorted(sent.rows, (rows.start, rows.stop)).tolist()
+        wanted_rows = sent.rows[start:stop].tolist()
+        for offset, row in enumerate(wanted_rows, sent.first_offset + start):
+            positions[row] = (sent.receiver, offset)
+    return positions
