@@ -13,7 +13,8 @@ from typing import Final
 from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
-from ewallet.backup.restore import Origin, continuing
+from ewallet.backup.origin import Origin
+from ewallet.backup.restore import continuing
 from ewallet.backup.restore_point import origin_at
 from ewallet.backup.split import PaymentsInFlightError, Split, WriterRunningError
 from infra.storage.partition_store import history_folder

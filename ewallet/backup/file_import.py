@@ -20,7 +20,7 @@ from contracts.versions import RELEASE
 from ewallet.backup.base import BaseDraft
 from ewallet.backup.file import Backup
 from ewallet.backup.history import Frame, Progress, check_begun, no_progress
-from ewallet.backup.restore import Origin, Tail
+from ewallet.backup.origin import Origin, Tail
 from ewallet.backup.snapshots import snapshot_cursor
 from infra.backup.archive import Archive, in_archive_thread
 from infra.backup.base import Base, journal_base

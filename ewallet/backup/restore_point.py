@@ -17,7 +17,7 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
 from ewallet.backup.base import BaseDraft
 from ewallet.backup.history import IncompleteHistoryError, check_begun
-from ewallet.backup.restore import Origin, tail_at
+from ewallet.backup.origin import Origin, tail_at
 from ewallet.backup.snapshots import links_between, roles_of, stored_messages
 from ewallet.backup.stored_cuts import Cut, JournalCut
 from infra.backup.archive import Archive, in_archive_thread

@@ -20,8 +20,8 @@ from contracts.versions import RELEASE, Version
 from ewallet.backup.embedded import server_on
 from ewallet.backup.file_import import check_restorable, extract_base, import_base, import_file
 from ewallet.backup.history import History, proven_ms
+from ewallet.backup.origin import Origin
 from ewallet.backup.restore import (
-    Origin,
     check_stopped,
     check_vacant,
     claim_location,

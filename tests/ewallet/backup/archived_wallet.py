@@ -8,7 +8,8 @@ from contracts.messages.commands import OpenAccount
 from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT
-from ewallet.backup.restore import Origin, continuing
+from ewallet.backup.origin import Origin
+from ewallet.backup.restore import continuing
 from ewallet.backup.service.cut_writer import CutWriter, Limits
 from ewallet.backup.snapshots import SnapshotPublisher
 from ewallet.backup.split import Split

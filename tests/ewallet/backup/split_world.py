@@ -21,7 +21,8 @@ from ewallet.backup.file import Backup, BackupWriter, Header
 from ewallet.backup.file_export import take_backup
 from ewallet.backup.file_import import check_restorable, extract_base, import_base, import_file
 from ewallet.backup.history import History
-from ewallet.backup.restore import Origin, continuing, hand_over_base
+from ewallet.backup.origin import Origin
+from ewallet.backup.restore import continuing, hand_over_base
 from ewallet.backup.restore_point import origin_at
 from ewallet.backup.split import Split
 from infra.backup.archive import Archive

@@ -17,7 +17,8 @@ from contracts.messages.commands import Transfer
 from contracts.messages.queries import AccountsQuery
 from contracts.slot_map import SlotMap
 from ewallet.backup.base import describe_loss, take_base
-from ewallet.backup.restore import Origin, continuing, hand_over_base
+from ewallet.backup.origin import Origin
+from ewallet.backup.restore import continuing, hand_over_base
 from ewallet.backup.restore_point import draft_base, origin_at
 from ewallet.backup.service.cut_writer import CutWriter, Limits
 from ewallet.backup.service.refill import copy_base, refill

@@ -15,7 +15,8 @@ from contracts.chain import tip_after
 from contracts.slot_map import SlotMap
 from contracts.subjects import API_KEYS_SUBJECT, journal_stream
 from contracts.versions import RELEASE
-from ewallet.backup.restore import OccupiedError, Origin, continuing
+from ewallet.backup.origin import Origin
+from ewallet.backup.restore import OccupiedError, continuing
 from ewallet.backup.restore_point import hand_over_snapshots, origin_at
 from ewallet.backup.stored_cuts import Cut
 from ewallet.cli.main import main
