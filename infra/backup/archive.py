@@ -6,8 +6,8 @@
 The long number is the journal's creation time, so wallets that share a location never collide. A
 journal that a restore or split has created inherits its older parts (`infra.backup.lineage`).
 
-A part's content depends only on the journal, so every process would store the same bytes. It names
-its journal, so a misplaced file counts as corrupt. Minor corruption is repaired on read
+A part's content depends only on the journal, so every process would store the same bytes. A part
+names its journal, so a misplaced file counts as corrupt. Minor corruption is repaired on read
 (`infra.storage.checked_file`), and writers scrub all parts in rotation, verifying their hash chain.
 
 Parts have no MAC. A frame counts only once its chain has reached a trusted one: in NATS
@@ -88,20 +88,24 @@ class Archive(Struct, frozen=True):
         The result is empty if the archive ends before `first`. Raise FatalBrokerError if that part
         is corrupt, or ArchiveUnavailableError.
         """
-        tried = None
+        tried_start = None
         failure = None
-        for refresh in (False, True):  # a cached listing usually suffices, but proves no loss
+        # A cached listing usually finds the part. Only a fresh one can show that there is none.
+        for refresh in (False, True):
             owners = self._parts(journal, first, refresh=refresh)
             start = max((each for each in owners if each <= first), default=None)
-            if start is None or start == tried:
+            if start is None or start == tried_start:
                 continue
-            tried = start
+            tried_start = start
             failure = None
             try:
-                if messages := self.part(owners[start], start)[first - start :]:
-                    return messages
+                part = self.part(owners[start], start)
             except FatalBrokerError as error:
                 failure = error
+                continue
+            wanted = part[first - start :]
+            if wanted:
+                return wanted
         if failure:
             raise failure
         return ()
@@ -151,7 +155,7 @@ class Archive(Struct, frozen=True):
     def fork(self, journal: str, at_ms: int) -> int:
         """Return the last stream sequence that a journal shares with its ancestor at a time, or 0.
 
-        That is the nearest one that existed at `at_ms`. Raise the errors of `lineage`.
+        That ancestor is the nearest one that existed at `at_ms`. Raise the errors of `lineage`.
         """
         for parent in self.lineage(journal):
             created_ns = timeline_of(parent.journal)
@@ -173,14 +177,22 @@ class Archive(Struct, frozen=True):
         owners = self._parts(journal, first_part, refresh=minute % _LISTING_MINUTES == 0)
         parts = sorted(each for each in owners if each >= first_part)
         newest = None
-        for at in range(minute % _MONTH_MINUTES, len(parts), _MONTH_MINUTES):
-            first = parts[at]
+        # Part n is due in minute n of the cycle, which wraps around if there are more parts.
+        for index in range(minute % _MONTH_MINUTES, len(parts), _MONTH_MINUTES):
+            first = parts[index]
             with suppress(OSError):
                 self.location.drop_cache(owners[first], first)
-            before = self.part(owners[parts[at - 1]], parts[at - 1])[-1] if at else None
-            expected = first_part if before is None else before.sequence + 1
+
+            # Read the part that must follow the previous one. If one is missing, that read raises.
+            before = None
+            expected = first_part
+            if index > 0:
+                previous = parts[index - 1]
+                before = self.part(owners[previous], previous)[-1]
+                expected = before.sequence + 1
             owner = owners.get(expected) or self.owner_of(journal, expected)
-            messages = self.part(owner, expected)  # raises FatalBrokerError if a part is missing
+            messages = self.part(owner, expected)
+
             follows_lost_part = before is None and first_part > 1
             if not follows_lost_part:
                 _verify(_partition_of(journal), slots, before, messages)
@@ -240,7 +252,8 @@ def copy_past(
 
 def _partition_of(journal: str) -> int:
     """Return the partition of a journal's name in the archive."""
-    return parse_partition_name(journal.removeprefix(JOURNAL_STREAM_PREFIX).partition("-")[0])
+    stream, _, _created = journal.partition("-")
+    return parse_partition_name(stream.removeprefix(JOURNAL_STREAM_PREFIX))
 
 
 def _verify(
@@ -267,7 +280,7 @@ def _verify(
 def _store(location: Location, journal: str, messages: Sequence[StoredMessage]) -> None:
     first = messages[0].sequence
     try:
-        # Another service may have stored it.
+        # Another service may have stored this part already.
         stored = _read(location, journal, first)
     except CorruptFileError as loss:
         _write(location, journal, messages, loss)

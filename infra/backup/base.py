@@ -128,6 +128,7 @@ def _records(location: Location, timeline: str, secret: str | None) -> list[Base
 
 
 def _length(base: Base) -> int:
+    """Return a number that is greater for a later base, because journals only grow."""
     return sum(each.stream_sequence for each in base.journals.values())
 
 

@@ -55,6 +55,14 @@ class _Entry(NamedTuple):
     """For an intact part, its last stream sequence."""
 
 
+class _ListedPart(NamedTuple):
+    """A part, as a listing shows it."""
+
+    owner: str
+    """The journal or the ancestor that stores the part."""
+    stat: Stat
+
+
 class Inventory:
     """The files of one timeline that have been read."""
 
@@ -109,8 +117,9 @@ class Inventory:
     def _holes_in_parts(
         self, partition: int, first: int, end: StoredEnd, *, may_read: bool
     ) -> Iterator[Hole]:
+        """Walk from part to part, and yield those that are missing or damaged."""
         parts = self._listed_parts(end.journal, first)
-        starts = iter(sorted(parts))
+        starts = iter(sorted(parts))  # each search below continues where the last one stopped
         while first <= end.stream_sequence:
             next_part = next((each for each in starts if each > first), end.stream_sequence + 1)
             if first not in parts:
@@ -125,6 +134,7 @@ class Inventory:
             if entry and not entry.is_intact:
                 yield Hole(name, partition, first, next_part)
             elif entry and entry.last + 1 < next_part:
+                # The part ends before the next listed one begins, so a part in between is missing.
                 lost = entry.last + 1
                 if lost <= end.stream_sequence:
                     name = f"{self._archive.owner_of(end.journal, lost)}/{lost}"
@@ -148,8 +158,8 @@ class Inventory:
                     at = start.stream_sequence
                     yield Hole(name, partition, at, at + 1, is_part=False)
 
-    def _listed_parts(self, journal: str, needed: int) -> dict[int, tuple[str, Stat]]:
-        """Return each part's first stream sequence → its journal or ancestor, and its file."""
+    def _listed_parts(self, journal: str, needed: int) -> dict[int, _ListedPart]:
+        """Return a journal's parts by first stream sequence, at least from `needed` on."""
         parts = self._own_parts(journal)
         if min(parts, default=needed + 1) > needed:
             for parent in self._archive.lineage(journal):
@@ -157,21 +167,32 @@ class Inventory:
                 parts |= {first: each for first, each in inherited if first < parent.first_own}
         return parts
 
-    def _own_parts(self, journal: str) -> dict[int, tuple[str, Stat]]:
+    def _own_parts(self, journal: str) -> dict[int, _ListedPart]:
         stats = self._location.stats(journal)
-        return {int(name): (journal, stat) for name, stat in stats.items() if name.isdecimal()}
+        return {
+            int(name): _ListedPart(journal, stat)
+            for name, stat in stats.items()
+            if name.isdecimal()
+        }
 
     def _entry(self, name: str, stat: Stat, read: Callable[[], _Entry] | None) -> _Entry | None:
-        """Return what is known of a file, or None if that would take a `read`."""
+        """Return what is known of a file, after a `read` if one is allowed and needed.
+
+        Return None if nothing can be said without reading the file.
+        """
         entry = self._entries.get(name) or self._stored.get(name)
-        if entry and entry.stat == stat and (entry.is_intact or read is None):
-            self._entries[name] = entry
-            return entry
+        if entry is not None and entry.stat == stat:
+            # The file is unchanged. If it was damaged, it still gets another read where possible.
+            needs_no_read = entry.is_intact or read is None
+            if needs_no_read:
+                self._entries[name] = entry
+                return entry
         if read is not None:
             self._entries[name] = read()
             return self._entries[name]
         if entry is None or not entry.is_intact:  # a damaged file may have been replaced
             return None
+        # An intact file has changed, perhaps only by being copied, so judge it by its size.
         return entry._replace(is_intact=entry.stat.size_bytes == stat.size_bytes)
 
     def _read_part(self, journal: str, first: int, stat: Stat) -> _Entry:
@@ -190,7 +211,7 @@ class Inventory:
             name = f"{prefix}/{each}"
             with suppress(FileNotFoundError, BrokenSealError, ValueError):
                 data = self._location.get(name)
-                unseal(None, name, data)
+                unseal(None, name, data)  # raises if damaged, but not for an earlier secret
                 self._number = max(self._number, int(each))
                 return msgspec.msgpack.decode(unseal(secret, name, data), type=dict[str, _Entry])
         return {}
@@ -200,7 +221,9 @@ def describe_holes(holes: Iterable[Hole]) -> str:
     """Return the names of the first few holes, for a message."""
     names = list(dict.fromkeys(each.name for each in holes))  # forks share inherited holes
     shown = ", ".join(names[:_NAMES_SHOWN])
-    return shown if len(names) <= _NAMES_SHOWN else f"{shown} and {len(names) - _NAMES_SHOWN} more"
+    if len(names) <= _NAMES_SHOWN:
+        return shown
+    return f"{shown} and {len(names) - _NAMES_SHOWN} more"
 
 
 def _prefix(timeline: str) -> str:

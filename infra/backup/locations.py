@@ -49,7 +49,7 @@ _Name = int | str
 
 
 class Stat(NamedTuple):
-    """What a listing says of a file. Any change of the file changes it."""
+    """What a listing says of a file. Any change of the file changes one of these fields."""
 
     size_bytes: int
     modified_s: int
@@ -356,10 +356,7 @@ def _draft(path: Path, chunks: Iterable[bytes | memoryview]) -> Iterator[Path]:
 
     Its name is unique, because several processes may store the same file at the same time.
     """
-    for other in path.parent.glob(f"*{_DRAFT}"):
-        with suppress(OSError):
-            if other.stat().st_mtime < time.time() - _ABANDONED_S:
-                other.unlink()
+    _delete_abandoned_drafts(path.parent)
     draft = path.with_name(f"{path.name}.{secrets.token_hex(8)}{_DRAFT}")
     try:
         with draft.open("xb") as file:
@@ -372,3 +369,10 @@ def _draft(path: Path, chunks: Iterable[bytes | memoryview]) -> Iterator[Path]:
         with suppress(OSError):
             draft.unlink()
     sync_folder(path.parent)
+
+
+def _delete_abandoned_drafts(folder: Path) -> None:
+    for draft in folder.glob(f"*{_DRAFT}"):
+        with suppress(OSError):
+            if draft.stat().st_mtime < time.time() - _ABANDONED_S:
+                draft.unlink()

@@ -89,7 +89,7 @@ class Manifest(Struct, frozen=True, omit_defaults=True):
     """The release that wrote the files. Earlier ones ignore them."""
     tip: Tip
     stream_sequence: int
-    """That of the tip's frame."""
+    """The stream sequence of the tip's frame."""
     files: tuple[StoredFile, ...]
     """The snapshot comes last."""
     base_id: _FileName = ""
@@ -105,7 +105,8 @@ class Manifest(Struct, frozen=True, omit_defaults=True):
     @property
     def name(self) -> str:
         """The name of its object. Two services may have different files at the same frame."""
-        unique = sha256("".join(each.sha256 for each in self.files).encode()).hexdigest()[:16]
+        file_hashes = "".join(file.sha256 for file in self.files)
+        unique = sha256(file_hashes.encode()).hexdigest()[:16]
         return f"{self.prefix}/manifests/{self.stream_sequence:016}-{unique}"
 
     def name_of(self, file: StoredFile) -> str:
@@ -140,7 +141,7 @@ class SnapshotStore:
         self._secret = secret
         self._on_rejected = on_rejected
         self._rejected: set[str] = set()
-        """Many manifests share a large file, which is not worth a second download."""
+        """The names of rejected objects. Many manifests may share one, which is downloaded once."""
 
     # --- fetching ---
 
@@ -153,20 +154,29 @@ class SnapshotStore:
         authenticated. So the caller must check that its journal passes through a manifest's tip.
         A journal's `base` replaces all older manifests, because the frames after those are lost.
         """
-        found = []
-        ancestors = [(each.journal, each.last_shared) for each in self._ancestors(journal)]
-        for name, inherited in [(journal, math.inf), *ancestors]:
-            limit = min(inherited, math.inf if until is None else until)
-            stored = self._stored(_prefix(name, role))
-            early = [each for each in _manifest_names(stored) if _stream_sequence(each) <= limit]
-            is_inherited = name != journal
-            for manifest in self._authentic(early[-_CANDIDATES_MAX:], is_inherited=is_inherited):
-                if manifest.release <= RELEASE and _is_complete(manifest, stored):
-                    found.append(manifest)  # noqa: PERF401
+        limit = math.inf if until is None else until
+        ancestors = self._ancestors(journal)
+        found = self._usable(journal, role, limit, is_inherited=False)
+        for ancestor in ancestors:
+            # After the fork, an ancestor's snapshots are of a history that this journal lacks.
+            shared_limit = min(limit, ancestor.last_shared)
+            found += self._usable(ancestor.journal, role, shared_limit, is_inherited=True)
         if base is not None:
             found = [each for each in found if each.stream_sequence >= base.stream_sequence]
             found.append(base)
         return sorted(found, key=lambda each: each.stream_sequence, reverse=True)
+
+    def _usable(
+        self, journal: str, role: Role, limit: float, *, is_inherited: bool
+    ) -> list[Manifest]:
+        """Return one journal's usable manifests up to the stream sequence `limit`, oldest first."""
+        stored = self._stored(_prefix(journal, role))
+        names = [name for name in _manifest_names(stored) if _stream_sequence(name) <= limit]
+        return [
+            manifest
+            for manifest in self._authentic(names[-_CANDIDATES_MAX:], is_inherited=is_inherited)
+            if manifest.release <= RELEASE and _is_complete(manifest, stored)
+        ]
 
     def fetch(self, manifests: Iterable[Manifest], folder: Path) -> Manifest | None:
         """Download the first of some `manifests` whose files are intact, and return it."""
@@ -283,7 +293,9 @@ class SnapshotStore:
         """Free the names that a snapshot needs, because an upload never replaces an object."""
         list(self._authentic([manifest.name]))  # rejects one that has an earlier secret
         for name in self._rejected & {manifest.name, *map(manifest.name_of, manifest.files)}:
-            with suppress(OSError):  # its rejection has asked the operator to delete it
+            with suppress(
+                OSError
+            ):  # the rejection's log line asks the operator to delete the object
                 self.location.delete(name)
                 self._rejected.discard(name)
 
@@ -294,6 +306,7 @@ class SnapshotStore:
         complete = [each for each in manifests if _is_complete(each, stored)]
         if not complete:
             return
+        # A manifest at or beyond the newest complete one may be an upload in progress.
         newest = complete[-1].stream_sequence
         kept = [
             *_retained(complete),
@@ -371,7 +384,10 @@ def _manifest_names(stored: set[str]) -> list[str]:
 
 
 def _stream_sequence(manifest_name: str) -> int:
-    return int(manifest_name.rpartition("/")[2].partition("-")[0])
+    """Return the stream sequence in a `Manifest.name`."""
+    _, _, file_name = manifest_name.rpartition("/")
+    digits, _, _ = file_name.partition("-")
+    return int(digits)
 
 
 def _is_complete(manifest: Manifest, stored: set[str]) -> bool:
@@ -385,16 +401,19 @@ def _retained(manifests: Sequence[Manifest]) -> Iterator[Manifest]:
         firsts: dict[int, Manifest] = {}
         for manifest in manifests:
             firsts.setdefault(manifest.tip.at_ms // period_ms, manifest)
-        yield from (first for period, first in firsts.items() if period > max(firsts) - count)
+        latest_period = max(firsts, default=0)
+        for period, first in firsts.items():
+            if period > latest_period - count:
+                yield first
 
 
 def _link_if_equal(twin: Path, file: StoredFile, path: Path) -> bool:
     """Give `path` the content of a local file, if that is the stored one."""
     linked = path.with_suffix(".linked")
-    with suppress(OSError):  # its owner has deleted it, or there are no hard links
+    with suppress(OSError):  # the twin's owner has deleted it, or there are no hard links
         if twin.stat().st_size == file.size_bytes:
             linked.unlink(missing_ok=True)
-            linked.hardlink_to(twin)  # before the check, because its owner may replace it
+            linked.hardlink_to(twin)  # link before checking, because the twin may be replaced
             with linked.open("rb") as content:
                 is_equal = file_digest(content, "sha256").hexdigest() == file.sha256
             if is_equal:
@@ -412,7 +431,10 @@ def _describe(path: Path) -> StoredFile:
 
 @lru_cache(maxsize=16_384)
 def _hash(path: Path, _identity: object) -> str:
-    """Return a file's SHA-256. Most files are in many snapshots, and are read only once."""
+    """Return a file's SHA-256. Most files are in many snapshots, so the result is cached.
+
+    `_identity` is part of the cache's key, so that a file that was replaced is read again.
+    """
     CheckedFile(path).scrub()  # never vouch for a damaged file
     with path.open("rb") as file:
         return file_digest(file, "sha256").hexdigest()

@@ -158,7 +158,7 @@ class ClaimKeeper:
     def __init__(self, location: Location) -> None:
         self._location = location
         self._objects: dict[str, bytes] = {}
-        """By name, as they are stored, because only their own secret convinces those wallets."""
+        """The sealed bytes, by name. The superseded wallets accept no seal with a later secret."""
 
     def check(self, timeline: str) -> None:
         """Remember the claim of a running wallet's timeline, or replace what is gone of it."""
@@ -192,12 +192,15 @@ def _read(location: Location, name: str, secret: str | None) -> bytes:
 
 def _length(location: Location, timeline: str, secret: str) -> int:
     """Return the length of a timeline's newest cut, or 0 unless that is authentic."""
-    for number in cut_numbers(location, timeline)[-1:]:
-        name = cut_name(timeline, number)
-        with suppress(BrokenSealError, msgspec.DecodeError):
-            cut = msgspec.msgpack.decode(unseal(secret, name, location.get(name)), type=_CutEnds)
-            return sum(each.stream_sequence for each in cut.journals.values())
-    return 0
+    numbers = cut_numbers(location, timeline)
+    if not numbers:
+        return 0
+    name = cut_name(timeline, numbers[-1])
+    try:
+        cut = msgspec.msgpack.decode(unseal(secret, name, location.get(name)), type=_CutEnds)
+    except (BrokenSealError, msgspec.DecodeError):
+        return 0
+    return sum(journal.stream_sequence for journal in cut.journals.values())
 
 
 def _claim_name(timeline: str) -> str:

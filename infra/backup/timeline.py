@@ -55,8 +55,8 @@ def cut_name(timeline: str, number: int) -> str:
 
 def cut_numbers(location: Location, timeline: str, after: int = 0) -> list[int]:
     """Return the numbers of the stored cuts, in ascending order. Raise OSError."""
-    prefix, _, last = cut_name(timeline, after).rpartition("/")
-    names = location.names(prefix, after=last)
+    folder, _, last_skipped = cut_name(timeline, after).rpartition("/")
+    names = location.names(folder, after=last_skipped)
     return [int(name) for name in names if name.isdecimal() and len(name) == _DIGITS]
 
 

@@ -36,14 +36,18 @@ async def lasting_holes(
     for partition in all_partitions(partition_count):
         extent = await broker.extent(journal_stream(partition))
         is_whole_in_nats = extent.first <= 1
-        ends[partition] = StoredEnd(extent.archived_as, 0 if is_whole_in_nats else extent.first)
+        needed_through = 0 if is_whole_in_nats else extent.first
+        ends[partition] = StoredEnd(extent.archived_as, needed_through)
     if not any(each.stream_sequence for each in ends.values()):
         return []
     timeline = timeline_of(ends[0].journal)
     base = await in_archive_thread(read_base, archive.location, timeline, secret)
-    # After a change of the secret, the backup service has yet to seal the base again.
-    if base is None and (trusted := await broker.value(BASE_SUBJECT)):
-        base = await in_archive_thread(find_base, archive.location, timeline, trusted.data)
+    if base is None:
+        # After a change of the secret, the backup service has yet to seal the base again. Until
+        # then, the digest in NATS vouches for the base.
+        digest = await broker.value(BASE_SUBJECT)
+        if digest is not None:
+            base = await in_archive_thread(find_base, archive.location, timeline, digest.data)
     inventory = await in_archive_thread(Inventory, archive, timeline, secret)
     return await in_archive_thread(partial(inventory.holes, ends, base, may_read=may_read))
 

@@ -89,7 +89,8 @@ def take_census(monitor_urls: str, own_name: str) -> Census:
         )
     processes = set(_processes(connections))
     others = [each for each in processes if each.name != own_name]
-    if len(others) == len(processes):
+    lists_caller = len(others) < len(processes)
+    if not lists_caller:
         raise FatalError(
             f"The NATS servers at {monitor_urls} don't list this process's own connection. Set"
             " EWALLET_NATS_MONITOR_URL to the servers of EWALLET_NATS_URL."
@@ -103,14 +104,18 @@ def _cluster_size(server: dict[str, Any]) -> int:
 
 
 def _processes(connections: Iterable[dict[str, Any]]) -> Iterator[Process]:
-    """Yield those with an open connection, and those whose latest one was dropped for silence."""
+    """Yield the processes that are connected, or whose latest connection was dropped as silent."""
     ours = [each for each in connections if each.get("authorized_user") in _USERS]
-    ours.sort(key=lambda each: ("stop" not in each, datetime.fromisoformat(each["start"])))
+    # Open connections sort after closed ones, so an open one always counts as a process's latest.
+    ours.sort(key=lambda each: (_is_open(each), datetime.fromisoformat(each["start"])))
     latest = {each.get("name"): each for each in ours}
     for connection in ours:
-        is_open = "stop" not in connection
         is_latest = connection is latest[connection.get("name")]
         is_silent = is_latest and connection.get("reason", "").startswith(_SILENCES)
-        if is_open or is_silent:
+        if _is_open(connection) or is_silent:
             name, _, release = connection.get("name", "unnamed").partition("@")
             yield Process(name, connection["ip"], release or "an unknown release", is_silent)
+
+
+def _is_open(connection: dict[str, Any]) -> bool:
+    return "stop" not in connection  # the time at which it was closed

@@ -25,6 +25,7 @@ class Coalescer(Generic[D, M]):
         while True:
             await self._filled.wait()
             self._filled.clear()
-            unsent, self._unsent = self._unsent, {}
+            unsent = self._unsent
+            self._unsent = {}
             for destination, messages in unsent.items():
                 await send(destination, messages)

@@ -15,7 +15,7 @@ class FairQueue(Generic[T]):
 
     def __init__(self) -> None:
         self._queues = OrderedDict[str | None, deque[tuple[T, int]]]()
-        """The non-empty queues. The first one has the next turn."""
+        """The non-empty queues of (item, cost), by caller. The first one has the next turn."""
         self._count = 0
 
     def __len__(self) -> int:
@@ -32,7 +32,7 @@ class FairQueue(Generic[T]):
     def take(self, budget: int) -> list[T]:
         """Remove and return the next items, until their cost reaches `budget`.
 
-        One call is one turn. A caller whose queue runs empty leaves the rest of it to the next.
+        One call is one turn. If a caller's queue runs empty, the next caller gets the remainder.
         The last item may exceed the budget, and the excess is not carried over.
 
         While others wait, an item that costs more than a whole budget must first save up over
@@ -56,7 +56,8 @@ class FairQueue(Generic[T]):
 
     def shed(self) -> T:
         """Remove and return the newest item of the longest queue. There must be one."""
-        caller, queue = max(self._queues.items(), key=lambda each: len(each[1]))
+        caller = max(self._queues, key=lambda name: len(self._queues[name]))
+        queue = self._queues[caller]
         item, _ = queue.pop()
         if not queue:
             del self._queues[caller]

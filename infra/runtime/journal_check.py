@@ -50,7 +50,9 @@ async def check_mark(broker: Broker, partition: int, mark: HighWaterMark | None,
     try:
         await check_journal(broker, partition, mark, what)
     except FatalBrokerError:
-        if mark.stream_sequence >= (await broker.extent(journal_stream(partition))).first:
+        extent = await broker.extent(journal_stream(partition))
+        is_truncated = mark.stream_sequence < extent.first
+        if not is_truncated:
             raise
 
 
@@ -91,18 +93,22 @@ async def is_anchored(broker: Broker, partition: int, tip: HighWaterMark, read: 
 
     The chain alone does not show that: after a forged archive with a high epoch, all of NATS's
     frames are skipped as fenced. `read` is the stream sequence of the last message read. False
-    means that it has left NATS by now, so read on. Raise BrokenChainError or BrokerError.
+    means that NATS has truncated that message by now, so the caller must read on.
+
+    Raise BrokenChainError or BrokerError.
     """
     if not (broker.has_archive and tip.stream_sequence):
         return True
     stream = journal_stream(partition)
     message = await broker.stored_message(stream, tip.stream_sequence)
-    first = (await broker.extent(stream)).first  # afterwards, to know where the message came from
-    if read < first:
+    # NATS may truncate at any time. If the extent is read after the message and still includes it,
+    # then the message came from NATS, and not from the archive.
+    extent = await broker.extent(stream)
+    if read < extent.first:
         return False
     if message is None:
         raise BrokerError(f"{stream} lacks message {tip.stream_sequence}, which was read before")
-    if tip.stream_sequence < first or frame_hash(message.data) != tip.hash:
+    if tip.stream_sequence < extent.first or frame_hash(message.data) != tip.hash:
         evidence = "the frames in NATS do not continue the archive, which must have been changed"
         raise BrokenChainError(partition, tip.sequence, evidence)
     return True

@@ -59,7 +59,8 @@ def needs_backup(stream_sequence: int, extent: Extent) -> bool:
     Truncation waits only for running processes. So a process that has just caught up checks this,
     because it may have been absent, or its wallet may come from a restore or a split.
     """
-    return max(stream_sequence, 1) < extent.first
+    first_needed = max(stream_sequence, 1)
+    return first_needed < extent.first
 
 
 class _Request(Struct, frozen=True, tag=True):
@@ -144,8 +145,9 @@ class SnapshotServer:
         if snapshot is None:
             return None
         if isinstance(request, _OpenRequest):
-            is_mine = request.process == self._process
-            return await self._open(snapshot.folder, request.reply_to) if is_mine else None
+            if request.process != self._process:
+                return None
+            return await self._open(snapshot.folder, request.reply_to)
         is_too_old = snapshot.stream_sequence < request.wanted
         if is_too_old and _is_worth_renewing(snapshot, request.journal_bytes):
             await snapshot.renew()
@@ -189,9 +191,12 @@ def _is_worth_renewing(snapshot: LocalSnapshot, journal_bytes: int | None) -> bo
 
 
 def _open_files(folder: Path) -> dict[str, BinaryIO]:
-    """Open a snapshot and its files, although their owner may be replacing them."""
+    """Open a snapshot and its files, although their owner may be replacing them.
+
+    A new snapshot is a new file. So if the snapshot's inode has changed meanwhile, start again.
+    """
     while True:
-        identity = (folder / SNAPSHOT).stat().st_ino
+        inode = (folder / SNAPSHOT).stat().st_ino
         with ExitStack() as stack:
             try:
                 paths = snapshot_files(folder)
@@ -199,10 +204,10 @@ def _open_files(folder: Path) -> dict[str, BinaryIO]:
                     path.name: stack.enter_context(path.open("rb")) for path in paths
                 }
             except FileNotFoundError:
-                if (folder / SNAPSHOT).stat().st_ino == identity:
+                if (folder / SNAPSHOT).stat().st_ino == inode:
                     raise
                 continue
-            if os.fstat(files[SNAPSHOT].fileno()).st_ino == identity:
+            if os.fstat(files[SNAPSHOT].fileno()).st_ino == inode:
                 stack.pop_all()
                 return files
 
@@ -247,8 +252,8 @@ async def collect_positions(
 ) -> list[SnapshotPosition]:
     """Return the snapshots of a role's running processes. Raise BrokerError.
 
-    Those before the stream sequence `wanted` are renewed, so a later call finds newer ones. A large
-    snapshot is renewed only if it is no larger than `journal_bytes`.
+    A snapshot before the stream sequence `wanted` is renewed, so a later call finds a newer one. A
+    large snapshot is renewed only if it is no larger than `journal_bytes`.
     """
     async with _exchange(broker, role) as exchange:
         await exchange.send(_PositionRequest(exchange.reply_to, partition, wanted, journal_bytes))
@@ -268,7 +273,8 @@ async def download(
     await asyncio.to_thread(folder.mkdir, parents=True)
     async with _exchange(broker, role) as exchange:
         opening = _OpenRequest(exchange.reply_to, partition, position.process)
-        for name, size_bytes in (await exchange.request(opening, dict[str, int])).items():
+        sizes = await exchange.request(opening, dict[str, int])
+        for name, size_bytes in sizes.items():
             with (folder / Path(name).name).open("xb") as file:
                 while file.tell() < size_bytes:
                     reading = _ReadRequest(exchange.reply_to, partition, name, file.tell())

@@ -59,10 +59,17 @@ class LogFormatter(logging.Formatter):
         fields = {name: _redact(each) for name, each in fields.items() if each is not None}
         if self._is_json:
             return self._json(record, message, exception, fields)
-        text = f"{self.formatTime(record)} {self._service} {record.levelname} {record.name}: "
-        text += " ".join([message, *(f"{name}={json.dumps(fields[name])}" for name in fields)])
-        text += f"\n{exception}" if exception else ""
-        escaped = _CONTROL_CHARACTERS.sub(lambda found: ascii(found[0])[1:-1], text.rstrip())
+        return self._text(record, message, exception, fields)
+
+    def _text(
+        self, record: logging.LogRecord, message: str, exception: str | None, fields: dict[str, Any]
+    ) -> str:
+        prefix = f"{self.formatTime(record)} {self._service} {record.levelname} {record.name}:"
+        pairs = [f"{name}={json.dumps(value)}" for name, value in fields.items()]
+        text = " ".join([prefix, message, *pairs])
+        if exception:
+            text += f"\n{exception}"
+        escaped = _CONTROL_CHARACTERS.sub(_escape, text.rstrip())
         return escaped.replace("\n", "\n    ")
 
     def _json(
@@ -81,6 +88,11 @@ class LogFormatter(logging.Formatter):
         }
         present = {name: each for name, each in line.items() if each is not None}
         return json.dumps(present, separators=(",", ":"))
+
+
+def _escape(character: re.Match[str]) -> str:
+    """Return a control character as its Python escape sequence."""
+    return ascii(character.group()).strip("'")
 
 
 def _redact(value: Any) -> Any:

@@ -21,13 +21,15 @@ def memory_percent(root: Path = Path("/")) -> int:
     Return 0 if the system doesn't report it.
     """
     try:
-        machine = _numbers(root / "proc/meminfo")
-        for name, used in _LIMITS.items():
+        machine_kib = _numbers(root / "proc/meminfo")
+        for name, usage_key in _LIMITS.items():
             path = root / name
             limit = path.read_text().strip() if path.exists() else "max"
-            if limit.isdecimal() and int(limit) < 1_024 * machine["MemTotal:"]:
-                return 100 * _numbers(path.with_name("memory.stat"))[used] // int(limit)
-        return 100 - 100 * machine["MemAvailable:"] // machine["MemTotal:"]
+            # cgroup v1 reports a huge number where v2 says "max".
+            if limit.isdecimal() and int(limit) < 1_024 * machine_kib["MemTotal:"]:
+                used_bytes = _numbers(path.with_name("memory.stat"))[usage_key]
+                return 100 * used_bytes // int(limit)
+        return 100 - 100 * machine_kib["MemAvailable:"] // machine_kib["MemTotal:"]
     except (OSError, KeyError, ValueError, IndexError):
         return 0
 

@@ -77,7 +77,7 @@ def _version() -> str:
 def _disks(folders: Mapping[str, Path]) -> dict[str, Disk]:
     found = {}
     for name, folder in folders.items():
-        with suppress(OSError):  # it is not mounted, or not created yet
+        with suppress(OSError):  # the folder is not mounted, or not created yet
             usage = shutil.disk_usage(folder)
             found[name] = Disk(usage.free, usage.total)
     return found

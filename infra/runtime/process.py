@@ -50,10 +50,13 @@ time looking for them. With these, old objects wait for `collect_garbage`. So st
 no cycles, which `tests/system/test_garbage.py` checks.
 """
 
-_MALLOC_OPTIONS: Final = {-8: 1, -3: 32 * 1_024 * 1_024, -1: 128 * 1_024 * 1_024}
-"""glibc's M_ARENA_MAX, M_MMAP_THRESHOLD and M_TRIM_THRESHOLD. With the defaults, a service returns
-each batch's memory to the kernel and soon requests it again, which takes a quarter of a reader's
-CPU time.
+_MALLOC_OPTIONS: Final = {
+    -8: 1,  # M_ARENA_MAX
+    -3: 32 * 1_024 * 1_024,  # M_MMAP_THRESHOLD
+    -1: 128 * 1_024 * 1_024,  # M_TRIM_THRESHOLD
+}
+"""For glibc's `mallopt`. With the defaults, a service returns each batch's memory to the kernel and
+soon requests it again, which takes a quarter of a reader's CPU time.
 """
 
 _UV_THREADS: Final = "32"
@@ -141,22 +144,24 @@ def raise_open_file_limit(count: int) -> None:
     """Raise the soft limit on open files to `count` plus an allowance, up to the hard limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = count + _OTHER_FILES
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-        try:
-            resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
-        except ValueError:
-            resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, _MACOS_OPEN_MAX), hard))
+    if soft == resource.RLIM_INFINITY or soft >= wanted:
+        return
+    allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    try:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
+    except ValueError:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, _MACOS_OPEN_MAX), hard))
 
 
 def collect_garbage() -> None:
     """Free discarded state machines, which are large and have reference cycles.
 
     A service would otherwise keep them for good: it hardly ever collects old objects, and never
-    those that `signal_ready` exempted. Outside a service, this is left to Python. It pauses the
-    process for as long as it takes to traverse all objects, so a writer must not call it.
+    those that `signal_ready` exempted. Outside a service, this is left to Python. A collection
+    pauses the process while it traverses all objects, so a writer must not call this function.
     """
-    if gc.get_threshold()[0] == GC_THRESHOLDS[0]:
+    is_service = gc.get_threshold()[0] == GC_THRESHOLDS[0]  # only `run_service` sets them
+    if is_service:
         gc.unfreeze()
         gc.collect()
         gc.freeze()

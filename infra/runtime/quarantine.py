@@ -37,18 +37,18 @@ class Quarantine:
         except Exception as error:  # noqa: BLE001  # logged, and the partition stops
             self.note(partition, error)
             reject()
-        await asyncio.Event().wait()
+        await asyncio.Event().wait()  # a task that returns would end the whole process
 
     def note(self, partition: int, error: Exception) -> None:
         """Quarantine a partition and log why. Re-raise `error` if no needed partition is left."""
         count_fault(Fault.QUARANTINE)
-        name, found = partition_title(partition), list(causes(error))
-        known = next((cause for cause in found if isinstance(cause, FATAL_ERRORS)), None)
+        name = partition_title(partition)
+        errors = list(causes(error))
+        known = next((cause for cause in errors if isinstance(cause, FATAL_ERRORS)), None)
         if known is None:
-            self.reasons[partition] = (
-                f"A bug stopped it: {found[0]!r}. See the log for the traceback."
-            )
-            _log.critical("%s: a bug stopped it", name, exc_info=found[0])
+            bug = errors[0]
+            self.reasons[partition] = f"A bug stopped it: {bug!r}. See the log for the traceback."
+            _log.critical("%s: a bug stopped it", name, exc_info=bug)
         else:
             self.reasons[partition] = str(known)
         _log.error(

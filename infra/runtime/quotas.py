@@ -9,6 +9,7 @@ BURST_S: Final = 5
 """Bucket capacity: an idle caller may burst this many seconds' worth of requests."""
 
 _EVICT_AT: Final = 1_000
+"""The number of buckets from which full ones are dropped. A missing bucket counts as full."""
 
 
 class RateLimiter:
@@ -32,7 +33,8 @@ class RateLimiter:
 
     def charge(self, caller: str | None, now_s: float, count: int) -> None:
         """Take tokens from a caller's bucket. The bucket may go into debt, lengthening the wait."""
-        self._full_at[caller] = max(self._full_at.get(caller, now_s), now_s) + count / self._per_s
+        full_at_s = max(self._full_at.get(caller, now_s), now_s)
+        self._full_at[caller] = full_at_s + count / self._per_s
         if len(self._full_at) >= self._evict_at:
             self._evict_full(now_s)
 

@@ -89,7 +89,8 @@ def number(minimum: int, maximum: int) -> Callable[[str], int]:
     """Return a parser for an integer from `minimum` to `maximum`, inclusive."""
 
     def read(text: str) -> int:
-        if not (text.isascii() and text.isdigit()) or not minimum <= int(text) <= maximum:
+        is_number = text.isascii() and text.isdigit()
+        if not is_number or not minimum <= int(text) <= maximum:
             raise ValueError(f"be a whole number from {minimum} to {maximum}")
         return int(text)
 
@@ -172,7 +173,8 @@ def _archive(address: str) -> Archive:
         raise FatalError("EWALLET_BACKUP must not hold credentials. Use AWS_* variables.")
     if "," in address:
         raise ValueError("name one folder or bucket")
-    return Archive(location_at(S3Path.parse(address) if "://" in address else Path(address)))
+    path = S3Path.parse(address) if "://" in address else Path(address)
+    return Archive(location_at(path))
 
 
 # --- the settings that all services share ---
@@ -332,4 +334,8 @@ def resolve(host: str) -> list[tuple[socket.AddressFamily, str]]:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError as error:
         raise FatalError(f"The HTTP host {host!r} is not known: {error.strerror}") from error
-    return [(family, str(address[0]).split("%")[0]) for family, _, _, _, address in found]
+    pairs = []
+    for family, _, _, _, (address, *_) in found:
+        without_zone, _, _ = str(address).partition("%")  # as in fe80::1%eth0
+        pairs.append((family, without_zone))
+    return pairs

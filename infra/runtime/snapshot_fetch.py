@@ -38,26 +38,30 @@ async def fetch_snapshot(  # noqa: PLR0917
     folder: Path,
     present: int,
 ) -> bool:
-    """Replace a history folder's snapshot from EWALLET_BACKUP, if it needs that and there is one.
+    """Replace a history folder's snapshot from EWALLET_BACKUP, if the folder needs another.
 
-    `present` is the stream sequence of the folder's snapshot, or 0 if it has no usable one. It
-    needs another if it has none, or if the frames after it are lost. Return whether the folder may
-    have changed. Raise BrokerError.
+    `present` is the stream sequence of the folder's snapshot, or 0 if it has no usable one. The
+    folder needs another if it has none, or if the frames after its snapshot are lost. Return
+    whether the folder may have changed. Raise BrokerError.
     """
     if settings.backup is None or settings.backup_secret is None:
         return False
     title = partition_title(partition)
     extent = await broker.extent(journal_stream(partition))
-    if present and present >= extent.first:
+    if present and present >= extent.first:  # NATS has all the frames after the snapshot
         return False
-    if extent.first <= 1 and extent.byte_count < settings.snapshot_events * _EVENT_BYTES:
-        return False  # too short for a snapshot of its own, so every failover would wait for this
+    # A short journal has no local snapshot yet. Without this exception, each of its failovers would
+    # wait for the backup.
+    is_short = extent.byte_count < settings.snapshot_events * _EVENT_BYTES
+    if extent.first <= 1 and is_short:
+        return False
+
     store = SnapshotStore(settings.backup, settings.backup_secret)
     for _ in range(_ATTEMPTS):
         try:
             base = await wallet_base(broker, settings.backup, settings.backup_secret)
             start = journal_base(base, partition)
-            if present and present >= start.stream_sequence:
+            if present and present >= start.stream_sequence:  # the archive has those frames
                 return False
             oldest = start.snapshot(role)
             found = await in_snapshot_thread(
@@ -69,7 +73,8 @@ async def fetch_snapshot(  # noqa: PLR0917
         except OSError as error:
             _log.warning("%s: no snapshot was fetched: %s", title, error)
         await asyncio.sleep(_RETRY_S)
-        # A replay would wait for the archive too.
+        # If the location is unavailable, a replay would have to wait for it too. So wait here, by
+        # reading the replay's first message.
         with suppress(FatalBrokerError):
             await broker.stored_message(journal_stream(partition), max(present, 1))
     _log.warning("%s: %s has no usable snapshot. Replaying the journal", title, store.location)

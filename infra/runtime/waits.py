@@ -16,15 +16,18 @@ class Progress:
 
     def __init__(self, reached: int) -> None:
         self.reached = reached
-        self._lowest = 0  # the lowest number that a task waits for
         self._waiting: dict[asyncio.Future[None], int] = {}
+        """The number that each waiting task waits for."""
+        self._lowest = 0
+        """No task waits for less, so most advances need not look at `_waiting`."""
 
     def advance(self, number: int) -> None:
         """Set the counter, and wake the tasks that wait for this value or a lower one."""
         self.reached = number
         if not self._waiting or number < self._lowest:
             return
-        for future in [future for future, wanted in self._waiting.items() if wanted <= number]:
+        due = [future for future, wanted in self._waiting.items() if wanted <= number]
+        for future in due:
             del self._waiting[future]
             if not future.done():
                 future.set_result(None)
@@ -46,7 +49,8 @@ class Progress:
 def progress_bar(done: int, whole: int) -> str:
     """Return a bar for the log, such as `[####------] 43 %`."""
     percent = min(100 * done // whole, 100)
-    return f"[{'#' * (percent // 10):-<10}] {percent} %"
+    bar = ("#" * (percent // 10)).ljust(10, "-")
+    return f"[{bar}] {percent} %"
 
 
 async def first_of(*waits: Awaitable[object], timeout_s: float | None = None) -> None:
