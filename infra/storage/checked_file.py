@@ -8,10 +8,17 @@ reconstruct any one of them. A stripe therefore survives the loss of 64 KiB of c
 
 After a power cut, a disk may return a stale block of an older file. Checksums are therefore seeded
 with the file's salt, derived from its first block, so a block of another file counts as corrupt.
+
+Three kinds of address appear below:
+
+    offset    a byte of the content, which excludes checksums and parity
+    number    a block of the content, counted from 0 without the parity blocks
+    position  a block of the stored file, counted from 0 with the parity blocks
 """
 
 import fcntl
 import logging
+import math
 import os
 import stat
 import sys
@@ -40,10 +47,17 @@ _PARITY_BLOCKS: Final = 16
 _CONTENT_BLOCKS: Final = 63 * _PARITY_BLOCKS
 """Content blocks in a full stripe."""
 _STRIPE_BLOCKS: Final = _CONTENT_BLOCKS + _PARITY_BLOCKS
+_CRC_MASK: Final = 0xFFFF_FFFF
 _CRC_RESIDUE: Final = 0x2144_DF1C
 """The CRC-32 of any content followed by its own CRC-32."""
 _NO_WAIT: Final[int] = getattr(os, "RWF_NOWAIT", 0)
 """On Linux, makes a read fail instead of waiting for the disk."""
+
+_Blocks = NDArray[np.uint8]
+"""One row of bytes per block."""
+
+
+# --- durable writes ---
 
 
 def sync_file(descriptor: int) -> None:
@@ -52,7 +66,8 @@ def sync_file(descriptor: int) -> None:
     On macOS, fsync(2) leaves the data in the drive's cache, and only F_FULLFSYNC flushes that.
     """
     os.fsync(descriptor)
-    if full_sync := getattr(fcntl, "F_FULLFSYNC", None):
+    full_sync = getattr(fcntl, "F_FULLFSYNC", None)
+    if full_sync:
         try:
             fcntl.fcntl(descriptor, full_sync)
         except OSError as error:
@@ -71,18 +86,37 @@ def sync_folder(folder: Path) -> None:
 
 def make_folder(folder: Path, mode: int = 0o777) -> None:
     """Create a folder and its parents if they are missing, so that they survive a power cut."""
-    missing = [each for each in (folder, *folder.parents) if not each.exists()]
+    missing = [path for path in (folder, *folder.parents) if not path.exists()]
     folder.mkdir(mode, parents=True, exist_ok=True)
-    for each in missing:
-        sync_folder(each.parent)
+    for created in missing:
+        sync_folder(created.parent)
 
 
 def sync_output(output: BinaryIO) -> None:
     """Flush a stream such as stdout, and fsync it if it is a regular file."""
     output.flush()
-    with suppress(UnsupportedOperation):  # it has no descriptor
+    with suppress(UnsupportedOperation):  # a stream in memory has no descriptor
         if stat.S_ISREG(os.fstat(output.fileno()).st_mode):
             sync_file(output.fileno())
+
+
+@contextmanager
+def new_file(path: Path) -> Iterator[BinaryIO]:
+    """Write a file atomically: it is renamed to `path` once all of it is durable."""
+    temporary = path.with_name(f"{path.name}.new")
+    try:
+        with temporary.open("wb") as file:
+            yield file
+            file.flush()
+            sync_file(file.fileno())
+    except BaseException:
+        temporary.unlink(missing_ok=True)  # the partial file may have filled the disk
+        raise
+    temporary.replace(path)
+    sync_folder(path.parent)
+
+
+# --- errors, and reads that must not block ---
 
 
 class CorruptFileError(Exception):
@@ -116,20 +150,7 @@ def check_may_block() -> None:
         raise NotCachedError
 
 
-@contextmanager
-def new_file(path: Path) -> Iterator[BinaryIO]:
-    """Write a file atomically: it is renamed to `path` once all of it is durable."""
-    temporary = path.with_name(f"{path.name}.new")
-    try:
-        with temporary.open("wb") as file:
-            yield file
-            file.flush()
-            sync_file(file.fileno())
-    except BaseException:
-        temporary.unlink(missing_ok=True)  # it may have filled the disk
-        raise
-    temporary.replace(path)
-    sync_folder(path.parent)
+# --- writing a checked file ---
 
 
 def write_file(path: Path, content: Iterable[bytes]) -> None:
@@ -138,16 +159,109 @@ def write_file(path: Path, content: Iterable[bytes]) -> None:
         for stripe in stripes(content):
             file.write(stripe)
             file.flush()
-            sync_file(file.fileno())  # per stripe, because NATS may be waiting for the same disk
+            # NATS may share this disk, and its fsyncs must not queue behind a whole file.
+            sync_file(file.fileno())
 
 
 def stripes(content: Iterable[bytes]) -> Iterator[memoryview]:
     """Yield the content with checksums and parity. Each stripe is valid only until the next."""
-    salt, buffer = 0, np.empty((_STRIPE_BLOCKS, _BLOCK_BYTES), np.uint8)
-    for number, part in enumerate(_parts(content, _CONTENT_BLOCKS * CONTENT_BYTES)):
-        if number == 0:
-            salt = zlib.crc32(bytes(part[:CONTENT_BYTES]).ljust(CONTENT_BYTES, b"\0"))
-        yield _stripe(part, number * _CONTENT_BLOCKS, salt, buffer)
+    salt = 0
+    buffer = np.empty((_STRIPE_BLOCKS, _BLOCK_BYTES), np.uint8)
+    for stripe_number, part in enumerate(_parts(content, _CONTENT_BLOCKS * CONTENT_BYTES)):
+        if stripe_number == 0:
+            first_content = bytes(part[:CONTENT_BYTES]).ljust(CONTENT_BYTES, b"\0")
+            salt = zlib.crc32(first_content)
+        yield _stripe(part, stripe_number * _CONTENT_BLOCKS, salt, buffer)
+
+
+def _parts(content: Iterable[bytes], size: int) -> Iterator[memoryview]:
+    """Regroup the content into parts of `size` bytes. The last one may be shorter.
+
+    >>> [bytes(part) for part in _parts([b"a", b"bcde"], 2)]
+    [b'ab', b'cd', b'e']
+    """
+    pending: list[bytes | memoryview] = []
+    pending_size = 0
+    for chunk in content:
+        pending.append(chunk)
+        pending_size += len(chunk)
+        if pending_size >= size:
+            remainder = memoryview(b"".join(pending))
+            while len(remainder) >= size:
+                yield remainder[:size]
+                remainder = remainder[size:]
+            pending = [remainder]
+            pending_size = len(remainder)
+    if pending_size:
+        yield memoryview(b"".join(pending))
+
+
+def _stripe(content: memoryview, first_number: int, salt: int, buffer: _Blocks) -> memoryview:
+    """Build a stripe's blocks and parity in `buffer`, and return the stripe's bytes."""
+    block_count = math.ceil(len(content) / CONTENT_BYTES)
+    stripe = buffer[: block_count + _PARITY_BLOCKS]
+    stripe_bytes = stripe.data.cast("B")  # the same memory, as one flat sequence
+    blocks = stripe[:block_count]
+
+    _fill_rows(blocks[:, :CONTENT_BYTES], content)
+
+    starts = range(0, block_count * _BLOCK_BYTES, _BLOCK_BYTES)
+    checksums = [
+        _checksum(stripe_bytes[start : start + CONTENT_BYTES], number, salt)
+        for number, start in enumerate(starts, first_number)
+    ]
+    _fill_rows(blocks[:, CONTENT_BYTES:], b"".join(checksums))
+
+    _fill_parity(stripe[block_count:], blocks)
+    return stripe_bytes
+
+
+def _fill_rows(rows: _Blocks, data: bytes | memoryview) -> None:
+    """Copy data into rows, one after another. It must end in the last row, which is zero-padded.
+
+    >>> rows = np.empty((3, 2), np.uint8)
+    >>> _fill_rows(rows, bytes([1, 2, 3, 4, 5]))
+    >>> rows.tolist()
+    [[1, 2], [3, 4], [5, 0]]
+    """
+    row_count, width = rows.shape
+    values = np.frombuffer(data, np.uint8)
+    last_row_start = (row_count - 1) * width
+    rows[:-1] = values[:last_row_start].reshape(-1, width)
+    last_values = values[last_row_start:]
+    rows[-1, : len(last_values)] = last_values
+    rows[-1, len(last_values) :] = 0
+
+
+def _fill_parity(parity: _Blocks, blocks: _Blocks) -> None:
+    """Set each of n parity blocks to the XOR of its group: every nth block, from its own index on.
+
+    >>> parity = np.empty((2, 1), np.uint8)
+    >>> _fill_parity(parity, np.array([[1], [2], [4]], np.uint8))
+    >>> parity.tolist()  # 1 ^ 4, and 2
+    [[5], [2]]
+    """
+    for group, parity_block in enumerate(parity):
+        members = blocks[group :: len(parity)]
+        np.bitwise_xor.reduce(members, axis=0, out=parity_block)
+
+
+def _checksum(content: bytes | memoryview, number: int, salt: int) -> bytes:
+    """Return a block's checksum, seeded with the file's salt and the block's number.
+
+    The salt is derived from block 0, so that block's checksum has no seed.
+    """
+    seed = (number + salt) & _CRC_MASK if number else 0
+    return zlib.crc32(content, seed).to_bytes(_CHECKSUM_BYTES, "little")
+
+
+def _is_intact(block: bytes | bytearray | memoryview, number: int, salt: int) -> bool:
+    """Return whether a block ends with its `_checksum`, whose seed is the same."""
+    seed = (number + salt) & _CRC_MASK if number else 0
+    return zlib.crc32(block, seed) == _CRC_RESIDUE
+
+
+# --- reading a checked file ---
 
 
 class CheckedContent(ABC):
@@ -157,10 +271,12 @@ class CheckedContent(ABC):
         """`size` is the stored size in bytes. Raise CorruptFileError."""
         self.name = name
         self.size = size
-        full, rest = divmod(size // _BLOCK_BYTES, _STRIPE_BLOCKS)
-        self._block_count = full * _CONTENT_BLOCKS + max(rest - _PARITY_BLOCKS, 0)
+        full_stripes, last_stripe_blocks = divmod(size // _BLOCK_BYTES, _STRIPE_BLOCKS)
+        last_content_blocks = max(last_stripe_blocks - _PARITY_BLOCKS, 0)
+        self._block_count = full_stripes * _CONTENT_BLOCKS + last_content_blocks
+        """Number of content blocks."""
         self.salt = 0
-        """Distinguishes this file from others. The first block's checksum is unsalted."""
+        """Distinguishes this file from others. Block 0, which defines it, is read without it."""
         self.salt = zlib.crc32(self.read(0, CONTENT_BYTES))
 
     @abstractmethod
@@ -173,7 +289,8 @@ class CheckedContent(ABC):
 
     def read(self, at: int, size: int) -> bytes:
         """Return `size` bytes of content from offset `at`. Raise CorruptFileError."""
-        first, end = at // CONTENT_BYTES, -(-(at + size) // CONTENT_BYTES)
+        first = at // CONTENT_BYTES
+        end = (at + size + CONTENT_BYTES - 1) // CONTENT_BYTES  # the block after the last one
         if end > self._block_count:
             raise CorruptFileError(f"{self.name} is truncated")
         content = b"".join(self._contents(first, end))
@@ -186,45 +303,51 @@ class CheckedContent(ABC):
             pass
 
     def _contents(self, first: int, end: int) -> Iterator[bytes | memoryview]:
-        """Yield the verified content of the blocks in [first, end)."""
+        """Yield the verified content of the blocks with numbers in [first, end)."""
         while first < end:
-            count = min(end - first, _CONTENT_BLOCKS - first % _CONTENT_BLOCKS)
-            blocks = memoryview(self._raw(first, count))
+            # Parity lies between two stripes, so each stripe takes a read of its own.
+            left_in_stripe = _CONTENT_BLOCKS - first % _CONTENT_BLOCKS
+            count = min(end - first, left_in_stripe)
+            unverified = memoryview(self._pread(_position_of(first), count))
             for number in range(first, first + count):
-                block, blocks = blocks[:_BLOCK_BYTES], blocks[_BLOCK_BYTES:]
-                is_intact = _is_intact(block, number, self.salt)
-                yield block[:CONTENT_BYTES] if is_intact else self._repair(number)
+                block = unverified[:_BLOCK_BYTES]
+                unverified = unverified[_BLOCK_BYTES:]
+                if _is_intact(block, number, self.salt):
+                    yield block[:CONTENT_BYTES]
+                else:
+                    yield self._repair(number)
             first += count
-
-    def _raw(self, number: int, count: int = 1) -> bytes:
-        """Return consecutive blocks of one stripe, unverified."""
-        stripe, position = divmod(number, _CONTENT_BLOCKS)
-        return self._pread(stripe * _STRIPE_BLOCKS + position, count)
 
     def _repair(self, number: int) -> bytes:
         """Reconstruct a block, write it back, and return its content. Raise CorruptFileError."""
-        stripe, position = divmod(number, _CONTENT_BLOCKS)
-        start = stripe * _STRIPE_BLOCKS
-        count = min(_CONTENT_BLOCKS, self._block_count - stripe * _CONTENT_BLOCKS)
-        parity_block = position % _PARITY_BLOCKS
-        restored = np.zeros(_BLOCK_BYTES, np.uint8)
-        for other in (*range(parity_block, count, _PARITY_BLOCKS), count + parity_block):
-            if other != position:
-                restored ^= np.frombuffer(self._pread(start + other, 1), np.uint8)
-        block = restored.tobytes()
-        content = block[:CONTENT_BYTES]
+        position = _position_of(number)
+        block = self._reconstruct(number)
         if not _is_intact(block, number, self.salt):
-            raise CorruptFileError(
-                f"{self.name} is damaged at byte {(start + position) * _BLOCK_BYTES}"
-            )
-        self._write_back(start + position, block)
+            raise CorruptFileError(f"{self.name} is damaged at byte {position * _BLOCK_BYTES}")
+        self._write_back(position, block)
         count_fault(Fault.REPAIRED_BLOCK)
         _log.warning(
             "%s was damaged at byte %s and has been repaired. Check this disk.",
             self.name,
-            (start + position) * _BLOCK_BYTES,
+            position * _BLOCK_BYTES,
         )
-        return content
+        return block[:CONTENT_BYTES]
+
+    def _reconstruct(self, number: int) -> bytes:
+        """Return the XOR of the other blocks in a block's group, and of the group's parity."""
+        stripe, lost_index = divmod(number, _CONTENT_BLOCKS)
+        stripe_position = stripe * _STRIPE_BLOCKS
+        # The last stripe may be short. Its parity then follows fewer content blocks.
+        content_blocks = min(_CONTENT_BLOCKS, self._block_count - stripe * _CONTENT_BLOCKS)
+        group = lost_index % _PARITY_BLOCKS
+        member_indexes = range(group, content_blocks, _PARITY_BLOCKS)
+        parity_index = content_blocks + group
+
+        restored = np.zeros(_BLOCK_BYTES, np.uint8)
+        for index in (*member_indexes, parity_index):
+            if index != lost_index:
+                restored ^= np.frombuffer(self._pread(stripe_position + index, 1), np.uint8)
+        return restored.tobytes()
 
 
 class CheckedFile(CheckedContent):
@@ -243,7 +366,7 @@ class CheckedFile(CheckedContent):
         super().__init__(str(path), os.fstat(self._descriptor).st_size)
 
     def __del__(self) -> None:
-        with suppress(AttributeError):  # it was never opened
+        with suppress(AttributeError):  # the constructor failed to open the file
             os.close(self._descriptor)
 
     def blocks_at(self, offsets: Sequence[int]) -> Iterator[bytearray]:
@@ -253,34 +376,49 @@ class CheckedFile(CheckedContent):
         system call, which consecutive offsets share. When a block is not in the page cache, all
         remaining ones are read ahead concurrently.
         """
-        block, current, is_cached = bytearray(_BLOCK_BYTES), -1, True
-        buffers, descriptor, salt = [block], self._descriptor, self.salt
-        for index, at in enumerate(offsets):
-            if (number := at // CONTENT_BYTES) != current:
-                current, count = number, 0
+        block = bytearray(_BLOCK_BYTES)
+        buffers = [block]
+        descriptor = self._descriptor
+        salt = self.salt
+        buffered_number = -1  # no block yet
+        is_cached = True  # until a read misses the page cache
+        for index, offset in enumerate(offsets):
+            number = offset // CONTENT_BYTES
+            if number == buffered_number:
+                yield block
+                continue
+            buffered_number = number
+
+            # The fast path reads from the page cache straight into the buffer.
+            bytes_read = 0
+            if is_cached and number < self._block_count:
+                # This is `_position_of`, inlined because it runs for every row that is read.
                 position = number + number // _CONTENT_BLOCKS * _PARITY_BLOCKS
                 try:
-                    if is_cached and number < self._block_count:
-                        count = os.preadv(descriptor, buffers, position * _BLOCK_BYTES, _NO_WAIT)
+                    bytes_read = os.preadv(descriptor, buffers, position * _BLOCK_BYTES, _NO_WAIT)
                 except OSError:
                     is_cached = False
                     self._prefetch(offsets[index:])
-                if count != _BLOCK_BYTES or not _is_intact(block, number, salt):
-                    # This read may wait for the disk, and repairs a damaged block.
-                    block[:CONTENT_BYTES] = self.read(number * CONTENT_BYTES, CONTENT_BYTES)
+
+            # The slow path may wait for the disk, and repairs a damaged block.
+            if bytes_read != _BLOCK_BYTES or not _is_intact(block, number, salt):
+                block[:CONTENT_BYTES] = self.read(number * CONTENT_BYTES, CONTENT_BYTES)
             yield block
 
     def _prefetch(self, offsets: Sequence[int]) -> None:
         """Advise the kernel to read the blocks at these offsets ahead, where that is supported."""
         if sys.platform != "darwin" and hasattr(os, "posix_fadvise"):
-            for number in dict.fromkeys(at // CONTENT_BYTES for at in offsets):
-                start = (number + number // _CONTENT_BLOCKS * _PARITY_BLOCKS) * _BLOCK_BYTES
+            distinct_numbers = dict.fromkeys(offset // CONTENT_BYTES for offset in offsets)
+            for number in distinct_numbers:
+                start = _position_of(number) * _BLOCK_BYTES
                 os.posix_fadvise(self._descriptor, start, _BLOCK_BYTES, os.POSIX_FADV_WILLNEED)
 
     def _pread_cached(self, position: int, count: int) -> bytes:
-        blocks, at = bytearray(count * _BLOCK_BYTES), position * _BLOCK_BYTES
+        """Return stored blocks if the page cache has all of them. Else raise NotCachedError."""
+        blocks = bytearray(count * _BLOCK_BYTES)
+        start = position * _BLOCK_BYTES
         try:
-            if _NO_WAIT and os.preadv(self._descriptor, [blocks], at, _NO_WAIT) == len(blocks):
+            if _NO_WAIT and os.preadv(self._descriptor, [blocks], start, _NO_WAIT) == len(blocks):
                 return bytes(blocks)
         except OSError:  # also raised if the file system doesn't support the flag
             pass
@@ -294,7 +432,7 @@ class CheckedFile(CheckedContent):
         except OSError as error:
             _log.warning("%s can't be read in full: %s", self.path, error)
             if count > 1:  # one bad sector must not hide the others
-                return b"".join(self._pread(position + number, 1) for number in range(count))
+                return b"".join(self._pread(position + index, 1) for index in range(count))
             blocks = b""
         return blocks.ljust(count * _BLOCK_BYTES, b"\0")
 
@@ -304,7 +442,7 @@ class CheckedFile(CheckedContent):
 
 
 class CheckedBytes(CheckedContent):
-    """A downloaded copy of such a file. Reads repair `data`, and then set `is_repaired`."""
+    """A downloaded copy of a checked file. Reads repair `data`, and then set `is_repaired`."""
 
     def __init__(self, name: str, data: bytes) -> None:
         self.data = bytearray(data)
@@ -320,6 +458,12 @@ class CheckedBytes(CheckedContent):
         self.is_repaired = True
 
 
+def _position_of(number: int) -> int:
+    """Return where a content block is stored: after the parity of all earlier stripes."""
+    earlier_stripes = number // _CONTENT_BLOCKS
+    return number + earlier_stripes * _PARITY_BLOCKS
+
+
 def _open(path: Path) -> int:
     """Open a file read-write so that it can be repaired, or read-only if that is denied."""
     try:
@@ -328,48 +472,3 @@ def _open(path: Path) -> int:
         if error.errno not in (EACCES, EROFS):
             raise
         return os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-
-
-def _parts(content: Iterable[bytes], size: int) -> Iterator[memoryview]:
-    """Regroup the content into parts of `size` bytes. The last one may be shorter."""
-    pending: list[bytes | memoryview] = []
-    pending_size = 0
-    for chunk in content:
-        pending.append(chunk)
-        pending_size += len(chunk)
-        if pending_size >= size:
-            rest = memoryview(b"".join(pending))
-            while len(rest) >= size:
-                yield rest[:size]
-                rest = rest[size:]
-            pending, pending_size = [rest], len(rest)
-    if pending_size:
-        yield memoryview(b"".join(pending))
-
-
-def _stripe(content: memoryview, first: int, salt: int, buffer: NDArray[np.uint8]) -> memoryview:
-    """Build a stripe's blocks and parity in `buffer`. `first` is the number of its first block."""
-    count = -(-len(content) // CONTENT_BYTES)
-    stripe = buffer[: count + _PARITY_BLOCKS]
-    blocks, parity = stripe[:count], stripe[count:]
-    full, last = np.split(np.frombuffer(content, np.uint8), [(count - 1) * CONTENT_BYTES])
-    blocks[:-1, :CONTENT_BYTES] = full.reshape(-1, CONTENT_BYTES)
-    blocks[-1, : len(last)], blocks[-1, len(last) :] = last, 0
-    data = stripe.data.cast("B")
-    starts = enumerate(range(0, count * _BLOCK_BYTES, _BLOCK_BYTES), first)
-    sums = [_checksum(data[at : at + CONTENT_BYTES], number, salt) for number, at in starts]
-    blocks[:, CONTENT_BYTES:] = np.frombuffer(b"".join(sums), np.uint8).reshape(count, -1)
-    for n, block in enumerate(parity):
-        np.bitwise_xor.reduce(blocks[n::_PARITY_BLOCKS], axis=0, out=block)
-    return data
-
-
-def _checksum(content: bytes | memoryview, number: int, salt: int) -> bytes:
-    """Return a block's checksum, seeded with the file's salt and the block's number."""
-    seed = number + salt if number else 0
-    return zlib.crc32(content, seed & 0xFFFF_FFFF).to_bytes(_CHECKSUM_BYTES, "little")
-
-
-def _is_intact(block: bytes | bytearray | memoryview, number: int, salt: int) -> bool:
-    """Return whether a block ends with its `_checksum`."""
-    return zlib.crc32(block, (number + salt) & 0xFFFF_FFFF if number else 0) == _CRC_RESIDUE
