@@ -11,76 +11,123 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
-Numbers = NDArray[np.int64]
+from contracts.arrays import Numbers
+
 Fingerprints = NDArray[Any]
 """16 bytes per fingerprint."""
 
-_FREE: Final = -1
-_GROWTH: Final = 4
-"""Slots per fingerprint after a resize."""
+ABSENT: Final = -1
+"""The number of a fingerprint that is not in the table. It also marks a free slot."""
 FEW_KEYS: Final = 24
 """Up to this many keys are faster one by one than as an array."""
 
+_FINGERPRINT_BYTES: Final = 16
+_WHOLE_FINGERPRINT: Final = np.dtype(f"V{_FINGERPRINT_BYTES}")
+"""Makes each fingerprint one element of an array, so that it is compared as a whole."""
+_WORD: Final = np.dtype("<u4")
+_WORD_BYTES: Final = _WORD.itemsize
+_WORD_BITS: Final = 8 * _WORD_BYTES
+_GROWTH: Final = 4
+"""Slots per fingerprint after a resize."""
+
 
 class FingerprintTable:
-    """Maps distinct fingerprints to their insertion index, counted from 0."""
+    """Maps distinct fingerprints to their numbers, which count insertions from 0."""
 
     def __init__(self) -> None:
         self._fingerprints = bytearray()
-        self._numbers = np.full(1, _FREE, np.int32)
+        """All fingerprints, in the order of their numbers."""
+        self._table = np.full(1, ABSENT, np.int32)
+        """Per slot: a fingerprint's number, or ABSENT. At least half of the slots are free."""
 
     def __len__(self) -> int:
-        return len(self._fingerprints) // 16
+        return len(self._fingerprints) // _FINGERPRINT_BYTES
 
     def clear(self) -> None:
         """Remove all entries but keep the capacity: allocating a large table takes 50 ms."""
         self._fingerprints = bytearray()
-        self._numbers.fill(_FREE)
+        self._table.fill(ABSENT)
 
     def add(self, fingerprints: Fingerprints) -> None:
         """Add fingerprints that are not present yet, numbering them consecutively."""
-        first = len(self)
+        first_unplaced = len(self)
         self._fingerprints += fingerprints.tobytes()
-        if 2 * len(self) > len(self._numbers):
-            self._numbers, first = np.full(_GROWTH * len(self), _FREE, np.int32), 0
-        numbers = np.arange(first, len(self), dtype=np.int32)
-        slots = self._home_slots(np.frombuffer(self._fingerprints, "V16")[first:])
+        count = len(self)
+        if 2 * count > len(self._table):
+            # In a larger table the old fingerprints have other slots, so all are placed again.
+            self._table = np.full(_GROWTH * count, ABSENT, np.int32)
+            first_unplaced = 0
+
+        # Per fingerprint that has no slot yet: its number, and the slot that it tries next.
+        numbers = np.arange(first_unplaced, count, dtype=np.int32)
+        unplaced = np.frombuffer(self._fingerprints, _WHOLE_FINGERPRINT)[first_unplaced:]
+        slots = _home_slots(unplaced, len(self._table))
+
+        # In each round, all of them try one slot, and those that don't get it move on to the next.
         while len(numbers) > FEW_KEYS:
-            is_free = self._numbers[slots] == _FREE
-            self._numbers[slots[is_free]] = numbers[is_free]
-            # If several fingerprints claim one slot, the last one wins and the rest probe on.
-            collided = self._numbers[slots] != numbers
-            numbers, slots = numbers[collided], (slots[collided] + 1) % len(self._numbers)
-        table = self._numbers.data
-        for number, home in zip(numbers.tolist(), slots.tolist(), strict=True):
-            slot = home
-            while table[slot] != _FREE:
+            is_free = self._table[slots] == ABSENT
+            self._table[slots[is_free]] = numbers[is_free]
+            # If several fingerprints claim one free slot, only the last one finds itself there.
+            has_collided = self._table[slots] != numbers
+            numbers = numbers[has_collided]
+            slots = (slots[has_collided] + 1) % len(self._table)
+
+        # The last few do the same one by one.
+        table = self._table.data  # a memoryview is faster than an array for single numbers
+        for number, first_slot in zip(numbers.tolist(), slots.tolist(), strict=True):
+            slot = first_slot
+            while table[slot] != ABSENT:
                 slot = (slot + 1) % len(table)
             table[slot] = number
 
     def get(self, fingerprint: bytes) -> int:
-        """Return the insertion index of one fingerprint, or -1 if it is absent."""
-        table = self._numbers.data
-        slot = int.from_bytes(fingerprint[:4], "little") * len(table) >> 32
-        while (number := table[slot]) != _FREE:
-            if self._fingerprints.startswith(fingerprint, 16 * number):
-                break
+        """Return the number of one fingerprint, or ABSENT."""
+        table = self._table.data
+        first_word = int.from_bytes(fingerprint[:_WORD_BYTES], "little")
+        slot = (first_word * len(table)) >> _WORD_BITS  # as in `_home_slots`
+        while True:
+            number = table[slot]
+            if number == ABSENT:
+                return ABSENT
+            # `startswith` compares the stored fingerprint without copying it.
+            if self._fingerprints.startswith(fingerprint, _FINGERPRINT_BYTES * number):
+                return number
             slot = (slot + 1) % len(table)
-        return number
 
     def find(self, fingerprints: Fingerprints) -> Numbers:
-        """Return the insertion index of each fingerprint, or -1 if it is absent."""
-        known, wanted = np.frombuffer(self._fingerprints, "V16"), fingerprints.view("V16").ravel()
-        slots = self._home_slots(wanted)
-        found = self._numbers[slots].astype(np.int64)
-        rest = (found != _FREE).nonzero()[0]
-        while len(rest := rest[known[found[rest]] != wanted[rest]]) > FEW_KEYS:
-            slots[rest] = (slots[rest] + 1) % len(self._numbers)
-            found[rest] = self._numbers[slots[rest]]
-            rest = rest[found[rest] != _FREE]
-        found[rest] = [*map(self.get, wanted[rest].tolist())]
-        return found
+        """Return the number of each fingerprint, or ABSENT: `get` for a whole array."""
+        stored = np.frombuffer(self._fingerprints, _WHOLE_FINGERPRINT)
+        wanted = fingerprints.view(_WHOLE_FINGERPRINT).ravel()
 
-    def _home_slots(self, fingerprints: NDArray[np.void]) -> Numbers:
-        first_words = fingerprints.view("<u4")[::4].astype(np.int64)
-        return first_words * len(self._numbers) >> 32
+        # Per wanted fingerprint: the slot that it has reached, and the number in that slot.
+        slots = _home_slots(wanted, len(self._table))
+        numbers = self._table[slots].astype(np.int64)
+
+        # A search ends at a free slot or at its own fingerprint. `searching` has the indexes in
+        # `wanted` of the other searches, and each round moves all of them on by one slot.
+        (searching,) = (numbers != ABSENT).nonzero()
+        while True:
+            is_mismatch = stored[numbers[searching]] != wanted[searching]
+            searching = searching[is_mismatch]
+            if len(searching) <= FEW_KEYS:
+                break
+            slots[searching] = (slots[searching] + 1) % len(self._table)
+            numbers[searching] = self._table[slots[searching]]
+            is_occupied = numbers[searching] != ABSENT
+            searching = searching[is_occupied]
+
+        # The last few searches start again, one by one.
+        numbers[searching] = [*map(self.get, wanted[searching].tolist())]
+        return numbers
+
+
+def _home_slots(fingerprints: NDArray[np.void], slot_count: int) -> Numbers:
+    """Return the slot at which each search begins: the first 32 bits, scaled to the table's size.
+
+    >>> fingerprints = np.array([bytes([byte] * 16) for byte in (0x00, 0x80, 0xFF)], "V16")
+    >>> _home_slots(fingerprints, 10).tolist()
+    [0, 5, 9]
+    """
+    words = fingerprints.view(_WORD)
+    first_words = words[:: _FINGERPRINT_BYTES // _WORD_BYTES].astype(np.int64)
+    return (first_words * slot_count) >> _WORD_BITS

@@ -25,11 +25,13 @@ from contracts.partitions import partition_name
 from infra.storage import segments, sorted_runs
 from infra.storage.checked_file import CheckedFile, CorruptFileError, write_file
 from infra.storage.rows import Rows
-from infra.storage.segments import NO_KEYS, Segment
+from infra.storage.segments import NO_KEYS, PART_MARKS, Segment
 from infra.storage.sorted_runs import FingerprintList, Records, Run
 
 _LENGTH: Final = struct.Struct("<Q")
+"""Precedes each chunk of a snapshot file. A length of 0 ends the file."""
 _SALTS: Final = msgspec.json.Decoder(dict[str, int])
+"""Decodes a snapshot's first chunk, the manifest: file name → salt."""
 _RUN: Final = "ids"
 _SEGMENT: Final = "segment"
 
@@ -59,7 +61,7 @@ class Files(NamedTuple):
     @property
     def salts(self) -> dict[str, int]:
         """File name → salt."""
-        return {each.file.path.name: each.file.salt for each in self.all}
+        return {stored.file.path.name: stored.file.salt for stored in self.all}
 
 
 def history_folder(data_dir: Path, partition: int, owner: str) -> Path:
@@ -115,6 +117,7 @@ class PartitionStore:
         self._numbers = count(1)
         """Numbers for new file names. Safe to use from several threads."""
         self._lock = Lock()
+        """Keeps a flush and a compaction from replacing `_files` at the same time."""
         self._is_interrupted = False
 
     @property
@@ -125,7 +128,9 @@ class PartitionStore:
     @property
     def memory_bytes(self) -> int:
         """Memory used by the filters and indexes of all files."""
-        return sum(each.memory_bytes for each in (self._files or Files()).all)
+        if self._files is None:
+            return 0
+        return sum(stored.memory_bytes for stored in self._files.all)
 
     def load(self) -> Iterator[bytes] | None:
         """Open the files and return the snapshot's chunks, or None if there is no snapshot.
@@ -169,7 +174,7 @@ class PartitionStore:
         retried.
         """
         with self._lock:
-            runs, parts = self._usable_files()
+            runs, all_segments = self._usable_files()
             self._check_interrupt()
             self.folder.mkdir(parents=True, exist_ok=True)
             try:
@@ -177,49 +182,52 @@ class PartitionStore:
                     runs = [*runs, sorted_runs.write_run(self._next_path(_RUN), records)]
                 if rows:
                     path = self._next_path(_SEGMENT)
-                    parts = [*parts, segments.write_segment(path, rows, index)]
-                self._write_snapshot(Files(runs, parts), chunks)
+                    all_segments = [*all_segments, segments.write_segment(path, rows, index)]
+                self._write_snapshot(Files(runs, all_segments), chunks)
             finally:
                 self._delete_unused()
 
-    def merge(self) -> None:
+    def merge(self, *, part_marks: int = PART_MARKS) -> None:
         """Run all compactions that are due. Raise the same errors as `store`.
 
-        The input files are deleted after the next snapshot.
+        The input files are deleted after the next snapshot. `part_marks` is for `segments.merge`.
         """
         with self._discarding_damage():
-            while runs := sorted_runs.due_for_compaction(self._usable_files().runs):
-                _check_capacity(runs)
-                run = sorted_runs.merge(self._compaction_path(_RUN), runs, self._check_interrupt)
-                with self._lock:
-                    files = self._usable_files()
-                    self._files = files._replace(runs=_replaced(files.runs, runs, run))
-            while parts := segments.due_for_compaction(self._usable_files().segments):
-                _check_capacity(parts)
-                segment = segments.merge(
-                    self._compaction_path(_SEGMENT), parts, self._check_interrupt
-                )
-                with self._lock:
-                    files = self._usable_files()
-                    merged = _replaced(files.segments, parts, segment)
-                    self._files = files._replace(segments=merged)
+            self._compact_runs()
+            self._compact_segments(part_marks)
 
     def interrupt(self) -> None:
         """Make a `store` or `merge` in another thread raise StoreInterruptedError soon."""
         self._is_interrupted = True
 
+    def _compact_runs(self) -> None:
+        while due := sorted_runs.due_for_compaction(self._usable_files().runs):
+            _check_capacity(due)
+            merged = sorted_runs.merge(self._compaction_path(_RUN), due, self._check_interrupt)
+            with self._lock:
+                files = self._usable_files()  # a flush may have added a file in the meantime
+                self._files = files._replace(runs=_replaced(files.runs, due, merged))
+
+    def _compact_segments(self, part_marks: int) -> None:
+        while due := segments.due_for_compaction(self._usable_files().segments):
+            _check_capacity(due)
+            path = self._compaction_path(_SEGMENT)
+            merged = segments.merge(path, due, self._check_interrupt, part_marks=part_marks)
+            with self._lock:
+                files = self._usable_files()  # a flush may have added a file in the meantime
+                self._files = files._replace(segments=_replaced(files.segments, due, merged))
+
     def _adopt(self, files: Files) -> None:
+        """Start using the files that the snapshot on disk references, and delete all others."""
         self._referenced = files.salts
         self._files = files
-        numbers = [path.stem.rpartition("-")[2] for path in self.folder.glob("*")]
-        self._numbers = count(
-            1 + max((int(each) for each in numbers if each.isdecimal()), default=0)
-        )
+        self._numbers = count(_highest_file_number(self.folder) + 1)
         self._delete_unused()
         self._is_interrupted = False
 
     def _usable_files(self) -> Files:
-        if self._files is None:  # never report a used id as unused
+        # Without its files the store must fail, or a lookup would report a used id as unused.
+        if self._files is None:
             raise CorruptFileError(f"the files in {self.folder} can't be used")
         return self._files
 
@@ -228,7 +236,8 @@ class PartitionStore:
         try:
             yield
         except CorruptFileError:
-            if self._files is not None:  # otherwise a successor may already own the folder
+            # Once the files are discarded, a successor may own the folder and its snapshot.
+            if self._files is not None:
                 self.discard()
             raise
 
@@ -252,15 +261,19 @@ class PartitionStore:
             for chunk in chain([msgspec.json.encode(salts)], chunks):
                 self._check_interrupt()
                 yield _LENGTH.pack(len(chunk)) + chunk
-            self._usable_files()  # never reference files that were found corrupt in the meantime
+            # If a file was found corrupt in the meantime, this raises and abandons the snapshot.
+            self._usable_files()
             yield _LENGTH.pack(0)
 
         write_file(self._snapshot, content())
-        self._referenced, self._files = salts, files
+        self._referenced = salts
+        self._files = files
 
     def _delete_unused(self) -> None:
         """Delete the files that neither this process nor the snapshot on disk references."""
-        paths = list(self.folder.glob("*"))  # list first: a compaction may be starting a new file
+        # A compaction names its output before it creates the file. So list the folder first, and
+        # any output in the listing is in `used` too.
+        paths = list(self.folder.glob("*"))
         used = {
             self._snapshot.name,
             self._compaction_output,
@@ -273,6 +286,16 @@ class PartitionStore:
                     path.unlink()
 
 
+def _highest_file_number(folder: Path) -> int:
+    """Return the highest number in a file name such as `ids-17`, or 0 if there is none."""
+    highest = 0
+    for path in folder.glob("*"):
+        _, _, number = path.stem.rpartition("-")
+        if number.isdecimal():
+            highest = max(highest, int(number))
+    return highest
+
+
 def _check_capacity(files: Sequence[Run | Segment]) -> None:
     """Raise OSError if compacting these files would nearly fill the disk.
 
@@ -280,16 +303,24 @@ def _check_capacity(files: Sequence[Run | Segment]) -> None:
     only makes lookups slower.
     """
     folder = files[0].file.path.parent
-    if disk_usage(folder).free < 2 * sum(each.file.size for each in files):
+    input_bytes = sum(stored.file.size for stored in files)
+    if disk_usage(folder).free < 2 * input_bytes:
         raise OSError(ENOSPC, "not enough free space to compact files", str(folder))
 
 
 def _replaced(files: Sequence[_F], old: Sequence[_F], new: _F) -> Sequence[_F]:
-    """Return `files` with `old` replaced by their compacted file `new`."""
-    return [new if each is old[0] else each for each in files if each not in old[1:]]
+    """Return `files` with their compacted file `new` in the place of the first of `old`."""
+    remaining = []
+    for file in files:
+        if file is old[0]:
+            remaining.append(new)
+        elif file not in old:
+            remaining.append(file)
+    return remaining
 
 
 def _open_snapshot(path: Path) -> tuple[dict[str, int], Iterator[bytes]]:
+    """Return a snapshot's manifest, and the chunks that follow it."""
     chunks = _read_chunks(CheckedFile(path))
     try:
         return _SALTS.decode(next(chunks)), chunks
@@ -299,6 +330,9 @@ def _open_snapshot(path: Path) -> tuple[dict[str, int], Iterator[bytes]]:
 
 def _read_chunks(file: CheckedFile) -> Iterator[bytes]:
     at = 0
-    while size := _LENGTH.unpack(file.read(at, _LENGTH.size))[0]:
+    while True:
+        (size,) = _LENGTH.unpack(file.read(at, _LENGTH.size))
+        if size == 0:
+            return
         yield file.read(at + _LENGTH.size, size)
         at += _LENGTH.size + size

@@ -9,6 +9,9 @@ as its account numbers and search terms. A segment holds:
     granules  first sequence, first timestamp and offset of each granule
     marks     sparse index: every 512th index entry
 
+An index entry is `key << 32 | distance`, where the distance is the row's sequence minus the
+segment's first. Sorting the entries therefore groups them by key, and each key's by sequence.
+
 Tiered compaction merges eight adjacent segments of one level into one of the next level, so a
 lookup searches few segments.
 """
@@ -16,7 +19,7 @@ lookup searches few segments.
 import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import accumulate, chain, groupby, pairwise
+from itertools import groupby, pairwise
 from operator import attrgetter
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -25,7 +28,16 @@ import numpy as np
 
 from contracts.arrays import Numbers
 from infra.storage.checked_file import CONTENT_BYTES, CheckedFile, CorruptFileError, write_file
-from infra.storage.rows import RowGranules, Rows, StoredRow, first_row, row_after, row_until
+from infra.storage.rows import (
+    RowGranules,
+    Rows,
+    SequencedRow,
+    StoredRow,
+    first_row,
+    row_after,
+    row_until,
+)
+from infra.storage.sparse_index import every_nth, sample_count
 
 KEYS_MAX: Final = 1 << 31
 """Exclusive upper limit of keys."""
@@ -33,14 +45,17 @@ KEYS_MAX: Final = 1 << 31
 _MAGIC: Final = b"rows\0\0\0\3"
 """A different magic counts as corruption. The tag of the reader's `State` versions the rows."""
 _HEAD: Final = struct.Struct("<8s6q")
+"""The magic, and the fields of `_Head`."""
 _NUMBER_BYTES: Final = 8
+"""Everything after the rows consists of 64-bit integers."""
 _MARK_DISTANCE: Final = 512
+"""Index entries from one mark to the next."""
 _KEY_SHIFT: Final = 32
-_SEQUENCE_MASK: Final = (1 << _KEY_SHIFT) - 1
+_DISTANCE_MASK: Final = (1 << _KEY_SHIFT) - 1
 _MERGED_SEGMENTS: Final = 8
 _MERGED_EVENTS_MAX: Final = 1 << 26
 """A compacted segment covers fewer events than this, so a compaction takes at most a minute."""
-_PART_MARKS: Final = 128
+PART_MARKS: Final = 128
 """Marks' worth of index merged at a time, which bounds the memory that a compaction uses."""
 _PART_BYTES: Final = 1 << 20
 """Bytes of rows that are copied at a time."""
@@ -60,6 +75,15 @@ class _Head(NamedTuple):
     granule_count: int
 
 
+class _Granules(NamedTuple):
+    """The sparse index of the rows, as columns with one element per granule."""
+
+    first_sequences: Numbers
+    first_times_ms: Numbers
+    starts: Numbers
+    """Offset of the granule from the start of the segment's rows."""
+
+
 class Segment:
     """One immutable file of rows. Thread-safe."""
 
@@ -72,25 +96,30 @@ class Segment:
         self.head = _Head(*head)
         self.first_sequence = self.head.first_sequence
         self._index_at = _HEAD.size + self.head.row_bytes
-        granules, index_count = self.head.granule_count, self.head.index_count
-        marks = -(-index_count // _MARK_DISTANCE)
-        numbers = self._numbers(index_count, 3 * granules + marks)
-        self.granules = numbers[: 3 * granules].reshape(3, granules)
-        self.marks = numbers[3 * granules :]
+        """Offset of the index in the file's content."""
+        self.granules, self.marks = self._read_sparse_indexes()
+
         # Single numbers are read from a memoryview several times as fast as from an array.
-        self._firsts, self._times, _ = (each.data for each in self.granules)
-        self._starts = (_HEAD.size + np.append(self.granules[2], self.head.row_bytes)).data
-        """Where each granule starts in the file, and where the last one ends."""
+        self._first_sequences = self.granules.first_sequences.data
+        self._first_times_ms = self.granules.first_times_ms.data
         self._marks = self.marks.data
+        bounds = _HEAD.size + np.append(self.granules.starts, self.head.row_bytes)
+        self._bounds = bounds.data
+        """Where each granule starts in the file's content, and where the last one ends."""
 
     @property
     def memory_bytes(self) -> int:
         """Memory used by the sparse indexes."""
-        return self.granules.nbytes + self._starts.nbytes + self.marks.nbytes
+        granule_bytes = sum(column.nbytes for column in self.granules)
+        return granule_bytes + self._bounds.nbytes + self.marks.nbytes
+
+    # --- rows ---
 
     def until(self, sequence: int) -> StoredRow | None:
         """Return the last row at or before a sequence, or None. Raise CorruptFileError."""
-        return None if sequence < self.first_sequence else next(self.rows_at([sequence]))
+        if sequence < self.first_sequence:
+            return None
+        return next(self.rows_at([sequence]))
 
     def rows_at(self, sequences: Sequence[int]) -> Iterator[StoredRow]:
         """Yield the last row at or before each sequence. Raise CorruptFileError.
@@ -98,32 +127,62 @@ class Segment:
         The sequences are sorted in either direction, and none precedes the segment. A row is only
         read when it is needed, and neighbours share a read.
         """
-        firsts, times, starts = self._firsts, self._times, self._starts
-        numbers = [bisect_right(firsts, sequence) - 1 for sequence in sequences]
-        offsets = [starts[number] for number in numbers]
+        first_sequences = self._first_sequences
+        first_times_ms = self._first_times_ms
+        bounds = self._bounds
+
+        # Per sequence: the number of its granule, that granule's offset, and the block it is in.
+        numbers = [bisect_right(first_sequences, sequence) - 1 for sequence in sequences]
+        offsets = [bounds[number] for number in numbers]
         blocks = self.file.blocks_at(offsets)
-        for sequence, number, at, block in zip(sequences, numbers, offsets, blocks, strict=True):
-            start = at % CONTENT_BYTES
-            if start + starts[number + 1] - at <= CONTENT_BYTES:
-                yield row_until(block, start, firsts[number], times[number], sequence)
-            else:
-                yield row_until(self._granule(number), 0, firsts[number], times[number], sequence)
+
+        data: bytes | bytearray
+        for sequence, number, offset, block in zip(
+            sequences, numbers, offsets, blocks, strict=True
+        ):
+            data = block
+            start = offset % CONTENT_BYTES
+            granule_bytes = bounds[number + 1] - offset
+            if start + granule_bytes > CONTENT_BYTES:  # the granule goes on in the next block
+                data = self._granule(number)
+                start = 0
+            yield row_until(data, start, first_sequences[number], first_times_ms[number], sequence)
 
     def row_after(self, at_ms: int) -> StoredRow | None:
         """Return the first row after `at_ms`, or None. Raise CorruptFileError."""
-        number = bisect_right(self._times, at_ms)
-        if number and (found := row_after(self._granule(number - 1), at_ms)):
-            return found[1]
-        if number == self.head.granule_count:
+        later = bisect_right(self._first_times_ms, at_ms)  # the first granule that begins later
+        if earlier_match := self._match_in_granule_before(later, at_ms):
+            return earlier_match.row
+        if later == self.head.granule_count:
             return None
-        return first_row(self._granule(number), self._firsts[number], self._times[number])
+        granule = self._granule(later)
+        return first_row(granule, self._first_sequences[later], self._first_times_ms[later])
 
     def first_after(self, at_ms: int) -> int | None:
         """Return the sequence of the first row after `at_ms`, or None. Raise CorruptFileError."""
-        number = bisect_right(self._times, at_ms)
-        if number and (found := row_after(self._granule(number - 1), at_ms)):
-            return found[0]
-        return self._firsts[number] if number < self.head.granule_count else None
+        later = bisect_right(self._first_times_ms, at_ms)  # the first granule that begins later
+        if earlier_match := self._match_in_granule_before(later, at_ms):
+            return earlier_match.sequence
+        if later == self.head.granule_count:
+            return None
+        return self._first_sequences[later]
+
+    def row_bytes(self, chunk_bytes: int) -> Iterator[bytes]:
+        """Yield the encoded rows in chunks. Raise CorruptFileError."""
+        for at in range(_HEAD.size, self._index_at, chunk_bytes):
+            yield self.file.read(at, min(chunk_bytes, self._index_at - at))
+
+    def _match_in_granule_before(self, later: int, at_ms: int) -> SequencedRow | None:
+        """Return the first row after `at_ms` in the granule that precedes granule `later`."""
+        if later == 0:
+            return None
+        return row_after(self._granule(later - 1), at_ms)
+
+    def _granule(self, number: int) -> bytes:
+        start = self._bounds[number]
+        return self.file.read(start, self._bounds[number + 1] - start)
+
+    # --- indexes ---
 
     def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
         """Return a key's newest `count` sequences strictly between `after` and `before`.
@@ -131,64 +190,95 @@ class Segment:
         The newest comes first. Raise CorruptFileError.
         """
         low, high = index_range(key, self.first_sequence, after, before)
-        return sequences_in(self._around(low, high, count), low, high, count, self.first_sequence)
+        entries = self._entries_around(low, high, count)
+        return sequences_in(entries, low, high, count, self.first_sequence)
 
     def index(self, low: int, high: int) -> Numbers:
         """Return the index entries in [low, high). Raise CorruptFileError."""
-        entries = self._around(low, high, self.head.index_count)
-        return np.asarray(entries[bisect_left(entries, low) : bisect_left(entries, high)])
+        entries = self._entries_around(low, high, self.head.index_count)
+        start = bisect_left(entries, low)
+        end = bisect_left(entries, high)
+        return np.asarray(entries[start:end])
 
-    def row_bytes(self) -> Iterator[bytes]:
-        """Yield the encoded rows in chunks. Raise CorruptFileError."""
-        for at in range(_HEAD.size, self._index_at, _PART_BYTES):
-            yield self.file.read(at, min(_PART_BYTES, self._index_at - at))
-
-    def _around(self, low: int, high: int, count: int) -> memoryview:
+    def _entries_around(self, low: int, high: int, count: int) -> memoryview:
         """Read a part of the index that includes the last `count` entries in [low, high)."""
-        end = bisect_left(self._marks, high) * _MARK_DISTANCE
-        first = (bisect_left(self._marks, low) - 1) * _MARK_DISTANCE
-        first = max(first, end - _MARK_DISTANCE - count, 0)
-        size = max(min(end, self.head.index_count) - first, 0) * _NUMBER_BYTES
-        return memoryview(self.file.read(self._index_at + first * _NUMBER_BYTES, size)).cast("q")
+        # The range lies between the last mark below `low` and the first that is not below `high`.
+        mark_before = (bisect_left(self._marks, low) - 1) * _MARK_DISTANCE
+        mark_after = bisect_left(self._marks, high) * _MARK_DISTANCE
+        # The range ends at most one mark before `mark_after`, and only its end is wanted.
+        earliest_wanted = mark_after - _MARK_DISTANCE - count
 
-    def _granule(self, number: int) -> bytes:
-        start = self._starts[number]
-        return self.file.read(start, self._starts[number + 1] - start)
+        start = max(mark_before, earliest_wanted, 0)
+        end = min(mark_after, self.head.index_count)
+        size = max(end - start, 0) * _NUMBER_BYTES
+        data = self.file.read(self._index_at + start * _NUMBER_BYTES, size)
+        return memoryview(data).cast("q")  # as 64-bit integers
 
-    def _numbers(self, first: int, count: int) -> Numbers:
-        """Read `count` int64 values. `first` is counted from the start of the index."""
-        at = self._index_at + first * _NUMBER_BYTES
-        return np.frombuffer(self.file.read(at, max(count, 0) * _NUMBER_BYTES), np.int64)
+    def _read_sparse_indexes(self) -> tuple[_Granules, Numbers]:
+        """Read the granules' columns and the marks, which follow the index in that order."""
+        at = self._index_at + self.head.index_count * _NUMBER_BYTES
+        column_count = len(_Granules._fields)
+        marks_start = column_count * self.head.granule_count
+        mark_count = sample_count(self.head.index_count, _MARK_DISTANCE)
+        size = max(marks_start + mark_count, 0) * _NUMBER_BYTES
+        numbers = np.frombuffer(self.file.read(at, size), np.int64)
+        columns = numbers[:marks_start].reshape(column_count, self.head.granule_count)
+        return _Granules(*columns), numbers[marks_start:]
+
+
+# --- index entries, which a reader's memtable uses too ---
 
 
 def sorted_index(index: Numbers, first_sequence: int) -> Numbers:
-    """Pack keys and sequences, shape (2, n), into sorted index entries."""
+    """Pack keys and sequences, shape (2, n), into sorted index entries.
+
+    >>> entries = sorted_index(np.array([[7, 3, 7], [100, 101, 102]]), first_sequence=100)
+    >>> [hex(entry) for entry in entries]
+    ['0x300000001', '0x700000000', '0x700000002']
+    """
     keys, sequences = index
-    entries: Numbers = keys << _KEY_SHIFT | (sequences - first_sequence)
+    entries: Numbers = (keys << _KEY_SHIFT) | (sequences - first_sequence)
     entries.sort()  # unlike Python's sort, NumPy's releases the GIL
     return entries
 
 
 def index_range(key: int, first_sequence: int, after: int, before: int) -> tuple[int, int]:
-    """Return the bounds [low, high) of a key's index entries in (after, before)."""
-    zero = key << _KEY_SHIFT
-    return zero + _distance(after + 1 - first_sequence), zero + _distance(before - first_sequence)
+    """Return the bounds [low, high) of a key's index entries with sequences in (after, before).
+
+    >>> [hex(bound) for bound in index_range(7, first_sequence=100, after=0, before=102)]
+    ['0x700000000', '0x700000002']
+    """
+    key_bits = key << _KEY_SHIFT
+    low = key_bits + _clamped(after + 1 - first_sequence)
+    high = key_bits + _clamped(before - first_sequence)
+    return low, high
 
 
-def _distance(events: int) -> int:
+def _clamped(distance: int) -> int:
     """Clamp a distance between sequences to what an index entry can hold."""
-    return 0 if events < 0 else min(events, _SEQUENCE_MASK)
+    if distance < 0:
+        return 0
+    return min(distance, _DISTANCE_MASK)
 
 
 def sequences_in(
     entries: memoryview, low: int, high: int, count: int, first_sequence: int
 ) -> list[int]:
-    """Return the sequences in the last `count` index entries in [low, high), newest first."""
-    stop = bisect_left(entries, high)
-    if not stop or entries[stop - 1] < low:
-        return []  # as in most parts of a long history
-    start = bisect_left(entries, low, max(stop - count, 0), stop)
-    return [first_sequence + (each & _SEQUENCE_MASK) for each in entries[start:stop][::-1].tolist()]
+    """Return the sequences in the last `count` index entries in [low, high), newest first.
+
+    >>> entries = np.array([0x3_0000_0001, 0x7_0000_0000, 0x7_0000_0002]).data
+    >>> sequences_in(entries, 0x7_0000_0000, 0x7_0000_0009, count=5, first_sequence=100)
+    [102, 100]
+    """
+    end = bisect_left(entries, high)
+    if end == 0 or entries[end - 1] < low:
+        return []  # the usual case: most parts of a long history lack a given key
+    start = bisect_left(entries, low, max(end - count, 0), end)
+    newest_first = entries[start:end][::-1]
+    return [first_sequence + (entry & _DISTANCE_MASK) for entry in newest_first.tolist()]
+
+
+# --- writing and compaction ---
 
 
 def write_segment(path: Path, rows: Iterable[Rows], index: Numbers) -> Segment:
@@ -196,15 +286,26 @@ def write_segment(path: Path, rows: Iterable[Rows], index: Numbers) -> Segment:
 
     `index` has shape (2, n): keys, and the sequence of a row for each key, in any order.
     """
-    granules = RowGranules(_HEAD.size)
-    for each in rows:
-        granules.add(each)
-    granules.finish()
-    positions = np.array(granules.positions, np.int64).T
-    first, granule_count = granules.positions[0][0], len(granules.positions)
-    numbers = sorted_index(index, first)
-    head = _Head(0, first, granules.last_sequence, granules.size, len(numbers), granule_count)
-    return _write(path, head, granules.data, [numbers], positions)
+    encoded = RowGranules(_HEAD.size)
+    for part in rows:
+        encoded.add(part)
+    encoded.finish()
+    granules = _Granules(
+        first_sequences=np.array(encoded.first_sequences, np.int64),
+        first_times_ms=np.array(encoded.first_times_ms, np.int64),
+        starts=np.array(encoded.starts, np.int64),
+    )
+    first_sequence = encoded.first_sequences[0]
+    entries = sorted_index(index, first_sequence)
+    head = _Head(
+        level=0,
+        first_sequence=first_sequence,
+        last_sequence=encoded.last_sequence,
+        row_bytes=encoded.size,
+        index_count=len(entries),
+        granule_count=len(encoded.starts),
+    )
+    return _write(path, head, encoded.data, [entries], granules)
 
 
 def due_for_compaction(segments: Iterable[Segment]) -> Sequence[Segment]:
@@ -217,66 +318,91 @@ def due_for_compaction(segments: Iterable[Segment]) -> Sequence[Segment]:
     return []
 
 
-def merge(path: Path, segments: Sequence[Segment], check_interrupt: Callable[[], None]) -> Segment:
+def merge(
+    path: Path,
+    segments: Sequence[Segment],
+    check_interrupt: Callable[[], None],
+    *,
+    part_marks: int = PART_MARKS,
+    part_bytes: int = _PART_BYTES,
+) -> Segment:
     """Compact adjacent segments into a new one. Raise CorruptFileError.
 
     This can take a minute, so `check_interrupt` is called many times a second. It may raise to
-    abort the compaction.
+    abort the compaction. Memory holds `part_bytes` of rows, or `part_marks` of index, at a time.
     """
     heads = [segment.head for segment in segments]
-    starts = [0, *accumulate(head.row_bytes for head in heads)]
-    head = _Head(
+    merged_head = _Head(
         level=heads[0].level + 1,
         first_sequence=heads[0].first_sequence,
         last_sequence=heads[-1].last_sequence,
-        row_bytes=starts[-1],
+        row_bytes=sum(head.row_bytes for head in heads),
         index_count=sum(head.index_count for head in heads),
         granule_count=sum(head.granule_count for head in heads),
     )
-    granules = np.concatenate(
-        [
-            segment.granules + np.array([[0], [0], [start]])
-            for segment, start in zip(segments, starts, strict=False)
-        ],
-        axis=1,
-    )
 
     def rows() -> Iterator[bytes]:
-        for part in chain.from_iterable(segment.row_bytes() for segment in segments):
-            check_interrupt()
-            yield part
+        for segment in segments:
+            for chunk in segment.row_bytes(part_bytes):
+                check_interrupt()
+                yield chunk
 
-    return _write(path, head, rows(), _merged_index(segments, check_interrupt), granules)
+    index = _merged_index(segments, check_interrupt, part_marks)
+    return _write(path, merged_head, rows(), index, _merged_granules(segments))
+
+
+def _merged_granules(segments: Sequence[Segment]) -> _Granules:
+    """Return the granules of adjacent segments, once their rows are copied one after another."""
+    starts = []
+    earlier_row_bytes = 0
+    for segment in segments:
+        starts.append(earlier_row_bytes + segment.granules.starts)
+        earlier_row_bytes += segment.head.row_bytes
+    return _Granules(
+        first_sequences=np.concatenate([segment.granules.first_sequences for segment in segments]),
+        first_times_ms=np.concatenate([segment.granules.first_times_ms for segment in segments]),
+        starts=np.concatenate(starts),
+    )
 
 
 def _merged_index(
-    segments: Sequence[Segment], check_interrupt: Callable[[], None]
+    segments: Sequence[Segment], check_interrupt: Callable[[], None], part_marks: int
 ) -> Iterator[Numbers]:
-    """Yield the merged index of adjacent segments, rebased on the first one's first sequence."""
-    shifts = [segment.first_sequence - segments[0].first_sequence for segment in segments]
-    shifted = list(zip(segments, shifts, strict=True))
-    marks = np.sort(np.concatenate([segment.marks + shift for segment, shift in shifted]))
-    bounds = [0, *marks[_PART_MARKS::_PART_MARKS].tolist(), KEYS_MAX << _KEY_SHIFT]
-    for low, high in pairwise(bounds):
+    """Yield the merged index of adjacent segments, in consecutive sorted parts."""
+    # An entry counts from its own segment's first sequence. Adding the segment's shift makes it
+    # count from the first sequence of the merged segment.
+    shifts = {segment: segment.first_sequence - segments[0].first_sequence for segment in segments}
+
+    # The marks are an even sample of all entries, so they divide those into parts of similar size.
+    marks = np.sort(np.concatenate([segment.marks + shift for segment, shift in shifts.items()]))
+    dividers = marks[part_marks::part_marks].tolist()
+    beyond_all_entries = KEYS_MAX << _KEY_SHIFT
+
+    for low, high in pairwise([0, *dividers, beyond_all_entries]):
         check_interrupt()
-        parts = [segment.index(low - shift, high - shift) + shift for segment, shift in shifted]
-        yield np.sort(np.concatenate(parts))
+        entries = [
+            segment.index(low - shift, high - shift) + shift for segment, shift in shifts.items()
+        ]
+        yield np.sort(np.concatenate(entries))
 
 
 def _write(
-    path: Path, head: _Head, rows: Iterable[bytes], index: Iterable[Numbers], granules: Numbers
+    path: Path, head: _Head, rows: Iterable[bytes], index: Iterable[Numbers], granules: _Granules
 ) -> Segment:
+    """Write and open a segment. The `index` comes in consecutive sorted parts."""
+
     def content() -> Iterator[bytes]:
         yield _HEAD.pack(_MAGIC, *head)
         yield from rows
-        marks, before = [], 0
-        for part in index:
-            marks.append(part[-before % _MARK_DISTANCE :: _MARK_DISTANCE].copy())
-            before += len(part)
-            yield part.tobytes()
-        assert before == head.index_count, "every index entry is written once"
-        yield granules.tobytes()
-        yield from (each.tobytes() for each in marks)
+        marks = []
+        entries_written = 0
+        for entries in index:
+            marks.append(every_nth(entries, _MARK_DISTANCE, entries_written))
+            entries_written += len(entries)
+            yield entries.tobytes()
+        assert entries_written == head.index_count, "every index entry is written once"
+        yield from (column.tobytes() for column in granules)
+        yield from (part.tobytes() for part in marks)
 
     write_file(path, content())
     return Segment(path)

@@ -1,16 +1,17 @@
 """The LSM tree that stores transfer ids permanently: a memtable, and sorted runs on disk.
 
-Records have a fixed width and begin with their key, a 16-byte random fingerprint. A run holds:
+Records have a fixed width and begin with a 16-byte random fingerprint. A run holds:
 
     header       magic, record count and record width
-    records      sorted by the first 8 bytes of their fingerprints
-    filter       blocked Bloom filter, 22 bits per key (Putze, Sanders and Singler, 2007)
-    fence keys   sparse index: the first 8 bytes of every 32nd record
+    records      sorted by their sort keys, which are the first 8 bytes of their fingerprints
+    filter       Bloom filter of the sort keys (`infra.storage.bloom_filter`)
+    fence keys   sparse index: the first sort key of each granule, which is 32 records
 
 Runs are immutable, and only their filters and fence keys stay in memory. Size-tiered compaction
 merges eight runs of similar size into one, so a lookup searches few runs.
 
-Few keys have several records: those of totals that only grow. A lookup returns the greatest.
+A fingerprint normally has one record. A total that only grows may have several, because each new
+value is another record. A lookup therefore returns the greatest.
 """
 
 import struct
@@ -23,17 +24,27 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
+from infra.storage import bloom_filter
+from infra.storage.bloom_filter import SORT_KEY_BYTES
 from infra.storage.checked_file import CheckedFile, CorruptFileError, write_file
-from infra.storage.fingerprint_table import FEW_KEYS, FingerprintTable
+from infra.storage.fingerprint_table import ABSENT, FEW_KEYS, FingerprintTable
+from infra.storage.sparse_index import every_nth, sample_count
 
 KEY_BYTES: Final = 16
+"""Size of a fingerprint."""
 FINGERPRINT: Final = np.dtype(f"V{KEY_BYTES}")
+"""Makes each fingerprint one element of an array."""
 
 _HEAD: Final = struct.Struct("<8sQQ")
+"""The magic, the record count and the record width."""
 _MAGIC: Final = b"ids\0\0\0\0\4"
 _GRANULE_RECORDS: Final = 32
-_FILTER_BITS: Final = 22
+_STORED_SORT_KEY: Final = np.dtype(f">u{SORT_KEY_BYTES}")
+_SORT_KEYS_END: Final = 2**64
+"""Exclusive upper limit of sort keys."""
 _RUNS_PER_TIER: Final = 8
+_BITS_PER_TIER: Final = 3
+"""The record counts of one tier span this many powers of two, which is a factor of eight."""
 _PART_RECORDS: Final = 65_536
 """Records merged at a time, which bounds the memory that a compaction uses."""
 _SCALAR_KEYS_MAX: Final = 8
@@ -45,19 +56,16 @@ Keys = NDArray[np.uint64]
 """Sort keys: the first 8 bytes of each fingerprint as a big-endian integer."""
 FingerprintList = Sequence[bytes] | NDArray[np.void]
 
-_HALF: Final = np.uint64(32)
-_ONE: Final = np.uint64(1)
-_SHIFTS: Final = range(0, 30, 6)
-_BIT_SHIFTS: Final = np.array(_SHIFTS, np.uint64)[:, None]
-_BIT_MASK: Final = np.uint64(63)
-
 
 class Memtable:
     """Records that have not been flushed to a run yet. Their fingerprints are distinct."""
 
     def __init__(self, width: int) -> None:
         self._width = width
-        self._records, self._numbers = bytearray(), FingerprintTable()
+        self._records = bytearray()
+        """All records, in the order in which they were added."""
+        self._numbers = FingerprintTable()
+        """Fingerprint → the index of its record."""
 
     def __len__(self) -> int:
         return len(self._records) // self._width
@@ -65,7 +73,7 @@ class Memtable:
     @property
     def all(self) -> Records:
         """A view of all records. No record can be added while the view is alive."""
-        return _rows(self._records, self._width)
+        return _as_records(self._records, self._width)
 
     def add(self, records: Records) -> None:
         """Add records whose fingerprints are not present yet."""
@@ -83,10 +91,12 @@ class Memtable:
             return {}
         if len(fingerprints) > FEW_KEYS:
             numbers = self._numbers.find(np.array(fingerprints, FINGERPRINT))
-            return by_fingerprint(self.all[numbers[numbers >= 0]])
+            present_numbers = numbers[numbers != ABSENT]
+            return by_fingerprint(self.all[present_numbers])
         found = {}
         for fingerprint in map(bytes, fingerprints):
-            if (number := self._numbers.get(fingerprint)) >= 0:
+            number = self._numbers.get(fingerprint)
+            if number != ABSENT:
                 start = number * self._width
                 found[fingerprint] = bytes(self._records[start : start + self._width])
         return found
@@ -95,19 +105,25 @@ class Memtable:
 class Run:
     """A sorted run: one immutable file of records."""
 
-    def __init__(self, path: Path) -> None:
-        """Open a run and load its Bloom filter and fence keys. Raise CorruptFileError."""
+    def __init__(self, path: Path, part_records: int = _PART_RECORDS) -> None:
+        """Open a run and load its Bloom filter and fence keys. Raise CorruptFileError.
+
+        Those are copied `part_records` numbers at a time.
+        """
         self.file = CheckedFile(path)
         magic, self.count, self.width = _HEAD.unpack(self.file.read(0, _HEAD.size))
         if magic != _MAGIC:
             raise CorruptFileError(f"{path} is not a sorted run of ids")
+
+        # The filter and the fence keys follow the records, and are read into one array.
+        word_count = bloom_filter.word_count(self.count)
+        numbers = np.empty(word_count + sample_count(self.count, _GRANULE_RECORDS), np.uint64)
         at = _HEAD.size + self.count * self.width
-        words, granules = _word_count(self.count), -(-self.count // _GRANULE_RECORDS)
-        numbers = np.empty(words + granules, np.uint64)
-        for chunk in _chunks(numbers):
+        for chunk in _chunks(numbers, part_records):
             chunk[:] = np.frombuffer(self.file.read(at, chunk.nbytes), np.uint64)
             at += chunk.nbytes
-        self.filter, self._fence_keys = numbers[:words], numbers[words:]
+        self.filter = numbers[:word_count]
+        self._fence_keys = numbers[word_count:]
 
     @property
     def memory_bytes(self) -> int:
@@ -115,45 +131,56 @@ class Run:
         return self.filter.nbytes + self._fence_keys.nbytes
 
     def records(self, fingerprints: Sequence[bytes], keys: Keys) -> Iterator[tuple[bytes, bytes]]:
-        """Yield (fingerprint, record) for their records in this run. Raise CorruptFileError."""
-        known, records = (0, 0), b""
-        for granules, fingerprint in sorted(
-            zip(self._granules(keys, keys), fingerprints, strict=True)
-        ):
-            if granules != known:  # in a large lookup, many fingerprints share their granules
-                known, records = granules, self._read(*granules)
-            at = records.find(fingerprint)
+        """Yield (fingerprint, record) for each record that has one of these fingerprints.
+
+        `keys` has the sort key of each fingerprint. Raise CorruptFileError.
+        """
+        # In a large lookup, many fingerprints share their granules. In this order they are
+        # adjacent, and share a read.
+        in_file_order = sorted(zip(self._granules(keys, keys), fingerprints, strict=True))
+        loaded_granules = (0, 0)  # an empty range
+        loaded = b""
+        for granules, fingerprint in in_file_order:
+            if granules != loaded_granules:
+                loaded = self._read(*granules)
+                loaded_granules = granules
+            at = loaded.find(fingerprint)
             while at >= 0:
-                if not at % self.width:  # skip matches not aligned with a record
-                    yield fingerprint, records[at : at + self.width]
-                at = records.find(fingerprint, at + 1)
+                if at % self.width == 0:  # the same bytes could also occur inside a record
+                    yield fingerprint, loaded[at : at + self.width]
+                at = loaded.find(fingerprint, at + 1)
 
     def parts(self) -> Iterator[Records]:
         """Yield all records, a bounded number at a time. Raise CorruptFileError."""
-        step = _PART_RECORDS // _GRANULE_RECORDS
-        for first in range(0, len(self._fence_keys), step):
-            yield _rows(self._read(first, first + step), self.width)
+        part_granules = _PART_RECORDS // _GRANULE_RECORDS
+        for first in range(0, len(self._fence_keys), part_granules):
+            yield _as_records(self._read(first, first + part_granules), self.width)
 
     def between(self, low: int, high: int) -> Records:
-        """Return the records with low <= key <= high, in order. Raise CorruptFileError."""
-        lowest, highest = np.array([[low], [high]], np.uint64)
-        (granules,) = self._granules(lowest, highest)
-        records = _rows(self._read(*granules), self.width)
-        keys = _keys(records)
-        chosen: Records = records[(keys >= lowest) & (keys <= highest)]
-        return chosen
+        """Return the records with low <= sort key <= high, in order. Raise CorruptFileError."""
+        low_key = np.array([low], np.uint64)
+        high_key = np.array([high], np.uint64)
+        (granules,) = self._granules(low_key, high_key)
+        records = _as_records(self._read(*granules), self.width)
+        keys = _sort_keys(records)
+        is_in_range = (keys >= low_key) & (keys <= high_key)
+        in_range: Records = records[is_in_range]
+        return in_range
 
-    def _granules(self, low: Keys, high: Keys) -> Iterator[tuple[int, int]]:
-        """Yield for each key range [low, high] the half-open range of granules that may hold it."""
-        firsts = np.maximum(self._fence_keys.searchsorted(low) - 1, 0)
-        return zip(
-            firsts.tolist(), self._fence_keys.searchsorted(high, "right").tolist(), strict=True
-        )
+    def _granules(self, lows: Keys, highs: Keys) -> Iterator[tuple[int, int]]:
+        """Yield for each key range [low, high] the granules [first, end) that may hold it."""
+        # The last granule that begins below `low` may reach into the range.
+        beginning_below = self._fence_keys.searchsorted(lows)
+        firsts = np.maximum(beginning_below - 1, 0)
+        ends = self._fence_keys.searchsorted(highs, "right")
+        return zip(firsts.tolist(), ends.tolist(), strict=True)
 
     def _read(self, first_granule: int, end_granule: int) -> bytes:
+        """Return the records of the granules in [first_granule, end_granule)."""
         first = first_granule * _GRANULE_RECORDS
-        count = min(end_granule * _GRANULE_RECORDS, self.count) - first
-        return self.file.read(_HEAD.size + first * self.width, max(count, 0) * self.width)
+        end = min(end_granule * _GRANULE_RECORDS, self.count)
+        count = max(end - first, 0)
+        return self.file.read(_HEAD.size + first * self.width, count * self.width)
 
 
 def find(runs: Collection[Run], fingerprints: FingerprintList) -> dict[bytes, bytes]:
@@ -161,134 +188,146 @@ def find(runs: Collection[Run], fingerprints: FingerprintList) -> dict[bytes, by
     found: dict[bytes, bytes] = {}
     if not runs:
         return found
-    if len(fingerprints) <= _SCALAR_KEYS_MAX and not _may_hold_any(runs, fingerprints):
+    if len(fingerprints) <= _SCALAR_KEYS_MAX and not bloom_filter.may_hold_any(runs, fingerprints):
         return found
-    fingerprints = np.array(fingerprints, FINGERPRINT)
-    keys = fingerprints.view(">u8")[::2].astype(np.uint64)
-    order = np.argsort(keys)  # sorted keys probe the filters sequentially
-    bits = _bits(keys[order])
-    # Compute the word indexes for all runs at once: a NumPy call costs as much as several lookups.
-    word_counts = np.array([[len(run.filter)] for run in runs], np.uint64)
-    for run, words in zip(runs, _words(keys[order], word_counts), strict=True):
-        candidates = order[run.filter[words] & bits == bits]
+
+    # Work out where each key's bits are. In sorted order, keys probe a filter sequentially.
+    wanted = np.array(fingerprints, FINGERPRINT)
+    halves = wanted.view(_STORED_SORT_KEY)  # two per fingerprint, of which the first is its key
+    keys = halves[::2].astype(np.uint64)
+    order = np.argsort(keys)
+    sorted_keys = keys[order]
+    masks = bloom_filter.bit_masks(sorted_keys)
+    # One call covers all runs, because a NumPy call costs as much as several lookups.
+    word_indexes_by_run = bloom_filter.word_indexes(sorted_keys, [len(run.filter) for run in runs])
+
+    # Search each run's file only for the candidates, whose bits are all set in the run's filter.
+    for run, word_indexes in zip(runs, word_indexes_by_run, strict=True):
+        has_all_bits = (run.filter[word_indexes] & masks) == masks
+        candidates = order[has_all_bits]  # indexes in `wanted` and `keys`
         if len(candidates):
-            for key, record in run.records(fingerprints[candidates].tolist(), keys[candidates]):
-                found[key] = max(record, found.get(key, b""))
+            for fingerprint, record in run.records(wanted[candidates].tolist(), keys[candidates]):
+                found[fingerprint] = max(record, found.get(fingerprint, b""))
     return found
 
 
-def by_fingerprint(records: Records) -> dict[bytes, bytes]:
-    """Index records by their fingerprints."""
-    keys = np.ascontiguousarray(records[:, :KEY_BYTES]).view(FINGERPRINT)
-    rows = np.ascontiguousarray(records).view(f"V{records.shape[1]}")
-    return dict(zip(keys.ravel().tolist(), rows.ravel().tolist(), strict=True))
+# --- writing and compaction ---
 
 
 def write_run(path: Path, records: Records) -> Run:
     """Sort records and write them as a new run."""
-    return _write(path, [_sorted(records)], *records.shape)
+    count, width = records.shape
+    return _write(path, [_sorted(records)], count, width, _PART_RECORDS)
 
 
 def due_for_compaction(runs: Iterable[Run]) -> list[Run]:
     """Return a tier of similarly sized runs to compact, or an empty list if no tier is full."""
     tiers = defaultdict(list)
     for run in runs:
-        tiers[run.count.bit_length() // 3].append(run)
-    return next((tier for tier in tiers.values() if len(tier) >= _RUNS_PER_TIER), [])
+        tiers[run.count.bit_length() // _BITS_PER_TIER].append(run)
+    for tier in tiers.values():
+        if len(tier) >= _RUNS_PER_TIER:
+            return tier
+    return []
 
 
-def merge(path: Path, runs: Sequence[Run], check_interrupt: Callable[[], None]) -> Run:
-    """Compact several runs into a new one. Raise CorruptFileError.
+def merge(
+    path: Path,
+    runs: Sequence[Run],
+    check_interrupt: Callable[[], None],
+    *,
+    part_records: int = _PART_RECORDS,
+) -> Run:
+    """Compact several runs into a new one, about `part_records` at a time. Raise CorruptFileError.
 
     This can take minutes, so `check_interrupt` is called many times a second. It may raise to abort
     the compaction.
     """
-    return _write(
-        path, _merged(runs, check_interrupt), sum(run.count for run in runs), runs[0].width
-    )
+    count = sum(run.count for run in runs)
+    part_count = count // part_records + 1
+    parts = _merged(runs, part_count, check_interrupt)
+    return _write(path, parts, count, runs[0].width, part_records)
 
 
-def _write(path: Path, parts: Iterable[Records], count: int, width: int) -> Run:
-    """Write a run from consecutive sorted parts."""
-
-    def content() -> Iterator[bytes]:
-        words = np.zeros(_word_count(count), np.uint64)
-        yield _HEAD.pack(_MAGIC, count, width)
-        firsts, before = [], 0
-        for records in parts:
-            keys = _keys(records)
-            _fill(words, keys)
-            firsts.append(keys[-before % _GRANULE_RECORDS :: _GRANULE_RECORDS].copy())
-            before += len(records)
-            yield records.tobytes()
-        assert before == count, "every record is written once"
-        yield from (chunk.tobytes() for chunk in _chunks(words))
-        yield from (chunk.tobytes() for chunk in firsts)
-
-    write_file(path, content())
-    return Run(path)
-
-
-def _merged(runs: Sequence[Run], check_interrupt: Callable[[], None]) -> Iterator[Records]:
-    """Yield the records of several runs in order."""
-    parts = sum(run.count for run in runs) // _PART_RECORDS + 1
-    for low, end in pairwise(number * 2**64 // parts for number in range(parts + 1)):
+def _merged(
+    runs: Sequence[Run], part_count: int, check_interrupt: Callable[[], None]
+) -> Iterator[Records]:
+    """Yield the records of several runs in consecutive sorted parts."""
+    # Sort keys are uniformly random, so equal ranges of them have about equally many records.
+    bounds = (number * _SORT_KEYS_END // part_count for number in range(part_count + 1))
+    for low, end in pairwise(bounds):
         check_interrupt()
         yield _sorted(np.concatenate([run.between(low, end - 1) for run in runs]))
 
 
-def _chunks(numbers: Keys) -> Iterator[Keys]:
+def _write(path: Path, parts: Iterable[Records], count: int, width: int, part_records: int) -> Run:
+    """Write and open a run of `count` records, which come in consecutive sorted parts."""
+
+    def content() -> Iterator[bytes]:
+        yield _HEAD.pack(_MAGIC, count, width)
+        filter_words = np.zeros(bloom_filter.word_count(count), np.uint64)
+        fence_keys = []
+        records_written = 0
+        for records in parts:
+            keys = _sort_keys(records)
+            bloom_filter.insert(filter_words, keys)
+            fence_keys.append(every_nth(keys, _GRANULE_RECORDS, records_written))
+            records_written += len(records)
+            yield records.tobytes()
+        assert records_written == count, "every record is written once"
+        yield from (chunk.tobytes() for chunk in _chunks(filter_words, part_records))
+        yield from (chunk.tobytes() for chunk in fence_keys)
+
+    write_file(path, content())
+    return Run(path, part_records)
+
+
+def _chunks(numbers: NDArray[np.uint64], size: int) -> Iterator[NDArray[np.uint64]]:
     """Yield views of consecutive chunks, because a copy of a whole filter may not fit in memory."""
-    for at in range(0, len(numbers), _PART_RECORDS):
-        yield numbers[at : at + _PART_RECORDS]
+    for start in range(0, len(numbers), size):
+        yield numbers[start : start + size]
 
 
-def _rows(records: bytes | bytearray, width: int) -> Records:
-    return np.frombuffer(records, np.uint8).reshape(-1, width)
+# --- arrays of records ---
+
+
+def by_fingerprint(records: Records) -> dict[bytes, bytes]:
+    """Return fingerprint → record, for records whose first 16 bytes are their fingerprint."""
+    fingerprints = _as_bytes(records[:, :KEY_BYTES])
+    return dict(zip(fingerprints, _as_bytes(records), strict=True))
+
+
+def _as_bytes(records: Records) -> list[bytes]:
+    """Return each row as `bytes`, without a loop in Python.
+
+    >>> _as_bytes(_as_records(b"aabbcc", 2))
+    [b'aa', b'bb', b'cc']
+    """
+    _, width = records.shape
+    one_element_per_row = np.ascontiguousarray(records).view(f"V{width}")
+    rows: list[bytes] = one_element_per_row.ravel().tolist()
+    return rows
+
+
+def _as_records(data: bytes | bytearray, width: int) -> Records:
+    """View bytes as one row per record, without copying them."""
+    return np.frombuffer(data, np.uint8).reshape(-1, width)
 
 
 def _sorted(records: Records) -> Records:
-    return records.take(np.argsort(_keys(records)), axis=0)
+    order = np.argsort(_sort_keys(records))
+    return records.take(order, axis=0)
 
 
-def _keys(records: Records) -> Keys:
-    whole = np.ascontiguousarray(records)
-    return np.ndarray(len(whole), ">u8", whole, strides=whole.strides[:1]).astype(np.uint64)
+def _sort_keys(records: Records) -> Keys:
+    """Return the first 8 bytes of each record as a big-endian integer.
 
-
-# --- blocked Bloom filter: each key sets 5 bits in one 64-bit word ---
-
-
-def _word_count(records: int) -> int:
-    return records * _FILTER_BITS // 64 + 1
-
-
-def _words(keys: Keys, word_count: Keys) -> NDArray[np.int64]:
-    """Return the index of each key's filter word. Sorted keys yield sorted indexes."""
-    return ((keys >> _HALF) * word_count >> _HALF).view(np.int64)
-
-
-def _bits(keys: Keys) -> Keys:
-    bits: Keys = np.bitwise_or.reduce(_ONE << (keys >> _BIT_SHIFTS & _BIT_MASK), axis=0)
-    return bits
-
-
-def _may_hold_any(runs: Collection[Run], fingerprints: FingerprintList) -> bool:
-    """Return whether a filter has the bits of a key: `_words` and `_bits` without NumPy."""
-    for fingerprint in map(bytes, fingerprints):
-        key = int.from_bytes(fingerprint[:8], "big")
-        bits = 0
-        for shift in _SHIFTS:
-            bits |= 1 << (key >> shift & 63)
-        for run in runs:
-            if run.filter.item((key >> 32) * len(run.filter) >> 32) & bits == bits:
-                return True
-    return False
-
-
-def _fill(words: Keys, keys: Keys) -> None:
-    """Insert sorted keys into the Bloom filter."""
-    if len(keys):
-        indexes = _words(keys, np.array([len(words)], np.uint64))
-        starts = np.flatnonzero(np.diff(indexes, prepend=-1))
-        words[indexes[starts]] |= np.bitwise_or.reduceat(_bits(keys), starts)
+    >>> data = b"".join(key.to_bytes(8, "big") + b"more" for key in (7, 300, 2))
+    >>> _sort_keys(_as_records(data, 12)).tolist()
+    [7, 300, 2]
+    """
+    contiguous = np.ascontiguousarray(records)
+    record_stride, _ = contiguous.strides
+    # This view reads one integer at the start of each record, and steps over the other bytes.
+    stored = np.ndarray(len(records), _STORED_SORT_KEY, contiguous, strides=(record_stride,))
+    return stored.astype(np.uint64)

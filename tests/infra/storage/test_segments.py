@@ -85,11 +85,7 @@ def test_segments_behave_like_a_list_of_rows(
     check([merge(folder / "merged", found, check_interrupt)], written, Random(seed))
 
 
-def test_a_large_index_is_compacted_in_parts(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(segments, "_PART_MARKS", 1)
-    monkeypatch.setattr(segments, "_PART_BYTES", 1_000)
+def test_a_large_index_is_compacted_in_parts(tmp_path: Path) -> None:
     written = parts(1, [4_000] * 8)
     found = [
         write_segment(tmp_path / str(number), [part.rows], part.index())
@@ -97,7 +93,7 @@ def test_a_large_index_is_compacted_in_parts(
     ]
     assert due_for_compaction(found[1:]) == []
     assert due_for_compaction(found) == found
-    merged = merge(tmp_path / "merged", found, check_interrupt)
+    merged = merge(tmp_path / "merged", found, check_interrupt, part_marks=1, part_bytes=1_000)
     check([merged], written, Random(1))
     assert merged.memory_bytes < 8_000 * 8
     assert due_for_compaction([merged, *found[:7]]) == []

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from infra.storage import checked_file, sorted_runs
+from infra.storage import checked_file
 from infra.storage.sorted_runs import (
     FINGERPRINT,
     KEY_BYTES,
@@ -115,7 +115,6 @@ def test_a_compaction_of_any_size_fits_in_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It needs two filters of 3 bytes an id, and the same for all else, however many ids."""
-    monkeypatch.setattr(sorted_runs, "_PART_RECORDS", 1_024)
     monkeypatch.setattr(checked_file, "_CONTENT_BLOCKS", 16)
     monkeypatch.setattr(checked_file, "_STRIPE_BLOCKS", 32)
     names, runs = random_names(3, 160_000), list[Run]()
@@ -126,7 +125,7 @@ def test_a_compaction_of_any_size_fits_in_memory(
     # The tracer sees the whole process, which may grow a table of its own during one of the runs.
     for name in ("first", "second"):
         tracemalloc.start()
-        merged = merge(tmp_path / name, runs, check_interrupt)
+        merged = merge(tmp_path / name, runs, check_interrupt, part_records=1_024)
         peaks_bytes.append(tracemalloc.get_traced_memory()[1])
         tracemalloc.stop()
     assert min(peaks_bytes) < 7 * len(names) + 500_000

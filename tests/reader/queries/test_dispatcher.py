@@ -142,7 +142,7 @@ queries = st.lists(
 def _tiny_segments() -> Iterator[None]:
     """Give a short journal many granules, marks and compactions."""
     with pytest.MonkeyPatch.context() as patch:
-        for name in ("_MARK_DISTANCE", "_MERGED_SEGMENTS", "_PART_MARKS"):
+        for name in ("_MARK_DISTANCE", "_MERGED_SEGMENTS"):
             patch.setattr(segments, name, 2)
         patch.setattr(rows, "CONTENT_BYTES", 100)
         yield
@@ -168,7 +168,7 @@ def _store_some(desk: Desk, choice: int) -> None:
     if choice > 1:
         desk.end_flush()
     if choice > 2:
-        desk.files.merge()
+        desk.files.merge(part_marks=2)
 
 
 @examples(10)
@@ -182,7 +182,7 @@ def test_history_matches_the_model_after_restarts(frames: list, data: st.DataObj
             desk.take(writer.frames[at])
             if data.draw(st.booleans()):
                 desk.store_pending()
-                desk.files.merge()
+                desk.files.merge(part_marks=2)
                 desk = Desk(Path(folder))
         asyncio.run(_check(desk, writer.books, _everything(writer)))
 
@@ -199,7 +199,7 @@ def test_transactions_and_holds_match_the_model_across_flushes_and_restarts(tmp_
                 desk.take(frame)
                 if at % 3 == number:
                     desk.store_pending()
-                    desk.files.merge()
+                    desk.files.merge(part_marks=2)
                     desk = Desk(folder)
             asyncio.run(_check(desk, writer.books, _everything(writer)))
 
@@ -217,7 +217,7 @@ def test_history_is_correct_during_flushes_and_compactions(tmp_path: Path) -> No
 
         def take_all() -> None:
             nonlocal applied
-            merging = threads.submit(desk.files.merge)
+            merging = threads.submit(desk.files.merge, part_marks=2)
             for number, frame in enumerate(writer.frames[2:]):
                 desk.take(frame)
                 applied = desk.projection.cursor.tip.sequence
@@ -228,7 +228,7 @@ def test_history_is_correct_during_flushes_and_compactions(tmp_path: Path) -> No
                     flusher.result()
                 if merging.done():
                     merging.result()
-                    merging = threads.submit(desk.files.merge)
+                    merging = threads.submit(desk.files.merge, part_marks=2)
 
         taking = threads.submit(take_all)
         while not taking.done():
