@@ -35,12 +35,13 @@ class DaemonThreads(Executor):
 
     def _work(self) -> None:
         while True:
-            _run(*self._calls.get())  # a function, so that an idle thread holds no result
+            # Local variables here would keep the last call and its result alive while idle.
+            _run(*self._calls.get())
 
 
 def _run(future: Future[_T], call: Callable[[], _T]) -> None:
     if future.set_running_or_notify_cancel():
         try:
             future.set_result(call())
-        except BaseException as error:  # noqa: BLE001  # the caller gets it
+        except BaseException as error:  # noqa: BLE001  # the future passes the error to the caller
             future.set_exception(error)

@@ -15,12 +15,14 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, Self, cast
 
 if TYPE_CHECKING:
-    from obstore import GetOptions, GetResult, ObjectMeta, WritableFile
+    from obstore import GetOptions, GetResult, ObjectMeta, PutMode, WritableFile
     from obstore.store import S3Store
 
 SCHEME: Final = "s3://"
 
-_ADDRESS: Final = re.compile(r"s3://([a-z0-9][a-z0-9.-]+[a-z0-9])((?:/[\w.=:+-]+)*/?)", re.ASCII)
+_ADDRESS: Final = re.compile(
+    r"s3://(?P<bucket>[a-z0-9][a-z0-9.-]+[a-z0-9])(?P<key>(?:/[\w.=:+-]+)*/?)", re.ASCII
+)
 _ONE_WORD: Final = r"[!-~]+", "be one word, without a line break at its end"
 _FORMATS: Final = {
     "AWS_ENDPOINT_URL": (r"https?://[\w.\[\]:-]+(/[\w./-]*)?", "look like https://host:port"),
@@ -82,9 +84,9 @@ class S3Path:
     def parse(cls, text: str) -> Self:
         """Parse s3://bucket/key. Raise ValueError with a phrase that completes "it must …"."""
         match = _ADDRESS.fullmatch(text)
-        if match is None or {".", ".."} & set(match[2].split("/")):
+        if match is None or {".", ".."} & set(match["key"].split("/")):
             raise ValueError("look like s3://bucket/prefix, with letters, digits and . _ - = : +")
-        return cls(match[1], match[2].removeprefix("/"))
+        return cls(match["bucket"], match["key"].removeprefix("/"))
 
     def __str__(self) -> str:
         return f"{SCHEME}{self.bucket}/{self.key}"
@@ -106,9 +108,10 @@ class S3Path:
 
     def listing(self, after: str = "") -> "dict[str, ObjectMeta]":
         """Like `names`, with what the store says of each object."""
-        if found := self._list(after):
-            return found
-        # obstore takes any web page for an empty listing, so first make sure that S3 responds.
+        if objects := self._list(after):
+            return objects
+        # obstore takes any web page for an empty listing. So before trusting one, probe the
+        # endpoint, which raises S3Error if something other than S3 responds.
         (self / "probe").exists()
         return self._list(after)
 
@@ -116,8 +119,8 @@ class S3Path:
         """Return the prefixes directly below this one, relative to it."""
         prefix = (self / "").key
         with _request(self) as store:
-            found = store.list_with_delimiter(prefix)["common_prefixes"]
-        return [each.removeprefix(prefix) for each in found]
+            folders = store.list_with_delimiter(prefix)["common_prefixes"]
+        return [folder.removeprefix(prefix) for folder in folders]
 
     def delete(self) -> None:
         """Delete the object, if there is one."""
@@ -134,16 +137,15 @@ class S3Path:
 
     def read_bytes(self) -> bytes:
         """Return the whole object."""
-        found = self._get()
+        download = self._get()
         with _request(self):
-            return bytes(found.bytes())
+            return bytes(download.bytes())
 
     def write_bytes(self, data: bytes, *, replace: bool) -> None:
         """Store the object atomically. Unless `replace`, raise FileExistsError if there is one."""
         with _request(self, may_exist=not replace) as store:
-            store.put(
-                self.key, data, mode="overwrite" if replace else "create", use_multipart=False
-            )
+            mode: PutMode = "overwrite" if replace else "create"
+            store.put(self.key, data, mode=mode, use_multipart=False)
 
     def opener(self) -> Callable[[], BinaryIO]:
         """Return a function that opens the object as a seekable file, in bounded memory.
@@ -160,7 +162,7 @@ class S3Path:
         Raise FileExistsError if there is one by then. obstore can't complete a multipart upload
         conditionally, so of two that end at the same instant, the later one wins.
         """
-        import obstore  # noqa: PLC0415  # see client
+        import obstore  # noqa: PLC0415  # see `client`
 
         with _request(self) as store:
             writer = obstore.open_writer(
@@ -177,16 +179,17 @@ class S3Path:
     def _list(self, after: str) -> "dict[str, ObjectMeta]":
         prefix = (self / "").key
         with _request(self) as store:
-            pages = store.list(prefix, offset=prefix + after if after else None)
-            return {each["path"].removeprefix(prefix): each for page in pages for each in page}
+            after_key = prefix + after if after else None
+            pages = store.list(prefix, offset=after_key)
+            return {meta["path"].removeprefix(prefix): meta for page in pages for meta in page}
 
     def _get(self, options: "GetOptions | None" = None) -> "GetResult":
         """Begin a download. Every object has an ETag, unlike a load balancer's own page."""
         with _request(self, may_be_missing=True) as store:
-            found = store.get(self.key, options=options)
-        if not found.meta["e_tag"]:
+            download = store.get(self.key, options=options)
+        if not download.meta["e_tag"]:
             raise _unusable(self, f"something other than S3 responds. {_ENDPOINT}")
-        return found
+        return download
 
 
 class _Download(io.RawIOBase):
@@ -204,7 +207,8 @@ class _Download(io.RawIOBase):
         return True
 
     def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
-        self._at = offset + (0, self._at, self._meta["size"])[whence]
+        origins = {os.SEEK_SET: 0, os.SEEK_CUR: self._at, os.SEEK_END: self._meta["size"]}
+        self._at = origins[whence] + offset
         return self._at
 
     def readinto(self, buffer: Any) -> int:
@@ -212,9 +216,9 @@ class _Download(io.RawIOBase):
         if end <= self._at:
             return 0
         options: GetOptions = {"range": (self._at, end), "if_match": self._meta["e_tag"]}
-        found = self._path._get(options)  # noqa: SLF001  # of this module
+        download = self._path._get(options)  # noqa: SLF001  # both classes belong to this module
         with _request(self._path):
-            data = memoryview(found.bytes())
+            data = memoryview(download.bytes())
         buffer[: len(data)] = data
         self._at += len(data)
         return len(data)
@@ -247,10 +251,10 @@ def _request(
 ) -> Iterator["S3Store"]:
     """Yield the bucket's client, and translate its errors to S3Error.
 
-    The flags allow FileNotFoundError and FileExistsError. In response to other requests than a
-    download and a conditional upload, the same errors say nothing about the object.
+    A download sets `may_be_missing` to get FileNotFoundError, and a conditional upload sets
+    `may_exist` to get FileExistsError. For other requests, those errors say nothing of the object.
     """
-    from obstore.exceptions import AlreadyExistsError, BaseError  # noqa: PLC0415  # see client
+    from obstore.exceptions import AlreadyExistsError, BaseError  # noqa: PLC0415  # see `client`
 
     for name, (pattern, expected) in _FORMATS.items():
         if name in os.environ and not re.fullmatch(pattern, os.environ[name], re.ASCII):
@@ -258,7 +262,8 @@ def _request(
     try:
         yield client(path.bucket)
     except BaseException as error:
-        is_panic = type(error).__name__ == "PanicException"  # not an Exception, nor importable
+        # A panic in obstore's Rust code is not an Exception, and its class can't be imported.
+        is_panic = type(error).__name__ == "PanicException"
         if not (is_panic or isinstance(error, BaseError | OSError | ValueError)):
             raise
         # Never chain or quote the error: a response may repeat the request's session token.

@@ -44,17 +44,17 @@ class Memtable(Protocol):
 def restored(
     name: str, files: PartitionStore, load_state: Callable[[Iterator[bytes]], _T]
 ) -> _T | None:
-    """Return `load_state(chunks)` for the snapshot. If it is unusable, clear the store instead.
+    """Return `load_state(chunks)` for the snapshot, or None if there is no usable snapshot.
 
-    Return None in that case. `name` prefixes log lines. Raise OSError if the folder itself is
-    unusable.
+    Without one, the store is cleared. `name` prefixes log lines. Raise OSError if the folder itself
+    is unusable.
     """
     try:
         chunks = files.load()
         if chunks is not None:
             return load_state(chunks)
     except Exception as error:  # noqa: BLE001  # even a bug: the journal is the source of truth
-        if isinstance(error, CorruptFileError):  # not a snapshot of another version
+        if isinstance(error, CorruptFileError):  # a snapshot of another version is not damage
             count_fault(Fault.CORRUPT_STORE)
         why = f"{type(error).__name__}: {error}"
         _log.warning("%s: its snapshot is not used: %s. Rebuilding its files", name, why)
@@ -130,7 +130,7 @@ class Snapshotter:
         """Wait until no snapshot is being written."""
         if self._writing is not None:
             await asyncio.wait([self._writing])
-        if self.is_writing:  # another waiter has started the next one
+        if self.is_writing:  # another waiter woke first, and has started the next snapshot
             await self.written()
 
     async def interrupt(self) -> None:
@@ -143,13 +143,15 @@ class Snapshotter:
     def stop(self) -> None:
         """Abort all background work without waiting for its threads."""
         self._files.interrupt()
-        for task in filter(None, (self._writing, self._compacting)):
-            task.cancel()
+        for task in (self._writing, self._compacting):
+            if task is not None:
+                task.cancel()
 
     async def _write(
         self, sequence: int, stream_sequence: int, memtable: Memtable, store: Callable[[], None]
     ) -> None:
-        began_s, what = perf_counter(), f"snapshot at sequence {sequence}"
+        began_s = perf_counter()
+        what = f"snapshot at sequence {sequence}"
         if not await self._succeeds(store, f"{what} not written"):
             memtable.abort_flush()
             return
@@ -157,7 +159,8 @@ class Snapshotter:
         self.written_sequence = sequence
         self.stream_sequence = stream_sequence
         _log.info("%s: %s written in %.1f s", self._name, what, perf_counter() - began_s)
-        if not self._compaction.locked():  # otherwise compact after a later snapshot
+        # If another compaction is running, this partition's waits for a later snapshot.
+        if not self._compaction.locked():
             self._compacting = self._spawn(self._compact())
 
     async def _compact(self) -> None:
