@@ -54,9 +54,8 @@ async def serve(stop: asyncio.Event) -> None:
     monitor = Monitor(_HOPS)
     try:
         serving = serve_on(broker, settings, stop, signal_ready, monitor=monitor)
-        await run_until(
-            asyncio.Event(), serving, monitor.probe_loop(), monitor.watch_disks(settings)
-        )
+        never = asyncio.Event()  # `serving` ends the run, once it has handled `stop`
+        await run_until(never, serving, monitor.probe_loop(), monitor.watch_disks(settings))
     except Exception as error:
         await announce_damage(broker, _process_name(), error)
         raise
@@ -84,15 +83,16 @@ async def serve_on(
     numbers = settings.served
     quarantine = quarantine or Quarantine(numbers)
     monitor = monitor or Monitor(_HOPS)
+    memtable_events_max = _MEMTABLE_BYTES_MAX // EVENT_BYTES // len(numbers)
     shared = Shared(
-        broker,
-        ResultSender(broker, unix_us, monitor.hops["project"]),
-        Coalescer(),
-        asyncio.Lock(),
-        QueryScheduler(broker, Lookups(ThreadPoolExecutor(1, "past"), small_rows)),
-        min(settings.snapshot_events, _MEMTABLE_BYTES_MAX // EVENT_BYTES // len(numbers)),
-        JournalCache(broker, settings.archive, secret=settings.backup_secret),
-        settings.partition_count,
+        broker=broker,
+        results=ResultSender(broker, unix_us, monitor.hops["project"]),
+        changes=Coalescer(),
+        compaction=asyncio.Lock(),
+        queries=QueryScheduler(broker, Lookups(ThreadPoolExecutor(1, "past"), small_rows)),
+        due_events=min(settings.snapshot_events, memtable_events_max),
+        journal=JournalCache(broker, settings.archive, secret=settings.backup_secret),
+        partition_count=settings.partition_count,
     )
     with ExitStack() as files:
         factories: dict[int, Factory] = {}
@@ -115,9 +115,11 @@ async def _open_partition(
     partition = await asyncio.to_thread(open_files)
     if settings.backup_secret is None:
         return partition
-    present = partition.flusher.stream_sequence
-    fetch = partial(fetch_snapshot, shared.broker, settings, number, "reader", folder, present)
-    if await retry_until_success(shared.broker, fetch, f"the journal {journal_stream(number)}"):
+    stored_until = partition.flusher.stream_sequence
+    fetch = partial(fetch_snapshot, shared.broker, settings, number, "reader", folder, stored_until)
+    what = f"the journal {journal_stream(number)}"
+    was_fetched = await retry_until_success(shared.broker, fetch, what)
+    if was_fetched:
         return await asyncio.to_thread(open_files)
     return partition
 

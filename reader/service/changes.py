@@ -37,6 +37,7 @@ class Changes:
         self._projection = projection
         self._unsent = unsent
         self._listened_until_s = 0.0
+        """When the proxies' latest announcement expires, by the event loop's clock."""
         self._pushed = 0
         """The sequence up to which changes were pushed."""
 
@@ -60,13 +61,15 @@ class Changes:
         self._push(changes, self._projection.cursor.tip.sequence)
 
     def _push(self, changes: list[Change], tip: int) -> None:
-        after, self._pushed = self._pushed, tip
+        after = self._pushed
+        self._pushed = tip
         self._unsent.add(self._partition, [ChangeFrame(self._partition, after, tip, changes)])
 
     def _on_listen(self, _: bytes) -> None:
-        """Record that a proxy is listening, and push the current sequence so it can detect gaps."""
+        """Record that a proxy is listening, and push an empty frame, by which it detects gaps."""
         now_s = asyncio.get_running_loop().time()
         if now_s >= self._listened_until_s:
+            # No changes were collected while nobody listened, so no frame may claim to cover them.
             self._pushed = self._projection.cursor.tip.sequence
         self._listened_until_s = now_s + LISTEN_TIMEOUT_MS / 1_000
         self.push([])

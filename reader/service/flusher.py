@@ -1,11 +1,12 @@
 """Flushes the memtable to disk, whenever it has reached its size (`infra.storage.snapshotter`).
 
 Unflushed rows are recovered from the journal after a restart, so neither results nor current
-balances wait for the disk. A flush competes with queries for the GIL, so it is throttled as long
-as nothing waits for it.
+balances wait for the disk. A flush competes with queries for the GIL, so it is throttled unless
+something waits for it to finish.
 
 If the disk is full, new rows stay in memory until a later flush succeeds. If a file is damaged, a
-successor rebuilds the whole store, and new rows are dropped here until it takes over.
+new `Partition` rebuilds the whole store. Until that successor takes over, the old one drops its new
+rows instead of flushing them.
 """
 
 import asyncio
@@ -34,6 +35,9 @@ _log = logging.getLogger(__name__)
 _PAUSE_S: Final = 0.03
 """Stretches a flush from one second to about five. Unthrottled, it delays queries by 0.5 s."""
 
+_HURRY_FACTOR: Final = 4
+"""A flush stops being throttled once the next one is a quarter of the way to being due."""
+
 
 def opened(folder: Path, partition: int) -> tuple[PartitionStore, State]:
     """Return a partition's store and the state in it. Raise FatalError if the folder is unusable.
@@ -59,10 +63,12 @@ class Flusher:
         compaction: asyncio.Lock,
         *,
         due_events: int,
+        pause_s: float = _PAUSE_S,
     ) -> None:
         """Flush whenever the new rows take as much memory as `due_events` ordinary events.
 
-        Many accounts or holds raise that size. `compaction` is held during a compaction.
+        Many accounts or holds raise that size. `compaction` is held during a compaction. A
+        throttled flush pauses for `pause_s` between slices of rows.
         """
         self.is_lost = asyncio.Event()
         """Set once a file was found damaged and no thread writes to the folder any more."""
@@ -70,6 +76,7 @@ class Flusher:
         self._projection = projection
         self._memtable = projection.memtable
         self._files = files
+        self._pause_s = pause_s
         self._restored_sequence = projection.cursor.tip.sequence
         self._tasks = asyncio.TaskGroup()
         self._snapshotter = Snapshotter(
@@ -93,16 +100,16 @@ class Flusher:
 
     @property
     def folder(self) -> Path:
-        """See LocalSnapshot."""
+        """The folder of the store. Part of the `LocalSnapshot` protocol."""
         return self._files.folder
 
     @property
     def stream_sequence(self) -> int:
-        """See LocalSnapshot."""
+        """Stream sequence of the last frame in the files, or 0. Part of `LocalSnapshot`."""
         return self._snapshotter.stream_sequence
 
     async def renew(self) -> None:
-        """See LocalSnapshot."""
+        """Begin a flush if there are new frames and the store is free. Part of `LocalSnapshot`."""
         is_busy = self._snapshotter.is_writing or self._is_damaged.is_set()
         if not is_busy and self._projection.cursor.stream_sequence > self.stream_sequence:
             await self._begin_flush()
@@ -119,7 +126,7 @@ class Flusher:
             finally:
                 self._files.interrupt()
                 self._is_urgent.set()
-        self._files.discard()  # from now on lookups that need them fail
+        self._files.discard()  # from now on, lookups that need the files fail
         self.is_lost.set()
 
     async def added(self) -> None:
@@ -132,8 +139,8 @@ class Flusher:
         snapshotter = self._snapshotter
         if snapshotter.is_due(new_events, state_size):
             await self._begin_flush()
-        elif snapshotter.is_writing and snapshotter.is_due(4 * new_events, state_size):
-            self._is_urgent.set()  # the next flush is a quarter of the way to being due
+        elif snapshotter.is_writing and snapshotter.is_due(_HURRY_FACTOR * new_events, state_size):
+            self._is_urgent.set()
 
     async def flush(self) -> None:
         """Flush everything at shutdown, unthrottled, and wait. A failure is only logged."""
@@ -143,17 +150,22 @@ class Flusher:
             await self._snapshotter.written()
 
     async def _begin_flush(self) -> None:
+        # Hurry the previous flush, and wait for it. This backpressure keeps the memtable bounded.
         self._is_urgent.set()
-        await self._snapshotter.written()  # backpressure, so that the memtable stays bounded
+        await self._snapshotter.written()
+
         tip, stream_sequence = self._projection.cursor
         parts = self._memtable.begin_flush()
         if self._is_damaged.is_set():
-            await self.is_lost.wait()  # before that, lookups would miss the dropped rows
+            # A damaged store takes no more rows, so they are dropped. That must wait until the
+            # store is discarded: then a lookup of those rows fails, instead of finding nothing.
+            await self.is_lost.wait()
             self._memtable.finish_flush()
             return
+
         if not self._is_stopping:
             self._is_urgent.clear()
-        pause = partial(self._is_urgent.wait, _PAUSE_S)
+        pause = partial(self._is_urgent.wait, self._pause_s)
         work = partial(store, self._files, parts, dump_state(self._projection), pause)
         self._snapshotter.write(tip.sequence, stream_sequence, self._memtable, work)
 

@@ -65,7 +65,8 @@ class Partition:
         self._shared = shared
         self._high_water_mark = high_water_mark
         self._folder = folder
-        memtable, (files, state) = Memtable(), opened(folder, number)
+        memtable = Memtable()
+        files, state = opened(folder, number)
         self._history = History(memtable, files)
         self._projection = Projection(state, memtable)
         self.flusher = Flusher(
@@ -88,13 +89,14 @@ class Partition:
 
         Raise JournalMismatchError or FatalBrokerError if the journal can't be trusted.
         """
+        # Check that the journal still has what this reader saw before, and find where to resume.
         mark = self._high_water_mark.newest
         end = await self._end_now(mark)
         start = self._position.reached
         after = await self._retry(partial(self._check, mark))
         tip = self._projection.cursor.tip if after else None
         chain = ChainVerifier(self.number, tip, end=end, mark=mark, on_skip=self._skip)
-        # A new reader skips the results up to here, because no proxy is waiting for them.
+        # A reader without a mark is new. No proxy waits for its results of the existing frames.
         quiet_until = end if mark is None else 0
         source_of_ends = await self._source_of_ends()
         try:
@@ -102,22 +104,28 @@ class Partition:
                 tasks.create_task(self.flusher.run())
                 tasks.create_task(self._read_index.run(source_of_ends))
                 tasks.create_task(self._consume(chain, after, quiet_until))
+
+                # Catch up. Archived frames may be forged, so go on until a frame in NATS vouches
+                # for them.
                 await self._reach(end)
                 while not await self._is_anchored():
                     await self._reach(await self._end_now(mark))
                 self._check_lineage()
                 _log.info("partition %s: replayed %s frames", self.number, end - start)
+
+                # Serve. After any round trip, NATS has all subscriptions that were sent before it.
                 tasks.create_task(self._flush_if_behind_nats())
                 await self._serve_queries()
-                await self._end_now(mark)  # a round trip: NATS now has all subscriptions
+                await self._end_now(mark)
                 ready()
         finally:
-            for each in self._served:
-                await each.end()
+            for subscription in self._served:
+                await subscription.end()
 
     def status(self, *, is_scrape: bool) -> ReaderPartition:
         """Return how far the partition is projected and stored."""
-        tip, accounts = self._projection.cursor.tip, self._projection.accounts
+        tip = self._projection.cursor.tip
+        accounts = self._projection.accounts
         in_transit_minor = None
         if is_scrape:
             in_transit_minor = dict.fromkeys(accounts.currencies, 0) | accounts.in_transit_minor
@@ -152,7 +160,7 @@ class Partition:
         return partial(broker.last_sequence, stream)
 
     async def _flush_if_behind_nats(self) -> None:
-        """Make sure that a restart needs only this reader's files and NATS."""
+        """Flush if NATS has truncated frames after the snapshot, so a restart needs no backup."""
         stream = journal_stream(self.number)
         extent = await self._retry(partial(self._shared.broker.extent, stream))
         await self.flusher.flushed()
@@ -161,9 +169,9 @@ class Partition:
 
     async def _check(self, mark: HighWaterMark | None) -> StoredMessage | None:
         """Return the journal message at the cursor. Raise JournalMismatchError if it differs."""
-        broker, number = self._shared.broker, self.number
-        await check_mark(broker, number, mark, "this reader's high-water mark")
-        return await check_journal(broker, number, self._tip, f"its history in {self._folder}")
+        broker = self._shared.broker
+        await check_mark(broker, self.number, mark, "this reader's high-water mark")
+        return await check_journal(broker, self.number, self._tip, f"its history in {self._folder}")
 
     async def _is_anchored(self) -> bool:
         broker = self._shared.broker
@@ -178,10 +186,12 @@ class Partition:
 
     def _check_lineage(self) -> None:
         """Raise unless the journal is this partition's, and the reader knows of its last split."""
-        lineage, configured = self._projection.lineage, self._shared.partition_count
+        lineage = self._projection.lineage
         if not lineage.leads_to(self.number):
             raise foreign_journal_error(self.number, self._projected.reached)
-        if (count := lineage.partition_count) not in {None, configured}:
+        count = lineage.partition_count
+        configured = self._shared.partition_count
+        if count is not None and count != configured:
             raise FatalError(
                 f"The wallet was split into {count} partitions, but this reader is configured for"
                 f" {configured}. Set EWALLET_PARTITIONS={count}."
@@ -202,22 +212,24 @@ class Partition:
         """Consume the journal from the cursor until the broker is closed.
 
         Push results only for frames after stream sequence `quiet_until` that this reader has not
-        read before. Archived frames may be forged. So during the catch-up, which must end in NATS,
-        they have no results, and later they are authenticated first. Raise FatalBrokerError if the
-        journal is damaged.
+        read before. Raise FatalBrokerError if the journal is damaged.
         """
-        broker, stream = self._shared.broker, journal_stream(self.number)
+        broker = self._shared.broker
+        stream = journal_stream(self.number)
         open_consumer = partial(broker.consume, stream, after=after)
         # Only writers may create the consumer, and possibly none is running yet.
         what = f"a writer that lets this reader follow {stream}"
         self._consumer = await retry_until_success(broker, open_consumer, what)
         try:
             async for messages in self._consumer:
-                is_archived = self._consumer.reads_archive
-                if is_archived and self._served:
-                    messages = await self._authentic(messages)  # noqa: PLW2901
-                elif is_archived:
-                    quiet_until = max(quiet_until, messages[-1].sequence)
+                if self._consumer.reads_archive:
+                    # Archived frames may be forged. A partition that already serves queries
+                    # authenticates them first. During the catch-up, which `run` only accepts once
+                    # it has reached NATS, it is enough that they cause no results.
+                    if self._served:
+                        messages = await self._authentic(messages)  # noqa: PLW2901
+                    else:
+                        quiet_until = max(quiet_until, messages[-1].sequence)
                 for message in messages:
                     consumed_us = self._shared.results.now_us()
                     for link in chain.verify(message):
@@ -231,8 +243,11 @@ class Partition:
         """Read and verify messages that NATS has truncated because this reader fell behind."""
         journal = self._shared.journal
         anchors = self._projection.anchors
-        sequences = [each.sequence for each in archived]
-        return [await journal.message(self.number, each, each, anchors) for each in sequences]
+        sequences = [message.sequence for message in archived]
+        return [
+            await journal.message(self.number, sequence, last=sequence, anchors=anchors)
+            for sequence in sequences
+        ]
 
     def _skip(self, message: StoredMessage, reason: str) -> None:
         self._unchained += 1
@@ -244,12 +259,16 @@ class Partition:
         )
 
     async def _project(self, link: Link, consumed_us: int, *, is_quiet: bool) -> None:
+        """Apply a verified frame, record the high-water mark, and push what the frame caused."""
         tip, frame, message = link
         changes = self._changes.wanted()
         results = self._projection.apply(frame, Cursor(tip, message.sequence), changes)
-        newest = self._high_water_mark.newest
-        was_read = newest is not None and message.sequence <= newest.stream_sequence
+
+        # After a restart or a rebuild, the frames up to the mark are read for a second time.
+        mark = self._high_water_mark.newest
+        was_read = mark is not None and message.sequence <= mark.stream_sequence
         self._high_water_mark.record(tip.sequence, tip.hash, message.sequence)
+
         if not (is_quiet or was_read):
             self._shared.results.push(results, link, consumed_us)
         if changes:

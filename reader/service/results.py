@@ -1,15 +1,16 @@
 """Pushes results to the proxies, on behalf of all partitions of a process.
 
-The results for one proxy from one event loop iteration are coalesced into a frame. It also carries
-the stage times of that proxy's commands since the previous frame, so they cost no extra message.
+The results for one proxy from one event loop iteration are coalesced into a frame. That frame also
+carries the stage times of the proxy's commands since the previous one, which saves a message.
 """
 
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from contracts.histogram import Histogram
@@ -18,7 +19,6 @@ from contracts.messages.frames import (
     RESULT_FRAME,
     DecidedBatch,
     EventFrame,
-    JournalFrame,
     ResultFrame,
 )
 from contracts.messages.results import Result, StageTimes, parse_decision_times
@@ -33,8 +33,14 @@ _log = logging.getLogger(__name__)
 _PROXIES_MAX: Final = 1_024
 """Bounds the stage times that are kept for proxies that have since stopped."""
 
-_Singles = tuple[list[Result], list[StageTimes]]
-"""What one journal frame has for one proxy."""
+_StageTimesByProxy = dict[str, list[StageTimes]]
+
+
+class _Singles(Struct, frozen=True, gc=False):
+    """What one journal frame has for one proxy, apart from the results of batches."""
+
+    results: list[Result]
+    stage_times: list[StageTimes]
 
 
 class ResultSender:
@@ -53,26 +59,39 @@ class ResultSender:
     def push(self, results: Results, link: Link, consumed_us: int) -> None:
         """Send the results of one journal frame at the end of this event loop iteration.
 
-        `consumed_us` is when the reader began with it, Unix µs. Each batch gets a frame of its own.
+        `consumed_us` is when the reader began to verify the frame, Unix µs.
         """
         now_us = self.now_us()
         if results.singles or results.batches:
-            self._durations.observe(now_us - link.message.at_ns // 1_000)
-        stage_times: dict[str, list[StageTimes]] = {}
-        note = link.message.note if isinstance(link.message, NotedMessage) else ""
-        if decision_us := parse_decision_times(note):
-            for proxy_id, first, count in _requests_in(link.frame):
-                times = StageTimes(first, count, *decision_us, consumed_us, now_us)
-                stage_times.setdefault(proxy_id, []).append(times)
-        for proxy_id, responses in results.singles.items():
-            self._singles.add(proxy_id, [(responses, stage_times.pop(proxy_id, []))])
-        for (proxy_id, _), result in results.batches.items():
-            own = stage_times.pop(proxy_id, []) if isinstance(link.frame, DecidedBatch) else []
-            self._batches.add(proxy_id, [ResultFrame([], own, now_us, [result])])
-        for proxy_id, rest in stage_times.items():
-            self._keep(proxy_id, rest)
+            stored_us = link.message.at_ns // 1_000
+            self._durations.observe(now_us - stored_us)
+        stage_times = _stage_times_of(link, consumed_us, now_us)
 
-    def _keep(self, proxy_id: str, stage_times: list[StageTimes]) -> None:
+        # Each proxy's results take its stage times along.
+        for proxy_id, proxy_results in results.singles.items():
+            singles = _Singles(proxy_results, stage_times.pop(proxy_id, []))
+            self._singles.add(proxy_id, [singles])
+        if results.batches:
+            self._push_batches(results, link, stage_times, now_us)
+
+        # The remaining proxies have commands in this frame, but no result yet.
+        for proxy_id, unsent in stage_times.items():
+            self._keep_for_next_result(proxy_id, unsent)
+
+    def _push_batches(
+        self, results: Results, link: Link, stage_times: _StageTimesByProxy, now_us: int
+    ) -> None:
+        """Queue each batch's result as a frame of its own. Pop the stage times that go with it."""
+        for (proxy_id, _), result in results.batches.items():
+            own_times = []
+            if isinstance(link.frame, DecidedBatch):  # the only kind of frame that times a batch
+                own_times = stage_times.pop(proxy_id, [])
+            frame = ResultFrame(
+                results=[], stage_times=own_times, pushed_at_us=now_us, batches=[result]
+            )
+            self._batches.add(proxy_id, [frame])
+
+    def _keep_for_next_result(self, proxy_id: str, stage_times: list[StageTimes]) -> None:
         if proxy_id not in self._waiting:
             if len(self._waiting) == _PROXIES_MAX:
                 self._waiting.clear()
@@ -85,18 +104,26 @@ class ResultSender:
             sending.create_task(self._singles.run(self._send))
             sending.create_task(self._batches.run(self._publish))
 
-    async def _send(self, proxy_id: str, singles: list[_Singles]) -> None:
+    async def _send(self, proxy_id: str, queued: list[_Singles]) -> None:
         """Send results in frames of bounded size, since one outcome may resolve many requests."""
-        results, stage_times = list[Result](), [*self._waiting.pop(proxy_id, ())]
-        for responses, own in singles:
-            start, end = len(results), len(results) + len(responses)
-            results += responses
-            if end <= EVENT_FRAME_EVENTS_MAX:  # only the first frame has stage times
-                stage_times += [replace(each, results_from=start, results_to=end) for each in own]
-        for at in range(0, len(results), EVENT_FRAME_EVENTS_MAX):
-            part = results[at : at + EVENT_FRAME_EVENTS_MAX]
-            newest = [] if at else stage_times[-RESULT_FRAME_STAGE_TIMES_MAX:]
-            await self._publish(proxy_id, [ResultFrame(part, newest, self.now_us())])
+        results: list[Result] = []
+        stage_times = [*self._waiting.pop(proxy_id, ())]
+        for singles in queued:
+            start = len(results)
+            results += singles.results
+            end = len(results)
+            # Only the first result frame has stage times, so they can only point into its results.
+            if end <= EVENT_FRAME_EVENTS_MAX:
+                stage_times += [
+                    replace(times, results_from=start, results_to=end)
+                    for times in singles.stage_times
+                ]
+
+        frame_times = stage_times[-RESULT_FRAME_STAGE_TIMES_MAX:]
+        for start in range(0, len(results), EVENT_FRAME_EVENTS_MAX):
+            frame_results = results[start : start + EVENT_FRAME_EVENTS_MAX]
+            await self._publish(proxy_id, [ResultFrame(frame_results, frame_times, self.now_us())])
+            frame_times = []
 
     async def _publish(self, proxy_id: str, frames: list[ResultFrame]) -> None:
         for frame in frames:
@@ -110,11 +137,23 @@ class ResultSender:
                 )
 
 
-def _requests_in(frame: JournalFrame) -> Iterator[tuple[str, int, int]]:
-    """Yield the proxy, the first request number and the count of each run of commands."""
-    if isinstance(frame, DecidedBatch):
-        yield frame.transfers.sender_id, frame.transfers.first_number, frame.count
-    elif isinstance(frame, EventFrame):
+def _stage_times_of(link: Link, consumed_us: int, projected_us: int) -> _StageTimesByProxy:
+    """Return the stage times of each run of commands in a frame, if its writer noted any."""
+    by_proxy: _StageTimesByProxy = {}
+    if not isinstance(link.message, NotedMessage):
+        return by_proxy
+    decision_times = parse_decision_times(link.message.note)
+    if decision_times is None:
+        return by_proxy
+    times_us = (*decision_times, consumed_us, projected_us)
+
+    frame = link.frame
+    if isinstance(frame, EventFrame):
         for source in frame.sources:
             if source.count and source.sender_id.startswith(PROXY_ID_PREFIX):
-                yield source.sender_id, source.first_number, source.count
+                times = StageTimes(source.first_number, source.count, *times_us)
+                by_proxy.setdefault(source.sender_id, []).append(times)
+    elif isinstance(frame, DecidedBatch):
+        batch = frame.transfers
+        by_proxy[batch.sender_id] = [StageTimes(batch.first_number, frame.count, *times_us)]
+    return by_proxy

@@ -40,6 +40,7 @@ class ReaderServer:
         self._quarantine = quarantine
         self._monitor = monitor
         self._starting = set(factories)
+        """Partitions that have neither caught up nor been quarantined yet."""
         self._serving: dict[int, Partition] = {}
         """Partitions that are serving queries."""
 
@@ -52,7 +53,7 @@ class ReaderServer:
         broker = self._shared.broker
         await broker.serve(status_subject(ROLE), self._respond_status)
         await run_until(
-            asyncio.Event(),
+            asyncio.Event(),  # never set: `_flush_at` ends the run, after the last snapshots
             self._flush_at(stop),
             until_closed(broker),
             SnapshotServer(broker, "reader", self._name, self._flusher_of).run(),
@@ -69,7 +70,9 @@ class ReaderServer:
     async def _flush_at(self, stop: asyncio.Event) -> None:
         """Wait for `stop`, then flush all partitions, which serve until that is done."""
         await stop.wait()
-        await write_last_snapshots(each.flusher.flush() for each in self._serving.values())
+        await write_last_snapshots(
+            partition.flusher.flush() for partition in self._serving.values()
+        )
 
     async def _serve(self, number: int, factory: Factory, ready: Callable[[], None]) -> None:
         """Serve a partition until cancelled, or quarantine it after a fatal error."""
@@ -81,19 +84,21 @@ class ReaderServer:
             self._serving.pop(number, None)
             self._quarantine.note(number, error)
             self._note_started(number, ready)
-        await asyncio.Event().wait()
+        await asyncio.Event().wait()  # forever, because returning would stop the other partitions
 
     async def _run(self, number: int, factory: Factory, ready: Callable[[], None]) -> None:
         """Run a partition. If its files are damaged, it serves until a successor rebuilds them."""
         async with asyncio.TaskGroup() as tasks:
             current: asyncio.Task[None] | None = None
             while True:
-                partition, caught_up = await factory(), asyncio.Event()
+                partition = await factory()
+                caught_up = asyncio.Event()
                 successor = tasks.create_task(partition.run(caught_up.set))
                 await caught_up.wait()
                 if current is not None:
                     current.cancel()
-                current, self._serving[number] = successor, partition
+                current = successor
+                self._serving[number] = partition
                 self._note_started(number, ready)
                 await partition.flusher.is_lost.wait()
 
@@ -109,7 +114,8 @@ class ReaderServer:
         status = ReaderStatus(
             id=self._name,
             partitions=[
-                each.status(is_scrape=is_scrape) for _, each in sorted(self._serving.items())
+                partition.status(is_scrape=is_scrape)
+                for _, partition in sorted(self._serving.items())
             ],
             memory_percent=memory_percent(),
             serves=sorted(self._factories),

@@ -112,9 +112,10 @@ async def test_a_throttled_flush_hurries_and_stores_the_same_files(
     whole.take_all(writer.frames[:half])
     due_events = whole.memtable.new_bytes // EVENT_BYTES
     whole.store_pending()
-    monkeypatch.setattr("reader.service.flusher._PAUSE_S", 2 * HANG_S)
     monkeypatch.setattr("reader.core.memtable._SLICE_ROWS", 7)
-    flusher = Flusher(0, desk.projection, desk.files, asyncio.Lock(), due_events=due_events)
+    flusher = Flusher(
+        0, desk.projection, desk.files, asyncio.Lock(), due_events=due_events, pause_s=2 * HANG_S
+    )
     running = asyncio.create_task(flusher.run())
     await asyncio.sleep(0)
     desk.take_all(writer.frames[:half])
