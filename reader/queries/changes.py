@@ -34,31 +34,34 @@ def changed_accounts(
 
     If `history` is None, return no changes.
     """
-    found: list[AccountChanges | None] = []
-    changes = size = 0
+    changed: list[AccountChanges | None] = []
+    change_count = 0
+    total_bytes = 0
     for gap, account in gaps:
-        if found and changes + limit > CHANGES_RESPONSE_CHANGES_MAX:
+        if changed and change_count + limit > CHANGES_RESPONSE_CHANGES_MAX:
             break
         if account is None:
-            found.append(None)
+            changed.append(None)
             continue
+
         missed = None
         past_limits: dict[int, int] = {}
         if history is not None:
             ids = accounts.account_ids
             missed = _missed(history, gap, account.number, ids, tip=tip, limit=limit)
             past_limits = _past_overdraft_limits(history, accounts, account, missed or [])
-        added = len(msgpack.encode((missed, past_limits))) if missed else 0
-        if size + added <= _CHANGES_BYTES_MAX:
-            size += added
-            changed = _changed_account(gap, account, missed, past_limits, tip)
-        elif size:
-            break
-        else:
-            changed = _changed_account(gap, account, None, {}, tip)
-        changes += len(changed.changes)
-        found.append(changed)
-    return found
+
+        added_bytes = len(msgpack.encode((missed, past_limits))) if missed else 0
+        if total_bytes + added_bytes <= _CHANGES_BYTES_MAX:
+            total_bytes += added_bytes
+            account_changes = _changed_account(gap, account, missed, past_limits, tip)
+        elif total_bytes:
+            break  # this account's changes may fit in the next response
+        else:  # they fit in no response, so report only the account's current state
+            account_changes = _changed_account(gap, account, None, {}, tip)
+        change_count += len(account_changes.changes)
+        changed.append(account_changes)
+    return changed
 
 
 def _missed(
@@ -67,23 +70,29 @@ def _missed(
     """Return the changes in a gap. Return None if none are wanted, or if they exceed `limit`."""
     if gap.after_sequence is None:
         return None
-    after = gap.after_sequence - (gap.remaining > 0)
+    after = gap.after_sequence
+    if gap.remaining > 0:  # the client has only some changes of that event, so read it too
+        after -= 1
     rows = history.changes(account, after, tip, limit)
     if rows is None:
         return None
+
     changes: list[Change] = []
     held_minor = history.held_at(account, after) if rows else 0
     for row in rows:
-        made = changes_to(account, row, ids, held_minor)
-        held_minor = made[-1].held_minor
-        changes += made[-gap.remaining :] if row.sequence == gap.after_sequence else made
+        row_changes = changes_to(account, row, ids, held_minor)
+        held_minor = row_changes[-1].held_minor
+        if row.sequence == gap.after_sequence:
+            changes += row_changes[-gap.remaining :]
+        else:
+            changes += row_changes
     return changes if len(changes) <= limit else None
 
 
 def _past_overdraft_limits(
     history: History, accounts: Accounts, account: Account, changes: Sequence[Change]
 ) -> dict[int, int]:
-    """Return, by sequence, the overdraft limit of the changes that were made under another one."""
+    """Return sequence → overdraft limit at that time, where it differs from the current limit."""
     limits_minor = {}
     settings = account.settings
     for change in reversed(changes):
@@ -98,13 +107,15 @@ def _past_overdraft_limits(
 def _changed_account(
     gap: Gap, account: Account, changes: list[Change] | None, past_limits: dict[int, int], tip: int
 ) -> AccountChanges:
-    after = gap.after_sequence
+    complete_after = tip
+    if changes is not None and gap.after_sequence is not None:
+        complete_after = min(gap.after_sequence, tip)
     return AccountChanges(
         currency=account.currency,
         overdraft_limit_minor=account.settings.overdraft_limit_minor,
         posted_minor=account.posted_minor,
         held_minor=account.held_minor,
-        complete_after=tip if changes is None or after is None else min(after, tip),
+        complete_after=complete_after,
         changes=changes or [],
         owner=account.settings.owner,
         status=account.settings.status,

@@ -123,7 +123,9 @@ class QueryDispatcher:
         if query.consistency == "stale":
             return False
         if isinstance(query, CreditStepsQuery) and query.is_paid:
-            with suppress(Exception):  # serving the query repeats this lookup, and reports it
+            # If the step that paid is projected already, the query has what it asks for. An error
+            # can be ignored here, because serving the query repeats the lookup and reports it.
+            with suppress(Exception):
                 steps = self.transfers.credit_steps(query).steps
                 return not any(step.step in PAYING_STEPS for step in steps)
         return True
@@ -152,7 +154,9 @@ class QueryDispatcher:
         if isinstance(query, TipQuery):
             return query.after_sequence + 1
         cursor = self._page_cursor(query)
-        if cursor and cursor.at_ms >= self._projection.at_ms:  # another reader may be ahead
+        # A cursor that is not older than the projection may come from a reader that is further
+        # ahead, so its event is worth waiting for.
+        if cursor and cursor.at_ms >= self._projection.at_ms:
             return max(_required_sequence(query), cursor.sequence)
         return _required_sequence(query)
 
@@ -220,12 +224,14 @@ class QueryDispatcher:
         return EventCursor(self._projection.cursor.tip.sequence, self._projection.at_ms)
 
     def _is_replaced(self, cursor: EventCursor, tip: EventCursor) -> bool:
-        """Return whether a cursor belongs to a different history. Reads files if before `tip`."""
+        """Return whether a cursor belongs to a different history. This may read files."""
         if cursor.sequence > tip.sequence:
             return cursor.at_ms < tip.at_ms  # a journal's time never runs backwards
         if cursor.sequence == tip.sequence:
             return cursor.at_ms != tip.at_ms
-        return cursor.sequence < 1 or cursor.at_ms != self._history.time_of(cursor.sequence)
+        if cursor.sequence < 1:
+            return True
+        return cursor.at_ms != self._history.time_of(cursor.sequence)
 
     def _dispatch(self, query: Query) -> Response | Lookup | Scan:  # noqa: C901, PLR0911, PLR0912  # a case per kind
         match query:
@@ -237,7 +243,8 @@ class QueryDispatcher:
                 projection = self._projection
                 return AssetsResponse({**projection.assets}, [*projection.accounts.currencies])
             case ClockQuery() | TipQuery():
-                return ClockResponse(*self._tip()[:2], self._projection.active_ms)
+                tip = self._tip()
+                return ClockResponse(tip.sequence, tip.at_ms, self._projection.active_ms)
             case FundsQuery():
                 return self._account_handler.funds(query)
             case TransferQuery():
@@ -270,43 +277,61 @@ class QueryDispatcher:
 
     def _respond_feed(self, query: FeedQuery) -> Response | Scan:
         """Read from this partition's own events, up to the split that the cursor hasn't passed."""
-        projection, after = self._projection, query.after
-        end = projection.lineage.end_of(query.partition_count)
-        if after and end and after.sequence > end.tip.sequence and not query.may_rewind:
-            return self.not_found(Missing.HISTORY)
-        if after and not after.sequence and (fork := projection.lineage.fork):
-            query = structs.replace(query, after=position_at(fork))
+        projection = self._projection
+        after = query.after
+        split = projection.lineage.end_of(query.partition_count)
+        if after is not None:
+            is_beyond_split = split is not None and after.sequence > split.tip.sequence
+            if is_beyond_split and not query.may_rewind:
+                return self.not_found(Missing.HISTORY)
+            # A fork's own events begin at its split. Its parent reports the inherited ones.
+            fork = projection.lineage.fork
+            if after.sequence == 0 and fork is not None:
+                query = structs.replace(query, after=position_at(fork))
+
+        empty = empty_page(query, split or projection.cursor)
+        if empty is not None:
+            return empty
 
         async def scan() -> Response:
-            found = await self._feed.respond(query, end or projection.cursor)
-            return self.not_found(found) if isinstance(found, Missing) else found
+            page = await self._feed.respond(query, split or projection.cursor)
+            return self.not_found(page) if isinstance(page, Missing) else page
 
-        return empty_page(query, end or projection.cursor) or Scan(scan)
+        return Scan(scan)
 
     async def _respond_caller(self, query: CallerQuery, start: EventCursor) -> Response:
-        found = await self._feed.caller(query.transaction_id, start, self._projection.cursor)
-        return self.not_found(found) if isinstance(found, Missing) else found
+        caller = await self._feed.caller(query.transaction_id, start, self._projection.cursor)
+        return self.not_found(caller) if isinstance(caller, Missing) else caller
 
     def _respond_changes(self, query: ChangesQuery) -> Response | Lookup:
+        """Respond from memory if no client has missed an event. Otherwise return a lookup."""
         gaps = [(gap, self._directory.account(gap.account_id, gap.owner)) for gap in query.gaps]
-        tip, limit = self._tip(), min(max(query.limit, 1), REPLAY_CHANGES_MAX)
+        tip = self._tip()
+        limit = min(max(query.limit, 1), REPLAY_CHANGES_MAX)
         all_accounts = self._projection.accounts
 
         def lookup(history: History | None) -> ChangesResponse:
             accounts = changed_accounts(history, gaps, all_accounts, tip.sequence, limit)
-            for at, (gap, found) in enumerate(zip(query.gaps, accounts, strict=False)):
-                if found is None or gap.after_sequence is None or gap.after_ms is None:
+            # A client whose cursor belongs to another history gets no changes of this one.
+            for index, (gap, account) in enumerate(zip(query.gaps, accounts, strict=False)):
+                if account is None or gap.after_sequence is None or gap.after_ms is None:
                     continue
                 if self._is_replaced(EventCursor(gap.after_sequence, gap.after_ms), tip):
-                    accounts[at] = structs.replace(found, changes=[], is_replaced=True)
+                    accounts[index] = structs.replace(account, changes=[], is_replaced=True)
             return ChangesResponse(self._partition, tip.sequence, tip.at_ms, accounts)
 
-        afters = (gap.after_sequence for gap in query.gaps)
         is_mid_event = any(gap.remaining for gap in query.gaps)
-        if not is_mid_event and all(after is None or after >= tip.sequence for after in afters):
+        is_behind = any(
+            gap.after_sequence is not None and gap.after_sequence < tip.sequence
+            for gap in query.gaps
+        )
+        if not (is_mid_event or is_behind):
             return lookup(None)
+
+        # Each gap costs a search, so a lookup takes only so many. The proxy queries the rest again.
         search_rows = self._history.search_rows
-        del gaps[max(LOOKUP_ROWS_MAX // search_rows, 1) :]  # the proxy queries again for the rest
+        gaps_max = max(LOOKUP_ROWS_MAX // search_rows, 1)
+        del gaps[gaps_max:]
         return Lookup(lambda: lookup(self._history), limit + search_rows * len(gaps))
 
 

@@ -1,8 +1,8 @@
 """Serves a partition's part of the event feed, by reading its journal again from a position.
 
 A read starts with the position's own frame, verifies the hash chain from there, and never passes
-the projection. So it reports no fenced or modified frame, and this reader's queries reflect all
-that it reports. Its work is bounded and yields after each slice, so that results aren't delayed.
+the projection. So the feed reports no fenced or modified frame, and this reader's queries reflect
+all that the feed reports. A read is bounded and yields after each slice, so results aren't delayed.
 
 The client that made a payment is read from the journal too, so that no row has to store it.
 """
@@ -60,15 +60,16 @@ SLICE_EVENTS: Final = PAGE_ENTRIES_MAX
 """Events of a frame that are examined without yielding."""
 
 SLICES_MAX: Final = 256
-"""Slices per query. It bounds a query that finds only internal events, such as duplicates."""
+"""Slices per query. This bounds a query that finds only internal events, such as duplicates."""
 
 _RECORDS_BYTES_MAX: Final = FRAME_BYTES_MAX - 1_024
+"""Size of the records in one response, which leaves room for its other fields."""
 
 _PROBED_MESSAGES: Final = 4
 """Consecutive messages in each probe of a binary search, so that a late frame can't mislead it."""
 
 _SCANNED_MESSAGES: Final = 32
-"""That search ends at a range of this many messages. It is scanned, and as many after it."""
+"""The binary search ends at a range of this many messages. Twice as many are then scanned."""
 
 _BASE_WAIT_S: Final = 1.0
 """How long a request without a cursor waits for the backup. NATS may have all that it needs."""
@@ -82,8 +83,10 @@ def publisher_of(
     """Return the publisher for events that a partition has already projected."""
 
     def drives(key: IdempotencyKey) -> bool:
-        # Not by the slot map, which readers can't read: EWALLET_PARTITIONS alone doesn't give it.
-        if directory.account(key[0]) is not None:
+        # A transaction's driver is the partition of its first payer. The slot map would name it,
+        # but readers can't read that, and EWALLET_PARTITIONS alone doesn't determine it.
+        first_payer_id, _ = key
+        if directory.account(first_payer_id) is not None:
             return True
         # Only the driver records a transaction, even one whose first payer was never opened.
         return isinstance(transfers.transfer(TransferQuery(*key)), TransferResponse)
@@ -92,9 +95,9 @@ def publisher_of(
         return directory.known_account(account_id).currency
 
     def transfer_of(key: IdempotencyKey) -> TransferResponse:
-        found = transfers.transfer(TransferQuery(*key))
-        assert isinstance(found, TransferResponse), "only a started transfer finishes"
-        return found
+        transfer = transfers.transfer(TransferQuery(*key))
+        assert isinstance(transfer, TransferResponse), "only a started transfer finishes"
+        return transfer
 
     def transaction_of(key: IdempotencyKey) -> TransactionRecord:
         transaction = transfer_of(key).transaction
@@ -126,7 +129,9 @@ def empty_page(query: FeedQuery, end: Cursor) -> FeedResponse | None:
     if query.wants_base:
         return None
     newest = position_at(end)
-    return FeedResponse([], newest, has_more=False) if query.after in (None, newest) else None
+    if query.after is None or query.after == newest:
+        return FeedResponse([], newest, has_more=False)
+    return None
 
 
 class FeedQueryHandler:
@@ -143,7 +148,8 @@ class FeedQueryHandler:
 
     async def respond(self, query: FeedQuery, end: Cursor) -> FeedResponse | Missing:
         """Return the events after the query's position, at most up to the projection's `end`."""
-        if (empty := empty_page(query, end)) is not None:
+        empty = empty_page(query, end)
+        if empty is not None:
             return empty
         if query.wants_base:
             return await self._beginning()
@@ -151,27 +157,33 @@ class FeedQueryHandler:
             return Missing.JOURNAL_END
         after = query.after
         assert after is not None
-        if after.sequence > end.tip.sequence:
-            # A journal's time never runs backwards. Otherwise another reader may be ahead.
-            if after.at_ms >= end.tip.at_ms:
-                return Missing.SEQUENCE
-            found: FeedResponse | Missing = Missing.HISTORY
+
+        page: FeedResponse | Missing
+        if after.sequence <= end.tip.sequence:
+            page = await self._in_turn(lambda: self._read(after, query.limit, end))
+        elif after.at_ms >= end.tip.at_ms:
+            return Missing.SEQUENCE  # the position may come from a reader that is further ahead
         else:
-            found = await self._in_turn(lambda: self._read(after, query.limit, end))
-        if found is Missing.HISTORY and query.may_rewind:
+            # The position has a later sequence but an earlier time. A journal's time never runs
+            # backwards, so the position belongs to another history.
+            page = Missing.HISTORY
+
+        if page is Missing.HISTORY and query.may_rewind:
             return await self._in_turn(lambda: self._rewind(after, end))
-        return found
+        return page
 
     async def caller(
         self, transaction_id: str, start: EventCursor, end: Cursor
     ) -> CallerResponse | Missing:
-        """Return the client of a payment's first event, which is projected. It takes O(log n)."""
+        """Return the client of a payment's first event, `start`, by reading O(log n) messages."""
         return await self._in_turn(lambda: self._read_caller(transaction_id, start, end))
 
     async def _beginning(self) -> FeedResponse:
+        """Return the start of the journal, and the wallet's base if it has one."""
         await self._look_for_base(_BASE_WAIT_S)
         base = self._journal.base
-        return FeedResponse([], Position(), has_more=True, base=_feed_base(base) if base else None)
+        feed_base = _feed_base(base) if base else None
+        return FeedResponse([], Position(), has_more=True, base=feed_base)
 
     async def _look_for_base(self, wait_s: float) -> bool:
         with suppress(TimeoutError):
@@ -191,11 +203,12 @@ class FeedQueryHandler:
         return await self._journal.message(self._partition, sequence, last, self._anchors)
 
     async def _in_turn(self, read: Callable[[], Awaitable[_T]]) -> _T | Missing:
+        """Run one read at a time, within a time limit, and translate its errors to `Missing`."""
         try:
             async with asyncio.timeout(SEQUENCE_WAIT_MS / 1_000), self._lock:
                 return await self._read_with_newest_base(read)
         except (FatalBrokerError, UnsupportedFormatError) as error:
-            _log.error("The event feed can't be read: %s", error)  # not a bug
+            _log.error("The event feed can't be read: %s", error)  # damage, not a bug
             count_fault(Fault.DAMAGED_JOURNAL)
             self._journal.clear()
             return Missing.JOURNAL
@@ -214,37 +227,55 @@ class FeedQueryHandler:
         return await read()
 
     async def _read(self, position: Position, limit: int, end: Cursor) -> FeedResponse | Missing:
+        """Return up to `limit` records after a position, if this history has that position."""
         if self._is_lost(position):
             return Missing.HISTORY
-        tip, first = genesis(self._partition), 1
+
+        # The hash chain is verified from the position's own frame on, or from the journal's start.
+        tip = genesis(self._partition)
+        first = 1
         if position.sequence:
             message = await self._locate(position, end.stream_sequence)
             if message is None:
                 return Missing.HISTORY
-            tip, first = tip_before(decode_events(message.data)), message.sequence
-        if not limit:
-            return FeedResponse([], position, position.sequence < end.tip.sequence)
+            tip = tip_before(decode_events(message.data))
+            first = message.sequence
+
+        if limit == 0:  # the query only verifies its position
+            return FeedResponse([], position, has_more=position.sequence < end.tip.sequence)
+        return await self._page(self._links(tip, first, end), position, limit, end)
+
+    async def _page(
+        self, links: AsyncIterator[Link], position: Position, limit: int, end: Cursor
+    ) -> FeedResponse:
+        """Collect the records after a position, until the page is full or the work is used up."""
         records: list[FeedRecord] = []
-        size = slices = 0
-        async with aclosing(self._slices(self._links(tip, first, end), position.sequence)) as found:
-            async for (tip, frame, message), rows in found:
+        size = 0
+        slice_count = 0
+        async with aclosing(self._slices(links, position.sequence)) as slices:
+            async for link, rows in slices:
+                tip, frame, message = link
                 for record in self._publisher.records(frame, rows, tip.hash[:HASH_PREFIX_BYTES]):
                     size += len(msgspec.msgpack.encode(record))
                     if len(records) == limit or size > _RECORDS_BYTES_MAX:
+                        # The next page begins with this record. If the record is its frame's first
+                        # event, `position` is already right: at the end of the previous frame.
                         if record.sequence > frame.first_sequence:
                             position = _position(record.sequence - 1, tip, message.sequence)
                         return FeedResponse(records, position, has_more=True)
                     records.append(record)
                 position = _position(frame.first_sequence + rows[-1], tip, message.sequence)
-                if (slices := slices + 1) == SLICES_MAX:
+                slice_count += 1
+                if slice_count == SLICES_MAX:
                     break
-                await asyncio.sleep(0)  # noqa: TID251  # yields
-        return FeedResponse(records, position, position.sequence < end.tip.sequence)
+                await asyncio.sleep(0)  # noqa: TID251  # yields to the event loop
+        return FeedResponse(records, position, has_more=position.sequence < end.tip.sequence)
 
     async def _rewind(self, lost: Position, end: Cursor) -> FeedResponse:
-        """Return the fork before a discarded position. In doubt, the start skips no event.
+        """Return where to continue from a position that a restore has discarded.
 
-        If the frames there are lost, return the base.
+        That is the last frame which this journal shares with the position's history. In doubt it is
+        the journal's start, which skips no event. If the frames there are lost, it is the base.
         """
         position = Position()
         fork = await self._journal.fork(self._partition, lost.at_ms)
@@ -253,14 +284,15 @@ class FeedQueryHandler:
             sequences = _sequences_in(message)
             if sequences and sequences[-1] < lost.sequence:
                 tip = tip_after(message.data)
-                if tip.at_ms <= lost.at_ms:  # a forged lineage could name a frame after the restore
+                # A forged lineage could name a frame after the restore, which would skip events.
+                if tip.at_ms <= lost.at_ms:
                     position = position_at(Cursor(tip, fork))
         base = self._journal.base
-        # The start of a later fork is its split, which follows the base.
+        # A partition that was forked after the base is not in it, and starts at its split instead.
         if base and self._partition in base.journals and self._is_lost(position):
             position = _base_position(base.journals[self._partition])
             return FeedResponse([], position, has_more=True, base=_feed_base(base))
-        return FeedResponse([], position, position.sequence < end.tip.sequence)
+        return FeedResponse([], position, has_more=position.sequence < end.tip.sequence)
 
     async def _read_caller(
         self, transaction_id: str, start: EventCursor, end: Cursor
@@ -272,11 +304,14 @@ class FeedQueryHandler:
             if start.sequence not in _sequences_in(message):
                 continue
             frame = decode_events(message.data)
-            if (name := _caller_in(frame, transaction_id, start)) is not None:
-                async with aclosing(self._links(tip_before(frame), number, end)) as links:
-                    await anext(links, None)
-                    await anext(links, None)  # the next frame has the hash of this one
-                return CallerResponse(name)
+            name = _caller_in(frame, transaction_id, start)
+            if name is None:
+                continue
+            # Verify this frame and the next, whose hash of this frame shows that it is unchanged.
+            async with aclosing(self._links(tip_before(frame), number, end)) as links:
+                await anext(links, None)
+                await anext(links, None)
+            return CallerResponse(name)
         return CallerResponse(None)
 
     async def _shortly_before(self, sequence: int, last: int) -> int:
@@ -284,13 +319,14 @@ class FeedQueryHandler:
         low, high = self._anchors.around(sequence, last)
         low = max(low, self._first_stored)
         while high - low > _SCANNED_MESSAGES:
+            # Probe a few messages up to the middle, until one reaches the event.
             guess = (low + high) // 2
             for number in range(guess - _PROBED_MESSAGES + 1, guess + 1):
                 message = await self._message(number, guess)
                 if _sequences_in(message).stop > sequence:
                     high = number
                     break
-            else:
+            else:  # none reaches it
                 low = guess + 1
         return low
 
@@ -309,7 +345,8 @@ class FeedQueryHandler:
     ) -> AsyncGenerator[tuple[Link, range], None]:
         """Yield frames with the indexes of their events after a sequence, in slices."""
         async for link in links:
-            rows = range(max(after + 1 - link.frame.first_sequence, 0), link.frame.count)
+            first_row = max(after + 1 - link.frame.first_sequence, 0)
+            rows = range(first_row, link.frame.count)
             for at in range(0, len(rows), SLICE_EVENTS):
                 yield link, rows[at : at + SLICE_EVENTS]
 
@@ -321,19 +358,20 @@ class FeedQueryHandler:
         """
         low = self._first_stored
         high = min(position.stream_sequence, last)
-        guess, read_ahead = high, last
+        guess = high
+        read_ahead = last  # the first guess is usually right, and the page needs what follows it
         while low <= high:
             message = await self._message(guess, read_ahead)
             sequences = _sequences_in(message)
-            if position.sequence in sequences and frame_hash(message.data).startswith(
-                position.hash
-            ):
+            has_sequence = position.sequence in sequences
+            if has_sequence and frame_hash(message.data).startswith(position.hash):
                 return message
             if sequences and sequences[-1] < position.sequence:
                 low = guess + 1
             else:
                 high = guess - 1
-            guess = read_ahead = (low + high) // 2
+            guess = (low + high) // 2
+            read_ahead = guess
         return None
 
 
@@ -345,7 +383,7 @@ def _position(sequence: int, tip: Tip, stream_sequence: int) -> Position:
 
 
 def _feed_base(base: Base) -> FeedBase:
-    journals = (base.journals[each] for each in range(base.slots.partition_count))
+    journals = (base.journals[partition] for partition in range(base.slots.partition_count))
     return FeedBase(base.at_ms, tuple(map(_base_position, journals)))
 
 
@@ -359,15 +397,17 @@ def _caller_in(frame: JournalFrame, transaction_id: str, start: EventCursor) -> 
     """Return the caller of an event; None if the frame is a fenced one with another event there."""
     index = start.sequence - frame.first_sequence
     if not isinstance(frame, EventFrame):
-        frame, index = frame.expanded(range(index, index + 1)), 0
+        frame = frame.expanded(range(index, index + 1))  # only the wanted row, as an event
+        index = 0
     facts = zip(frame.events, frame.times_of_events(), frame.callers_of_events(), strict=True)
     event, at_ms, caller = list(facts)[index]
-    if (getattr(event, "transaction_id", None), at_ms) != (transaction_id, start.at_ms):
+    if getattr(event, "transaction_id", None) != transaction_id or at_ms != start.at_ms:
         return None
     return "" if caller is None else caller.name
 
 
 def _sequences_in(message: StoredMessage) -> range:
+    """Return the sequences of a message's events, or none if it is not a frame."""
     try:
         frame = decode_events(message.data)
     except FrameDecodeError:

@@ -19,7 +19,7 @@ from contracts.messages.queries import (
     Response,
 )
 from reader.core.projection import Projection
-from reader.core.rows import Hold, PostingsRow, size_in_rows
+from reader.core.rows import Hold, PostingsRow, StepRow, size_in_rows
 from reader.queries.history import History
 from reader.queries.lookups import FILTERED_ROWS_MAX, Lookup
 
@@ -41,12 +41,14 @@ class HoldQueryHandler:
         """Respond to a query whose required sequence has been reached."""
         tip = self._projection.cursor.tip.sequence
         account = self._projection.directory.account(query.account_id, query.owner)
-        if account is None:
-            found = self._find_for_former_owner(query) if isinstance(query, HoldQuery) else None
-            return found or NotFound(self._partition, tip, Missing.ACCOUNT)
+        if account is None:  # it doesn't exist, or the caller is not its current owner
+            hold = self._find_for_former_owner(query) if isinstance(query, HoldQuery) else None
+            return hold or NotFound(self._partition, tip, Missing.ACCOUNT)
         if isinstance(query, HoldQuery):
-            found = self._find(query, account.currency)
-            return found or NotFound(self._partition, tip, Missing.HOLD)
+            hold = self._find(query, account.currency)
+            return hold or NotFound(self._partition, tip, Missing.HOLD)
+
+        # One hold more than the page takes shows whether there is a next page.
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
         holds = self._open.after(query.account_id, query.after_hold_id, limit + 1)
         page = [self._response(hold, account.currency) for hold in holds[:limit]]
@@ -55,17 +57,20 @@ class HoldQueryHandler:
 
     def closed(self, query: HoldsQuery) -> Response | Lookup:
         """List closed holds, for a query whose required sequence has been reached."""
-        accounts, history = self._projection.accounts, self._history
-        tip, number = self._projection.cursor.tip.sequence, accounts.numbers.get(query.account_id)
+        accounts = self._projection.accounts
+        history = self._history
+        tip = self._projection.cursor.tip.sequence
+        number = accounts.numbers.get(query.account_id)
         missing = NotFound(self._partition, tip, Missing.ACCOUNT)
         is_owner = self._projection.directory.account(query.account_id, query.owner) is not None
+        # Only an account whose settings have changed can have a former owner.
         if number is None or not (is_owner or number in accounts.changed):
             return missing
         currency = accounts.currency(number)
         opening = None if is_owner else accounts.opening_settings(number)
 
         def lookup() -> Response:
-            if opening is not None:
+            if opening is not None:  # the caller must be a former owner
                 owners = {opening.owner, *history.owners(number, tip, FILTERED_ROWS_MAX)}
                 if query.owner not in owners:
                     return missing
@@ -82,28 +87,30 @@ class HoldQueryHandler:
         opening: AccountSettings | None,
     ) -> HoldsResponse:
         """Return a page of closed holds. `opening` is given if the caller is a former owner."""
-        history, limit = self._history, min(max(query.limit, 1), PAGE_ENTRIES_MAX)
+        history = self._history
+        limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
         before = tip + 1 if query.before is None else query.before.sequence
         page: list[HoldResponse] = []
-        cursor, examined = None, 0
+        last_listed = None
+        examined_rows = 0
         for row in history.held_changes_before(account, before, FILTERED_ROWS_MAX):
-            examined += size_in_rows(row)
-            hold = (row.replaced or row.hold) if isinstance(row, PostingsRow) else None
-            # A capture may also release what its transaction reserved on other accounts.
-            if hold and hold.status is not HoldStatus.OPEN and hold.account_id == query.account_id:
+            examined_rows += size_in_rows(row)
+            hold = _hold_closed_by(row, query.account_id)
+            is_visible = hold is not None
+            if hold is not None and opening is not None:
+                # A former owner sees only the holds that were placed while it owned the account.
+                examined_rows += history.search_rows
+                is_visible = history.was_owner(query.owner or "", account, opening, hold.sequence)
+
+            if is_visible:
                 assert isinstance(row, PostingsRow)
-                if opening is not None:
-                    examined += history.search_rows
-                if opening is None or history.was_owner(
-                    query.owner or "", account, opening, hold.sequence
-                ):
-                    if len(page) == limit:
-                        return HoldsResponse(self._partition, tip, page, None, cursor)
-                    page.append(self._ended(row, currency))
-                    cursor = EventCursor(row.sequence, row.at_ms)
-            if examined >= FILTERED_ROWS_MAX:
-                cursor = EventCursor(row.sequence, row.at_ms)
-                return HoldsResponse(self._partition, tip, page, None, cursor)
+                if len(page) == limit:  # this hold begins the next page
+                    return HoldsResponse(self._partition, tip, page, None, last_listed)
+                page.append(self._ended(row, currency))
+                last_listed = EventCursor(row.sequence, row.at_ms)
+            if examined_rows >= FILTERED_ROWS_MAX:
+                last_examined = EventCursor(row.sequence, row.at_ms)
+                return HoldsResponse(self._partition, tip, page, None, last_examined)
         return HoldsResponse(self._partition, tip, page, None)
 
     def _find_for_former_owner(self, query: HoldQuery) -> HoldResponse | None:
@@ -111,21 +118,21 @@ class HoldQueryHandler:
         number = accounts.numbers.get(query.account_id)
         if query.owner is None or number is None or number not in accounts.changed:
             return None
-        found, opening = (
-            self._find(query, accounts.currency(number)),
-            accounts.opening_settings(number),
-        )
-        if found and self._history.was_owner(query.owner, number, opening, found.sequence):
-            return found
+        hold = self._find(query, accounts.currency(number))
+        opening = accounts.opening_settings(number)
+        if hold and self._history.was_owner(query.owner, number, opening, hold.sequence):
+            return hold
         return None
 
     def _find(self, query: HoldQuery, currency: str) -> HoldResponse | None:
-        if (hold := self._open.get(query.account_id, query.hold_id)) is not None:
+        hold = self._open.get(query.account_id, query.hold_id)
+        if hold is not None:
             return self._response(hold, currency)
         row = self._history.ended_hold(query.account_id, query.hold_id)
         return None if row is None else self._ended(row, currency)
 
     def _ended(self, row: PostingsRow, currency: str) -> HoldResponse:
+        """Return the hold that a row closed or rejected. A replacement's row has both holds."""
         assert row.hold is not None
         response = self._response(row.replaced or row.hold, currency)
         if response.status is HoldStatus.REJECTED:
@@ -155,3 +162,15 @@ class HoldQueryHandler:
             replaces=hold.replaces,
             is_binding=hold.is_binding,
         )
+
+
+def _hold_closed_by(row: StepRow | PostingsRow, account_id: str) -> Hold | None:
+    """Return the hold of an account that a row closed, if there is one."""
+    if not isinstance(row, PostingsRow):
+        return None
+    hold = row.replaced or row.hold
+    if hold is None or hold.status is HoldStatus.OPEN:
+        return None
+    # A capture may also release what its transaction reserved on other accounts. Its row then
+    # changes their amounts on hold too, although the hold is not theirs.
+    return hold if hold.account_id == account_id else None

@@ -4,7 +4,7 @@
        └────── is read and verified ─────┘
 
 Whoever can write to the archive can change a part and recompute its hashes. So an archived frame
-counts only once its hash chain has reached one that this reader trusts.
+counts only once its hash chain has reached a frame that this reader trusts.
 
 If the wallet has a base, the messages before its first part are lost. Nothing announces a new base,
 so a caller looks for one when a read fails.
@@ -55,6 +55,7 @@ _SLICE_BYTES: Final = 64 * 1_024
 _FORGED: Final = "the archive's frames do not lead to those that follow, so a part has been changed"
 
 _Verification = asyncio.Task[dict[int, StoredMessage]]
+"""Returns authentic messages by stream sequence."""
 
 
 class JournalCache:
@@ -77,6 +78,7 @@ class JournalCache:
         self._archive = archive
         self._bytes_max = bytes_max
         self._messages = OrderedDict[tuple[int, int], StoredMessage]()
+        """By partition and stream sequence, in the order in which they were cached."""
         self._bytes = 0
         self._verifications: dict[tuple[int, int], _Verification] = {}
         """By partition and the stream sequence of the anchor before the wanted message, or 0."""
@@ -102,7 +104,10 @@ class JournalCache:
         return messages[0]
 
     async def fork(self, partition: int, at_ms: int) -> int:
-        """See `Archive.fork`. Raise BrokerError."""
+        """Return the last stream sequence that a journal shares with its ancestor at a time, or 0.
+
+        See `Archive.fork`. Raise BrokerError.
+        """
         if self._archive is None:
             return 0
         extent = await self._broker.extent(journal_stream(partition))
@@ -142,38 +147,51 @@ class JournalCache:
                 self._messages[partition, message.sequence] = message
                 self._bytes += _size(message)
         while self._bytes > self._bytes_max and self._messages:
-            self._bytes -= _size(self._messages.popitem(last=False)[1])
+            _, oldest = self._messages.popitem(last=False)
+            self._bytes -= _size(oldest)
 
     async def _archived(self, partition: int, sequence: int, anchors: Anchors) -> StoredMessage:
-        """Await a verification. It outlives the caller, because one without anchors is long."""
+        """Return an archived message, once a verification has authenticated it.
+
+        Without anchors a verification takes long, so it goes on even if its caller is cancelled.
+        """
         while True:
             anchor = anchors.before(sequence)
-            key = partition, anchor.stream_sequence if anchor else 0
+            anchor_sequence = anchor.stream_sequence if anchor else 0
+            key = (partition, anchor_sequence)
             if key not in self._verifications:
                 task = asyncio.create_task(self._verify(partition, sequence, anchors))
                 task.add_done_callback(partial(self._forget, key))
                 self._verifications[key] = task
             verified = await asyncio.shield(self._verifications[key])
-            if sequence in verified:  # an earlier caller may have wanted another message
+            # A verification that an earlier caller started may have kept other messages.
+            if sequence in verified:
                 return verified[sequence]
 
     def _forget(self, key: tuple[int, int], task: _Verification) -> None:
         del self._verifications[key]
-        if not task.cancelled() and (error := task.exception()):
+        if task.cancelled():
+            return
+        error = task.exception()
+        if error:
             _log.warning("Archived frames could not be verified: %s", error)
 
     async def _verify(
         self, partition: int, first: int, anchors: Anchors
     ) -> dict[int, StoredMessage]:
-        """Cache and return some messages from `first` on, and add the anchors on the way."""
+        """Cache and return some messages from `first` on, and add the anchors on the way.
+
+        Nothing is cached or added until the hash chain has reached a trusted frame.
+        """
         start = anchors.before(first)
         if start is None or start.stream_sequence < self.first_stored(partition):
             start = await self._end_of_part_before(partition, first)
         tip = start.tip
-        passed: list[Cursor] = []
+        new_anchors: list[Cursor] = []
         kept: dict[int, StoredMessage] = {}
         room_bytes = _READ_AHEAD_BYTES
         async for message, is_in_nats in self._messages_after(partition, start.stream_sequence):
+            # Follow the hash chain. A fenced frame leaves the tip where it is.
             sequence = message.sequence
             if sequence == 1:
                 tip = genesis_before(partition, message.data)
@@ -182,28 +200,39 @@ class JournalCache:
             if isinstance(step, Chained):
                 tip = step.tip
                 if is_anchor(step.content):
-                    passed.append(Cursor(tip, sequence))
+                    new_anchors.append(Cursor(tip, sequence))
+
+            # Keep the wanted message, and those after it for as long as there is room.
             if sequence >= first and room_bytes > 0:
                 kept[sequence] = message if is_chained else replace(message, data=b"")
                 room_bytes -= _size(message)
+
+            # An anchor or a frame in NATS vouches for the chain up to here. While there is room,
+            # reading goes on past an anchor.
             anchor = anchors.at(sequence)
             if anchor and anchor.tip != tip:
                 break
-            if (is_chained and is_in_nats) or (anchor and room_bytes <= 0):
-                for each in passed:
-                    anchors.add(each)
+            has_reached_nats = is_chained and is_in_nats
+            is_full_at_anchor = anchor is not None and room_bytes <= 0
+            if has_reached_nats or is_full_at_anchor:
+                for cursor in new_anchors:
+                    anchors.add(cursor)
                 self._keep(partition, kept.values())
                 return kept
         raise BrokenChainError(partition, tip.sequence, _FORGED)
 
     async def _end_of_part_before(self, partition: int, sequence: int) -> Cursor:
-        """Return where to start without an anchor. A part never ends with a fenced frame."""
+        """Return where to start verifying without an anchor: just before a message's own part.
+
+        A part never ends with a fenced frame, so the previous part's last frame gives the tip.
+        """
         stream = journal_stream(partition)
-        last = 0
+        last = 0  # stream sequence of the previous part's last message, or 0 if there is none
         if self._archive:
             journal = (await self._broker.extent(stream)).archived_as
-            parts = await in_archive_thread(self._archive.parts, journal)
-            last = max((each for each in parts if each <= sequence), default=1) - 1
+            part_starts = await in_archive_thread(self._archive.parts, journal)
+            own_start = max((start for start in part_starts if start <= sequence), default=1)
+            last = own_start - 1
             first_stored = self.first_stored(partition)
             follows_lost_part = first_stored > 1 and last < first_stored
             if follows_lost_part:
@@ -239,7 +268,7 @@ class JournalCache:
                 slice_bytes += _size(message)
                 if slice_bytes > _SLICE_BYTES:
                     slice_bytes = 0
-                    await asyncio.sleep(0)  # noqa: TID251  # yields
+                    await asyncio.sleep(0)  # noqa: TID251  # yields to the event loop
             first += len(messages)
 
 
@@ -248,9 +277,12 @@ def _tip_before_part(partition: int, part: Sequence[StoredMessage]) -> Tip:
 
     A part may begin with fenced frames, so this follows the hash chain back from its last one.
     """
-    frames = {frame_hash(each.data): each.data for each in part}
+    frames_by_hash = {frame_hash(message.data): message.data for message in part}
     oldest = part[-1].data if part else b""
-    while previous := frames.get(peek_prev_hash(oldest) or b""):
+    while True:
+        previous = frames_by_hash.get(peek_prev_hash(oldest) or b"")
+        if not previous:
+            break
         oldest = previous
     try:
         return tip_before(decode_events(oldest))

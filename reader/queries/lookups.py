@@ -30,7 +30,7 @@ LOOKUP_ROWS_MAX: Final = 8_192
 """The cost, about 0.1 s, beyond which a query about many accounts is split into several lookups."""
 
 FILTERED_ROWS_MAX: Final = 2_048
-"""Rows of one account that a filtered page examines. It then ends, however few have matched."""
+"""Rows of one account that a filtered page examines. The page then ends, even if few matched."""
 
 _TURN_ROWS: Final = 256
 """Rows that are read in one turn, which takes a few milliseconds at most."""
@@ -62,6 +62,7 @@ class _Queued(Struct, frozen=True):
     lookup: Lookup
     done: Done
     until_s: float
+    """When the lookup is shed if it has not had its turn, by the event loop's clock."""
 
 
 class Lookups:
@@ -88,36 +89,42 @@ class Lookups:
         queued = _Queued(lookup, done, self._loop.time() + self._wait_s)
         self._queue.put(caller, queued, max(lookup.rows, 1))
         if len(self._queue) > self._count_max:
-            self._queue.shed().done(Overloaded())
+            shed = self._queue.shed()
+            shed.done(Overloaded())
         self._has_work.set()
 
     async def run(self) -> None:
         """Run the queued lookups until cancelled."""
         while True:
             await self._has_work.wait()
-            if taken := self._try_on_loop(self._queue.take(_TURN_ROWS)):
-                lookups = [queued.lookup for queued in taken]
+            for_thread = self._try_on_loop(self._queue.take(_TURN_ROWS))
+            if for_thread:
+                lookups = [queued.lookup for queued in for_thread]
                 outcomes = await self._loop.run_in_executor(self._thread, _run_all, lookups)
-                for queued, outcome in zip(taken, outcomes, strict=True):
+                for queued, outcome in zip(for_thread, outcomes, strict=True):
                     queued.done(outcome)
             if self._queue:
-                await asyncio.sleep(0)  # noqa: TID251  # yields
+                await asyncio.sleep(0)  # noqa: TID251  # yields to the event loop
             else:
                 self._has_work.clear()
 
     def _try_on_loop(self, turn: list[_Queued]) -> list[_Queued]:
         """Finish the lookups that need no thread, and return the others."""
-        now_s, others = self._loop.time(), []
+        now_s = self._loop.time()
+        for_thread = []
         for queued in turn:
             if now_s > queued.until_s:
                 queued.done(Overloaded())
-            elif (outcome := self._from_cache(queued.lookup)) is None:
-                others.append(queued)
+                continue
+            outcome = self._from_cache(queued.lookup)
+            if outcome is None:
+                for_thread.append(queued)
             else:
                 queued.done(outcome)
-        return others
+        return for_thread
 
     def _from_cache(self, lookup: Lookup) -> Outcome | None:
+        """Run a lookup here and now. Return None if it is too large, or would wait for the disk."""
         if lookup.rows > self._small_rows:
             return None
         with page_cache_only():
@@ -135,5 +142,5 @@ def _run_all(lookups: list[Lookup]) -> list[Outcome]:
 def _outcome_of(lookup: Lookup) -> Outcome:
     try:
         return lookup.run()
-    except Exception as error:  # noqa: BLE001  # passed on, so that the others still run
+    except Exception as error:  # noqa: BLE001  # returned, so that the other lookups still run
         return error

@@ -16,7 +16,10 @@ from infra.runtime.waits import Progress, yield_for_group_commit
 _log = logging.getLogger(__name__)
 
 _HEDGE_S: Final = 0.2
-"""Delay before a request without a response is hedged. It stays open, as the leader may be slow."""
+"""Delay before a request without a response is hedged.
+
+The first request stays open, because the leader may only be slow.
+"""
 
 
 class ReadIndex:
@@ -30,15 +33,18 @@ class ReadIndex:
         self._responded = Progress(0)
         """Number of the latest request that succeeded."""
         self._end = 0
+        """The journal's last stream sequence, according to that request."""
         self._waiting = 0
+        """Number of `catch_up` calls that wait for a response."""
         self._is_wanted = asyncio.Event()
+        """Set while a new request should be sent."""
 
     async def catch_up(self) -> None:
         """Wait until the reader has applied all that is committed now. Callers apply a timeout."""
         self._waiting += 1
         self._is_wanted.set()
         try:
-            await self._responded.reach(self._sent + 1)
+            await self._responded.reach(self._sent + 1)  # the next request, or a later one
         finally:
             self._waiting -= 1
         await self._position.reach(self._end)
@@ -58,7 +64,8 @@ class ReadIndex:
     ) -> None:
         """Send one request at a time, until one hasn't succeeded within _HEDGE_S.
 
-        Another task then takes over, and this one ends with that request, which may yet succeed.
+        `run` then starts another task. This task ends with the overdue request, which may yet
+        succeed.
         """
         loop = asyncio.get_running_loop()
         while not is_overdue.is_set():
@@ -79,7 +86,9 @@ class ReadIndex:
         except BrokerError as error:
             _log.debug("The journal's end is unknown: %s", error)
             return False
-        if end < applied:  # the source is out of date, so other readers may be further ahead still
+        # If this reader had already applied more, the source is out of date. Other readers may be
+        # further ahead still, so not even the applied position is a safe end.
+        if end < applied:
             return False
         if number > self._responded.reached:
             self._end = end

@@ -56,7 +56,9 @@ class _Job(Struct, frozen=True):
     caller: str | None
     reply_to: str
     number: int
+    """The sender's number for the query, which the response repeats."""
     received_s: float
+    """By the event loop's clock."""
 
 
 class QueryScheduler:
@@ -67,11 +69,14 @@ class QueryScheduler:
         self._lookups = lookups
         self._loop = asyncio.get_running_loop()
         self._ready = FairQueue[_Job]()
+        """Queries that have finished waiting, by caller."""
         self._unsent = defaultdict[str, list[tuple[int, Raw]]](list)
         """Numbered responses by reply subject."""
         self._has_work = asyncio.Event()
         self._tasks: dict[asyncio.Task[None], None] = {}
+        """The running waits and scans, as an ordered set."""
         self._scan_locks = WeakValueDictionary[tuple[object, ...], asyncio.Lock]()
+        """By partition, kind of query and caller. A lock exists only while a scan refers to it."""
 
     def receive(self, dispatcher: QueryDispatcher, data: bytes) -> None:
         """Accept a frame of queries for the partition of `dispatcher`."""
@@ -80,9 +85,11 @@ class QueryScheduler:
         except FrameDecodeError as error:
             _log.error("Queries can't be read: %s. Run all services of one version.", error)
             return
+        # With any other reply subject, a sender could publish there with this reader's permissions.
         if not is_response_subject(frame.reply_to):
-            return  # or the sender could use this reader's permissions to publish elsewhere
-        now_s, linearizable = self._loop.time(), []
+            return
+        now_s = self._loop.time()
+        linearizable = []
         for number, caller, encoded in frame.queries:
             try:
                 query = decode_query(encoded)
@@ -151,7 +158,7 @@ class QueryScheduler:
             await self._send()
             if self._ready:
                 self._has_work.set()
-                await asyncio.sleep(0)  # noqa: TID251  # yields
+                await asyncio.sleep(0)  # noqa: TID251  # yields to the event loop
 
     def _serve(self, job: _Job) -> None:
         try:
@@ -168,11 +175,12 @@ class QueryScheduler:
         """Run a scan. A caller runs one of each kind at a time in a partition."""
         key = job.dispatcher, type(job.query), job.caller
         lock = self._scan_locks.setdefault(key, asyncio.Lock())
+        deadline_s = job.received_s + QUERY_TIMEOUT_MS / 1_000
         try:
-            async with asyncio.timeout_at(job.received_s + QUERY_TIMEOUT_MS / 1_000), lock:
+            async with asyncio.timeout_at(deadline_s), lock:
                 self._finish(job, await scan.run())
         except TimeoutError:
-            pass  # its proxy has given up too
+            pass  # the query's proxy has given up too, so nobody waits for a response
         except Exception as error:  # noqa: BLE001  # `_finish` reports it
             self._finish(job, error)
 
@@ -185,14 +193,17 @@ class QueryScheduler:
             job.dispatcher.on_damage(outcome)
         elif isinstance(outcome, Exception):
             _log.error("A query failed because of a bug. Report it.", exc_info=outcome)
-        elif len(encoded := encode_response(outcome)) > RESPONSE_BYTES_MAX:
-            _log.error("The response to a %s is too large to send.", type(job.query).__name__)
         else:
+            encoded = encode_response(outcome)
+            if len(encoded) > RESPONSE_BYTES_MAX:
+                _log.error("The response to a %s is too large to send.", type(job.query).__name__)
+                return
             self._unsent[job.reply_to].append((job.number, encoded))
             self._has_work.set()
 
     async def _send(self) -> None:
-        unsent, self._unsent = self._unsent, defaultdict(list)
+        unsent = self._unsent
+        self._unsent = defaultdict(list)  # for the responses that finish during the awaits below
         for reply_to, responses in unsent.items():
             with suppress(DisconnectedError):  # the proxy resends
                 for data in response_frames(responses):

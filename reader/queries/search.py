@@ -16,14 +16,14 @@ SEARCH_ROWS_MAX: Final = 4_096
 _WINDOW: Final = 128
 """Sequences of one term that are read from the index at a time."""
 _WINDOW_ROWS: Final = 4
-"""The cost of that read."""
+"""The cost of reading one such window, as a number of rows read."""
 
 
 class _Candidates(NamedTuple):
     """The result of one step through a part's index."""
 
     sequences: list[int]
-    """Those that have every term, newest first."""
+    """The sequences that have every term, newest first."""
     complete_from: int
     """No candidate is missing from this sequence on. It is 0 if the part has no more."""
 
@@ -96,7 +96,7 @@ class Search:
         # A full window says nothing about the sequences before its oldest.
         cutoffs = [window[-1] for window in windows if len(window) == _WINDOW]
         all_read_from = max(cutoffs, default=0)
-        # What was skipped lacks a term, so it need not be read for the others.
+        # The skipped sequences lack one term, so they need not be read for the other terms.
         complete_from = min(all_read_from, skipped_to)
         return _Candidates(sorted(common, reverse=True), complete_from)
 

@@ -4,6 +4,7 @@ Listings and searches run as lookups. A single transfer is read on the event loo
 response combines the history with the projection.
 """
 
+from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from functools import partial
 from itertools import accumulate, islice
@@ -53,10 +54,11 @@ from reader.queries.search import SEARCH_ROWS_MAX, Search
 
 
 class _Settlements:
-    """Finds the settlements of debits. Neighbours often share one, so it keeps the latest."""
+    """Finds the settlements of debits. Neighbours often share one, so one per outbox is cached."""
 
     def __init__(self, history: History, tip: int) -> None:
         self.searches = 0
+        """How often the cache missed and the history was searched."""
         self._history = history
         self._tip = tip
         self._by_receiver: dict[int, SettlementRow] = {}
@@ -86,13 +88,18 @@ class TransferQueryHandler:
 
         Other owners get the same response whether or not the account and the transfer exist.
         """
-        found = self._visible(query)
-        if query.with_refunded and isinstance(found, TransferResponse) and found.is_refundable:
-            pairs = [pair for pair in found.paid_minor if pair[1] in self._accounts.numbers]
-            if pairs:
-                original = (query.account_id, query.transaction_id)
-                return replace(found, refunded=self._history.refunded(original, pairs))
-        return found
+        transfer = self._visible(query)
+        if not (query.with_refunded and isinstance(transfer, TransferResponse)):
+            return transfer
+        if not transfer.is_refundable:
+            return transfer
+        # A refund is paid by the original's payee, so only the payee's partition records it.
+        accounts = self._accounts.numbers
+        pairs = [(payer, payee) for payer, payee in transfer.paid_minor if payee in accounts]
+        if not pairs:
+            return transfer
+        original = (query.account_id, query.transaction_id)
+        return replace(transfer, refunded=self._history.refunded(original, pairs))
 
     def refunded(self, query: RefundedQuery) -> RefundedResponse:
         """Return what this partition's accounts have refunded of a payment."""
@@ -101,43 +108,58 @@ class TransferQueryHandler:
 
     def start(self, key: IdempotencyKey) -> EventCursor | None:
         """Return the event that a payment's request caused, or None if there is no such payment."""
-        if (found := self._find(key)) is None:
+        payment = self._find(key)
+        if payment is None:
             return None
-        sequence = self._start_of(found)
+        sequence = self._start_of(payment)
         return EventCursor(sequence, self._history.time_of(sequence))
 
     def _visible(self, query: TransferQuery) -> TransferResponse | NotFound:
         key = (query.account_id, query.transaction_id)
         if query.owner is None or self._projection.directory.account(query.account_id, query.owner):
             return self._find(key) or self._no_transfer(query, Missing.TRANSFER)
+
+        # The caller doesn't own the payer now. If the payer's settings have ever changed, the
+        # caller may have owned it when the transfer began.
         payer = self._accounts.numbers.get(query.account_id)
-        if payer is not None and payer in self._accounts.changed and (found := self._find(key)):
-            opening = self._accounts.opening_settings(payer)
-            if self._history.was_owner(query.owner, payer, opening, self._start_of(found)):
-                return found
+        if payer is not None and payer in self._accounts.changed:
+            payment = self._find(key)
+            if payment is not None:
+                opening = self._accounts.opening_settings(payer)
+                if self._history.was_owner(query.owner, payer, opening, self._start_of(payment)):
+                    return payment
         return self._no_transfer(query, Missing.VISIBLE_TRANSFER)
 
-    def _start_of(self, found: TransferResponse) -> int:
+    def _start_of(self, payment: TransferResponse) -> int:
         """Return the sequence of the event that the request of a transfer or transaction caused."""
-        if found.transaction is None or not found.is_finished:
-            return found.steps[0].sequence if found.steps else found.sequence
-        row = self._history.outcome((found.from_account_id, found.transaction_id))
+        if payment.transaction is None or not payment.is_finished:
+            return payment.steps[0].sequence if payment.steps else payment.sequence
+        # A finished transaction's response has the sequence of its outcome, not of its start.
+        row = self._history.outcome((payment.from_account_id, payment.transaction_id))
         assert isinstance(row, PostingsRow)
         assert row.outcome is not None
         return row.outcome.started_sequence
 
     def _find(self, key: IdempotencyKey) -> TransferResponse | None:
-        if (begun := self._projection.transactions.unfinished.get(key)) is not None:
+        """Return a payment in whatever state it is, or None if its key is unused."""
+        # Unfinished transactions and coordinated transfers are in the projection.
+        begun = self._projection.transactions.unfinished.get(key)
+        if begun is not None:
             return _transaction_response(begun, None, self._partition)
         transfer = self._projection.coordinated.unfinished.get(key)
         if transfer is not None:
-            steps = transfer.start, transfer.newest
-            return _step_response(*steps, self._partition, self._accounts, self._history)
+            return _step_response(
+                transfer.start, transfer.newest, self._partition, self._accounts, self._history
+            )
+
+        # Every other payment has a row in the history.
         row = self._history.outcome(key)
         if row is None:
             return None
         if not (isinstance(row, TransferRow) and row.is_sent):
             return _outcome_response(row, self._partition, self._accounts, self._history)
+
+        # The row of a transfer through an outbox is only its debit. Its settlement has the outcome.
         if self._projection.outboxes.is_unsettled(row):
             return _sent(row, self._partition, self._accounts)
         settlement = self._history.settlement_of(row, self._projection.cursor.tip.sequence)
@@ -146,8 +168,9 @@ class TransferQueryHandler:
     def _settled(self, debit: TransferRow, settlement: SettlementRow) -> TransferResponse:
         """Return the response for a transfer that has left its outbox."""
         sent = _sent(debit, self._partition, self._accounts)
-        at_ms, to_sequence = settlement.at_ms, settlement.receiver_sequence
+        to_sequence = settlement.receiver_sequence
         if debit.sequence not in settlement.returns:
+            at_ms = settlement.at_ms
             steps = (
                 StepRecord(Step.CREDIT, debit.receiver, to_sequence, at_ms, None),
                 StepRecord(Step.COMPLETE, self._partition, settlement.sequence, at_ms, None),
@@ -159,8 +182,11 @@ class TransferQueryHandler:
                 steps=[*sent.steps, *steps],
                 to_sequence=to_sequence,
             )
+
+        # The payee's partition rejected the credit, so the money was returned to the payer.
         sequence, code = settlement.returns[debit.sequence]
-        returned, reason = self._history.transfer_at(sequence), Rejection(code)
+        returned = self._history.transfer_at(sequence)
+        reason = Rejection(code)
         steps = (
             StepRecord(Step.CREDIT, debit.receiver, to_sequence, returned.at_ms, reason),
             StepRecord(Step.REFUND, self._partition, sequence, returned.at_ms, reason),
@@ -186,8 +212,8 @@ class TransferQueryHandler:
         return _outcome_response(row, self._partition, self._accounts)
 
     def _no_transfer(self, query: TransferQuery, missing: Missing) -> NotFound:
-        is_early = query.at_ms is not None and query.at_ms >= self._projection.at_ms
-        missing = Missing.LATER_EVENT if is_early else missing
+        if query.at_ms is not None and query.at_ms >= self._projection.at_ms:
+            missing = Missing.LATER_EVENT  # the transfer may be in a frame that is still to come
         return NotFound(self._partition, self._projection.cursor.tip.sequence, missing)
 
     def outcomes(self, query: OutcomesQuery) -> TransfersResponse:
@@ -215,48 +241,66 @@ class TransferQueryHandler:
 
     def newest(self, query: TransfersQuery) -> Lookup:
         """Return the lookup of the newest transfers that have an outcome."""
-        tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
+        tip = self._projection.cursor.tip.sequence
+        at_ms = self._projection.at_ms
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
         if query.is_search:
             first_unsettled = self._projection.outboxes.first_unsettled()
             search = partial(self._search, replace(query, limit=limit), tip, at_ms, first_unsettled)
-            # At this cost it runs in a thread, where it may also index the memtable.
+            # A lookup of this cost runs in a thread, where the search may also index the memtable.
             return Lookup(search, SEARCH_ROWS_MAX + self._history.search_rows)
         unsettled = self._projection.outboxes.unsettled()
 
         def lookup() -> Response:
-            rows = self._history.outcomes_between(*self._range(query, tip, at_ms), limit, unsettled)
-            count = sum(size <= PAGE_ENTRIES_MAX for size in accumulate(map(_size, rows)))
-            page = self._finished(rows[:count], tip)
-            return replace(page, stopped_at=page.transfers[-1].rank) if count < len(rows) else page
+            after, before = self._range(query, tip, at_ms)
+            rows = self._history.outcomes_between(after, before, limit, unsettled)
+            # Transactions are larger than transfers, so a page may be full before its limit.
+            running_sizes = list(accumulate(map(_size, rows)))
+            fitting_count = bisect_right(running_sizes, PAGE_ENTRIES_MAX)
+            page = self._finished(rows[:fitting_count], tip)
+            if fitting_count == len(rows):
+                return page
+            return replace(page, stopped_at=page.transfers[-1].rank)
 
         return Lookup(lookup, limit + self._history.search_rows)
 
     def _search(
         self, query: TransfersQuery, tip: int, tip_ms: int, first_unsettled: Mapping[int, int]
     ) -> TransfersResponse:
-        history, fingerprints = self._history, self._projection.memtable.fingerprints
-        search = Search(query, fingerprints, *self._range(query, tip, tip_ms))
-        settlements, search_rows = _Settlements(history, tip), history.search_rows
-        found, size = list[TransferResponse](), 0
+        """Return a page of the finished payments that match a query, newest first.
+
+        `first_unsettled` maps each receiver to the oldest debit that is still in its outbox.
+        """
+        history = self._history
+        after, before = self._range(query, tip, tip_ms)
+        search = Search(query, self._projection.memtable.fingerprints, after, before)
+        settlements = _Settlements(history, tip)
+        search_rows = history.search_rows
+        page: list[TransferResponse] = []
+        page_size = 0
         for row in search.rows(history):
-            receiver = row.receiver if isinstance(row, TransferRow) and row.is_sent else -1
-            if row.sequence >= first_unsettled.get(receiver, tip + 1):
+            if _is_unsettled(row, first_unsettled):
                 continue
-            searches = settlements.searches
+
+            # Finding a settlement is charged to the search's budget.
+            searches_before = settlements.searches
             transfer = self._listed(row, settlements)
-            search.rows_left -= (settlements.searches - searches) * search_rows
-            if query.is_rejected not in {None, transfer.rejection is not None}:
+            search.rows_left -= (settlements.searches - searches_before) * search_rows
+
+            is_rejected = transfer.rejection is not None
+            if query.is_rejected is not None and query.is_rejected != is_rejected:
                 continue
-            if (size := size + _size(row)) > PAGE_ENTRIES_MAX:
-                return TransfersResponse(found, found[-1].rank)
-            found.append(transfer)
-            if len(found) == query.limit:
-                return TransfersResponse(found)
+            page_size += _size(row)
+            if page_size > PAGE_ENTRIES_MAX:
+                return TransfersResponse(page, page[-1].rank)
+            page.append(transfer)
+            if len(page) == query.limit:
+                return TransfersResponse(page)
+
         if search.is_complete:
-            return TransfersResponse(found)
+            return TransfersResponse(page)
         stopped_at = Rank(history.time_of(search.before), self._partition, search.before)
-        return TransfersResponse(found, stopped_at)
+        return TransfersResponse(page, stopped_at)
 
     def _range(self, query: TransfersQuery, tip: int, tip_ms: int) -> tuple[int, int]:
         """Return the sequences between which a query's transfers are. Both are excluded."""
@@ -275,32 +319,42 @@ class TransferQueryHandler:
         """Return the first sequence of this partition that does not come before a rank."""
         if rank.partition == self._partition:
             return min(rank.sequence, tip + 1)
-        # Events of the same time are in the order of their partitions.
-        last_ms = rank.at_ms - (self._partition > rank.partition)
-        return min(self._history.sequence_at(min(max(last_ms, 0), tip_ms), tip), tip) + 1
+        # Events of the same time are in the order of their partitions. So this partition's events
+        # at the rank's own time come before the rank only if its number is the lower one.
+        last_ms = rank.at_ms
+        if self._partition > rank.partition:
+            last_ms -= 1
+        last_ms = min(max(last_ms, 0), tip_ms)
+        last_sequence = min(self._history.sequence_at(last_ms, tip), tip)
+        return last_sequence + 1
 
     def unfinished(self, query: UnfinishedQuery) -> UnfinishedResponse:
         """Return the oldest transfers that were started here and have no outcome."""
         limit = min(max(query.limit, 0), PAGE_ENTRIES_MAX)
-        tip, outboxes = self._projection.cursor.tip, self._projection.outboxes
+        tip = self._projection.cursor.tip
+        outboxes = self._projection.outboxes
         coordinated = self._projection.coordinated.unfinished
         transactions = self._projection.transactions.unfinished
-        found = []
-        for each in islice(coordinated.values(), limit):
-            started = _step_response(each.start, each.newest, self._partition, self._accounts, None)
-            found.append(_unfinished(started, Step(each.newest.step) if each.newest.step else None))
+
+        # Take the oldest of each kind of payment, and then the oldest of those.
+        oldest = []
+        for transfer in islice(coordinated.values(), limit):
+            newest = transfer.newest
+            started = _step_response(transfer.start, newest, self._partition, self._accounts, None)
+            last_step = Step(newest.step) if newest.step else None
+            oldest.append(_unfinished(started, last_step))
         for sequence in outboxes.oldest_unsettled(limit):
             sent = _sent(self._history.transfer_at(sequence), self._partition, self._accounts)
-            found.append(_unfinished(sent, None))
+            oldest.append(_unfinished(sent, None))
         for state in islice(transactions.values(), limit):
             begun = _transaction_response(state, None, self._partition)
-            found.append(_unfinished(begun, state.last_step))
+            oldest.append(_unfinished(begun, state.last_step))
         return UnfinishedResponse(
             partition=self._partition,
             sequence=tip.sequence,
             at_ms=tip.at_ms,
             count=len(coordinated) + outboxes.unsettled_count + len(transactions),
-            transfers=sorted(found, key=attrgetter("started_sequence"))[:limit],
+            transfers=sorted(oldest, key=attrgetter("started_sequence"))[:limit],
         )
 
 
@@ -325,7 +379,17 @@ def _outcome_response(
 
 def _size(row: OutcomeRow) -> int:
     """Return the size of an outcome's response, in units of ENTRY_BYTES_MAX."""
-    return 1 + len(row.outcome.transfers) if isinstance(row, PostingsRow) and row.outcome else 1
+    if isinstance(row, PostingsRow) and row.outcome:
+        return 1 + len(row.outcome.transfers)
+    return 1
+
+
+def _is_unsettled(row: OutcomeRow, first_unsettled: Mapping[int, int]) -> bool:
+    """Return whether a row is a debit that is still in its outbox, which settles in order."""
+    if not (isinstance(row, TransferRow) and row.is_sent):
+        return False
+    first = first_unsettled.get(row.receiver)
+    return first is not None and row.sequence >= first
 
 
 def _step_response(
