@@ -23,6 +23,7 @@ from contracts.messages.frames import CommandFrame
 from contracts.rejections import Rejection as R  # noqa: N817  # keeps the tables readable
 from tests.writer.transactions.market import ANN, BOB, Market, Outcome, outcome_of
 from tests.writer.world import changed
+from writer.core.accounts.ownership import OwnerLimits
 from writer.core.machine import QueuedFrame
 
 LATER_MS = 60_000
@@ -110,9 +111,8 @@ def test_an_account_has_a_limited_number_of_open_holds() -> None:
     assert [*map(outcome_of, events)] == [R.TOO_MANY_HOLDS, None, None]
 
 
-def test_an_owner_has_a_quota_of_a_partitions_holds(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("writer.core.accounts.open_holds.OWNER_HOLDS_MAX", 20)
-    market = Market(1)
+def test_an_owner_has_a_quota_of_a_partitions_holds() -> None:
+    market = Market(1, owner_limits=OwnerLimits(holds_quota=20))
     market.run(market.transfer("bank amy 100"))
 
     def placed(name: str) -> int:

@@ -4,8 +4,9 @@
     credit           exists ─▶ not closed ─▶ currency ─▶ maximum balance ─▶ headroom
 
 The checks run in the order of the Rejection enum, and the first failure wins. A debit that lacks
-only money which may come back waits for it (`shortfalls`), and so does one that an overdue hold may
-have failed. Funds in any other hold count as spent, because it may stay open for months.
+only money which may come back waits for that money (`shortfalls`). A debit that may have failed
+because of an overdue hold waits for the hold to close. Funds in any other hold count as spent,
+because a hold may stay open for months.
 """
 
 from collections.abc import Collection
@@ -31,19 +32,33 @@ _OPEN: Final = AccountStatus.OPEN  # an enum's members cost more to look up
 _CLOSED: Final = AccountStatus.CLOSED
 _INSUFFICIENT_FUNDS: Final = Rejection.INSUFFICIENT_FUNDS
 _SHORTFALLS: Final = frozenset({_INSUFFICIENT_FUNDS, Rejection.SPENDING_LIMIT_EXCEEDED})
+"""The rejections that money which comes back may avert."""
 _DEPEND_ON_HOLDS: Final = _SHORTFALLS | {Rejection.BALANCE_LIMIT_EXCEEDED}
+"""The rejections that closing one of the payer's holds may avert."""
 
 
-# These two rules take minor units, as integers or as arrays. So both sides of each comparison must
-# fit in 64 bits, which available funds and headroom may not.
+# These two rules take minor units, as integers or as arrays with one row per account. An array's
+# arithmetic wraps around at 64 bits, and available funds and headroom can be larger than that. So
+# the terms are arranged such that both sides of each comparison fit.
 
 
 def _has_funds(posted: Any, held: Any, overdraft_limit: Any, amount: Any) -> Any:
+    """Return whether amount <= posted - held + overdraft_limit."""
     return amount - overdraft_limit <= posted - held
 
 
 def _has_headroom(posted: Any, incoming: Any, amount: Any) -> Any:
+    """Return whether posted + incoming + amount <= AMOUNT_MINOR_MAX."""
     return posted + incoming <= AMOUNT_MINOR_MAX - amount
+
+
+def _first_rejection(of_payer: Rejection | None, of_payee: Rejection | None) -> Rejection | None:
+    """Return the reason whose check comes first, which is the lower one; None if both passed."""
+    if of_payer is None:
+        return of_payee
+    if of_payee is None:
+        return of_payer
+    return min(of_payer, of_payee)
 
 
 class Checks:
@@ -53,6 +68,25 @@ class Checks:
         self._accounts = accounts
         self._reservations = reservations
         self._holds = holds
+
+    def transfer(self, transfer: Transfer) -> Verdict:
+        """Check the debit and the credit of a transfer within this partition."""
+        payer_id = transfer.from_account_id
+        payee_id = transfer.to_account_id
+        reservations = self._reservations
+        if reservations.locks:  # only 2PC locks accounts
+            for account_id in (payer_id, payee_id):
+                if blocked := reservations.blocked(account_id):
+                    return blocked
+        if payer_id == payee_id:
+            return Rejection.SAME_ACCOUNT
+
+        debit = debit_of(transfer)
+        payer_reason = self._reject_debit(debit, None)
+        payee_reason = self.credit(payee_id, transfer.currency, transfer.amount_minor)
+        if payer_reason is None and payee_reason is None and not reservations.shortfalls.payers:
+            return None  # both sides pass, and no waiting debit can have a claim to the funds
+        return self._wait_or_decide(debit, _first_rejection(payer_reason, payee_reason))
 
     def debit(
         self,
@@ -68,46 +102,56 @@ class Checks:
         if blocked := self._reservations.blocked(debit.account_id, waits_for):
             return blocked
         reason = self._reject_debit(debit, reserves)
-        return self._await_funds(debit, reason) or reason
+        return self._wait_or_decide(debit, reason)
 
     def forced_debit(
         self, debit: Debit, *, waits_for: Collection[ReservationKind]
     ) -> Rejection | Blocked | None:
-        """Check a debit that needs neither funds nor allowance, after `payer`.
+        """Check a debit that needs neither funds nor allowance. Call `Checks.payer` first.
 
         Only the 64-bit range bounds the balance, and the sum of what is spent.
         """
         if blocked := self._reservations.blocked(debit.account_id, waits_for):
             return blocked
-        accounts, amount_minor = self._accounts, debit.amount_minor
+        accounts = self._accounts
         spent_minor = accounts.spending.spent_minor(debit.account_id, self._holds.due_ms)
         if spent_minor is not None and spent_minor + debit.spending_minor > AMOUNT_MINOR_MAX:
             return Rejection.BALANCE_LIMIT_EXCEEDED
         number = accounts.numbers[debit.account_id]
-        posted, held = accounts.posted_minor[number], accounts.held_minor[number]
-        fits = _has_funds(posted, held, AMOUNT_MINOR_MAX, amount_minor)  # the widest overdraft
-        if fits and self._fits(number, amount_minor, ReservationKind.HELD_DEBIT):
-            return None
-        return Rejection.BALANCE_LIMIT_EXCEEDED
+        posted = accounts.posted_minor[number]
+        held = accounts.held_minor[number]
+        widest_overdraft_limit = AMOUNT_MINOR_MAX
+        if not _has_funds(posted, held, widest_overdraft_limit, debit.amount_minor):
+            return Rejection.BALANCE_LIMIT_EXCEEDED
+        if not self._fits(number, debit.amount_minor, ReservationKind.HELD_DEBIT):
+            return Rejection.BALANCE_LIMIT_EXCEEDED
+        return None
 
     def affordable(
         self, debit: Debit, *, waits_for: Collection[ReservationKind]
     ) -> Debit | Rejection | Blocked | Awaits:
-        """Return the largest part of a debit that its payer can pay, after `payer`.
+        """Return the largest part of a debit that its payer can pay. Call `Checks.payer` first.
 
-        A debit that isn't covered first waits for all that may come back.
+        If the payer can't pay all of it, the debit first waits for any money that may come back.
         """
         if blocked := self._reservations.blocked(debit.account_id, waits_for):
             return blocked
         payer = self._accounts.numbers[debit.account_id]
         lacking_minor, _ = self._shortfall(payer, debit)
-        if lacking_minor > 0 and (overdue := self._holds.overdue(debit.account_id)):
-            return overdue
+        if lacking_minor > 0:
+            overdue = self._holds.overdue(debit.account_id)
+            if overdue is not None:
+                return overdue
+
+        # Even a part of what is lacking is worth the wait, so ask for no more than may come back.
         returnable_minor = self._reservations.returnable_minor(payer)
-        if awaits := self._reservations.shortfalls.admit(
-            payer, debit, min(lacking_minor, returnable_minor), returnable_minor, takes_any=True
-        ):
+        awaited_minor = min(lacking_minor, returnable_minor)
+        awaits = self._reservations.shortfalls.admit(
+            payer, debit, awaited_minor, returnable_minor, takes_any=True
+        )
+        if awaits is not None:
             return awaits
+
         amount_minor = debit.amount_minor - max(lacking_minor, 0)
         if amount_minor <= 0:
             has_funds = self._accounts.available_minor(payer) > 0
@@ -123,14 +167,14 @@ class Checks:
         *,
         exempt_minor: int = 0,
     ) -> Rejection | None:
-        """Check a credit. `reserves` is what it will set aside.
+        """Check a credit. `reserves` is what the credit will set aside.
 
         `exempt_minor` is the part that no maximum balance applies to: what the same transaction
         pays out again, and what `contracts.exemptions` exempts of a refund.
 
-        A credit leaves the headroom that a 2PC vote relies on, so it need not wait for the lock.
-        If it did, it would stall an inbox, and could deadlock with a vote that waits for the
-        outcome of the credit's own transfer.
+        A credit to a locked account does not wait for the lock. Instead, it leaves the headroom
+        that the 2PC vote relies on. A waiting credit would stall an inbox, and could deadlock with
+        a vote that waits for the outcome of the credit's own transfer.
         """
         if reason := self.payee(account_id, currency):
             return reason
@@ -142,30 +186,13 @@ class Checks:
         needed_minor = amount_minor
         if self._reservations.locks:
             needed_minor += self._reservations.reserved_minor(ReservationKind.CREDIT_VOTE, number)
-        posted, incoming = accounts.posted_minor[number], accounts.incoming_minor[number]
+        posted = accounts.posted_minor[number]
+        incoming = accounts.incoming_minor[number]
         if not _has_headroom(posted, incoming, needed_minor):
             return Rejection.BALANCE_LIMIT_EXCEEDED
         if reserves is None or self._fits(number, amount_minor, reserves):
             return None
         return Rejection.BALANCE_LIMIT_EXCEEDED
-
-    def transfer(self, transfer: Transfer) -> Verdict:
-        """Check the debit and the credit of a transfer within this partition."""
-        payer_id, payee_id = transfer.from_account_id, transfer.to_account_id
-        reservations = self._reservations
-        if reservations.locks and (
-            blocked := reservations.blocked(payer_id) or reservations.blocked(payee_id)
-        ):
-            return blocked
-        if payer_id == payee_id:
-            return Rejection.SAME_ACCOUNT
-        debit = debit_of(transfer)
-        of_payer = self._reject_debit(debit, None)
-        of_payee = self.credit(payee_id, transfer.currency, transfer.amount_minor)
-        reason = min(of_payer, of_payee) if of_payer and of_payee else of_payer or of_payee
-        if reason is None and not reservations.shortfalls.payers:
-            return None
-        return self._await_funds(debit, reason) or reason
 
     def certainly_fine(
         self,
@@ -178,8 +205,9 @@ class Checks:
     ) -> Mask:
         """Return which accounts pass all debits and credits up to these totals, in any order.
 
-        The transfers of any other account need the scalar checks, which may still pass them.
-        `may_send` means that some of the debits go into an outbox.
+        All arrays have one row per account. False is not a rejection: that account's transfers need
+        the scalar checks, which may still pass them. `may_send` means that some of the debits may
+        go into an outbox.
         """
         accounts = self._accounts
         posted, held, incoming, overdraft_limit = accounts.limit_columns(numbers)
@@ -187,19 +215,30 @@ class Checks:
         is_fine &= _has_funds(posted, held, overdraft_limit, paid_minor)
         is_fine &= _has_headroom(posted, incoming, received_minor)
         if may_send:
+            # A sent debit reserves headroom for its return, and that sum must fit in 64 bits.
             is_fine &= incoming <= AMOUNT_MINOR_MAX - paid_minor
-        if contended := [*self._reservations.locks, *self._reservations.shortfalls.overtaken]:
+
+        # A 2PC vote or an overtaken debit has the first claim to its account.
+        contended = [*self._reservations.locks, *self._reservations.shortfalls.overtaken]
+        if contended:
             is_fine &= ~np.isin(numbers, contended)
+
         if accounts.current_limits and len(numbers):
-            totals = zip(
-                numbers.tolist(), paid_minor.tolist(), received_minor.tolist(), strict=True
-            )
-            is_fine &= [
-                number not in accounts.current_limits
-                or (self._has_room(number, received) and self._lacking_allowance(number, paid) <= 0)
-                for number, paid, received in totals
-            ]
+            is_fine &= self._are_within_limits(numbers, paid_minor, received_minor)
         return is_fine
+
+    def _are_within_limits(
+        self, numbers: Numbers, paid_minor: Numbers, received_minor: Numbers
+    ) -> list[bool]:
+        """Return, per account, whether its maximum balance and spending limit allow its totals."""
+        limited = self._accounts.current_limits
+        are_within = [True] * len(numbers)
+        for row, number in enumerate(numbers.tolist()):
+            if number in limited:
+                has_room = self._has_room(number, received_minor.item(row))
+                has_allowance = self._lacking_allowance(number, paid_minor.item(row)) <= 0
+                are_within[row] = has_room and has_allowance
+        return are_within
 
     def payer(
         self, account_id: str, currency: str, *, passes_freeze: bool = False
@@ -210,8 +249,10 @@ class Checks:
         if number is None:
             return Rejection.FROM_ACCOUNT_NOT_FOUND
         status = accounts.statuses[number]
-        if status != _OPEN and (status == _CLOSED or not passes_freeze):
-            return Rejection.FROM_ACCOUNT_NOT_OPEN
+        if status != _OPEN:
+            is_frozen = status != _CLOSED
+            if not (is_frozen and passes_freeze):
+                return Rejection.FROM_ACCOUNT_NOT_OPEN
         return None if accounts.currency(number) == currency else Rejection.CURRENCY_MISMATCH
 
     def payee(self, account_id: str, currency: str) -> Rejection | None:
@@ -229,23 +270,31 @@ class Checks:
     ) -> Rejection | Awaits | None:
         """Check whether an account's balance and reservations allow new settings."""
         accounts = self._accounts
-        posted, held = accounts.posted_minor[number], accounts.held_minor[number]
+        posted = accounts.posted_minor[number]
+        held = accounts.held_minor[number]
         is_empty = not (posted or held or accounts.incoming_minor[number])
+        closes_with_money = status is _CLOSED and not is_empty
         is_lowered = overdraft_limit_minor < accounts.current_overdraft_minor[number]
-        is_covered = not is_lowered or _has_funds(posted, held, overdraft_limit_minor, 0)
-        if is_covered and (is_empty or status is not _CLOSED):
+        exceeds_new_limit = is_lowered and not _has_funds(posted, held, overdraft_limit_minor, 0)
+        if not closes_with_money and not exceeds_new_limit:
             return None
-        return self._holds.overdue(accounts.account_ids[number]) or Rejection.ACCOUNT_IN_USE
+        if overdue := self._holds.overdue(accounts.account_ids[number]):
+            return overdue
+        return Rejection.ACCOUNT_IN_USE
 
     def _reject_debit(self, debit: Debit, reserves: ReservationKind | None) -> Rejection | None:
+        """Return why a debit fails in the current state, or None. Locks and waits don't count."""
         if reason := self.payer(debit.account_id, debit.currency):
             return reason
-        accounts, amount_minor = self._accounts, debit.amount_minor
+        accounts = self._accounts
+        amount_minor = debit.amount_minor
         number = accounts.numbers[debit.account_id]
-        posted, held = accounts.posted_minor[number], accounts.held_minor[number]
-        if number in accounts.current_limits or not _has_funds(
-            posted, held, accounts.current_overdraft_minor[number], amount_minor
-        ):
+        posted = accounts.posted_minor[number]
+        held = accounts.held_minor[number]
+        overdraft_limit = accounts.current_overdraft_minor[number]
+        # Most payers have the funds and no limits, and so skip the slower `_shortfall`.
+        has_limits = number in accounts.current_limits
+        if has_limits or not _has_funds(posted, held, overdraft_limit, amount_minor):
             lacking_minor, reason = self._shortfall(number, debit)
             if lacking_minor > 0:
                 return reason
@@ -254,31 +303,34 @@ class Checks:
         return Rejection.BALANCE_LIMIT_EXCEEDED
 
     def _shortfall(self, number: int, debit: Debit) -> tuple[int, Rejection]:
-        """Return what a debit lacks in funds or allowance, if that is positive, and the reason.
+        """Return the larger of what a debit lacks in funds and in allowance, and the reason.
 
-        If it lacks both, the reason is one that no unfinished payment can take away.
+        The reason means something only if the amount is positive. If the debit lacks both, the
+        reason is one that no unfinished payment can take away.
         """
         # A hold that replaces a larger one needs no funds, even if its account is below its limit.
-        available_minor = self._accounts.available_minor(number)
-        funds_minor = debit.amount_minor - available_minor if debit.amount_minor > 0 else 0
-        allowance_minor = self._lacking_allowance(number, debit.spending_minor)
-        if funds_minor >= allowance_minor or funds_minor > self._reservations.returnable_minor(
-            number
-        ):
-            return max(funds_minor, allowance_minor), _INSUFFICIENT_FUNDS
-        return allowance_minor, Rejection.SPENDING_LIMIT_EXCEEDED
+        lacking_funds_minor = 0
+        if debit.amount_minor > 0:
+            lacking_funds_minor = debit.amount_minor - self._accounts.available_minor(number)
+        lacking_allowance_minor = self._lacking_allowance(number, debit.spending_minor)
+        if lacking_funds_minor >= lacking_allowance_minor:
+            return lacking_funds_minor, _INSUFFICIENT_FUNDS
+        if lacking_funds_minor > self._reservations.returnable_minor(number):
+            # Even if all unsettled money came back, the funds check would fail, and it comes first.
+            return lacking_allowance_minor, _INSUFFICIENT_FUNDS
+        return lacking_allowance_minor, Rejection.SPENDING_LIMIT_EXCEEDED
 
     def _lacking_allowance(self, number: int, spending_minor: int) -> int:
         """Return by how much an amount exceeds a spending limit; 0 if it doesn't."""
         accounts = self._accounts
-        allowance = accounts.spending.allowance_minor(
-            accounts.account_ids[number], self._holds.due_ms
-        )
-        if allowance is None or spending_minor <= 0:
+        account_id = accounts.account_ids[number]
+        allowance_minor = accounts.spending.allowance_minor(account_id, self._holds.due_ms)
+        if allowance_minor is None or spending_minor <= 0:
             return 0
-        # A vote may abort. Only a transfer's start gets past its lock, and is checked again later.
+        # A 2PC vote has used up allowance, but may still abort, so its amount counts as available.
+        # That is safe: only a transfer's start gets past the vote's lock, and is checked again.
         voted_minor = self._reservations.reserved_minor(ReservationKind.DEBIT_VOTE, number)
-        return max(spending_minor - allowance - voted_minor, 0)
+        return max(spending_minor - allowance_minor - voted_minor, 0)
 
     def _has_room(self, number: int, gain_minor: int) -> bool:
         """Return whether a limited account can gain an amount without exceeding its maximum.
@@ -306,15 +358,21 @@ class Checks:
         column = self._accounts.held_minor if kind in HELD_KINDS else self._accounts.incoming_minor
         return column[number] + amount_minor <= AMOUNT_MINOR_MAX
 
-    def _await_funds(self, debit: Debit, reason: Rejection | None) -> Awaits | None:
-        """Return the wait that takes the place of a debit's outcome, if there is one."""
+    def _wait_or_decide(self, debit: Debit, reason: Rejection | None) -> Verdict:
+        """Return what a checked debit must wait for. If nothing, return the checks' `reason`."""
+        if reason in _DEPEND_ON_HOLDS:
+            overdue = self._holds.overdue(debit.account_id)
+            if overdue is not None:
+                return overdue
         shortfalls = self._reservations.shortfalls
-        if reason in _DEPEND_ON_HOLDS and (awaits := self._holds.overdue(debit.account_id)):
-            return awaits
-        if reason not in _SHORTFALLS and (reason or not shortfalls.payers):
+        if reason is None and not shortfalls.payers:
             return None
+        if reason is not None and reason not in _SHORTFALLS:
+            return reason
+
+        # Either the debit lacks money that may come back, or it passed while other debits wait.
         payer = self._accounts.numbers[debit.account_id]
         lacking_minor, _ = self._shortfall(payer, debit)
-        return shortfalls.admit(
-            payer, debit, lacking_minor, self._reservations.returnable_minor(payer)
-        )
+        returnable_minor = self._reservations.returnable_minor(payer)
+        awaits = shortfalls.admit(payer, debit, lacking_minor, returnable_minor)
+        return reason if awaits is None else awaits

@@ -7,41 +7,78 @@ The secret key is stored in the journal and unknown to clients, so they can't co
 with the same fingerprint. With the key, a birthday attack would find such a pair in 2^24 attempts,
 and the second transfer would receive the first one's response. Without it, each attempt costs a
 request and succeeds with probability 2^-48.
+
+CMAC splits a message into blocks of 16 bytes, and chains them through AES (a CBC-MAC):
+
+    state = 0
+    for block in blocks:
+        state = AES(state XOR block)
+
+The last block is first XORed with a subkey, and the final state is the fingerprint. The vectorised
+code runs this loop for all messages together: one call of AES encrypts every message's first block,
+the next call every second block, and so on. Messages that begin with the same account id share the
+state after that prefix, which is computed once per account.
 """
 
 import struct
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.cmac import CMAC
 from numpy.typing import NDArray
 
-from contracts.arrays import Numbers
+from contracts.arrays import Mask, Numbers, distinct
 from contracts.limits import ID_LENGTH_MAX
 from contracts.messages.batches import Columns, Texts, TransferBatch, memos_of
 
 _KEY_BYTES: Final = 16
 FINGERPRINT_KEY_BYTES: Final = 2 * _KEY_BYTES
-_FINGERPRINT_BYTES: Final = 16
+"""The secret key is two AES keys: one for idempotency keys, and one for contents."""
+_BLOCK_BYTES: Final = 16
+_FINGERPRINT_BYTES: Final = _BLOCK_BYTES
 CONTENT_BYTES: Final = 6
+"""A content fingerprint is cut to this length."""
+_CURRENCY_BYTES: Final = 8
 
 _IDEMPOTENCY_KEY: Final = struct.Struct(f"{ID_LENGTH_MAX}s{ID_LENGTH_MAX}s")
 """MAC input for an idempotency key. Fixed-width fields keep the encoding unambiguous."""
-_CONTENT: Final = struct.Struct(f"<{ID_LENGTH_MAX}s8sq{_FINGERPRINT_BYTES}s")
-"""MAC input for a transfer's content. A memo can be long, so its fingerprint stands in.
-The currency is cut to 8 bytes, which hold the whole code of any asset.
+_CONTENT: Final = struct.Struct(f"<{ID_LENGTH_MAX}s{_CURRENCY_BYTES}sq{_FINGERPRINT_BYTES}s")
+"""MAC input for a transfer's content: payee, currency, amount and memo. A memo can be long, so its
+fingerprint stands in. The currency is cut to 8 bytes, which hold the whole code of any asset.
 """
 _CACHE_SIZE: Final = 2_048
 """Size of the fingerprint caches. Most keys are looked up and then inserted."""
 
-_TWO_WORDS: Final = f"V{_FINGERPRINT_BYTES}"
+_PADDING_START: Final = 0x80
+"""CMAC fills an incomplete last block with this byte, followed by zeros."""
+_BLOCK_BITS: Final = 8 * _BLOCK_BYTES
+_FIELD_POLYNOMIAL: Final = 1 << _BLOCK_BITS | 0x87
+"""x^128 + x^7 + x^2 + x + 1, which defines GF(2^128)."""
+
+_WORDS_PER_BLOCK: Final = 2
+_WHOLE_BLOCK: Final = f"V{_BLOCK_BYTES}"
+"""A dtype that makes a block one element, so that indexing or transposing moves it in one piece."""
 
 Words = NDArray[np.uint64]
-"""Messages in block-major order: every first 16-byte block as two uint64s, then every second, etc.
+"""One block per message, such as its state or its fingerprint. The shape is (messages, 2), because
+NumPy has no 128-bit integer to XOR.
 """
+_Blocks = NDArray[np.uint64]
+"""Several blocks per message, with the shape (blocks, messages, 2). Each item is `Words`."""
+
+
+class BatchFingerprints(NamedTuple):
+    """The fingerprints of a batch."""
+
+    accounts: Words
+    """Per account, that of its id."""
+    keys: Words
+    """Per transfer, that of its idempotency key."""
+    contents: Words
+    """Per transfer, that of its content. Only the first CONTENT_BYTES are used."""
 
 
 class Fingerprints:
@@ -52,7 +89,8 @@ class Fingerprints:
         aes = algorithms.AES128(key)
         self._empty = CMAC(aes)
         self._encrypt = Cipher(aes, modes.ECB()).encryptor().update  # noqa: S305  # a part of CMAC
-        self._subkey = _doubled(self._encrypt(bytes(_FINGERPRINT_BYTES)))
+        """Encrypts any number of blocks, each on its own."""
+        self._subkey = _doubled(self._encrypt(bytes(_BLOCK_BYTES)))
         self._padding_subkey = _doubled(self._subkey)
         """Takes the place of `_subkey` for a message whose last block is padded."""
 
@@ -62,37 +100,47 @@ class Fingerprints:
         mac.update(text)
         return mac.finalize()
 
-    def prefix_states(self, starts: Words) -> Words:
-        """Return the CBC-MAC states after these message prefixes, for `of_all`."""
-        return self._after(np.zeros_like(starts[0]), starts)
+    def prefix_states(self, prefixes: _Blocks) -> Words:
+        """Return the state after each of these message prefixes, for `of_all`."""
+        zero_states = np.zeros_like(prefixes[0])
+        return self._states_after(zero_states, prefixes)
 
-    def of_all(self, prefix_states: Words, indexes: Numbers, ends: Words) -> Words:
-        """Return the fingerprints of the prefixes at `indexes`, each followed by its `ends`."""
-        *others, last = ends
-        chosen = prefix_states.view(_TWO_WORDS)[indexes].view(np.uint64)
-        subkeys = np.frombuffer(self._subkey * len(last), np.uint64).reshape(last.shape)
-        return self._after(chosen, (*others, last ^ subkeys))
+    def of_all(self, prefix_states: Words, prefix_indexes: Numbers, suffixes: _Blocks) -> Words:
+        """Return the fingerprints of messages that consist of a prefix and a suffix.
+
+        Message n is the prefix at `prefix_indexes[n]`, followed by suffix n, which has no padding.
+        """
+        states = prefix_states.view(_WHOLE_BLOCK)[prefix_indexes].view(np.uint64)
+        *earlier_blocks, last_block = suffixes
+        subkeys = _words_in(self._subkey * len(last_block))  # a copy per message
+        return self._states_after(states, (*earlier_blocks, last_block ^ subkeys))
 
     def of_texts(self, texts: Texts, lengths: Numbers) -> Words:
         """Return the fingerprints of messages of any lengths, and zeros for an empty one."""
-        size = _FINGERPRINT_BYTES
-        block_counts = -(-lengths // size)
-        found = np.zeros((len(texts), 2), np.uint64)
-        subkeys = np.frombuffer(self._subkey + self._padding_subkey, np.uint64).reshape(2, 2)
-        for count in (np.flatnonzero(np.bincount(block_counts)[1:]) + 1).tolist():
-            rows = np.flatnonzero(block_counts == count)
-            padded, ends = texts.take(rows).astype(f"S{count * size}"), lengths.take(rows)
-            is_short = ends < count * size
-            short = np.flatnonzero(is_short)
-            padded.view(np.uint8)[short * count * size + ends.take(short)] = 0x80
-            *others, last = _blocks(padded)
-            last = last ^ subkeys.take(is_short.view(np.int8), axis=0)
-            states = self._after(np.zeros_like(last), (*others, last))
-            found.view(_TWO_WORDS)[rows] = states.view(_TWO_WORDS)
-        return found
+        fingerprints = np.zeros((len(texts), _WORDS_PER_BLOCK), np.uint64)
+        block_counts = (lengths + (_BLOCK_BYTES - 1)) // _BLOCK_BYTES  # rounded up
+        # Only messages with the same number of blocks can go through the loop together.
+        for block_count in distinct(block_counts).tolist():
+            if block_count == 0:
+                continue
+            rows = np.flatnonzero(block_counts == block_count)
+            of_rows = self._of_similar_texts(texts.take(rows), lengths.take(rows), block_count)
+            fingerprints.view(_WHOLE_BLOCK)[rows] = of_rows.view(_WHOLE_BLOCK)
+        return fingerprints
 
-    def _after(self, states: Words, words: Iterable[Words]) -> Words:
-        for block in words:
+    def _of_similar_texts(self, texts: Texts, lengths: Numbers, block_count: int) -> Words:
+        """Return the fingerprints of messages that all have this number of blocks."""
+        padded, is_padded = _padded(texts, lengths, block_count * _BLOCK_BYTES)
+        *earlier_blocks, last_block = _blocks(padded)
+        # Each message gets row 0 of the two subkeys, or row 1 if it is padded.
+        both_subkeys = _words_in(self._subkey + self._padding_subkey)
+        subkeys = both_subkeys.take(is_padded.view(np.int8), axis=0)
+        zero_states = np.zeros_like(last_block)
+        return self._states_after(zero_states, (*earlier_blocks, last_block ^ subkeys))
+
+    def _states_after(self, states: Words, blocks: Iterable[Words]) -> Words:
+        """Run the CBC-MAC loop for all messages, from these states on."""
+        for block in blocks:
             encrypted = self._encrypt((states ^ block).tobytes())
             states = np.frombuffer(encrypted, np.uint64).reshape(states.shape)
         return states
@@ -108,17 +156,21 @@ class TransferFingerprints:
         self.of_key = lru_cache(_CACHE_SIZE)(self._of_key)
         """Returns the fingerprint of a payer's account id and a transaction id."""
         self._memo = lru_cache(_CACHE_SIZE)(self._memo_of)
+        """Returns the fingerprint of a memo."""
 
     def content(
         self, to_account_id: str, amount_minor: int, currency: str, memo: str = ""
     ) -> bytes:
         """Return the content fingerprint, which a duplicate must match."""
-        short = self._memo(memo) if memo else b""
-        text = _CONTENT.pack(to_account_id.encode(), currency.encode(), amount_minor, short)
+        of_memo = self._memo(memo) if memo else b""
+        text = _CONTENT.pack(to_account_id.encode(), currency.encode(), amount_minor, of_memo)
         return self._contents.of(text)[:CONTENT_BYTES]
 
     def content_of(self, encoded: bytes) -> bytes:
-        """Return the content fingerprint of a MessagePack array. No id begins like one."""
+        """Return the content fingerprint of a MessagePack array.
+
+        The input of `content` begins with an id, and no id begins like an array, so they differ.
+        """
         return self._contents.of(encoded)[:CONTENT_BYTES]
 
     def of_hold(self, account_id: str, hold_id: str) -> bytes:
@@ -132,44 +184,60 @@ class TransferFingerprints:
 
     def of_refunds(self, original: tuple[str, str], accounts: tuple[str, str]) -> bytes:
         """Return the fingerprint of a payment's key and two account ids: the longest input."""
-        pairs = (_IDEMPOTENCY_KEY.pack(a.encode(), b.encode()) for a, b in (original, accounts))
-        return self._keys.of(b"".join(pairs))
+        packed_key = _IDEMPOTENCY_KEY.pack(*map(str.encode, original))
+        packed_accounts = _IDEMPOTENCY_KEY.pack(*map(str.encode, accounts))
+        return self._keys.of(packed_key + packed_accounts)
 
     def accounts(self, ids: list[str]) -> Words:
         r"""Return fingerprints of account ids, whose characters only a proxy has checked.
 
         In a NumPy byte string, "a\0" equals "a", so one account could receive the other's money.
-        Ids that it can't represent therefore count as "", which no batch can name.
+        Ids that NumPy can't represent therefore count as "", which no batch can name.
         """
-        valid_ids = [each if each.isascii() and "\0" not in each else "" for each in ids]
+        valid_ids = [id_ if id_.isascii() and "\0" not in id_ else "" for id_ in ids]
         return self.of_accounts(np.array(valid_ids, np.bytes_))
 
     def of_accounts(self, ids: Texts) -> Words:
-        """Return fingerprints of validated account ids."""
-        return self._keys.prefix_states(_words(ids))
+        """Return fingerprints of validated account ids.
+
+        An account's fingerprint is the state after its id, with which each of its keys begins.
+        """
+        return self._keys.prefix_states(_id_blocks(ids))
 
     def of_keys(self, account_ids: Texts, transaction_ids: Texts) -> NDArray[np.void]:
         """Return `of_key` for each pair of validated ids."""
-        payers = self.of_accounts(account_ids)
-        keys = self._keys.of_all(payers, np.arange(len(payers)), _words(transaction_ids))
-        return keys.view(_TWO_WORDS).ravel()
+        payer_states = self.of_accounts(account_ids)
+        rows = np.arange(len(payer_states))
+        keys = self._keys.of_all(payer_states, rows, _id_blocks(transaction_ids))
+        return keys.view(_WHOLE_BLOCK).ravel()
 
-    def of_batch(self, transfers: TransferBatch, columns: Columns) -> tuple[Words, Words, Words]:
-        """Return the fingerprints of a batch's accounts, idempotency keys and contents.
+    def of_batch(self, transfers: TransferBatch, columns: Columns) -> BatchFingerprints:
+        """Return the fingerprints of a batch's accounts, idempotency keys and contents."""
+        account_blocks = _id_blocks(columns.account_ids)
 
-        Only the first CONTENT_BYTES of a content fingerprint are used.
-        """
-        ids = _words(columns.account_ids)
-        accounts = self._keys.prefix_states(ids)
-        amounts = np.empty((2, len(columns.payees), 2), np.uint64)
-        amounts[0, :, 0] = int.from_bytes(transfers.currency.encode()[:8], "little")
-        amounts[0, :, 1] = columns.amounts_minor
-        amounts[1] = self._contents.of_texts(*memos_of(transfers)) if transfers.memos else 0
-        return (
-            accounts,
-            self._keys.of_all(accounts, columns.payers, _words(columns.transaction_ids)),
-            self._contents.of_all(self._contents.prefix_states(ids), columns.payees, amounts),
-        )
+        # A key is the payer's id, followed by the transaction id.
+        accounts = self._keys.prefix_states(account_blocks)
+        keys = self._keys.of_all(accounts, columns.payers, _id_blocks(columns.transaction_ids))
+
+        # A content is the payee's id, followed by the rest of `_CONTENT`.
+        payee_states = self._contents.prefix_states(account_blocks)
+        suffixes = self._content_suffixes(transfers, columns)
+        contents = self._contents.of_all(payee_states, columns.payees, suffixes)
+        return BatchFingerprints(accounts, keys, contents)
+
+    def _content_suffixes(self, transfers: TransferBatch, columns: Columns) -> _Blocks:
+        """Return, per transfer, the two blocks that follow the payee's id in `_CONTENT`."""
+        suffixes = np.empty((2, len(columns.payees), _WORDS_PER_BLOCK), np.uint64)
+        money_block, memo_block = suffixes  # views, through which `suffixes` is filled
+        currency = transfers.currency.encode()[:_CURRENCY_BYTES]
+        money_block[:, 0] = int.from_bytes(currency, "little")
+        money_block[:, 1] = columns.amounts_minor
+        if transfers.memos:
+            memos, lengths = memos_of(transfers)
+            memo_block[:] = self._contents.of_texts(memos, lengths)
+        else:
+            memo_block[:] = 0
+        return suffixes
 
     def _of_key(self, from_account_id: str, transaction_id: str) -> bytes:
         return self._keys.of(
@@ -183,17 +251,51 @@ class TransferFingerprints:
 def _doubled(block: bytes) -> bytes:
     """Multiply by x in GF(2^128), which is how CMAC derives its subkeys."""
     number = int.from_bytes(block, "big") << 1
-    if number >> 128:
-        number ^= 1 << 128 | 0x87
-    return number.to_bytes(_FINGERPRINT_BYTES, "big")
+    if number >> _BLOCK_BITS:
+        number ^= _FIELD_POLYNOMIAL
+    return number.to_bytes(_BLOCK_BYTES, "big")
 
 
-def _words(ids: Texts) -> Words:
+def _words_in(blocks: bytes) -> Words:
+    """Return a read-only view of consecutive blocks, with one row per block.
+
+    >>> _words_in(bytes(3 * 16)).tolist()
+    [[0, 0], [0, 0], [0, 0]]
+    """
+    return np.frombuffer(blocks, np.uint64).reshape(-1, _WORDS_PER_BLOCK)
+
+
+def _padded(texts: Texts, lengths: Numbers, width: int) -> tuple[Texts, Mask]:
+    r"""Return the texts with CMAC's padding up to a width, and which of them needed any.
+
+    >>> padded, is_padded = _padded(np.array([b"ab", b"cdef", b"g"]), np.array([2, 4, 1]), 4)
+    >>> padded.tobytes()
+    b'ab\x80\x00cdefg\x80\x00\x00'
+    >>> is_padded.tolist()
+    [True, False, True]
+    """
+    padded = texts.astype(f"S{width}")  # a copy, filled up with zeros
+    is_padded = lengths < width
+    rows = np.flatnonzero(is_padded)
+    all_bytes = padded.view(np.uint8)
+    all_bytes[rows * width + lengths.take(rows)] = _PADDING_START
+    return padded, is_padded
+
+
+def _id_blocks(ids: Texts) -> _Blocks:
     """Return ids as blocks, each id zero-padded to ID_LENGTH_MAX."""
     return _blocks(ids.astype(f"S{ID_LENGTH_MAX}"))
 
 
-def _blocks(texts: Texts) -> Words:
-    """Return texts as blocks. Their width is a multiple of the block size."""
-    pairs = np.ascontiguousarray(texts.view(_TWO_WORDS).reshape(len(texts), -1).T)
-    return pairs.view(np.uint64).reshape(*pairs.shape, 2)
+def _blocks(texts: Texts) -> _Blocks:
+    """Regroup texts into every first block, every second, etc. Their width is whole blocks.
+
+    >>> texts = np.array([b"a" * 16 + b"A" * 16, b"b" * 16 + b"B" * 16, b"c" * 16 + b"C" * 16])
+    >>> first, second = _blocks(texts)
+    >>> second.tobytes()
+    b'AAAAAAAAAAAAAAAABBBBBBBBBBBBBBBBCCCCCCCCCCCCCCCC'
+    """
+    by_text = texts.view(_WHOLE_BLOCK).reshape(len(texts), -1)
+    by_position = np.ascontiguousarray(by_text.T)
+    block_count, text_count = by_position.shape
+    return by_position.view(np.uint64).reshape(block_count, text_count, _WORDS_PER_BLOCK)

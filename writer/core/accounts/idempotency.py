@@ -4,21 +4,30 @@ This is the in-memory level of an LSM tree. New records stay in a memtable until
 a sorted run on disk. Before a commit group is decided, the service looks its keys up in the runs
 and passes the records in, so the core does no I/O.
 
-A record is 29 bytes: key fingerprint (16), sequence of the deciding event (6), content fingerprint
-(6) and outcome (1). Transactions, closed holds and accounts' memos have such records too.
-A `Tombstone` is a record of the same size, with a transfer index in place of the content
-fingerprint. So is a refunded total, the only record that is ever superseded: by a greater one.
+    recent ── gather ──▶ memtable ── begin_flush ──▶ flushing ── finish_flush ──▶ only on disk
+                             └───────── prefetch ───────┴──▶ known ◀── from the sorted runs
+
+A lookup reads only `recent` and `known`. A record is 29 bytes, and there are three kinds:
+
+                 16 bytes          6 bytes              6 bytes               1 byte
+    outcome      key fingerprint   deciding sequence    content fingerprint   0 or a Rejection
+    tombstone    key fingerprint   ending sequence      transfer index        0 or a Rejection
+    total        key fingerprint   the refunded total, in all 13 bytes
+
+Transactions, closed holds and accounts' memos have outcome records too. A total is the only record
+that is ever superseded, and then by a greater one.
 """
 
-from typing import Any, Final, Protocol
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple, Protocol
 
 import numpy as np
 from msgspec import Struct, msgpack
-from numpy.typing import NDArray
+from numpy.typing import DTypeLike, NDArray
 
 from contracts.arrays import Mask, Numbers
 from contracts.identifiers import IdempotencyKey
-from contracts.messages.batches import Columns, TransferBatch
+from contracts.messages.batches import COMPLETED, Columns, TransferBatch
 from contracts.rejections import Rejection
 from infra.storage import sorted_runs
 from infra.storage.sorted_runs import FINGERPRINT, FingerprintList, Memtable
@@ -30,7 +39,13 @@ _AFTER_SEQUENCE: Final = _KEY_FINGERPRINT_BYTES + _SEQUENCE_BYTES
 _AFTER_CONTENT: Final = _AFTER_SEQUENCE + CONTENT_BYTES
 RECORD_BYTES: Final = _AFTER_CONTENT + 1
 _TOTAL_BYTES: Final = RECORD_BYTES - _KEY_FINGERPRINT_BYTES
+_AMOUNT_BYTES: Final = 8
+"""A total is an amount, so it fills only its last 8 bytes."""
 _COMPLETED: Final = b"\0"
+
+# NumPy has no integer of 6 bytes, so `_RECORD` splits the sequence into two fields.
+_LOW_SEQUENCE_BITS: Final = 32
+_LOW_SEQUENCE_MASK: Final = (1 << _LOW_SEQUENCE_BITS) - 1
 
 _RECORD: Final = np.dtype(
     [
@@ -42,7 +57,8 @@ _RECORD: Final = np.dtype(
     ]
 )
 assert _RECORD.itemsize == RECORD_BYTES
-_NONE: Final = bytes(RECORD_BYTES)
+_NO_RECORD: Final = bytes(RECORD_BYTES)
+"""Stands in for a missing record. Its sequence is 0, which no event has."""
 
 Records = NDArray[Any]
 """An array with dtype `_RECORD`."""
@@ -65,6 +81,15 @@ class Tombstone(Struct, frozen=True):
     """Why it was released; None if it was posted."""
     transfer_index: int
     """Index of the transfer that failed; 0 if it was posted."""
+
+
+class Originals(NamedTuple):
+    """For each of some transfers, the outcome of the earlier transfer that it duplicates."""
+
+    sequences: Numbers
+    """The sequence of the outcome; 0 if the key is new, or was used with different content."""
+    codes: NDArray[np.uint8]
+    """The code of the outcome. It has no meaning where the sequence is 0."""
 
 
 class HasKey(Protocol):
@@ -103,6 +128,7 @@ class IdempotencyStore:
         self._totals: dict[bytes, bytes] = {}
         """Fingerprint → record, for totals that have not been flushed. A memtable can't update."""
         self._flushing_totals: dict[bytes, bytes] = {}
+        """The same, for the totals that are being flushed."""
         self.known: dict[bytes, bytes] = {}
         """Prefetched records for the keys that may be looked up; empty bytes if there is none."""
 
@@ -142,7 +168,7 @@ class IdempotencyStore:
     def account_memo_fingerprint(self, account_id: str, after_sequence: int) -> bytes:
         """Return the fingerprint of the memo that an account got in one event.
 
-        `after_sequence` is that of its settings before the event, and 0 for the opening.
+        `after_sequence` is the sequence of the account's previous settings, and 0 for the opening.
         """
         return self._fingerprints().of_account_memo(account_id, after_sequence)
 
@@ -153,13 +179,16 @@ class IdempotencyStore:
     def get(self, fingerprint: bytes) -> IdempotencyRecord | None:
         """Return the record with a key fingerprint, or None if there is none.
 
-        Raise KeyError unless the key is recent or was prefetched: it may have a record on disk.
+        Raise KeyError if the key is neither recent nor prefetched, as its record may be on disk.
         """
         record = self.recent.get(fingerprint) or self.known[fingerprint]
         return _decoded(record) if record else None
 
     def get_unless_new(self, fingerprint: bytes) -> IdempotencyRecord | None:
-        """Like `get`, for a key that is prefetched only if it can precede the commit group."""
+        """Like `get`, but a key that is neither recent nor prefetched has no record.
+
+        Use this for a key that is prefetched whenever its record can precede the commit group.
+        """
         is_known = fingerprint in self.recent or fingerprint in self.known
         return self.get(fingerprint) if is_known else None
 
@@ -168,8 +197,8 @@ class IdempotencyStore:
     ) -> None:
         """Add the record of a key fingerprint that has none yet."""
         outcome = _COMPLETED if reason is None else bytes((reason,))
-        position = sequence.to_bytes(_SEQUENCE_BYTES, "big")
-        self.recent[fingerprint] = fingerprint + position + content + outcome
+        encoded_sequence = sequence.to_bytes(_SEQUENCE_BYTES, "big")
+        self.recent[fingerprint] = fingerprint + encoded_sequence + content + outcome
 
     def consume(self, key: IdempotencyKey, sequence: int) -> None:
         """Use up a key that has no request of its own, so that any reuse is a conflict."""
@@ -194,11 +223,13 @@ class IdempotencyStore:
 
     def total(self, fingerprint: bytes) -> int:
         """Return a total; 0 if there is none. Raise KeyError like `get`."""
-        record = (
-            self._totals.get(fingerprint)
-            or self._flushing_totals.get(fingerprint)
-            or self.known[fingerprint]
-        )
+        # The newest total counts, so search from the newest place to the oldest.
+        if fingerprint in self._totals:
+            record = self._totals[fingerprint]
+        elif fingerprint in self._flushing_totals:
+            record = self._flushing_totals[fingerprint]
+        else:
+            record = self.known[fingerprint]
         return int.from_bytes(record[_KEY_FINGERPRINT_BYTES:], "big")
 
     def put_total(self, fingerprint: bytes, total: int) -> None:
@@ -212,8 +243,7 @@ class IdempotencyStore:
     def gather(self) -> None:
         """Move the recent records into the memtable, which supports vectorised lookups."""
         if self.recent:
-            records = np.frombuffer(b"".join(self.recent.values()), np.uint8)
-            self.memtable.add(records.reshape(-1, RECORD_BYTES))
+            self.memtable.add(_byte_rows(self.recent.values()))
             self.recent = {}
 
     # --- batches ---
@@ -223,38 +253,40 @@ class IdempotencyStore:
 
         The records have no sequences or outcomes yet.
         """
-        accounts, keys, contents = self._fingerprints().of_batch(transfers, columns)
-        records = np.zeros(len(keys), _RECORD)
-        records["key"] = keys.view(FINGERPRINT).ravel()
-        records["content"] = np.ndarray(
-            len(contents), f"V{CONTENT_BYTES}", contents, strides=contents.strides[:1]
-        )
-        return accounts, records
+        fingerprints = self._fingerprints().of_batch(transfers, columns)
+        records = np.zeros(len(fingerprints.keys), _RECORD)
+        records["key"] = fingerprints.keys.view(FINGERPRINT).ravel()
+        records["content"] = _leading_bytes(fingerprints.contents, _RECORD["content"])
+        return fingerprints.accounts, records
 
-    def find_duplicates(self, records: Records) -> tuple[Numbers, NDArray[np.uint8]]:
-        """Return the sequences and codes of the original transfers that these duplicate.
-
-        The sequence is 0 for a new transfer, and if the original had different content.
-        """
-        found = b"".join(
-            self.known.get(fingerprint, _NONE) for fingerprint in records["key"].tolist()
-        )
-        first = np.frombuffer(found, _RECORD)
-        sequences = first["high_sequence"].astype(np.int64) << 32 | first["low_sequence"]
-        return np.where(first["content"] == records["content"], sequences, 0), first["outcome"]
+    def find_duplicates(self, records: Records) -> Originals:
+        """Return the outcomes of the transfers that these duplicate. Prefetch their keys first."""
+        keys = records["key"].tolist()
+        originals = records_in(b"".join(self.known.get(key, _NO_RECORD) for key in keys))
+        high_bits = originals["high_sequence"].astype(np.int64) << _LOW_SEQUENCE_BITS
+        sequences = high_bits | originals["low_sequence"]
+        has_same_content = originals["content"] == records["content"]
+        return Originals(np.where(has_same_content, sequences, 0), originals["outcome"])
 
     def insert_batch(self, records: Records, sequences: Numbers, codes: NDArray[np.uint8]) -> None:
-        """Record the outcomes of a batch. Its keys must be distinct and have no outcome yet."""
-        records["high_sequence"], records["low_sequence"] = sequences >> 32, sequences & 0xFFFF_FFFF
+        """Fill in the outcomes of a batch's records, in place, and add the records.
+
+        Their keys must be distinct and have no outcome yet.
+        """
+        records["high_sequence"] = sequences >> _LOW_SEQUENCE_BITS
+        records["low_sequence"] = sequences & _LOW_SEQUENCE_MASK
         records["outcome"] = codes
         self.memtable.add(records.view(np.uint8).reshape(-1, RECORD_BYTES))
 
     def insert_settled(self, records: Records, sequence: int) -> None:
         """Record that transfers of a batch completed, in the middle of a commit group."""
-        count = len(records)
-        self.insert_batch(records.copy(), np.full(count, sequence), np.zeros(count, np.uint8))
-        # A later command in the commit group may be a duplicate whose key was prefetched as unused.
-        self.known |= self.memtable.find([key for key, found in self.known.items() if not found])
+        sequences = np.full(len(records), sequence)
+        codes = np.full(len(records), COMPLETED, np.uint8)
+        self.insert_batch(records.copy(), sequences, codes)
+        # The commit group's keys were prefetched before these records existed. A later command in
+        # it may duplicate one of these transfers, so look again for the keys that had no record.
+        keys_without_record = [key for key, record in self.known.items() if not record]
+        self.known |= self.memtable.find(keys_without_record)
 
     # --- flushes and snapshots ---
 
@@ -265,12 +297,12 @@ class IdempotencyStore:
         """
         assert len(self.flushing) + len(self._flushing_totals) == 0, "one flush at a time"
         self.gather()
-        self.flushing, self.memtable = self.memtable, self.flushing
-        self._flushing_totals, self._totals = self._totals, {}
+        self.flushing, self.memtable = self.memtable, self.flushing  # reuses the empty table
+        self._flushing_totals = self._totals
+        self._totals = {}
         if not self._flushing_totals:
             return self.flushing.all
-        totals = np.frombuffer(b"".join(self._flushing_totals.values()), np.uint8)
-        return np.concatenate([self.flushing.all, totals.reshape(-1, RECORD_BYTES)])
+        return np.concatenate([self.flushing.all, _byte_rows(self._flushing_totals.values())])
 
     def finish_flush(self) -> None:
         """Drop the records that were flushed."""
@@ -280,7 +312,7 @@ class IdempotencyStore:
     def abort_flush(self) -> None:
         """Return the records of a failed flush to the memtable."""
         self.memtable.add(self.flushing.all)
-        self._totals = self._flushing_totals | self._totals
+        self._totals = self._flushing_totals | self._totals  # the newer total of a key wins
         self.finish_flush()
 
     def dump_state(self) -> bytes:
@@ -303,10 +335,38 @@ def records_in(data: bytes) -> Records:
     return np.frombuffer(data, _RECORD)
 
 
+def key_prefixes(records: Records) -> NDArray[np.uint64]:
+    """Return the first 8 bytes of each record's key as an integer, which NumPy can sort.
+
+    Equal keys have equal prefixes. Different keys almost never do.
+    """
+    return _leading_bytes(records, np.uint64)
+
+
 def may_be_totals(records: sorted_runs.Records) -> Mask:
     """Return which records have a 64-bit value: all totals, and outcomes of sequences below 256."""
-    is_small: Mask = records[:, _KEY_FINGERPRINT_BYTES:-8].max(axis=1) == 0
+    high_bytes = records[:, _KEY_FINGERPRINT_BYTES:-_AMOUNT_BYTES]
+    is_small: Mask = high_bytes.max(axis=1) == 0
     return is_small
+
+
+def _leading_bytes(rows: NDArray[Any], dtype: DTypeLike) -> NDArray[Any]:
+    """Return the first bytes of each row as one value of a dtype, without copying them.
+
+    >>> _leading_bytes(np.array([b"abc", b"def", b"ghi"]), "S2").tolist()
+    [b'ab', b'de', b'gh']
+    """
+    bytes_per_row = rows.strides[0]
+    return np.ndarray(len(rows), dtype, buffer=rows, strides=(bytes_per_row,))
+
+
+def _byte_rows(records: Iterable[bytes]) -> sorted_runs.Records:
+    """Return records in the form that memtables and sorted runs take: one row of bytes each.
+
+    >>> _byte_rows([_NO_RECORD, _NO_RECORD, _NO_RECORD]).shape
+    (3, 29)
+    """
+    return np.frombuffer(b"".join(records), np.uint8).reshape(-1, RECORD_BYTES)
 
 
 def _decoded(record: bytes) -> IdempotencyRecord:

@@ -4,7 +4,7 @@ A key is in flight while its transfer or transaction waits for another partition
 runs it. It gets a record in the idempotency store only with its outcome, as records are immutable.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from operator import attrgetter
 from typing import Protocol, Self
 
@@ -42,7 +42,7 @@ class InFlight(Struct, frozen=True, gc=False):
     """For a transfer in an outbox, the payee's partition."""
 
     def in_flight(self, _fingerprint: bytes) -> Self:
-        """See Claim."""
+        """Return itself, so that it can serve as the `Claim` of a single key."""
         return self
 
 
@@ -68,26 +68,40 @@ class Keys:
     def finish(self, key: IdempotencyKey, sequence: int, reason: Rejection | None) -> None:
         """Record the outcome of a key that is in flight."""
         fingerprint = self._outcomes.fingerprint(*key)
-        content = self.claims.pop(fingerprint).in_flight(fingerprint).content
+        claim = self.claims.pop(fingerprint)
+        content = claim.in_flight(fingerprint).content
         self._outcomes.put(fingerprint, sequence, content, reason)
 
     def lookup(self, key: IdempotencyKey) -> InFlight | IdempotencyRecord | None:
-        """Return the state of a key; None if it is free."""
+        """Return None if a key is free, its record if it is decided, and else what is in flight."""
         fingerprint = self._outcomes.fingerprint(*key)
         claim = self.claims.get(fingerprint)
-        return self._outcomes.get(fingerprint) if claim is None else claim.in_flight(fingerprint)
+        if claim is None:
+            return self._outcomes.get(fingerprint)
+        return claim.in_flight(fingerprint)
 
     def lookup_all(self, records: Records) -> tuple[Mask, Mask]:
-        """Return which keys of a batch are decided, and which are in flight."""
-        decided, claims = self._outcomes.known, self.claims
-        keys = records["key"].tolist() if decided or claims else []
-        is_decided, is_in_flight = (
-            np.fromiter(map(used.__contains__, keys), np.bool_, len(records))
-            if used
-            else np.zeros(len(records), np.bool_)
-            for used in (decided, claims.keys() & keys)
-        )
-        return is_decided, is_in_flight
+        """Return, per transfer of a batch, whether its key is decided, and whether it is in flight.
+
+        The store must have prefetched the batch's keys, with no entry for a key without a record.
+        """
+        decided = self._outcomes.known
+        if not decided and not self.claims:  # skip converting the keys to Python objects
+            return np.zeros(len(records), np.bool_), np.zeros(len(records), np.bool_)
+        keys = records["key"].tolist()
+        in_flight = self.claims.keys() & keys
+        return _are_in(keys, decided), _are_in(keys, in_flight)
+
+
+def _are_in(keys: list[bytes], wanted: Collection[bytes]) -> Mask:
+    """Return `[key in wanted for key in keys]` as an array, without a loop in Python.
+
+    >>> _are_in([b"a", b"b", b"a"], {b"a"}).tolist()
+    [True, False, True]
+    """
+    if not wanted:
+        return np.zeros(len(keys), np.bool_)
+    return np.fromiter(map(wanted.__contains__, keys), np.bool_, len(keys))
 
 
 def decide_duplicate(
@@ -98,4 +112,6 @@ def decide_duplicate(
         return None
     if isinstance(state, IdempotencyRecord):
         return TransferDeduplicated(*key, state.first_sequence)
-    return TransferAwaited(*key) if state.receiver is None else AwaitsOutcome(state.receiver)
+    if state.receiver is None:
+        return TransferAwaited(*key)
+    return AwaitsOutcome(state.receiver)  # the original is in an outbox

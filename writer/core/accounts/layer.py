@@ -6,8 +6,8 @@
                             │
             accounts, postings, idempotency store
 
-Engines don't import each other. Whatever one must respect of another's unfinished work, it learns
-here.
+Engines don't import each other. An engine learns from this layer what it must respect of another's
+unfinished work: reserved funds, locked accounts, and keys that are in flight.
 """
 
 from contracts.accounts import Accounts
@@ -35,5 +35,5 @@ class AccountLayer:
         self.keys = Keys(self.outcomes)
         self.owners = Owners(partition, slots, self.accounts, self.outcomes)
         self.reservations = Reservations(self.accounts, self.woken)
-        self.holds = OpenHolds(self.accounts, self.reservations, self.woken, owner_limits.holds)
+        self.holds = OpenHolds(self.accounts, self.reservations, self.woken, owner_limits)
         self.checks = Checks(self.accounts, self.reservations, self.holds)

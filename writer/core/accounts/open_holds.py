@@ -13,8 +13,9 @@ from typing import Final
 from msgspec import Struct, msgpack
 
 from contracts.accounts import Accounts
-from contracts.limits import ACCOUNT_HOLDS_MAX, OWNER_HOLDS_MAX
+from contracts.limits import ACCOUNT_HOLDS_MAX
 from contracts.messages.events import HoldPlaced, HoldReplaced
+from writer.core.accounts.ownership import OwnerLimits
 from writer.core.accounts.reservations import ReservationKind, Reservations
 from writer.core.occupancy import has_room
 from writer.core.rules import Awaits, AwaitsExpiries, AwaitsHold
@@ -23,6 +24,9 @@ HoldKey = tuple[str, str]
 """(account id, hold id)."""
 
 _CHUNK_HOLDS: Final = 1_024
+"""Holds per chunk of a snapshot."""
+_STALE_EXPIRIES_SLACK: Final = 1_024
+"""The heap of expiries is rebuilt once its stale entries outnumber the others by more than this."""
 
 
 class Hold(Struct, frozen=True, array_like=True):
@@ -40,7 +44,7 @@ class OpenHolds:
         accounts: Accounts,
         reservations: Reservations,
         woken: list[Awaits],
-        owner_holds_max: int,
+        owner_limits: OwnerLimits,
     ) -> None:
         self._accounts = accounts
         self._reservations = reservations
@@ -51,16 +55,20 @@ class OpenHolds:
         self._counts = Counter[str]()
         """Open holds by account id."""
         self._owner_counts = Counter[str]()
-        self._owner_holds_max = owner_holds_max
+        """Open holds by owner. All unowned accounts share the empty name."""
+        self._owner_holds_max = owner_limits.holds
         """The operator's limit, or 0. Unowned accounts are exempt."""
+        self._owner_quota = owner_limits.holds_quota
         self.capturing: set[HoldKey] = set()
         """The holds whose capture is undecided."""
         self._expiries: list[tuple[int, HoldKey]] = []
-        """A heap of expiry times, Unix ms, with lazy deletion."""
+        """A heap of (expiry time in Unix ms, hold). The entries of closed holds go only later."""
         self._earliest_ms: dict[str, int] = {}
         """By account id, a lower bound of the expiry times of its open holds."""
         self._overdue_captures: dict[str, dict[str, None]] = {}
-        """By account id, the ids of holds that left the heap while their capture was undecided."""
+        """By account id, the ids of holds that left the heap while their capture was undecided.
+        The inner dict serves as an ordered set.
+        """
         self.due_ms = 0
         """The time of the events that are being decided, Unix ms."""
 
@@ -68,29 +76,37 @@ class OpenHolds:
 
     def may_expire(self, at_ms: int) -> bool:
         """Return False if `take_expired` is certain to return nothing at this time."""
-        return bool(self._expiries) and self._expiries[0][0] <= at_ms
+        if not self._expiries:
+            return False
+        next_expiry_ms, _ = self._expiries[0]
+        return next_expiry_ms <= at_ms
 
     def take_expired(self, at_ms: int, count_max: int) -> list[HoldPlaced]:
         """Advance `due_ms`, and return expired holds. Close them before anything is decided."""
         self.due_ms = at_ms
-        expired: dict[HoldKey, HoldPlaced] = {}
+        expired: dict[HoldKey, HoldPlaced] = {}  # by key, because the heap may list a hold twice
         while self.may_expire(at_ms) and len(expired) < count_max:
             _, key = heappop(self._expiries)
             if key in self.capturing:
-                self._overdue_captures.setdefault(key[0], {})[key[1]] = None
+                # The hold stays open for its capture. `abort_capture` puts it back in the heap.
+                account_id, hold_id = key
+                self._overdue_captures.setdefault(account_id, {})[hold_id] = None
             elif key in self.open:
                 expired[key] = self.open[key].placed
-            if not self.may_expire(at_ms):
+            if not self.may_expire(at_ms):  # that was the last entry that is due
                 self._wake(AwaitsExpiries())
         return [*expired.values()]
 
     def overdue(self, account_id: str) -> Awaits | None:
         """Return what a rejection must wait for, if the account may have an overdue hold."""
-        due_ms = self.due_ms
-        if self._earliest_ms.get(account_id, due_ms + 1) <= due_ms and self.may_expire(due_ms):
+        earliest_ms = self._earliest_ms.get(account_id)
+        may_have_due_hold = earliest_ms is not None and earliest_ms <= self.due_ms
+        if may_have_due_hold and self.may_expire(self.due_ms):
             return AwaitsExpiries()
         hold_ids = self._overdue_captures.get(account_id)
-        return AwaitsHold(account_id, next(iter(hold_ids))) if hold_ids else None
+        if hold_ids:
+            return AwaitsHold(account_id, next(iter(hold_ids)))
+        return None
 
     def is_full(self, account_id: str) -> bool:
         """Return whether an account or its owner may have no more holds."""
@@ -100,7 +116,7 @@ class OpenHolds:
         owner_count = self._owner_counts[owner]
         if owner and 0 < self._owner_holds_max <= owner_count:
             return True
-        return not has_room(OWNER_HOLDS_MAX, len(self.open), owner_count)
+        return not has_room(self._owner_quota, len(self.open), owner_count)
 
     # --- evolve: the caller applies the event's postings ---
 
@@ -110,7 +126,8 @@ class OpenHolds:
         key = placed.account_id, placed.hold_id
         assert key not in self.open, "a hold is placed once"
         self.open[key] = hold
-        number = self._count(placed, +1)
+        number = self._accounts.numbers[placed.account_id]
+        self._count(placed, number, +1)
         self._reservations.add(
             ReservationKind.HOLD, number, placed.amount_minor, key, hold.sequence
         )
@@ -121,9 +138,11 @@ class OpenHolds:
         hold = self.open.pop(key)
         if key in self.capturing:
             self._end_capture(key)
-        number, amount_minor = self._count(hold.placed, -1), hold.placed.amount_minor
+        placed = hold.placed
+        number = self._accounts.numbers[placed.account_id]
+        self._count(placed, number, -1)
         self._reservations.remove(
-            ReservationKind.HOLD, number, amount_minor, key, is_undone=not is_captured
+            ReservationKind.HOLD, number, placed.amount_minor, key, is_undone=not is_captured
         )
         self._wake(AwaitsHold(*key))
         return hold
@@ -147,21 +166,21 @@ class OpenHolds:
 
     def _end_capture(self, key: HoldKey) -> None:
         self.capturing.remove(key)
-        if hold_ids := self._overdue_captures.get(key[0]):
-            hold_ids.pop(key[1], None)
+        account_id, hold_id = key
+        if hold_ids := self._overdue_captures.get(account_id):
+            hold_ids.pop(hold_id, None)
             if not hold_ids:
-                del self._overdue_captures[key[0]]
+                del self._overdue_captures[account_id]
 
-    def _count(self, placed: HoldPlaced, sign: int) -> int:
-        """Count a hold that opens (+1) or closes (-1), and return its account's number."""
-        number = self._accounts.numbers[placed.account_id]
-        self._count_owner(self._accounts.current_owner(number), sign)
-        self.expiring_count += sign * bool(placed.expires_at_ms)
-        self._counts[placed.account_id] += sign
+    def _count(self, placed: HoldPlaced, number: int, change: int) -> None:
+        """Count a hold that opens (+1) or closes (-1) on the account with this number."""
+        self._count_owner(self._accounts.current_owner(number), change)
+        if placed.expires_at_ms:
+            self.expiring_count += change
+        self._counts[placed.account_id] += change
         if not self._counts[placed.account_id]:
             del self._counts[placed.account_id]
             self._earliest_ms.pop(placed.account_id, None)
-        return number
 
     def _count_owner(self, owner: str, change: int) -> None:
         self._owner_counts[owner] += change
@@ -169,27 +188,40 @@ class OpenHolds:
             del self._owner_counts[owner]
 
     def _schedule(self, key: HoldKey) -> None:
-        if expires_at_ms := self.open[key].placed.expires_at_ms:
-            heappush(self._expiries, (expires_at_ms, key))
-            earliest_ms = self._earliest_ms.get(key[0], expires_at_ms)
-            self._earliest_ms[key[0]] = min(earliest_ms, expires_at_ms)
-            if len(self._expiries) > 2 * self.expiring_count + _CHUNK_HOLDS:
-                self._expiries = [*{each for each in self._expiries if each[1] in self.open}]
-                heapify(self._expiries)
+        """Put an open hold into the heap of expiries, unless it never expires."""
+        placed = self.open[key].placed
+        expires_at_ms = placed.expires_at_ms
+        if not expires_at_ms:
+            return
+        heappush(self._expiries, (expires_at_ms, key))
+        earliest_ms = self._earliest_ms.get(placed.account_id, expires_at_ms)
+        self._earliest_ms[placed.account_id] = min(earliest_ms, expires_at_ms)
+        if len(self._expiries) > 2 * self.expiring_count + _STALE_EXPIRIES_SLACK:
+            self._drop_stale_expiries()
+
+    def _drop_stale_expiries(self) -> None:
+        """Rebuild the heap without the entries of closed holds, and without repeated entries."""
+        entries = {(at_ms, key) for at_ms, key in self._expiries if key in self.open}
+        self._expiries = list(entries)
+        heapify(self._expiries)
 
     # --- snapshots ---
 
     def dump_state(self) -> Iterator[bytes]:
-        """Return the open holds as lazily encoded chunks. Transactions restore their captures."""
+        """Return the number of chunks, then the open holds as lazily encoded chunks.
+
+        `capturing` is not among them: the transactions restore their own captures.
+        """
         holds = [*self.open.values()]
         starts = range(0, len(holds), _CHUNK_HOLDS)
-        chunks = (holds[at : at + _CHUNK_HOLDS] for at in starts)
+        chunks = (holds[start : start + _CHUNK_HOLDS] for start in starts)
         return map(msgpack.encode, chain([len(starts)], chunks))
 
     @staticmethod
     def take_chunks(chunks: Iterator[bytes]) -> list[bytes]:
         """Take the output of `dump_state` from a snapshot's chunks, for `load_state`."""
-        return [*islice(chunks, msgpack.decode(next(chunks), type=int))]
+        chunk_count = msgpack.decode(next(chunks), type=int)
+        return list(islice(chunks, chunk_count))
 
     def load_state(self, chunks: list[bytes]) -> None:
         """Restore the open holds, after the accounts."""

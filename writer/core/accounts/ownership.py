@@ -12,21 +12,24 @@ from msgspec import Struct, msgpack
 
 from contracts.accounts import Accounts
 from contracts.identifiers import IdempotencyKey
+from contracts.limits import OWNER_HOLDS_MAX
 from contracts.messages.commands import Caller
 from contracts.slot_map import SlotMap
 from writer.core.accounts.idempotency import IdempotencyStore
 
 _OwnerChange = tuple[int, str]
-"""(sequence of a change of owner, the owner before it)."""
+"""(sequence of a change of owner, the owner before that change)."""
 
 
 class OwnerLimits(Struct, frozen=True):
-    """What one owner may have in a partition; 0 for no limit. Only new requests are checked."""
+    """What one owner may have in a partition. Only new requests are checked."""
 
     accounts: int = 0
-    """Accounts in any status, since a closed one takes as much memory."""
+    """Accounts in any status, since a closed one takes as much memory; 0 for no limit."""
     holds: int = 0
-    """Open holds on the owner's accounts."""
+    """Open holds on the owner's accounts; 0 for no limit."""
+    holds_quota: int = OWNER_HOLDS_MAX
+    """The open holds that an owner gets if no other has any (`occupancy`). This always applies."""
 
 
 NO_OWNER_LIMITS: Final = OwnerLimits()
@@ -45,7 +48,10 @@ class OwnerCount:
 
     def add(self, owner: str, change: int) -> None:
         """Change an owner's count."""
-        if self.limit and owner and (count := self._counts.pop(owner, 0) + change):
+        if not self.limit or not owner:
+            return
+        count = self._counts.pop(owner, 0) + change
+        if count:
             self._counts[owner] = count
 
 
@@ -76,18 +82,21 @@ class Owners:
         return number is not None and self._accounts.current_owner(number) == caller.name
 
     def owned_when_made(self, caller: Caller | None, key: IdempotencyKey) -> bool:
-        """Return whether a transaction id was used while the caller owned the payer's account."""
-        if caller is None or key[0] not in self._owner_changes:
+        """Return whether the caller owned the payer when a key was used, and has lost it since."""
+        payer_id, _ = key
+        if caller is None or payer_id not in self._owner_changes:
             return False
         outcome = self._outcomes.find(*key)
-        sequence = None if outcome is None else outcome.first_sequence
-        return self._owner_at_start(key, sequence) == caller.name
+        if key in self._starters:
+            return self._starters[key] == caller.name
+        if outcome is None:  # the key is unused, or its transfer began under the current owner
+            return False
+        # The owner did not change while the transfer was unfinished, so its outcome dates it.
+        return self._former_owner_at(payer_id, outcome.first_sequence) == caller.name
 
     def owned_at(self, caller: Caller | None, account_id: str, sequence: int) -> bool:
         """Return whether the caller owned an account at a sequence, and has lost it since."""
-        changes = self._owner_changes.get(account_id, ())
-        owner = next((owner for until, owner in changes if sequence < until), None)
-        return caller is not None and owner == caller.name
+        return caller is not None and self._former_owner_at(account_id, sequence) == caller.name
 
     def add(
         self, account_id: str, owner: str, sequence: int, unfinished: Iterable[IdempotencyKey]
@@ -95,18 +104,16 @@ class Owners:
         """Record that an owner lost an account, given the partition's unfinished transfers."""
         self._owner_changes.setdefault(account_id, []).append((sequence, owner))
         for key in unfinished:
-            if key[0] == account_id:
+            payer_id, _ = key
+            if payer_id == account_id:
                 self._starters.setdefault(key, owner)
 
-    def _owner_at_start(self, key: IdempotencyKey, outcome_sequence: int | None) -> str | None:
-        """Return the former owner under whom a transfer was made, None if there is none.
-
-        outcome_sequence is None for a transfer that has no outcome.
-        """
-        if key in self._starters or outcome_sequence is None:
-            return self._starters.get(key)
-        changes = self._owner_changes.get(key[0], ())
-        return next((owner for until, owner in changes if outcome_sequence < until), None)
+    def _former_owner_at(self, account_id: str, sequence: int) -> str | None:
+        """Return who owned an account at a sequence; None if its owner has not changed since."""
+        for change_sequence, former_owner in self._owner_changes.get(account_id, ()):
+            if sequence < change_sequence:
+                return former_owner
+        return None
 
     def dump_state(self) -> bytes:
         """Return the snapshot chunk."""

@@ -9,8 +9,11 @@
     DEBIT_VOTE      none       2PC, which locks the account instead
     CREDIT_VOTE     none       2PC
 
-Postings change the two columns (`contracts.postings`), and `check` asserts that they equal the sums
-here. Reservations are not in snapshots: each engine restores its own.
+`held` and `incoming` are columns of `Accounts`, which only postings change (`contracts.postings`).
+This module records what those totals consist of, and `check` asserts that the two agree. A debit
+that "may come back" is undone if its payment fails, so other debits may wait for it (`shortfalls`).
+
+Reservations are not in snapshots: each engine restores its own.
 """
 
 from array import array
@@ -61,11 +64,15 @@ class Reservations:
     def __init__(self, accounts: Accounts, woken: list[Awaits]) -> None:
         self._accounts = accounts
         self._sums: dict[ReservationKind, dict[int, int]] = {kind: {} for kind in ReservationKind}
+        """By kind and account, the sum that is set aside. A sum of 0 has no entry."""
         self._sequences: dict[int, dict[IdempotencyKey, int]] = {}
-        """The sequences of the debits that may come back, oldest first."""
+        """By account and key, the sequences of the debits that may come back, oldest first."""
         self.sent_minor = array("q")
-        """A column of the posted debits that are in outboxes. They are too many for the above."""
+        """Per account, the sum of its posted debits that are in outboxes, in 64 bits. There are
+        too many of those to record each in `_sums` and `_sequences`.
+        """
         self.outbox_debits: list[OutboxDebits] = []
+        """The partition's outboxes, which know the sequences of the debits in `sent_minor`."""
         self.locks: dict[int, ReservationKind] = {}
         """The locked accounts, each with its vote."""
         self.unlocked: list[int] = []
@@ -92,15 +99,18 @@ class Reservations:
         return self.sent_minor[account] + sum(sums[kind].get(account, 0) for kind in _RETURNABLE)
 
     def _has_debit(self, payer: int, sequence: int) -> bool:
-        debits = self._sequences.get(payer)
-        if debits is not None and next(iter(debits.values())) <= sequence:
-            return True
+        """Return whether an account has a debit at or before a sequence that may come back."""
+        sequences_by_key = self._sequences.get(payer)
+        if sequences_by_key is not None:
+            oldest_sequence = next(iter(sequences_by_key.values()))
+            if oldest_sequence <= sequence:
+                return True
         return any(outbox.has_debit(payer, sequence) for outbox in self.outbox_debits)
 
     # --- evolve ---
 
     def add_accounts(self) -> None:
-        """Make room for the accounts that were opened since the last call."""
+        """Append a 0 to `sent_minor` for each account that was opened since the last call."""
         count = len(self._accounts) - len(self.sent_minor)
         self.sent_minor.frombytes(bytes(count * self.sent_minor.itemsize))
 
@@ -132,13 +142,15 @@ class Reservations:
     ) -> None:
         """End a reservation. `is_undone` means that its request moved no money."""
         sums = self._sums[kind]
-        if rest_minor := sums.pop(account) - amount_minor:
-            sums[account] = rest_minor
+        remaining_minor = sums.pop(account) - amount_minor
+        if remaining_minor:
+            sums[account] = remaining_minor
         if kind in _RETURNABLE:
             del self._sequences[account][key]
             if not self._sequences[account]:
                 del self._sequences[account]
-            self.shortfalls.resolved(account, amount_minor if is_undone else 0)
+            returned_minor = amount_minor if is_undone else 0
+            self.shortfalls.resolved(account, returned_minor)
         elif kind in VOTES:
             del self.locks[account]
             self.unlocked.append(account)
@@ -146,6 +158,7 @@ class Reservations:
     def post_sent(self, move: Move, payer: int, amount_minor: int) -> None:
         """Post the debit, return or settlement of a transfer in an outbox."""
         self._accounts.post_move(move, payer, amount_minor)
+        # `move.incoming` is +1 for the debit, and -1 for its return or settlement.
         self.sent_minor[payer] += move.incoming * amount_minor
 
     def post_all_sent(self, move: Move, payers: Numbers, amounts_minor: Numbers) -> None:
@@ -155,17 +168,32 @@ class Reservations:
 
     def add_sent(self, payers: Numbers, changes_minor: Numbers) -> None:
         """Change `sent_minor` for transfers that are already posted."""
-        np.add.at(np.frombuffer(self.sent_minor, np.int64), payers, changes_minor)
+        sent_minor = np.frombuffer(self.sent_minor, np.int64)  # a view, not a copy
+        # Unlike `sent_minor[payers] += ...`, this adds every change of a payer that occurs twice.
+        np.add.at(sent_minor, payers, changes_minor)
 
     def check(self) -> None:
         """Assert that the accounts' columns hold exactly what is recorded here."""
-        incoming = np.array(self.sent_minor, np.int64)
-        for column, kinds, expected in (
-            (self._accounts.held_minor, HELD_KINDS, np.zeros_like(incoming)),
-            (self._accounts.incoming_minor, _INCOMING_KINDS, incoming),
-        ):
-            for sums in map(self._sums.__getitem__, kinds):
-                expected[np.fromiter(sums, np.int64)] += np.fromiter(sums.values(), np.int64)
-            assert (np.frombuffer(column, np.int64) == expected).all(), (
-                "all that is set aside has a reservation"
-            )
+        expected_held = np.zeros(len(self.sent_minor), np.int64)
+        for kind in HELD_KINDS:
+            _add_sums(expected_held, self._sums[kind])
+        expected_incoming = np.array(self.sent_minor, np.int64)
+        for kind in _INCOMING_KINDS:
+            _add_sums(expected_incoming, self._sums[kind])
+
+        held = np.frombuffer(self._accounts.held_minor, np.int64)
+        incoming = np.frombuffer(self._accounts.incoming_minor, np.int64)
+        assert (held == expected_held).all(), "all that is set aside has a reservation"
+        assert (incoming == expected_incoming).all(), "all that is set aside has a reservation"
+
+
+def _add_sums(column: Numbers, sums_by_account: dict[int, int]) -> None:
+    """Add each account's sum to its row of a column, in place.
+
+    >>> column = np.array([1, 1, 1])
+    >>> _add_sums(column, {2: 10, 0: 5})
+    >>> column.tolist()
+    [6, 1, 11]
+    """
+    accounts = np.fromiter(sums_by_account.keys(), np.int64)
+    column[accounts] += np.fromiter(sums_by_account.values(), np.int64)

@@ -80,17 +80,22 @@ class _Outcome(Enum):
 
 
 class _Wait(Struct):
+    """What one debit waits for."""
+
     sequence: int
-    """It waits for the debits up to this sequence."""
+    """The debit waits for its payer's unsettled debits up to this sequence."""
     needed_minor: int
-    """The value of `returned_minor` at which it would have had the funds."""
+    """The payer's `returned_minor` at which the debit has the funds, unless others take them."""
     idle_ticks: int = 0
+    """Ticks since the debit was last checked and found to be still short."""
 
 
 class _Payer(Struct):
+    """An account that has waiting debits."""
+
     waits: dict[Debit, _Wait] = {}
     returned_minor: int = 0
-    """What has come back since its first debit began to wait."""
+    """What has come back to the account since its first debit began to wait."""
     overtaken: Debit | None = None
     """The debit behind which all others queue."""
 
@@ -111,6 +116,7 @@ class Shortfalls:
         self.payers: dict[int, _Payer] = {}
         """By account number, the payers that have waiting debits."""
         self._occupancy = Occupancy(_OWNER_DEBITS_MAX)
+        """The waiting debits, each charged to the owner of its account."""
         self.sequence = 0
         """Sequence of the partition's latest event. The partition keeps it up to date."""
 
@@ -130,10 +136,13 @@ class Shortfalls:
     ) -> AwaitsFunds | None:
         """Return what a debit must wait for, or None if the result of its funds check is final.
 
-        `lacking_minor` is what it lacks in funds or allowance, and `returnable_minor` what may
-        come back to the account. A debit that `takes_any` amount is overtaken by every later one.
+        `lacking_minor` is what the debit lacks in funds or allowance, and `returnable_minor` what
+        may come back to the account. `takes_any` marks a debit that pays whatever is available. It
+        needs no particular amount to come back, so every later debit counts as overtaking it.
         """
-        payer = self.payers.get(account) or _Payer()
+        payer = self.payers.get(account)
+        if payer is None:
+            payer = _Payer()  # stored only if the debit begins to wait
         needed_minor = 0 if takes_any else payer.returned_minor + lacking_minor
         match self._outcome(account, payer, debit, lacking_minor, returnable_minor):
             case _Outcome.PASSES | _Outcome.IS_REJECTED:
@@ -156,6 +165,7 @@ class Shortfalls:
     def _outcome(
         self, account: int, payer: _Payer, debit: Debit, lacking_minor: int, returnable_minor: int
     ) -> _Outcome:
+        """Return what becomes of a debit now, by the module's table. This changes nothing."""
         if lacking_minor <= 0:
             is_first = payer.overtaken is None or payer.overtaken == debit
             return _Outcome.PASSES if is_first else _Outcome.QUEUES
@@ -176,12 +186,12 @@ class Shortfalls:
         if payer is None:
             return
         payer.returned_minor += returned_minor
-        if payer.overtaken is not None:
+        if payer.overtaken is not None:  # the others queue behind that debit, so it is woken first
             self._wake(AwaitsFunds(account, is_overtaken=True))
         self._wake(AwaitsFunds(account))
 
     def withdraw(self, account: int, transaction_id: str) -> None:
-        """Let no debit queue behind that of a transaction which no longer waits for funds."""
+        """Note that a transaction no longer waits for funds, so that no debit queues behind it."""
         payer = self.payers.get(account)
         if payer is None or payer.overtaken is None:
             return
@@ -198,6 +208,7 @@ class Shortfalls:
                     self._forget(account, debit)
 
     def _forget(self, account: int, debit: Debit) -> None:
+        """End a debit's wait, if it has one, and wake the debits that queued behind it."""
         payer = self.payers.get(account)
         if payer is None or debit not in payer.waits:
             return
