@@ -30,6 +30,16 @@ class _Inbox(Struct, array_like=True):
     rejected: list[tuple[int, Rejection]] = []
     """Offsets and reasons of recent rejections, in order."""
 
+    def rejections_before(self, offset: int) -> int:
+        """Return how many of `rejected` precede an offset, which is the index of the next one."""
+        # The tuple (offset,) sorts before every (offset, reason).
+        return bisect_left(self.rejected, (offset,))
+
+    def rejected_offset(self, index: int) -> int:
+        """Return the offset of one of `rejected`."""
+        offset, _ = self.rejected[index]
+        return offset
+
 
 class Inboxes:
     """A partition's inboxes, and the acknowledgements that it owes."""
@@ -38,6 +48,7 @@ class Inboxes:
         self._number = layer.owners.partition
         self._layer = layer
         self._inboxes: dict[int, _Inbox] = {}
+        """By sender: the number of the payers' partition."""
         self._owed: defaultdict[int, list[int]] = defaultdict(list)
         """Sender → the offsets that its messages in the current commit group started at."""
 
@@ -54,10 +65,13 @@ class Inboxes:
         """Decide a credit, which never waits. Return None unless it is its sender's next."""
         if credit.offset != self.next_offset(credit.sender):
             return None
-        checks, position = self._layer.checks, (credit.sender, credit.offset)
-        if reason := checks.credit(credit.to_account_id, credit.currency, credit.amount_minor):
-            return CreditRejected(*content_of(credit), *position, reason, credit.memo)
-        return CreditApplied(*content_of(credit), *position, credit.memo)
+        checks = self._layer.checks
+        reason = checks.credit(credit.to_account_id, credit.currency, credit.amount_minor)
+        if reason is None:
+            return CreditApplied(*content_of(credit), credit.sender, credit.offset, credit.memo)
+        return CreditRejected(
+            *content_of(credit), credit.sender, credit.offset, reason, credit.memo
+        )
 
     def apply(self, event: CreditApplied) -> None:
         """Post a credit."""
@@ -72,13 +86,17 @@ class Inboxes:
         """Record `count` credits from an offset on, and which of them were rejected."""
         inbox = self._inboxes.get(sender)
         if inbox is None:
-            inbox = self._inboxes[sender] = _Inbox()
+            inbox = _Inbox()
+            self._inboxes[sender] = inbox
         assert offset == inbox.end, "each credit is applied once, in order"
         inbox.end += count
         inbox.rejected += rejected
-        oldest = inbox.end - INBOX_OFFSETS_MAX
-        if inbox.rejected and inbox.rejected[0][0] < oldest:
-            del inbox.rejected[: bisect_left(inbox.rejected, (oldest,))]
+        if inbox.rejected:
+            # An outbox holds at most INBOX_OFFSETS_MAX transfers, so older ones have been settled.
+            keep_from = inbox.end - INBOX_OFFSETS_MAX
+            oldest_offset, _ = inbox.rejected[0]
+            if oldest_offset < keep_from:
+                del inbox.rejected[: inbox.rejections_before(keep_from)]
 
     # --- messages ---
 
@@ -89,29 +107,45 @@ class Inboxes:
     def respond(self, probe: Probe) -> list[Outgoing]:
         """Return a request for the credits that never arrived, and owe the others' outcomes."""
         self.owe(probe.sender, probe.first_offset)
-        end = self.next_offset(probe.sender)
-        return [Outgoing(probe.sender, Resend(self._number, end))] if end < probe.end_offset else []
+        next_offset = self.next_offset(probe.sender)
+        if next_offset < probe.end_offset:
+            return [Outgoing(probe.sender, Resend(self._number, next_offset))]
+        return []
 
     def acknowledgements(self, sequence: int) -> list[Outgoing]:
         """Return what is owed after a commit group, whose last event has this sequence."""
-        owed, self._owed = self._owed, defaultdict(list)
-        return [
-            Outgoing(sender, acknowledgement)
-            for sender, offsets in owed.items()
-            if (first := min(offsets)) < self.next_offset(sender)
-            for acknowledgement in self._acknowledge(self._inboxes[sender], first, sequence)
-        ]
+        owed = self._owed
+        self._owed = defaultdict(list)
+        outgoing: list[Outgoing] = []
+        for sender, offsets in owed.items():
+            first_owed = min(offsets)
+            if first_owed < self.next_offset(sender):  # some owed credit has an outcome
+                outgoing += self._acknowledge(sender, first_owed, sequence)
+        return outgoing
 
-    def _acknowledge(self, inbox: _Inbox, first: int, sequence: int) -> Iterator[Acknowledgement]:
-        # Reach back to the previous rejection, so that most lost acknowledgements cost nothing.
-        at = bisect_left(inbox.rejected, (first,))
-        first = inbox.rejected[at - 1][0] + 1 if at else max(inbox.end - INBOX_OFFSETS_MAX, 0)
-        while first < inbox.end:
-            after = at + ACKNOWLEDGEMENT_REJECTIONS_MAX
-            end = inbox.rejected[after][0] if after < len(inbox.rejected) else inbox.end
-            rejected = tuple(inbox.rejected[at:after])
-            yield Acknowledgement(self._number, first, end, sequence, rejected)
-            first, at = end, after
+    def _acknowledge(self, sender: int, first_owed: int, sequence: int) -> Iterator[Outgoing]:
+        """Yield acknowledgements of consecutive ranges, which cover all offsets that are owed."""
+        inbox = self._inboxes[sender]
+        # Start right after the previous rejection. That makes the message no larger, and it then
+        # covers for most earlier acknowledgements, should they have been lost.
+        first_rejection = inbox.rejections_before(first_owed)  # an index into `inbox.rejected`
+        if first_rejection > 0:
+            first_offset = inbox.rejected_offset(first_rejection - 1) + 1
+        else:
+            first_offset = max(inbox.end - INBOX_OFFSETS_MAX, 0)
+
+        # A message lists a limited number of rejections, so its range ends before the next one.
+        while first_offset < inbox.end:
+            end_rejection = first_rejection + ACKNOWLEDGEMENT_REJECTIONS_MAX
+            if end_rejection < len(inbox.rejected):
+                end_offset = inbox.rejected_offset(end_rejection)
+            else:
+                end_offset = inbox.end
+            rejected = tuple(inbox.rejected[first_rejection:end_rejection])
+            message = Acknowledgement(self._number, first_offset, end_offset, sequence, rejected)
+            yield Outgoing(sender, message)
+            first_offset = end_offset
+            first_rejection = end_rejection
 
     # --- snapshots ---
 
