@@ -1,24 +1,36 @@
-"""Vectorised deciding and replaying of transfer batches.
+"""Deciding and replaying batches of transfers, a column at a time.
 
-Order matters only for accounts that could run out of funds or headroom, and for new idempotency
-keys that occur twice in the batch. Most other transfers succeed in any order, so they are completed
-together, and duplicates of earlier transfers are detected together. The partition's ordinary rules
-decide the rest one by one. The outcomes are the same as if those rules had decided the whole batch.
+The outcomes are the same as if the partition's ordinary rules had decided the transfers one after
+another. But order matters only for accounts that could run out of funds or headroom, and for new
+idempotency keys that occur twice in the batch. So `decide` sorts the transfers into three groups:
 
-Where those rules would make a transfer wait for a settlement, it is DEFERRED, and so is every later
-transfer whose outcome may depend on it, and any that has the key of an unfinished transfer. The
-proxy resends them, perhaps many times, so they are left out of the journal. Ranges of credits from
-other partitions work the same way, but never wait.
+    the key is already in use ──▶ duplicate, conflict or deferred, all at once
+    it succeeds in any order ───▶ completed or sent to an outbox, all at once
+    any other ──────────────────▶ decided by the ordinary rules, one by one
+
+A batch never waits. Where the ordinary rules would make a transfer wait for a settlement, the
+transfer is DEFERRED. So is every later transfer whose outcome may depend on it, and any whose key
+is in flight. The proxy resends deferred transfers, perhaps many times, so the journal omits them.
+
+Three kinds of integer occur here:
+
+    row      a transfer's position in the batch. Arrays "per transfer" are indexed by row.
+    index    an account's position in the batch. Arrays "per account" are indexed by it.
+    number   an account's position in the partition, under which its balance is kept.
+
+The columns `payers` and `payees` hold indexes. So if `is_remote` is a mask per account,
+`is_remote[payees]` is a mask per transfer, which says whether its payee is remote.
 """
 
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 import numpy as np
+from msgspec import Struct
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from contracts.arrays import Mask, Numbers
+from contracts.arrays import Mask, Numbers, distinct
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.batches import (
     COMPLETED,
@@ -27,7 +39,7 @@ from contracts.messages.batches import (
     SENT,
     Columns,
     Outcomes,
-    ReceivedRange,
+    SentRange,
     Texts,
     TransferBatch,
     codes_of,
@@ -38,13 +50,12 @@ from contracts.messages.batches import (
     subset_of,
 )
 from contracts.messages.commands import Transfer
-from contracts.messages.events import CreditApplied, TransferSent
-from contracts.messages.frames import DecidedBatch, ReceivedBatch
-from contracts.messages.steps import CreditRange
+from contracts.messages.events import TransferSent
+from contracts.messages.frames import DecidedBatch
 from contracts.postings import OUTBOX_MOVES, batch_postings, net_changes
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from writer.core.accounts.fingerprints import Words
-from writer.core.accounts.idempotency import Records
+from writer.core.accounts.idempotency import Records, key_prefixes
 from writer.core.accounts.reservations import ReservationKind
 from writer.core.accounts.shortfalls import debit_of
 from writer.core.outbox.outbox import Range
@@ -52,14 +63,24 @@ from writer.core.partition import Partition
 from writer.core.rules import caller_name
 
 Codes = NDArray[np.uint8]
+"""Outcome codes: COMPLETED (which is 0), SENT, DEFERRED, DUPLICATE or a `Rejection` value."""
+
+NO_NUMBER: Final = -1
+"""Stands for the number of an account that was never opened, or is in another partition."""
+
+# How the columns of `Outcomes` are encoded in the journal.
+NUMBER_DTYPE: Final = "<i4"
+_PARTITION_DTYPE: Final = "<u2"
+_SEQUENCE_DTYPE: Final = "<i8"
+_OFFSET_DTYPE: Final = "<i8"
 
 _SEND: Final = OUTBOX_MOVES[TransferSent]
-_RECEIVE: Final = OUTBOX_MOVES[CreditApplied]
 
 _INDEXED_PER_BATCH: Final = 65_536
 """Accounts added to `account_table` per batch. After a restart, millions may be waiting."""
 
-_HAS_RECORD: Final = ~np.isin(np.arange(256), [DUPLICATE, DEFERRED, SENT, *KEY_NOT_CONSUMED])
+_ALL_CODES: Final = np.arange(256)
+_HAS_RECORD: Final = ~np.isin(_ALL_CODES, [DUPLICATE, DEFERRED, SENT, *KEY_NOT_CONSUMED])
 """By outcome code, whether it is the final outcome of a new idempotency key."""
 
 
@@ -69,30 +90,56 @@ class Batch(NamedTuple):
     transfers: TransferBatch
     columns: Columns
     numbers: Numbers
-    """The number of each account, -1 for an unknown one and those of other partitions."""
+    """Per account, its number or NO_NUMBER."""
     homes: Numbers
-    """The partition of each account. Empty in a replay."""
+    """Per account, its partition. Empty in a replay."""
     records: Records
-    """One idempotency record per transfer, without its outcome yet."""
+    """Per transfer, its idempotency record, without a sequence or an outcome yet."""
     first_sequence: int
     at_ms: int
 
-    def select(self, chosen: Mask) -> Iterator[tuple[int, Transfer]]:
-        """Yield (index, transfer) for the chosen transfers, in order."""
-        indexes: list[int] = chosen.nonzero()[0].tolist()
-        return zip(indexes, commands_of(self.transfers, self.columns, indexes), strict=True)
+    def select(self, is_chosen: Mask) -> Iterator[tuple[int, Transfer]]:
+        """Yield the row and the command of each chosen transfer, in order."""
+        rows: list[int] = np.flatnonzero(is_chosen).tolist()
+        commands = commands_of(self.transfers, self.columns, rows)
+        return zip(rows, commands, strict=True)
 
     def take(self, rows: Numbers) -> "Batch":
-        """Return a batch of the transfers at these indexes, with only their accounts."""
+        """Return a batch of the transfers in these rows, with only their accounts."""
         transfers = subset_of(self.transfers, self.columns, rows)
-        accounts = np.union1d(self.columns.payers[rows], self.columns.payees[rows])
+        # The accounts that the subset keeps, in the order in which it lists them.
+        kept_indexes = np.union1d(self.columns.payers[rows], self.columns.payees[rows])
         return self._replace(
             transfers=replace(transfers, caller=self.transfers.caller),
             columns=columns_of(transfers),
-            numbers=self.numbers[accounts],
-            homes=self.homes[accounts],
+            numbers=self.numbers[kept_indexes],
+            homes=self.homes[kept_indexes],
             records=self.records.take(rows),
         )
+
+
+class BatchDecision(NamedTuple):
+    """What `decide` made of a batch."""
+
+    transfers: TransferBatch
+    """The transfers to store in the journal."""
+    outcomes: Outcomes
+    ranges: list[Range]
+    """What the batch put into outboxes."""
+
+
+class _Verdicts(NamedTuple):
+    """The columns that `decide` fills in, each with one row per transfer."""
+
+    codes: Codes
+    """COMPLETED until a phase of `decide` gives the transfer another code."""
+    first_sequences: Numbers
+    """For a DUPLICATE, the sequence of the original's outcome. Other rows have no meaning."""
+    first_codes: Codes
+    """For a DUPLICATE, the code of the original's outcome. Other rows have no meaning."""
+
+
+# --- preparing ---
 
 
 def batch_of(
@@ -103,377 +150,530 @@ def batch_of(
     at_ms: int,
 ) -> Batch:
     """Prepare a batch for `decide`: fingerprint its transfers and resolve its accounts."""
-    accounts, records = partition.outcomes.records(transfers, columns)
-    numbers, homes = _resolve(partition, columns.account_ids, accounts)
+    account_fingerprints, records = partition.outcomes.records(transfers, columns)
+    _extend_account_table(partition)
+    numbers, homes = _resolve(partition, columns.account_ids, account_fingerprints)
     return Batch(transfers, columns, numbers, homes, records, first_sequence, at_ms)
+
+
+def _extend_account_table(partition: Partition) -> None:
+    """Add the next accounts that `account_table` lacks. Their positions in it are their numbers."""
+    fingerprints = partition.outcomes.fingerprints
+    assert fingerprints is not None, "a journal begins with an epoch"
+    start = len(partition.account_table)
+    new_ids = partition.accounts.account_ids[start : start + _INDEXED_PER_BATCH]
+    if new_ids:
+        partition.account_table.add(fingerprints.accounts(new_ids))
 
 
 def _resolve(
     partition: Partition, account_ids: Texts, account_fingerprints: Words
 ) -> tuple[Numbers, Numbers]:
-    """Return the number of each account (-1 if it isn't open here), and its partition."""
-    accounts, fingerprints = partition.accounts, partition.outcomes.fingerprints
-    assert fingerprints is not None, "a journal begins with an epoch"
-    known = len(partition.account_table)
-    if new := accounts.account_ids[known : known + _INDEXED_PER_BATCH]:
-        partition.account_table.add(fingerprints.accounts(new))
+    """Return `Batch.numbers` and `Batch.homes` for the accounts of a batch."""
     numbers = partition.account_table.find(account_fingerprints)
-    homes, unknown = np.full(len(numbers), partition.number), np.flatnonzero(numbers < 0)
-    if len(unknown):
-        homes[unknown] = partition.slots.partitions_of(account_ids[unknown])
-        for index in unknown[homes[unknown] == partition.number].tolist():
-            numbers[index] = accounts.numbers.get(account_ids[index].decode(), -1)
+    homes = np.full(len(numbers), partition.number)
+    missed = np.flatnonzero(numbers == NO_NUMBER)
+    if len(missed):
+        homes[missed] = partition.slots.partitions_of(account_ids[missed])
+        # The table may lack this partition's newest accounts, so look those up by id.
+        missed_here = missed[homes[missed] == partition.number]
+        numbers_by_id = partition.accounts.numbers
+        for index in missed_here.tolist():
+            numbers[index] = numbers_by_id.get(account_ids[index].decode(), NO_NUMBER)
     return numbers, homes
 
 
-def decide(
-    partition: Partition, batch: Batch
-) -> tuple[TransferBatch, Outcomes, list[Range]] | None:
+# --- deciding ---
+
+
+def decide(partition: Partition, batch: Batch) -> BatchDecision | None:
     """Decide a batch and apply its events.
 
-    Return the transfers to store, their outcomes, and what the batch put into outboxes.
-
-    Return None without changing anything if the batch lists an account twice, has one that is
-    locked, or has a payer in another partition. Likewise if its caller may not debit one of the
-    payers: a decided batch has the content of its transfers, and forbidden ones must not be stored.
+    Return None without changing anything if the batch can't be decided whole.
     """
-    numbers, (_, payers, payees, _, _) = batch.numbers, batch.columns
-    is_remote = batch.homes != partition.number
-    locks = partition.layer.reservations.locks
-    is_locked = bool(locks) and np.isin(numbers, [*locks]).any()
-    if is_locked or _lists_twice(numbers) or is_remote[payers].any():
+    is_remote = batch.homes != partition.number  # per account
+    if not _can_be_decided_whole(partition, batch, is_remote):
         return None
-    if not _may_be_debited(partition, batch)[payers].all():
-        return None
-    is_decided, is_unfinished = partition.layer.keys.lookup_all(batch.records)
-    is_used = is_decided | is_unfinished
-    codes, first_sequences, first_codes = _find_duplicates(partition, batch, is_decided)
-    codes[is_decided & (codes != DUPLICATE)] = Rejection.IDEMPOTENCY_CONFLICT
-    codes[is_unfinished] = DEFERRED
-    leaves = is_remote[payees]
+    payers = batch.columns.payers
+    payees = batch.columns.payees
+
+    # Decide the transfers whose idempotency keys are already in use. They move no money.
+    is_key_decided, is_key_in_flight = partition.layer.keys.lookup_all(batch.records)
+    verdicts = _decide_used_keys(partition, batch, is_key_decided, is_key_in_flight)
+    is_new = ~(is_key_decided | is_key_in_flight)
+
+    # Find the new transfers to other partitions for which the outbox may have no capacity.
+    is_outgoing = is_remote[payees]
     receivers = batch.homes[payees]
-    is_full = _exceed_capacity(
-        partition, caller_name(batch.transfers), receivers, leaves & ~is_used
-    )
-    is_sufficient = _are_sufficient(partition, batch) | is_remote
-    is_independent = is_sufficient[payers] & is_sufficient[payees] & (payers != payees)
-    is_independent &= _are_unique(batch.records) & ~is_used
-    done = is_independent & ~is_full
-    _post(partition, batch, done & ~leaves, done & leaves)
-    codes[done & leaves], codes[is_independent & is_full] = SENT, DEFERRED
-    rest = ~(is_independent | is_used)
-    if rest.any():
-        one_by_one = _OneByOne(partition, batch, is_sufficient, is_full, codes == DEFERRED)
-        for index, command in batch.select(rest):
-            codes[index], first_sequences[index], first_codes[index] = one_by_one.decide(
-                index, command
-            )
-    first_sequences, first_codes = (
-        each[codes == DUPLICATE] for each in (first_sequences, first_codes)
-    )
-    receivers, bitmap = receivers[codes == SENT], b""
-    if (codes == DEFERRED).any():
-        # A frame needs an event, and the proxy needs a frame to learn that it must resend.
-        rows = np.flatnonzero(codes != DEFERRED) if (codes != DEFERRED).any() else np.arange(1)
-        batch, codes, bitmap = (
-            batch.take(rows),
-            codes[rows],
-            np.packbits(np.bincount(rows)).tobytes(),
-        )
-    offsets = map(partition.outboxes.next_offset, np.flatnonzero(np.bincount(receivers)).tolist())
-    outcomes = Outcomes(
-        codes=codes.tobytes() if codes.any() else b"",
-        first_sequences=first_sequences.astype("<i8").tobytes(),
-        first_codes=first_codes.tobytes(),
-        accounts=batch.numbers.astype("<i4").tobytes(),
-        receivers=receivers.astype("<u2").tobytes(),
-        first_offsets=np.fromiter(offsets, "<i8").tobytes(),
-        stored=bitmap,
-    )
-    # The outboxes get the transfers as they are journaled, so that a replay has the same state.
-    batch = batch._replace(transfers=_without_unused_memos(batch.transfers, codes))
-    return batch.transfers, outcomes, _record(partition, batch, codes, outcomes)
+    is_over_capacity = _exceed_capacity(partition, batch, receivers, is_outgoing & is_new)
+
+    # Find the new transfers that pass their checks in any order. A remote payee is no obstacle,
+    # because its own partition checks the credit later.
+    is_safe = _are_safe_in_any_order(partition, batch) | is_remote  # per account
+    is_independent = is_new & is_safe[payers] & is_safe[payees]
+    is_independent &= payers != payees
+    is_independent &= _occur_once(key_prefixes(batch.records))
+
+    # Post the independent transfers all at once.
+    is_accepted = is_independent & ~is_over_capacity
+    is_sent = is_accepted & is_outgoing
+    _post(partition, batch, is_completed=is_accepted & ~is_outgoing, is_sent=is_sent)
+    verdicts.codes[is_sent] = SENT
+    verdicts.codes[is_independent & is_over_capacity] = DEFERRED
+
+    # Decide and post the other new transfers in order.
+    needs_order = is_new & ~is_independent
+    if needs_order.any():
+        one_by_one = _OneByOne(partition, batch, verdicts, is_safe, is_over_capacity)
+        for row, command in batch.select(needs_order):
+            one_by_one.decide(row, command)
+
+    return _conclude(partition, batch, verdicts, receivers)
 
 
-def _without_unused_memos(transfers: TransferBatch, codes: Codes) -> TransferBatch:
-    """Drop the memos of duplicates and deferred transfers, whose events have none."""
-    if not transfers.memos or not (is_unused := np.isin(codes, [DUPLICATE, DEFERRED])).any():
-        return transfers
-    memos = np.where(is_unused, "", np.array(transfers.memos, object)).tolist()
-    return replace(transfers, memos=tuple(memos) if any(memos) else ())
+def _can_be_decided_whole(partition: Partition, batch: Batch, is_remote: Mask) -> bool:
+    """Return False if a batch must be decided in parts, as single transfers."""
+    payers = batch.columns.payers
+    locks = partition.layer.reservations.locks
+    if locks and np.isin(batch.numbers, list(locks)).any():
+        return False
+    if lists_an_account_twice(batch.numbers):
+        return False
+    if is_remote[payers].any():
+        return False
+    # A decided batch has the content of its transfers, and forbidden ones must not be stored.
+    may_be_debited = _may_be_debited(partition, batch)
+    return bool(may_be_debited[payers].all())
 
 
-def _lists_twice(numbers: Numbers) -> bool:
-    """Return whether a batch lists an account twice, as only a forged one does.
+def _may_be_debited(partition: Partition, batch: Batch) -> Mask:
+    """Return, per account, whether the batch's caller may debit it. Only payers are checked."""
+    caller = batch.transfers.caller
+    account_ids = batch.columns.account_ids
+    if caller is None or caller.may_debit_any:
+        return np.ones(len(account_ids), np.bool_)
+    is_allowed = np.zeros(len(account_ids), np.bool_)
+    for payer in set(batch.columns.payers.tolist()):
+        is_allowed[payer] = partition.layer.owners.may_debit(caller, account_ids[payer].decode())
+    return is_allowed
 
-    Sums by index would then understate what the account pays and receives.
+
+def _decide_used_keys(
+    partition: Partition, batch: Batch, is_key_decided: Mask, is_key_in_flight: Mask
+) -> _Verdicts:
+    """Return new columns of verdicts, filled in for the transfers whose keys are in use."""
+    first_sequences = np.zeros(len(batch.records), np.int64)
+    first_codes = np.zeros(len(batch.records), np.uint8)
+    if is_key_decided.any():
+        originals = partition.outcomes.find_duplicates(batch.records[is_key_decided])
+        first_sequences[is_key_decided] = originals.sequences
+        first_codes[is_key_decided] = originals.codes
+
+    # A transfer whose content differs from its original's still has the first sequence 0.
+    is_duplicate = first_sequences != 0
+    codes = np.full(len(batch.records), COMPLETED, np.uint8)
+    codes[is_duplicate] = DUPLICATE
+    codes[is_key_decided & ~is_duplicate] = Rejection.IDEMPOTENCY_CONFLICT
+    codes[is_key_in_flight] = DEFERRED
+    return _Verdicts(codes, first_sequences, first_codes)
+
+
+def _exceed_capacity(
+    partition: Partition, batch: Batch, receivers: Numbers, wants_outbox: Mask
+) -> Mask:
+    """Return, per transfer, whether its outbox would be full if all earlier ones were sent.
+
+    `receivers` holds the partition of each transfer's payee.
     """
-    return len(_repeated(numbers[numbers >= 0])) > 0
+    caller = caller_name(batch.transfers)
+    is_over_capacity = np.zeros(len(wants_outbox), np.bool_)
+    counts_by_receiver = np.bincount(receivers[wants_outbox])
+    for receiver in np.flatnonzero(counts_by_receiver).tolist():
+        capacity = max(partition.outboxes.capacity(receiver, caller), 0)
+        if counts_by_receiver[receiver] > capacity:
+            rows = np.flatnonzero(wants_outbox & (receivers == receiver))
+            is_over_capacity[rows[capacity:]] = True
+    return is_over_capacity
 
 
-def _repeated(values: NDArray[np.integer]) -> NDArray[np.integer]:
-    """Return the values that occur more than once."""
-    ordered = np.sort(values)
-    repeated: NDArray[np.integer] = ordered[1:][ordered[1:] == ordered[:-1]]
-    return repeated
+def _are_safe_in_any_order(partition: Partition, batch: Batch) -> Mask:
+    """Return, per account, whether it passes the checks of all its transfers in any order.
+
+    The worst orders count: all of an account's debits before its credits, and the reverse.
+    """
+    columns = batch.columns
+    account_count = len(batch.numbers)
+    is_safe = np.zeros(account_count, np.bool_)
+    if may_overflow(columns.amounts_minor):
+        return is_safe
+    debits, credits_ = batch_postings(columns.payers, columns.payees, columns.amounts_minor)
+    paid_minor = -net_changes([debits], account_count)
+    received_minor = net_changes([credits_], account_count)
+
+    local = np.flatnonzero(batch.numbers != NO_NUMBER)
+    is_safe[local] = partition.layer.checks.certainly_fine(
+        batch.numbers[local],
+        batch.transfers.currency,
+        paid_minor[local],
+        received_minor[local],
+        may_send=len(local) < account_count,  # any other account may be a remote payee
+    )
+    return is_safe
+
+
+def _post(partition: Partition, batch: Batch, *, is_completed: Mask, is_sent: Mask) -> None:
+    """Move the money of the marked transfers, and count it against spending limits."""
+    numbers = batch.numbers
+    payers = batch.columns.payers
+    amounts_minor = batch.columns.amounts_minor
+
+    # The completed transfers come first, because in a replay their credits may fund what is sent.
+    completed_minor = np.where(is_completed, amounts_minor, 0)
+    postings = batch_postings(payers, batch.columns.payees, completed_minor)
+    partition.accounts.post_net(numbers, net_changes(postings, len(numbers)))
+
+    sent_rows = np.flatnonzero(is_sent)
+    sending_payers = numbers[payers[sent_rows]]
+    partition.layer.reservations.post_all_sent(_SEND, sending_payers, amounts_minor[sent_rows])
+
+    if partition.accounts.spending.windows:  # some account has a spending limit
+        is_debited = is_completed | is_sent
+        debited_payers = numbers[payers[is_debited]]
+        partition.accounts.count_spending(
+            debited_payers, amounts_minor[is_debited], batch.first_sequence, batch.at_ms
+        )
+
+
+class _Original(Struct, frozen=True, gc=False):
+    """The first transfer in a batch that has a certain new idempotency key."""
+
+    row: int
+    sequence: int
+    code: int
 
 
 class _OneByOne:
-    """Decides and posts, in order, the transfers of a batch for which order matters."""
+    """Decides and posts the transfers of a batch for which order matters.
+
+    Call `decide` in ascending order of rows. It writes each outcome into `verdicts`.
+    """
 
     def __init__(
         self,
         partition: Partition,
         batch: Batch,
-        is_sufficient: Mask,
-        is_full: Mask,
-        is_deferred: Mask,
+        verdicts: _Verdicts,
+        is_safe: Mask,
+        is_over_capacity: Mask,
     ) -> None:
-        """`is_deferred` marks the other transfers that are deferred, and so take no sequence."""
         self._partition = partition
         self._batch = batch
-        self._is_sufficient = is_sufficient
-        self._is_full = is_full
+        self._verdicts = verdicts
+        self._is_safe = is_safe
+        """Per account, whether no order of the batch's transfers can make it fail a check."""
+        self._is_over_capacity = is_over_capacity
+        """Per transfer, whether its outbox may have no capacity for it."""
         self._keys: list[bytes] = batch.records["key"].tolist()
-        self._sequences = batch.first_sequence - 1 + np.cumsum(~is_deferred)
-        """Each transfer's sequence, if none is deferred here."""
+        """Per transfer, the fingerprint of its idempotency key."""
+        self._sequences = _sequences_from(batch.first_sequence, verdicts.codes != DEFERRED)
+        """Per transfer, the sequence of its event if this object defers no earlier transfer."""
         self._deferred_count = 0
-        self._firsts: dict[bytes, tuple[int, int, int]] = {}
-        """New key → index, sequence and code of its first transfer."""
+        """The transfers that this object has deferred. Each lowers the later sequences by one."""
+        self._originals: dict[bytes, _Original] = {}
+        """By key fingerprint."""
         self._uncertain: set[int] = set()
         """Indexes of the accounts whose balances depend on a deferred transfer."""
 
-    def decide(self, index: int, command: Transfer) -> tuple[int, int, int]:
-        """Return a transfer's code and, for a duplicate, the sequence and code of the original."""
-        if self._keys[index] in self._firsts:
-            decided = self._decide_duplicate(index)
-        else:
-            sequence = self._sequences.item(index) - self._deferred_count
+    def decide(self, row: int, command: Transfer) -> None:
+        """Decide the transfer in a row, and post it if it is accepted."""
+        key = self._keys[row]
+        original = self._originals.get(key)
+        if original is None:
+            sequence = self._sequences.item(row) - self._deferred_count
+            # A debit that lacks funds will wait for its payer's debits up to the previous event.
             self._partition.layer.reservations.shortfalls.sequence = sequence - 1
-            code = self._decide_new(index, command)
-            self._firsts[self._keys[index]] = index, sequence, code
-            decided = code, 0, 0
-        self._deferred_count += decided[0] == DEFERRED
-        return decided
+            code = self._decide_new(row, command)
+            self._originals[key] = _Original(row, sequence, code)
+        else:
+            code = self._decide_repeated_key(row, original)
+        self._verdicts.codes[row] = code
+        if code == DEFERRED:
+            self._deferred_count += 1
 
-    def _decide_duplicate(self, index: int) -> tuple[int, int, int]:
-        first, sequence, code = self._firsts[self._keys[index]]
-        contents = self._batch.records["content"]
-        if code != DEFERRED and contents[first] != contents[index]:
-            return Rejection.IDEMPOTENCY_CONFLICT, 0, 0
-        if code in {DEFERRED, SENT}:
-            return DEFERRED, 0, 0
-        return DUPLICATE, sequence, code
+    def _decide_new(self, row: int, command: Transfer) -> int:
+        """Return the code of the first transfer with its key, and post it if it is accepted."""
+        batch = self._batch
+        layer = self._partition.layer
+        payer = batch.columns.payers.item(row)
+        payee = batch.columns.payees.item(row)
+        is_outgoing = batch.homes.item(payee) != self._partition.number
 
-    def _decide_new(self, index: int, command: Transfer) -> int:
-        batch, layer = self._batch, self._partition.layer
-        payer, payee = batch.columns.payers.item(index), batch.columns.payees.item(index)
-        leaves = batch.homes.item(payee) != self._partition.number
+        if self._is_over_capacity[row]:
+            return self._defer(payer, payee)
         # The payee counts too: crediting it now could fund its deferred debit, which comes first.
         is_uncertain = payer in self._uncertain or payee in self._uncertain
-        if self._is_full[index] or (is_uncertain and not self._is_invalid(command, leaves=leaves)):
+        if is_uncertain and not self._is_invalid(command, is_outgoing=is_outgoing):
             return self._defer(payer, payee)
-        if leaves:
+
+        if is_outgoing:
             verdict = layer.checks.debit(debit_of(command), ReservationKind.POSTED_DEBIT)
         else:
             verdict = layer.checks.transfer(command)
         if verdict is not None:
-            return verdict if isinstance(verdict, Rejection) else self._defer(payer, payee)
-        numbers, spending = batch.numbers, layer.accounts.spending
-        if spending.windows:
-            spending.count(
-                command.from_account_id, command.amount_minor, batch.first_sequence, batch.at_ms
-            )
-        if leaves:
-            layer.reservations.post_sent(_SEND, numbers.item(payer), command.amount_minor)
+            if isinstance(verdict, Rejection):
+                return verdict
+            return self._defer(payer, payee)  # a single transfer would wait
+
+        amount_minor = command.amount_minor
+        spending = layer.accounts.spending
+        if spending.windows:  # some account has a spending limit
+            spending.count(command.from_account_id, amount_minor, batch.first_sequence, batch.at_ms)
+        payer_number = batch.numbers.item(payer)
+        if is_outgoing:
+            layer.reservations.post_sent(_SEND, payer_number, amount_minor)
             return SENT
-        layer.accounts.post_transfer(numbers.item(payer), numbers.item(payee), command.amount_minor)
+        layer.accounts.post_transfer(payer_number, batch.numbers.item(payee), amount_minor)
         return COMPLETED
 
-    def _defer(self, *accounts: int) -> int:
-        self._uncertain.update(at for at in accounts if not self._is_sufficient[at])
+    def _decide_repeated_key(self, row: int, original: _Original) -> int:
+        """Return the code of a transfer whose key occurred earlier in the batch."""
+        if original.code == DEFERRED:
+            return DEFERRED
+        contents = self._batch.records["content"]
+        if contents[original.row] != contents[row]:
+            return Rejection.IDEMPOTENCY_CONFLICT
+        if original.code == SENT:  # the original has no outcome until it is settled
+            return DEFERRED
+        self._verdicts.first_sequences[row] = original.sequence
+        self._verdicts.first_codes[row] = original.code
+        return DUPLICATE
+
+    def _defer(self, payer: int, payee: int) -> int:
+        """Return DEFERRED, and note the accounts whose later transfers may depend on this one."""
+        for index in (payer, payee):
+            if not self._is_safe[index]:
+                self._uncertain.add(index)
         return DEFERRED
 
-    def _is_invalid(self, command: Transfer, *, leaves: bool) -> bool:
+    def _is_invalid(self, command: Transfer, *, is_outgoing: bool) -> bool:
         """Return whether a transfer is rejected whatever the balances are."""
-        checks, currency = self._partition.layer.checks, command.currency
-        return bool(
-            command.from_account_id == command.to_account_id
-            or checks.payer(command.from_account_id, currency)
-            or (not leaves and checks.payee(command.to_account_id, currency))
-        )
+        checks = self._partition.layer.checks
+        if command.from_account_id == command.to_account_id:
+            return True
+        if checks.payer(command.from_account_id, command.currency) is not None:
+            return True
+        if is_outgoing:  # only the payee's partition can check the payee
+            return False
+        return checks.payee(command.to_account_id, command.currency) is not None
+
+
+# --- recording ---
+
+
+def _conclude(
+    partition: Partition, batch: Batch, verdicts: _Verdicts, receivers: Numbers
+) -> BatchDecision:
+    """Bring a posted batch into the form that the journal stores, and record it in that form.
+
+    `receivers` holds the partition of each transfer's payee.
+    """
+    # Some columns of `Outcomes` have a row only per duplicate, or per sent transfer.
+    is_duplicate = verdicts.codes == DUPLICATE
+    first_sequences = verdicts.first_sequences[is_duplicate]
+    first_codes = verdicts.first_codes[is_duplicate]
+    sent_to = receivers[verdicts.codes == SENT]
+    first_offsets = [
+        partition.outboxes.next_offset(receiver) for receiver in distinct(sent_to).tolist()
+    ]
+
+    # Leave out the deferred transfers, and the memos that no event has.
+    stored = batch
+    stored_codes = verdicts.codes
+    stored_bitmap = b""
+    if (verdicts.codes == DEFERRED).any():
+        rows = _rows_to_store(verdicts.codes)
+        stored = batch.take(rows)
+        stored_codes = verdicts.codes[rows]
+        stored_bitmap = _bitmap_of(rows)
+    stored = stored._replace(transfers=_without_unused_memos(stored.transfers, stored_codes))
+
+    outcomes = Outcomes(
+        codes=encoded_codes(stored_codes),
+        first_sequences=first_sequences.astype(_SEQUENCE_DTYPE).tobytes(),
+        first_codes=first_codes.tobytes(),
+        accounts=stored.numbers.astype(NUMBER_DTYPE).tobytes(),
+        receivers=sent_to.astype(_PARTITION_DTYPE).tobytes(),
+        first_offsets=np.array(first_offsets, _OFFSET_DTYPE).tobytes(),
+        stored=stored_bitmap,
+    )
+    # The outboxes get the transfers as they are journaled, so that a replay has the same state.
+    ranges = _record(partition, stored, stored_codes, outcomes)
+    return BatchDecision(stored.transfers, outcomes, ranges)
+
+
+def _without_unused_memos(transfers: TransferBatch, codes: Codes) -> TransferBatch:
+    """Drop the memos of duplicates and deferred transfers, whose events have none."""
+    if not transfers.memos:
+        return transfers
+    is_unused = np.isin(codes, [DUPLICATE, DEFERRED])
+    if not is_unused.any():
+        return transfers
+    all_memos = np.array(transfers.memos, object)
+    kept_memos = np.where(is_unused, "", all_memos).tolist()
+    if not any(kept_memos):
+        return replace(transfers, memos=())
+    return replace(transfers, memos=tuple(kept_memos))
+
+
+def _record(partition: Partition, batch: Batch, codes: Codes, outcomes: Outcomes) -> list[Range]:
+    """Add a posted batch to the idempotency store and the outboxes. Return the outboxes' part.
+
+    The batch is as the journal stores it, so row n has the first sequence plus n.
+    """
+    last_sequence = batch.first_sequence + len(codes) - 1
+    partition.layer.reservations.shortfalls.sequence = last_sequence
+
+    rows = np.flatnonzero(_HAS_RECORD[codes])
+    sequences = batch.first_sequence + rows
+    partition.outcomes.insert_batch(batch.records.take(rows), sequences, codes[rows])
+
+    ranges = [_outbox_range(batch, sent) for sent in sent_ranges(outcomes)]
+    for outbox_range in ranges:
+        partition.outboxes.append(outbox_range, caller_name(batch.transfers))
+    return ranges
+
+
+def _outbox_range(batch: Batch, sent: SentRange) -> Range:
+    """Return the outbox's entry for the transfers that a stored batch sent to one receiver."""
+    payer_numbers = batch.numbers[batch.columns.payers[sent.rows]]
+    sequences = batch.first_sequence + sent.rows
+    return Range(
+        receiver=sent.receiver,
+        first_offset=sent.first_offset,
+        transfers=subset_of(batch.transfers, batch.columns, sent.rows),
+        payer_column=payer_numbers.tobytes(),
+        sequence_column=sequences.tobytes(),
+        record_column=batch.records.take(sent.rows).tobytes(),
+        at_ms=batch.at_ms,
+    )
+
+
+# --- replaying ---
 
 
 def replay(partition: Partition, decided: DecidedBatch) -> None:
     """Apply a decided batch, and assert that its caller was authorised to cause the events."""
-    transfers, columns = decided.transfers, columns_of(decided.transfers)
-    numbers = numbers_of(decided.outcomes)
+    transfers = decided.transfers
+    columns = columns_of(transfers)
     _, records = partition.outcomes.records(transfers, columns)
     batch = Batch(
-        transfers, columns, numbers, numbers[:0], records, decided.first_sequence, decided.at_ms
+        transfers=transfers,
+        columns=columns,
+        numbers=numbers_of(decided.outcomes),
+        homes=np.empty(0, np.int64),
+        records=records,
+        first_sequence=decided.first_sequence,
+        at_ms=decided.at_ms,
     )
     codes = codes_of(transfers, decided.outcomes)
-    done, sent = codes == COMPLETED, codes == SENT
-    assert _may_be_debited(partition, batch)[columns.payers[done | sent]].all(), (
+    is_completed = codes == COMPLETED
+    is_sent = codes == SENT
+
+    debited_payers = columns.payers[is_completed | is_sent]
+    assert _may_be_debited(partition, batch)[debited_payers].all(), (
         f"an event from {decided.first_sequence} on was forbidden to {transfers.caller}"
     )
-    _post(partition, batch, done, sent)
+    _post(partition, batch, is_completed=is_completed, is_sent=is_sent)
     _record(partition, batch, codes, decided.outcomes)
 
 
-def _exceed_capacity(partition: Partition, caller: str, receivers: Numbers, leaves: Mask) -> Mask:
-    """Return which of the transfers that leave the partition may not fit into their outboxes."""
-    exceeds, counts = np.zeros(len(leaves), np.bool_), np.bincount(receivers[leaves])
-    for receiver in np.flatnonzero(counts).tolist():
-        capacity = max(partition.outboxes.capacity(receiver, caller), 0)
-        if counts[receiver] > capacity:
-            exceeds[np.flatnonzero(leaves & (receivers == receiver))[capacity:]] = True
-    return exceeds
+# --- operations on columns ---
 
 
-def _are_unique(records: Records) -> Mask:
-    """Return which keys occur once. Keys that share their first 8 bytes count as equal."""
-    keys = np.ndarray(len(records), np.uint64, records, strides=records.strides)
-    repeated = _repeated(keys)
-    return np.isin(keys, repeated, invert=True) if len(repeated) else np.ones(len(keys), np.bool_)
+def lists_an_account_twice(numbers: Numbers) -> bool:
+    """Return whether two of a batch's accounts have the same number, as only in a forged batch.
 
+    Sums by index would then understate what the account pays and receives.
 
-def _find_duplicates(
-    partition: Partition, batch: Batch, used: Mask
-) -> tuple[Codes, Numbers, Codes]:
-    """Return codes for all transfers, and the original sequences and codes of the used keys.
-
-    The code is DUPLICATE for duplicates of an earlier transfer, and COMPLETED for all others.
+    >>> lists_an_account_twice(np.array([7, NO_NUMBER, NO_NUMBER]))
+    False
+    >>> lists_an_account_twice(np.array([7, 3, 7]))
+    True
     """
-    sequences, first_codes = np.zeros(len(used), np.int64), np.zeros(len(used), np.uint8)
-    if used.any():
-        sequences[used], first_codes[used] = partition.outcomes.find_duplicates(batch.records[used])
-    return np.where(sequences, DUPLICATE, COMPLETED).astype(np.uint8), sequences, first_codes
+    return len(_repeated(numbers[numbers != NO_NUMBER])) > 0
 
 
-def _are_sufficient(partition: Partition, batch: Batch) -> Mask:
-    """Return which accounts certainly cover their transfers, in any order."""
-    numbers, (_, payers, payees, amounts, _) = batch.numbers, batch.columns
-    are_sufficient = np.zeros(len(numbers), np.bool_)
-    if _may_overflow(amounts):
-        return are_sufficient
-    known = (numbers >= 0).nonzero()[0]
-    debits, credits_ = batch_postings(payers, payees, amounts)
-    paid = -net_changes([debits], len(numbers))[known]
-    received = net_changes([credits_], len(numbers))[known]
-    are_sufficient[known] = partition.layer.checks.certainly_fine(
-        numbers[known], batch.transfers.currency, paid, received, may_send=len(known) < len(numbers)
-    )
-    return are_sufficient
+def may_overflow(amounts_minor: Numbers) -> bool:
+    """Return whether a sum of these amounts may not fit in 64 bits, judging by the largest.
 
-
-def _may_overflow(amounts_minor: Numbers) -> bool:
-    """Return whether a sum of these amounts may not fit in 64 bits."""
+    >>> may_overflow(np.array([1, 2**62, 1]))
+    True
+    """
     return int(amounts_minor.max()) > AMOUNT_MINOR_MAX // len(amounts_minor)
 
 
-def _post(partition: Partition, batch: Batch, done: Mask, sent: Mask) -> None:
-    numbers, (_, payers, payees, amounts, _) = batch.numbers, batch.columns
-    postings = batch_postings(payers, payees, np.where(done, amounts, 0))
-    partition.accounts.post_net(numbers, net_changes(postings, len(numbers)))
-    rows = np.flatnonzero(sent)
-    partition.layer.reservations.post_all_sent(_SEND, numbers[payers[rows]], amounts[rows])
-    if partition.accounts.spending.windows:
-        paid = done | sent
-        partition.accounts.count_spending(
-            numbers[payers[paid]], amounts[paid], batch.first_sequence, batch.at_ms
-        )
+def encoded_codes(codes: Codes) -> bytes:
+    """Return `Outcomes.codes`, which is empty if all transfers completed.
+
+    >>> encoded_codes(np.array([COMPLETED, COMPLETED, COMPLETED], np.uint8))
+    b''
+    """
+    return codes.tobytes() if codes.any() else b""
 
 
-def _record(partition: Partition, batch: Batch, codes: Codes, outcomes: Outcomes) -> list[Range]:
-    """Add a posted batch to the idempotency store and the outboxes. Return the outboxes' part."""
-    partition.layer.reservations.shortfalls.sequence = batch.first_sequence + len(codes) - 1
-    rows = np.flatnonzero(_HAS_RECORD[codes])
-    partition.outcomes.insert_batch(
-        batch.records.take(rows), batch.first_sequence + rows, codes[rows]
-    )
-    ranges = [
-        Range(
-            receiver,
-            first_offset,
-            subset_of(batch.transfers, batch.columns, rows),
-            batch.numbers[batch.columns.payers[rows]].tobytes(),
-            (batch.first_sequence + rows).tobytes(),
-            batch.records.take(rows).tobytes(),
-            batch.at_ms,
-        )
-        for receiver, first_offset, rows in sent_ranges(outcomes)
-    ]
-    for sent in ranges:
-        partition.outboxes.append(sent, caller_name(batch.transfers))
-    return ranges
+def _repeated(values: NDArray[np.integer]) -> NDArray[np.integer]:
+    """Return each value once for every time that it recurs.
+
+    >>> _repeated(np.array([7, 3, 7])).tolist()
+    [7]
+    """
+    ordered = np.sort(values)
+    equals_previous = ordered[1:] == ordered[:-1]
+    repeated: NDArray[np.integer] = ordered[1:][equals_previous]
+    return repeated
 
 
-def _may_be_debited(partition: Partition, batch: Batch) -> Mask:
-    caller, ids = batch.transfers.caller, batch.columns.account_ids
-    may_be = np.zeros(len(ids), np.bool_)
-    if caller is None or caller.may_debit_any:
-        return ~may_be
-    for payer in set(batch.columns.payers.tolist()):
-        may_be[payer] = partition.layer.owners.may_debit(caller, ids[payer].decode())
-    return may_be
+def _occur_once(values: NDArray[np.integer]) -> Mask:
+    """Return, per row, whether no other row has the same value.
+
+    >>> _occur_once(np.array([7, 3, 7])).tolist()
+    [False, True, False]
+    """
+    repeated = _repeated(values)
+    if len(repeated) == 0:
+        return np.ones(len(values), np.bool_)
+    return np.isin(values, repeated, invert=True)
 
 
-# --- credits from other partitions ---
+def _sequences_from(first_sequence: int, is_stored: Mask) -> Numbers:
+    """Number the stored rows consecutively. Any other row repeats the sequence before it.
+
+    >>> _sequences_from(10, np.array([True, False, True])).tolist()
+    [10, 10, 11]
+    """
+    return first_sequence - 1 + np.cumsum(is_stored)
 
 
-def receive(partition: Partition, credits_: CreditRange, columns: Columns) -> ReceivedRange | None:
-    """Decide and apply a range of credits. Return None unless it starts at the next offset."""
-    sender, first_offset, transfers = credits_.sender, credits_.first_offset, credits_.transfers
-    partition.inboxes.owe(sender, first_offset)
-    if first_offset != partition.inboxes.next_offset(sender):
-        return None
-    accounts, (ids, _, payees, amounts, _) = partition.accounts, columns
-    (here,) = np.bincount(payees).nonzero()
-    numbers = np.full(len(ids), -1)
-    numbers[here] = [accounts.numbers.get(each.decode(), -1) for each in ids[here].tolist()]
-    checks = partition.layer.checks
-    has_headroom = np.zeros(len(ids), np.bool_)
-    if not (_may_overflow(amounts) or _lists_twice(numbers)):
-        known, received = np.flatnonzero(numbers >= 0), np.zeros(len(ids), np.int64)
-        np.add.at(received, payees, amounts)
-        has_headroom[known] = checks.certainly_fine(
-            numbers[known],
-            transfers.currency,
-            np.zeros_like(known),
-            received[known],
-            may_send=False,
-        )
-    done, codes = has_headroom[payees], np.zeros(len(payees), np.uint8)
-    accounts.post_moves(_RECEIVE, numbers[payees[done]], amounts[done])
-    if rest := np.flatnonzero(~done).tolist():
-        for index, credit in zip(rest, commands_of(transfers, columns, rest), strict=True):
-            reason = checks.credit(credit.to_account_id, credit.currency, credit.amount_minor)
-            if reason is None:
-                accounts.post_move(_RECEIVE, numbers.item(payees[index]), credit.amount_minor)
-            codes[index] = reason or COMPLETED
-    outcomes = Outcomes(
-        codes=codes.tobytes() if codes.any() else b"", accounts=numbers.astype("<i4").tobytes()
-    )
-    received_range = ReceivedRange(sender, first_offset, transfers, outcomes)
-    _advance_inbox(partition, received_range, codes)
-    return received_range
+def _rows_to_store(codes: Codes) -> Numbers:
+    """Return the rows that go into the journal: those not deferred, or else the first.
+
+    >>> _rows_to_store(np.array([COMPLETED, DEFERRED, SENT])).tolist()
+    [0, 2]
+    >>> _rows_to_store(np.array([DEFERRED, DEFERRED, DEFERRED])).tolist()
+    [0]
+    """
+    rows = np.flatnonzero(codes != DEFERRED)
+    if len(rows) == 0:
+        # A frame needs an event, and the proxy needs a frame to learn that it must resend.
+        return np.array([0])
+    return rows
 
 
-def replay_received(partition: Partition, frame: ReceivedBatch) -> None:
-    """Apply ranges of credits that were decided."""
-    for received in frame.ranges:
-        transfers = received.transfers
-        numbers = numbers_of(received.outcomes)
-        codes = codes_of(transfers, received.outcomes)
-        payees = np.frombuffer(transfers.payees, "<u4")[codes == COMPLETED]
-        amounts = np.frombuffer(transfers.amounts_minor, "<i8")[codes == COMPLETED]
-        partition.accounts.post_moves(_RECEIVE, numbers[payees], amounts)
-        _advance_inbox(partition, received, codes)
+def _bitmap_of(rows: Numbers) -> bytes:
+    """Return `Outcomes.stored`: one bit per row, highest first, up to the last of these rows.
 
-
-def _advance_inbox(partition: Partition, received: ReceivedRange, codes: Codes) -> None:
-    rows, first = np.flatnonzero(codes), received.first_offset
-    rejected = zip((first + rows).tolist(), map(Rejection, codes[rows].tolist()), strict=True)
-    partition.inboxes.advance(received.sender, first, len(codes), rejected)
-    partition.layer.reservations.shortfalls.sequence += len(codes)
+    >>> [f"{byte:08b}" for byte in _bitmap_of(np.array([0, 2, 9]))]
+    ['10100000', '01000000']
+    """
+    bits = np.bincount(rows)  # 1 for each of the rows, and 0 for those between them
+    return np.packbits(bits).tobytes()

@@ -1,8 +1,11 @@
 """The writer's state machine: a partition's state and its position in the journal.
 
-While its process is the leader, it turns commit groups of queued frames into event frames, assuming
-that they will be stored. During recovery it replays the same frames from the journal. Both paths
-use the same `evolve` and hash chain, so a replayed machine equals the one that wrote the journal.
+In a leader, the machine turns commit groups of queued frames into event frames, and assumes that
+they will be stored. During recovery, it replays the same frames from the journal. Both paths use
+the same `evolve` and hash chain, so a replayed machine equals the one that wrote the journal.
+
+There are three kinds of commit group, each with its own method and its own kind of journal frame:
+commands and steps (`decide`), one batch (`decide_batch`), and ranges of credits (`decide_credits`).
 
 Events are dated by a hybrid logical clock (Kulkarni et al., 2014): the latest of the writer's time,
 the journal's, and the timestamps on all steps received. No effect is dated before its cause, so
@@ -11,7 +14,7 @@ every timestamp is a consistent cut across partitions.
 
 from collections import defaultdict
 from collections.abc import Sequence
-from itertools import chain, islice, starmap
+from itertools import islice
 from typing import Final
 
 from msgspec import Struct
@@ -22,7 +25,7 @@ from contracts.limits import (
     OUTBOX_TRANSFERS_MAX,
 )
 from contracts.messages import commands, steps
-from contracts.messages.batches import Columns, TransferBatch
+from contracts.messages.batches import Columns, ReceivedRange, TransferBatch
 from contracts.messages.commands import CloseTimestamp, Command, Transfer
 from contracts.messages.events import JOURNAL_FORMAT, EpochOpened, Event
 from contracts.messages.frames import (
@@ -46,7 +49,7 @@ from contracts.messages.steps import (
 )
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
-from writer.core import batches
+from writer.core import batches, credit_ranges
 from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.core.coordination.coordinator import Coordinator
 from writer.core.draft import Draft
@@ -65,6 +68,7 @@ from writer.core.rules import (
 from writer.core.waits import Envelope, Waits
 
 _CONTROL_MESSAGES: Final = frozenset({Acknowledgement, Tick, Ping, Pong})
+"""The messages that have no caller and never wait. `Machine._decide_control` decides them."""
 
 
 class QueuedFrame(Struct, frozen=True):
@@ -75,13 +79,13 @@ class QueuedFrame(Struct, frozen=True):
     """
     frame: CommandFrame | StepFrame
     is_part: bool = False
-    """Whether it is part of a batch that could not be decided whole."""
+    """Whether the frame is part of a batch that could not be decided whole."""
     arrived_ms: int | None = None
     """For a message that resumes after a wait, when it last arrived by the writer's clock."""
     awaited: Awaits | None = None
     """For such a message, the settlement that woke it."""
     queued_ns: int = 0
-    """When the queue stored it, Unix ns, or 0. Only metrics use it."""
+    """When the queue stored the frame, Unix ns, or 0. Only for metrics."""
     size_bytes: int = 0
     """The size of its message in the queue, or 0."""
 
@@ -158,6 +162,14 @@ class Decision(Struct, frozen=True):
     """Messages whose wait for a settlement has ended. Decide them before any others."""
 
 
+class _UncertainAccounts(Struct, frozen=True):
+    """The accounts of a batch in parts whose balances depend on a transfer that had to wait."""
+
+    batch_sequence: int
+    """The batch's stream sequence in the queue."""
+    account_ids: set[str]
+
+
 class Machine:
     """State and tip of one partition. Its methods never await."""
 
@@ -170,24 +182,26 @@ class Machine:
     ) -> None:
         """Create the machine of a partition with an empty journal.
 
-        It starts as the wallet did: before any split, and as its ancestor if it is a fork.
+        A journal begins before any split, and a fork inherits its ancestor's. So the machine starts
+        with the wallet's first slot map, and as that ancestor. Replaying the splits updates both.
         """
         self._identity = partition, slots
-        ancestor, first_slots = slots.ancestor_of(partition), SlotMap(slots.partition_counts[0])
+        """The number and the slot map that the partition has after all splits."""
+        ancestor = slots.ancestor_of(partition)
+        first_slots = SlotMap(slots.partition_counts[0])
         self.rules = (
             Coordinator(slots)
             if partition == COORDINATOR
             else Partition(ancestor, first_slots, outbox_capacity, owner_limits)
         )
         self.tip = genesis(ancestor)
+        """The end of the hash chain, including the frames that are not durable yet."""
         self.position = Position(sequence=0, sender_id="", first_number=0)
         self.fences = Fences()
         self.waits = Waits()
         self._resends = Resends(partition)
-        self._uncertain: tuple[int, set[str]] = (0, set())
-        """The queue sequence of the batch that is being decided in parts, and its accounts whose
-        balances depend on a transfer that had to wait.
-        """
+        self._uncertain = _UncertainAccounts(batch_sequence=0, account_ids=set())
+        """For the latest batch that was decided in parts."""
         self._observed_ms = 0
         """The latest timestamp received. It needs no journaling: senders resend what is undecided,
         and whatever was decided is covered by the tip.
@@ -201,14 +215,19 @@ class Machine:
     def has_all_splits(self) -> bool:
         """Whether the journal has recorded the splits of the slot map, and no others."""
         rules = self.rules
-        return not isinstance(rules, Partition) or (rules.number, rules.slots) == self._identity
+        if not isinstance(rules, Partition):  # the coordinator is never split
+            return True
+        return (rules.number, rules.slots) == self._identity
 
     @property
     def needs_ticks(self) -> bool:
         """Whether anything is waiting that may have to be resent or forgotten."""
         rules = self.rules
-        needs_ticks = rules.needs_ticks if isinstance(rules, Partition) else rules.unfinished_count
-        return bool(needs_ticks or self.waits.awaiting or self._resends.overdue)
+        if isinstance(rules, Partition):
+            rules_need_ticks = rules.needs_ticks
+        else:
+            rules_need_ticks = rules.unfinished_count > 0
+        return bool(rules_need_ticks or self.waits.awaiting or self._resends.overdue)
 
     def may_expire_holds(self, now_ms: int) -> bool:
         """Return whether `decide` may have holds to release, even for an empty commit group."""
@@ -227,8 +246,10 @@ class Machine:
         `fresh_key` is FINGERPRINT_KEY_BYTES random bytes, used if the journal has no key yet. The
         decision also resends all requests that other partitions have yet to respond to.
         """
-        known = self.rules.outcomes.key
-        opened = EpochOpened(writer_id, fresh_key if known is None else known, JOURNAL_FORMAT)
+        fingerprint_key = self.rules.outcomes.key
+        if fingerprint_key is None:
+            fingerprint_key = fresh_key
+        opened = EpochOpened(writer_id, fingerprint_key, JOURNAL_FORMAT)
         draft = Draft(self.tip, now_ms, self.timestamp(now_ms))
         self._evolve(draft, opened)
         draft.outgoing += self.rules.pending_requests()
@@ -236,8 +257,15 @@ class Machine:
 
     def keys(self, commit_group: Sequence[QueuedFrame]) -> list[bytes]:
         """Return the fingerprints of all idempotency keys that `decide` may look up."""
-        messages = chain(self.waits.blocked_messages, *(queued.messages for queued in commit_group))
-        return [*chain.from_iterable(map(self.rules.keys, messages))]
+        rules = self.rules
+        keys: list[bytes] = []
+        # If the commit group unlocks an account, `decide` also decides the messages that waited.
+        for message in self.waits.blocked_messages:
+            keys += rules.keys(message)
+        for queued in commit_group:
+            for message in queued.messages:
+                keys += rules.keys(message)
+        return keys
 
     def decide(
         self, commit_group: Sequence[QueuedFrame], now_ms: int, stored: dict[bytes, bytes]
@@ -252,26 +280,27 @@ class Machine:
         self.rules.outcomes.prefetch(list(stored), stored)
         self._observe(commit_group, now_ms)
         draft = Draft(self.tip, now_ms, self.timestamp(now_ms))
+
+        # Decide what has become due, then the messages. Each event is applied before the next.
         for event in self.rules.due(draft.at_ms):
-            self._evolve(draft, event)
-            draft.outgoing += self.rules.after(None, event)
+            self._evolve_due(draft, event)
         for queued in commit_group:
             self._decide_frame(draft, queued)
+
+        # Credits from other partitions are acknowledged once per commit group, not one by one.
         if isinstance(self.rules, Partition):
             draft.outgoing += self.rules.inboxes.acknowledgements(draft.sequence)
-        if not draft.events:
-            return Decision(None, self.tip, draft.outgoing, self._resume(now_ms))
-        for queued in reversed(commit_group):
-            if queued.sequence:
-                frame = queued.frame
-                self.position = Position(queued.sequence, frame.sender_id, frame.first_number)
-                break
-        return self._chain_events(self.tip.epoch, draft)
+
+        if draft.events:
+            self._advance_position(commit_group)
+            return self._chain_events(self.tip.epoch, draft)
+        return Decision(None, self.tip, draft.outgoing, self._resume(now_ms))
 
     def batch(self, queued: QueuedBatch, now_ms: int) -> batches.Batch:
         """Prepare a queued batch for `decide_batch`."""
-        sequence, at_ms = self.tip.sequence + 1, self.timestamp(now_ms)
-        return batches.batch_of(self.partition, queued.frame, queued.columns, sequence, at_ms)
+        first_sequence = self.tip.sequence + 1
+        at_ms = self.timestamp(now_ms)
+        return batches.batch_of(self.partition, queued.frame, queued.columns, first_sequence, at_ms)
 
     def decide_batch(
         self, queued: QueuedBatch, batch: batches.Batch, stored: dict[bytes, bytes]
@@ -279,32 +308,35 @@ class Machine:
         """Decide a batch, and chain its events to the tip.
 
         Return None without changing anything if the batch must be decided in parts, by `decide`.
-        `stored` holds the on-disk records of the batch's keys. Its frame can't hold time-triggered
-        events, so let `decide` expire holds first.
+        `stored` holds the on-disk records of the batch's keys. A batch's frame can't hold
+        time-triggered events, so let `decide` expire holds first.
         """
-        transfers = queued.frame
-        if self.fences.blocks(
-            transfers.sender_id, transfers.caller, transfers.first_number, Transfer
-        ):
+        request = queued.frame
+        if self.fences.blocks(request.sender_id, request.caller, request.first_number, Transfer):
             return None
+
+        # A batch sees only prefetched records, so the recent ones must be in the memtable first.
         self.rules.outcomes.gather()
         self.rules.outcomes.prefetch(batch.records["key"], defaultdict(bytes, stored))
+        # The checks take the time from here, to tell overdue holds and a spending limit's window.
         self.partition.layer.holds.due_ms = batch.at_ms
         decided = batches.decide(self.partition, batch)
         if decided is None:
             return None
-        transfers, outcomes, ranges = decided
+
         frame = DecidedBatch(
             epoch=self.tip.epoch,
             first_sequence=batch.first_sequence,
             prev_hash=self.tip.hash,
             command_sequence=queued.sequence,
             at_ms=batch.at_ms,
-            transfers=transfers,
-            outcomes=outcomes,
+            transfers=decided.transfers,
+            outcomes=decided.outcomes,
         )
         self.position = _position_after(frame, self.position)
-        outgoing = [*chain.from_iterable(map(self.partition.outboxes.credits, ranges))]
+        outgoing: list[Outgoing] = []
+        for outbox_range in decided.ranges:
+            outgoing += self.partition.outboxes.credits(outbox_range)
         return self._chain(frame, DECIDED_BATCH.encode(frame), outgoing, batch.at_ms)
 
     def decide_credits(self, commit_group: Sequence[QueuedCredits], now_ms: int) -> Decision:
@@ -313,17 +345,19 @@ class Machine:
         Together they are no larger than one batch may be.
         """
         partition = self.partition
-        self._observed_ms = max(self._observed_ms, *(queued.frame.at_ms for queued in commit_group))
-        received = (
-            batches.receive(partition, queued.credits, queued.columns) for queued in commit_group
-        )
+        ranges: list[ReceivedRange] = []
+        for queued in commit_group:
+            self._observed_ms = max(self._observed_ms, queued.frame.at_ms)
+            received = credit_ranges.receive(partition, queued.credits, queued.columns)
+            if received is not None:
+                ranges.append(received)
         frame = ReceivedBatch(
             epoch=self.tip.epoch,
             first_sequence=self.tip.sequence + 1,
             prev_hash=self.tip.hash,
             command_sequence=self.position.sequence,
             at_ms=self.timestamp(now_ms),
-            ranges=[*filter(None, received)],
+            ranges=ranges,
         )
         outgoing = partition.inboxes.acknowledgements(self.tip.sequence + frame.count)
         if not frame.ranges:
@@ -333,16 +367,18 @@ class Machine:
     def apply(self, frame: JournalFrame, tip: Tip) -> None:
         """Replay a frame that continues the chain, and assert that its callers could cause it.
 
-        `tip` is the tip after it.
+        `tip` is the journal's tip after the frame.
         """
         if isinstance(frame, DecidedBatch):
             batches.replay(self.partition, frame)
         elif isinstance(frame, ReceivedBatch):
-            batches.replay_received(self.partition, frame)
+            credit_ranges.replay(self.partition, frame)
         else:
             self._replay(frame)
         self.tip = tip
         self.position = _position_after(frame, self.position)
+
+    # --- one commit group ---
 
     def _observe(self, commit_group: Sequence[QueuedFrame], now_ms: int) -> None:
         """Advance the clock to a commit group's timestamps, whether or not it causes events."""
@@ -353,75 +389,103 @@ class Machine:
                 continue
             for command in frame.commands:
                 if type(command) is CloseTimestamp:
-                    # A journal that is already far ahead can still close its own timestamp.
+                    # The clock never goes back, so a command may move it only so far ahead. A
+                    # journal that is already beyond that can still close its own timestamp.
                     limit_ms = max(now_ms + CLOSE_AHEAD_MS_MAX, self.tip.at_ms + 1)
-                    self._observed_ms = max(self._observed_ms, min(command.earliest_ms, limit_ms))
+                    requested_ms = min(command.earliest_ms, limit_ms)
+                    self._observed_ms = max(self._observed_ms, requested_ms)
 
     def _decide_frame(self, draft: Draft, queued: QueuedFrame) -> None:
-        sender_id, first_number = queued.frame.sender_id, queued.frame.first_number
+        """Decide a frame's messages, whose request numbers count up from the frame's first."""
+        sender_id = queued.frame.sender_id
         arrived_ms = draft.now_ms if queued.arrived_ms is None else queued.arrived_ms
-        for number, message in enumerate(queued.messages, first_number):
+        for number, message in enumerate(queued.messages, queued.frame.first_number):
             envelope = Envelope(message, sender_id, number, arrived_ms)
-            if queued.is_part:
-                self._decide_in_order(draft, envelope, queued.sequence)
-            elif queued.awaited is None:
+            if queued.awaited is None and not queued.is_part:
                 self._decide(draft, envelope)
-            elif self._decide(draft, envelope) != queued.awaited:
-                self.waits.leave(queued.awaited, envelope)
-                self.partition.woken.append(queued.awaited)
+            elif queued.awaited is not None:
+                self._decide_resumed(draft, envelope, queued.awaited)
+            else:
+                self._decide_in_batch_order(draft, envelope, queued.sequence)
+
+    def _advance_position(self, commit_group: Sequence[QueuedFrame]) -> None:
+        """Move `position` to the commit group's last frame from the queue, if it has one."""
+        for queued in reversed(commit_group):
+            if queued.sequence:
+                frame = queued.frame
+                self.position = Position(queued.sequence, frame.sender_id, frame.first_number)
+                return
 
     # --- one message ---
 
     def _decide(self, draft: Draft, envelope: Envelope) -> Awaits | None:
-        """Decide a message. Return the settlement that it waits for, if any."""
-        rules, message = self.rules, envelope.message
+        """Decide a message, and apply its event. Return the settlement that it awaits, if any."""
+        rules = self.rules
+        message = envelope.message
         if type(message) in _CONTROL_MESSAGES:
             self._decide_control(draft, message)
             return None
         caller = getattr(message, "caller", None)
         if self.fences.blocks(envelope.sender_id, caller, envelope.number, type(message)):
-            return None
-        event = rules.decide(message)
-        if isinstance(event, Wait):
-            return self._wait(draft, envelope, event)
+            return None  # dropped: its proxy resends it if it still needs a result
+
+        decided = rules.decide(message)  # an event, a reason to wait, or None if nothing changes
+        if isinstance(decided, Wait):
+            return self._wait(draft, envelope, decided)
+        event = decided
         if event is not None:
             draft.add(event, envelope.sender_id, envelope.number, caller)
             rules.evolve(event, draft.sequence, draft.at_ms)
             if type(event) in FENCING_EVENTS:
                 self.fences.advance(envelope.sender_id, caller, envelope.number, event, draft.at_ms)
         draft.outgoing += rules.after(message, event)
+
         if rules.unlocked:
             self._decide_unlocked(draft)
         return None
 
     def _wait(self, draft: Draft, envelope: Envelope, wait: Blocked | Awaits) -> Awaits | None:
-        """Keep a message that can't be decided yet. Return the settlement that it waits for."""
+        """Keep a message that can't be decided yet. Return the settlement it awaits, if any."""
         message = envelope.message
         transactions = self.partition.transactions
+        # Tell a transaction's driver that its share waits, unless the request has only resumed.
         if isinstance(message, ReserveShare) and not self.waits.is_woken(wait, envelope):
             draft.outgoing.append(transactions.after_wait(message))
         if not isinstance(wait, Blocked):
             self.waits.await_settlement(wait, envelope)
             return wait
-        has_room = self.waits.await_unlock(wait.account, envelope)
-        if not has_room and isinstance(message, RefundRequest):
-            transactions.leave_refund_queues(message)  # it may never get the lock
+        is_kept = self.waits.await_unlock(wait.account, envelope)
+        if not is_kept and isinstance(message, RefundRequest):
+            # The request was dropped and may never get the lock, so no refund may queue behind it.
+            transactions.leave_refund_queues(message)
         return None
 
-    def _decide_in_order(self, draft: Draft, envelope: Envelope, batch_sequence: int) -> None:
-        """Decide a transfer of a batch in parts, unless it could overtake one that had to wait.
+    def _decide_resumed(self, draft: Draft, envelope: Envelope, awaited: Awaits) -> None:
+        """Decide a message that a settlement woke. It keeps its place if it must wait again."""
+        still_awaited = self._decide(draft, envelope)
+        if still_awaited != awaited:
+            self.waits.leave(awaited, envelope)
+            # Pass the baton: a message that gets through wakes the next ones (see `waits`).
+            self.partition.woken.append(awaited)
 
-        Then it is dropped, and its proxy resends it.
+    def _decide_in_batch_order(self, draft: Draft, envelope: Envelope, batch_sequence: int) -> None:
+        """Decide a transfer of a batch that is being decided in parts.
+
+        A transfer that could overtake one that had to wait is dropped, and its proxy resends it.
         """
         transfer = envelope.message
         assert isinstance(transfer, Transfer), "a batch has only transfers"
-        if self._uncertain[0] != batch_sequence:
-            self._uncertain = batch_sequence, set()
-        accounts, uncertain = (transfer.from_account_id, transfer.to_account_id), self._uncertain[1]
-        if not uncertain.isdisjoint(accounts) or (
-            (awaits := self._decide(draft, envelope)) and not isinstance(awaits, AwaitsOutcome)
-        ):
-            uncertain.update(accounts)
+        if self._uncertain.batch_sequence != batch_sequence:
+            self._uncertain = _UncertainAccounts(batch_sequence, account_ids=set())
+        uncertain_ids = self._uncertain.account_ids
+        account_ids = (transfer.from_account_id, transfer.to_account_id)
+        if not uncertain_ids.isdisjoint(account_ids):
+            uncertain_ids.update(account_ids)
+            return
+        awaited = self._decide(draft, envelope)
+        # A duplicate that awaits its original's outcome will move no money itself.
+        if awaited is not None and not isinstance(awaited, AwaitsOutcome):
+            uncertain_ids.update(account_ids)
 
     def _decide_control(self, draft: Draft, message: Message) -> None:
         """Decide a message that has no caller, never waits, and causes any number of events."""
@@ -441,9 +505,14 @@ class Machine:
                 pass
 
     def _evolve(self, draft: Draft, event: Event) -> None:
-        """Add an event that no message caused."""
-        draft.add(event, "", 0, None)
+        """Add and apply an event that the journal attributes to no sender."""
+        draft.add(event, sender_id="", number=0, caller=None)
         self.rules.evolve(event, draft.sequence, draft.at_ms)
+
+    def _evolve_due(self, draft: Draft, event: Event) -> None:
+        """Add and apply a time-triggered event, and add the messages that follow from it."""
+        self._evolve(draft, event)
+        draft.outgoing += self.rules.after(None, event)
 
     def _decide_unlocked(self, draft: Draft) -> None:
         """Decide the messages that waited for unlocked accounts. Some may have to wait again."""
@@ -456,19 +525,22 @@ class Machine:
         """Return the messages whose settlements have happened, each as a frame."""
         if not isinstance(self.rules, Partition) or not self.rules.woken:
             return []
-        resumed = [*starmap(_frame_of, self.waits.wake(self.rules.woken, now_ms))]
+        woken_messages = self.waits.wake(self.rules.woken, now_ms)
+        resumed = [_resumed_frame(awaited, envelope) for awaited, envelope in woken_messages]
         self.rules.woken.clear()
         return resumed
 
     # --- the journal ---
 
     def _replay(self, frame: EventFrame) -> None:
-        rules, sequence = self.rules, frame.first_sequence
-        events = zip(frame.events, frame.callers_of_events(), strict=True)
+        """Apply a frame's events, and raise the fences that deciding them raised."""
+        rules = self.rules
+        sequence = frame.first_sequence
+        events_with_callers = zip(frame.events, frame.callers_of_events(), strict=True)
+        # Each source is the sender of the next `count` events.
         for source in frame.sources:
-            for number, (event, caller) in enumerate(
-                islice(events, source.count), source.first_number
-            ):
+            from_source = islice(events_with_callers, source.count)
+            for number, (event, caller) in enumerate(from_source, source.first_number):
                 assert caller is None or rules.allows(caller, event), (
                     f"event {sequence} was forbidden to {caller.name}"
                 )
@@ -476,6 +548,7 @@ class Machine:
                 if type(event) in FENCING_EVENTS:
                     self.fences.advance(source.sender_id, caller, number, event, source.at_ms)
                 sequence += 1
+        # No message waits during a replay, so there is nothing to wake.
         rules.unlocked.clear()
         if isinstance(rules, Partition):
             rules.woken.clear()
@@ -504,21 +577,22 @@ class Machine:
         return Decision(data, self.tip, outgoing, self._resume(now_ms))
 
 
-def _frame_of(awaited: Awaits, envelope: Envelope) -> QueuedFrame:
-    message, origin = envelope.message, (envelope.sender_id, envelope.number)
-    frame = (
-        CommandFrame(*origin, [message])
-        if isinstance(message, Command)
-        else StepFrame(*origin, [message])
-    )
-    return QueuedFrame(0, frame, arrived_ms=envelope.at_ms, awaited=awaited)
+def _resumed_frame(awaited: Awaits, envelope: Envelope) -> QueuedFrame:
+    """Return a frame with only the message that a settlement woke."""
+    message = envelope.message
+    frame: CommandFrame | StepFrame
+    if isinstance(message, Command):
+        frame = CommandFrame(envelope.sender_id, envelope.number, [message])
+    else:
+        frame = StepFrame(envelope.sender_id, envelope.number, [message])
+    return QueuedFrame(sequence=0, frame=frame, arrived_ms=envelope.at_ms, awaited=awaited)
 
 
 def _position_after(frame: JournalFrame, before: Position) -> Position:
-    """Return the position that a frame records. It is unchanged if time caused the last event."""
+    """Return the position in the queue that a journal frame records, or else `before`."""
     if isinstance(frame, ReceivedBatch):
         return before
     source = frame.transfers if isinstance(frame, DecidedBatch) else frame.sources[-1]
-    if not source.sender_id:
+    if not source.sender_id:  # the journal frame names no queued frame
         return before
     return Position(frame.command_sequence, source.sender_id, source.first_number)

@@ -6,7 +6,7 @@ coordinator (`coordination.coordinator`) has the same interface.
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, islice
+from itertools import chain
 from typing import Any, assert_never, get_args
 
 import numpy as np
@@ -96,6 +96,7 @@ from contracts.rejections import KEY_NOT_CONSUMED
 from contracts.slot_map import SlotMap
 from infra.storage.fingerprint_table import FingerprintTable
 from writer.core.account_lifecycle import AccountLifecycle
+from writer.core.accounts.fingerprints import Words
 from writer.core.accounts.layer import AccountLayer
 from writer.core.accounts.open_holds import HoldKey, OpenHolds
 from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits
@@ -135,23 +136,31 @@ class Partition:
     ) -> None:
         self._outbox_capacity = outbox_capacity
         self._owner_limits = owner_limits
-        self.layer = layer = AccountLayer(number, slots, owner_limits)
-        self.accounts = layer.accounts
-        self.outcomes = layer.outcomes
-        self.unlocked = layer.reservations.unlocked
-        self.woken = layer.woken
+        self.layer = AccountLayer(number, slots, owner_limits)
+        self.accounts = self.layer.accounts
+        self.outcomes = self.layer.outcomes
+        """The idempotency store."""
+        self.unlocked = self.layer.reservations.unlocked
+        """The accounts that events have unlocked. The machine decides what waited for them."""
+        self.woken = self.layer.woken
+        """The settlements that have happened. The machine resumes what waited for them."""
         self.assets: Assets = {}
         self.account_table = FingerprintTable()
         """Vectorised lookup of account numbers for batches. It may lack the newest accounts."""
-        self._shortfalls = layer.reservations.shortfalls
+        self._shortfalls = self.layer.reservations.shortfalls
         self._start_engines(number, slots)
 
     def _start_engines(self, number: int, slots: SlotMap) -> None:
-        """Become this partition of this slot map, with engines that have nothing in flight."""
+        """Take on a number and a slot map, with new engines that have nothing in flight.
+
+        A split or a snapshot may change both, so this runs again for each.
+        """
         layer = self.layer
-        self.number = layer.owners.partition = number
-        self.slots = layer.owners.slots = slots
-        layer.reservations.outbox_debits.clear()
+        self.number = number
+        self.slots = slots
+        layer.owners.partition = number
+        layer.owners.slots = slots
+        layer.reservations.outbox_debits.clear()  # the previous engines' outboxes
         self.lifecycle = AccountLifecycle(layer, self._owner_limits.accounts)
         self.outboxes = Outboxes(layer, self._outbox_capacity)
         self.inboxes = Inboxes(layer)
@@ -163,8 +172,10 @@ class Partition:
 
     def _handlers_by_type(self) -> dict[type, _Handler]:
         """Return the table that dispatches messages. A `match` would try each class in turn."""
-        transfers, transactions, holds = self.transfers, self.transactions, self.holds
-        request = _Handler(
+        transfers = self.transfers
+        transactions = self.transactions
+        holds = self.holds
+        share_request = _Handler(
             transactions.decide_request, transactions.request_keys, transactions.after_request
         )
         handlers: dict[type, _Handler] = {
@@ -174,9 +185,9 @@ class Partition:
             Transaction: _Handler(
                 transactions.decide_command, transactions.command_keys, transactions.after_command
             ),
-            ReserveShare: request,
-            PostShare: request,
-            ReleaseShare: request,
+            ReserveShare: share_request,
+            PostShare: share_request,
+            ReleaseShare: share_request,
             ShareResponse: _Handler(
                 transactions.decide_response,
                 transactions.response_keys,
@@ -196,7 +207,7 @@ class Partition:
             StepResponse: _Handler(),
             Ping: _Handler(),
             Pong: _Handler(),
-            # These cause many events: see `Outboxes.decide_settlement` and `batches.receive`.
+            # These cause many events: see `Outboxes.decide_settlement` and `credit_ranges.receive`.
             Acknowledgement: _Handler(),
             CreditRange: _Handler(),
         }
@@ -210,7 +221,7 @@ class Partition:
 
     @property
     def is_busy(self) -> bool:
-        """Whether it takes part in a payment that is in flight, wherever that began."""
+        """Whether the partition takes part in an unfinished payment, wherever that began."""
         shares = self.transactions.shares
         return bool(self.unfinished_count or self.branches.payees or shares.reserved)
 
@@ -227,9 +238,15 @@ class Partition:
     @property
     def oldest_started_at_ms(self) -> int:
         """When the oldest unfinished transfer was started, Unix ms; 0 if there is none."""
-        branches = (branch.started_at_ms for branch in islice(self.branches.payers.values(), 1))
-        driven = (each.begun_at_ms for each in islice(self.transactions.driven.values(), 1))
-        return min((*branches, *driven, *self.outboxes.started_at_ms), default=0)
+        # Branches and transactions are kept in the order in which they began, the oldest first.
+        first_branch = next(iter(self.branches.payers.values()), None)
+        first_transaction = next(iter(self.transactions.driven.values()), None)
+        start_times_ms = list(self.outboxes.started_at_ms)
+        if first_branch is not None:
+            start_times_ms.append(first_branch.started_at_ms)
+        if first_transaction is not None:
+            start_times_ms.append(first_transaction.begun_at_ms)
+        return min(start_times_ms, default=0)
 
     @property
     def full_destinations(self) -> list[FullDestination]:
@@ -265,7 +282,8 @@ class Partition:
         """
         if isinstance(event, TransferCompleted | TransferSent | TransferStarted):
             return self.layer.owners.may_debit(caller, event.from_account_id)
-        if (hold := _claimed_hold(event)) and self.holds.binds(hold, caller):
+        hold = _claimed_hold(event)
+        if hold is not None and self.holds.binds(hold, caller):
             return False
         if isinstance(event, AccountChanged | HoldPlaced | HoldVoided):
             return self.layer.owners.may_debit(caller, event.account_id)
@@ -275,15 +293,18 @@ class Partition:
             )
         return True
 
-    def evolve(self, event: Event, sequence: int, at_ms: int) -> None:  # noqa: C901, PLR0912  # a case per kind
+    def evolve(self, event: Event, sequence: int, at_ms: int) -> None:  # noqa: C901, PLR0912, PLR0915  # a case per kind
         """Apply an event to the state. This never rejects."""
         self._shortfalls.sequence = sequence
-        if (spending := self.accounts.spending).is_active:
+        spending = self.accounts.spending
+        if spending.is_active:
             spending.apply(event, sequence, at_ms)
         match event:
             case TransferCompleted():
+                # Move the money, and record for retries that there was no rejection.
                 numbers = self.accounts.numbers
-                payer, payee = numbers[event.from_account_id], numbers[event.to_account_id]
+                payer = numbers[event.from_account_id]
+                payee = numbers[event.to_account_id]
                 self.accounts.post_transfer(payer, payee, event.amount_minor)
                 self.outcomes.insert(event, sequence, None)
             case TransferSent():
@@ -303,7 +324,8 @@ class Partition:
             ):
                 self.transactions.evolve(event, sequence, at_ms)
             case CreditRejected():
-                self.inboxes.advance(event.sender, event.offset, 1, [(event.offset, event.reason)])
+                rejection = (event.offset, event.reason)
+                self.inboxes.advance(event.sender, event.offset, count=1, rejected=[rejection])
             case TransferReturned():
                 self.outboxes.apply_return(event, sequence)
             case StepTaken():
@@ -342,7 +364,7 @@ class Partition:
                 | TimestampClosed()
                 | FormatRaised()
             ):
-                pass
+                pass  # these change none of the state that is kept here
             case CoordinationBegun() | StepResponseRecorded() | CoordinationTimedOut():
                 raise AssertionError("a coordinator's event in an account partition's journal")
             case _:
@@ -353,8 +375,10 @@ class Partition:
         assert not self.is_busy, "nothing is in flight during a split"
         self._start_engines(event.partition, SlotMap.of(event.partition_counts))
         holds = self.layer.holds
-        for key in [key for key in holds.open if not self.layer.owners.is_here(key[0])]:
-            holds.remove(key, is_captured=False)
+        for key in list(holds.open):
+            account_id, _ = key
+            if not self.layer.owners.is_here(account_id):
+                holds.remove(key, is_captured=False)
         self.accounts.split(event)
         self._index_accounts()
 
@@ -362,13 +386,14 @@ class Partition:
         """Rebuild what is derived from the accounts, after a split or from a snapshot."""
         self.lifecycle.restore()
         self.account_table = FingerprintTable()
-        if departed := self.accounts.departed:
+        # Batches fill the table as they need it, but they would add the accounts that left in a
+        # split too, and then credit those stale copies. So such a partition fills it here. An
+        # account that left keeps its number, under a fingerprint that no id has.
+        if self.accounts.departed:
             assert self.outcomes.fingerprints is not None, "a journal begins with an epoch"
-            fingerprints = self.outcomes.fingerprints.accounts(self.accounts.account_ids).copy()
-            # Accounts that have left keep their numbers, under fingerprints that no id has.
-            # Otherwise a batch would credit their stale copies.
-            fingerprints[[*departed.values()]] ^= ~np.uint64(0)
-            self.account_table.add(fingerprints)
+            fingerprints = self.outcomes.fingerprints.accounts(self.accounts.account_ids)
+            departed_numbers = list(self.accounts.departed.values())
+            self.account_table.add(_with_inverted_rows(fingerprints, departed_numbers))
 
     def after(self, message: Message | None, event: Event | None) -> Iterable[Outgoing]:
         """Return the messages to send once an evolved event is durable.
@@ -389,10 +414,12 @@ class Partition:
         """Count a tick, and return the requests whose responses have become overdue."""
         self._shortfalls.tick()
         self.transactions.refund_queues.tick()
-        branches = filter(count_tick, self.branches.payers.values())
-        return self.branches.requests_of(branches) + self.transactions.pending_requests(
-            is_tick=True
-        )
+        # `count_tick` counts the tick for each branch, and returns whether that one is overdue.
+        overdue_branches = [
+            branch for branch in self.branches.payers.values() if count_tick(branch)
+        ]
+        branch_requests = self.branches.requests_of(overdue_branches)
+        return branch_requests + self.transactions.pending_requests(is_tick=True)
 
     def check(self) -> None:
         """Assert that the books balance, and that all that is set aside has a reservation."""
@@ -406,7 +433,7 @@ class Partition:
         read the chunks, and later changes don't show in them. Equal states produce equal chunks.
         """
         self.check()
-        small = [
+        small_chunks = [
             msgpack.encode((self.number, self.slots)),
             self.outcomes.dump_state(),
             self.layer.owners.dump_state(),
@@ -414,7 +441,7 @@ class Partition:
             self.inboxes.dump_state(),
         ]
         return chain(
-            small,
+            small_chunks,
             self.outboxes.dump_state(),
             self.branches.dump_state(),
             self.transactions.dump_state(),
@@ -424,19 +451,26 @@ class Partition:
 
     def load_state(self, chunks: Iterator[bytes]) -> None:
         """Restore the output of `dump_state` into a fresh partition. Discard it if this fails."""
-        self._start_engines(*msgpack.decode(next(chunks), type=tuple[int, SlotMap]))
+        number, slots = msgpack.decode(next(chunks), type=tuple[int, SlotMap])
+        self._start_engines(number, slots)
         self.outcomes.load_state(next(chunks))
         self.layer.owners.load_state(next(chunks))
         self.assets = msgpack.decode(next(chunks), type=Assets)
         self.inboxes.load_state(next(chunks))
         self.outboxes.load_state(chunks)
-        branches, transactions, holds = next(chunks), next(chunks), OpenHolds.take_chunks(chunks)
+
+        # The accounts come last in a snapshot, but whatever has reservations on them needs them
+        # to be restored first. So set those chunks aside.
+        branch_chunk = next(chunks)
+        transaction_chunk = next(chunks)
+        hold_chunks = OpenHolds.take_chunks(chunks)
         self.accounts.load_state(chunks)
         self._index_accounts()
+
         self.outboxes.restore_reservations()
-        self.branches.load_state(branches)
-        self.layer.holds.load_state(holds)
-        self.transactions.load_state(transactions)
+        self.branches.load_state(branch_chunk)
+        self.layer.holds.load_state(hold_chunks)
+        self.transactions.load_state(transaction_chunk)
 
     # --- handlers of messages ---
 
@@ -447,7 +481,7 @@ class Partition:
         hold_ids = [command.hold_id]
         if isinstance(command, PlaceHold) and command.replaces:
             hold_ids.append(command.replaces)
-        return [self.outcomes.hold_fingerprint(command.account_id, each) for each in hold_ids]
+        return [self.outcomes.hold_fingerprint(command.account_id, hold_id) for hold_id in hold_ids]
 
     def _decide_definition(self, command: DefineAsset) -> Event:
         return decide_definition(command, self.number, self.assets)
@@ -477,7 +511,7 @@ class Partition:
         return self.outboxes.probes(is_tick=True)
 
     def _in_flight(self, account_id: str) -> Iterable[IdempotencyKey]:
-        """Return keys that are in flight, including all of this account."""
+        """Return all of an account's keys that are in flight, among some of other accounts."""
         return chain(
             self.branches.payers, self.transactions.driven, self.outboxes.keys_of(account_id)
         )
@@ -496,3 +530,14 @@ def _claimed_hold(event: Event) -> HoldKey | None:
             return event.from_account_id, event.hold_id
         case _:
             return None
+
+
+def _with_inverted_rows(fingerprints: Words, rows: list[int]) -> Words:
+    """Return a copy of the fingerprints, with every bit flipped in the given rows.
+
+    >>> _with_inverted_rows(np.array([1, 2, 3], np.uint8), [1]).tolist()
+    [1, 253, 3]
+    """
+    changed = fingerprints.copy()
+    changed[rows] = np.invert(changed[rows])
+    return changed
