@@ -9,6 +9,6 @@ Invariants:
 - Only its expiry, or a caller who may debit any account, ends a binding hold (`holds`).
 - Between two accounts, all refunds of a payment return at most what it paid (`refunds`).
 - While its partitions are available, a begun transaction ends within a bounded time (`timeout`).
-- A refund waits only for those that compete for its bound, and only forced ones overtake it for
-  ever (`refund_queues`).
+- A refund waits only for the refunds that compete for its bound, and only forced refunds can keep
+  overtaking it (`refund_queues`).
 """

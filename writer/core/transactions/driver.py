@@ -6,8 +6,11 @@ A transaction within one partition is one event. Any other is TCC over the parti
        └─── a share is rejected ─▶ ABORTED ─── all others released ─▶ FINISHED
             or waits too long (`timeout`)
 
+The commit or abort is the *decision*: the event that posts or releases the driver's own share. The
+*outcome*, which the client sees, follows once all other shares have ended too.
+
 Only these states are journaled, not the responses that lead to them. Requests are idempotent, so a
-new leader just asks again. `contracts.messages.events` lists the events.
+new leader just resends them. `contracts.messages.events` lists the events.
 """
 
 from collections import defaultdict
@@ -45,6 +48,7 @@ from contracts.postings import transaction_postings
 from contracts.rejections import Rejection
 from writer.core.accounts.keys import decide_duplicate, key_of
 from writer.core.accounts.layer import AccountLayer
+from writer.core.accounts.open_holds import HoldKey
 from writer.core.occupancy import Occupancy
 from writer.core.rules import (
     Awaits,
@@ -57,32 +61,32 @@ from writer.core.rules import (
     caller_name,
 )
 from writer.core.transactions.holds import Holds
-from writer.core.transactions.refund_queues import identity_of
+from writer.core.transactions.refund_queues import refund_id_of
 from writer.core.transactions.refunds import Refunds
 from writer.core.transactions.rounds import Round, rounds_of
 from writer.core.transactions.share_checks import Failure, Passed, ShareChecks
 from writer.core.transactions.shares import Share, Shares
 from writer.core.transactions.timeout import Timer
 
-_Request = Transaction | TransactionBegun | TransactionCompleted | TransactionRejected
-"""A command, or an event that has its content."""
+_HasContent = Transaction | TransactionBegun | TransactionCompleted | TransactionRejected
+"""A client's transaction, or an event that repeats its transfers and terms."""
 
 _DECISIONS: Final = (SharePosted, ShareReleased)
 """In the driver's partition, the events that commit or abort a transaction."""
 
 
 class _Progress(Struct):
-    """Which shares have responded. It is not journaled, so a new leader starts without it."""
+    """Which shares have responded. This is not journaled, so a new leader starts without it."""
 
     rounds: list[Round]
     """The reservations that are still to be confirmed, the current round first."""
-    ends: dict[int, int] = {}
-    """By partition, the sequence at which its share ended."""
+    end_sequences: dict[int, int] = {}
+    """For each other partition whose share has ended, the sequence of the event that ended it."""
     timer: Timer = field(default_factory=Timer)
 
 
 class Driven(Struct):
-    """An unfinished transaction."""
+    """An unfinished transaction that this partition drives."""
 
     begun: TransactionBegun
     begun_at_ms: int
@@ -90,11 +94,22 @@ class Driven(Struct):
     """The other partitions that have a share, in ascending order."""
     progress: _Progress
     is_decided: bool = False
+    """Whether the transaction is committed or aborted."""
     failure: Failure | None = None
+    """Why the transaction was aborted; None while it is undecided, and if it was committed."""
+
+
+class _StoredDriven(Struct, frozen=True, array_like=True):
+    """The fields of a `Driven` that a snapshot keeps."""
+
+    begun: TransactionBegun
+    begun_at_ms: int
+    is_decided: bool
+    failure: Failure | None
 
 
 class _Snapshot(Struct, frozen=True, array_like=True):
-    driven: list[tuple[TransactionBegun, int, bool, Failure | None]]
+    driven: list[_StoredDriven]
     shares: list[tuple[IdempotencyKey, Share]]
     refunds: bytes
 
@@ -125,30 +140,39 @@ class Transactions:
 
     def request_keys(self, request: ShareRequest) -> list[bytes]:
         """Return the keys that `decide_request` may look up."""
-        return [] if key_of(request) in self.shares.reserved else self._keys(request)
+        if key_of(request) in self.shares.reserved:
+            return []
+        return self._keys(request)
 
     def response_keys(self, response: ShareResponse) -> list[bytes]:
         """Return the keys that `decide_response` may look up: those that an abort consumes."""
         may_abort = response.reason is not None or response.is_waiting
-        driven = self.driven.get(key_of(response)) if may_abort else None
+        if not may_abort:
+            return []
+        driven = self.driven.get(key_of(response))
         return [] if driven is None else self._keys(driven.begun)
 
     def _keys(self, transaction: OfTransaction, hold_id: str = "") -> list[bytes]:
-        first_id, transaction_id = key = key_of(transaction)
-        outcomes, driven = self._outcomes, self.driven.get(key)
-        keys = [outcomes.fingerprint(first_id, transaction_id)]
+        """Return the fingerprints of a transaction's payers' keys, refund bounds and hold."""
+        outcomes = self._outcomes
+        key = key_of(transaction)
+        first_payer_id, transaction_id = key
+        keys = [outcomes.fingerprint(first_payer_id, transaction_id)]
         for transfer in transaction.transfers:
             payer_id = transfer.from_account_id
-            if payer_id != first_id and self._owners.is_here(payer_id):
+            if payer_id != first_payer_id and self._owners.is_here(payer_id):
                 keys.append(outcomes.fingerprint(payer_id, transaction_id))
-        if isinstance(transaction, Transaction | ReserveShare) and isinstance(
-            transaction.terms, Refund
-        ):
-            keys += self._refunds.keys(transaction.transfers, transaction.terms)
+
+        terms = transaction.terms if isinstance(transaction, RefundRequest) else None
+        if isinstance(terms, Refund):
+            keys += self._refunds.keys(transaction.transfers, terms)
+
         if hold_id:
-            keys.append(outcomes.hold_fingerprint(first_id, hold_id))
+            keys.append(outcomes.hold_fingerprint(first_payer_id, hold_id))
+        # Only the client's command names the hold. For later messages, the driver remembers it.
+        driven = self.driven.get(key)
         if driven is not None and driven.begun.hold_id:
-            keys.append(outcomes.hold_fingerprint(first_id, driven.begun.hold_id))
+            keys.append(outcomes.hold_fingerprint(first_payer_id, driven.begun.hold_id))
         return keys
 
     # --- decide: see `Partition.decide` ---
@@ -170,20 +194,24 @@ class Transactions:
         """Keep a refund in the queues of its bounds for as long as it waits."""
         if not isinstance(request.terms, Refund):
             return
-        # A duplicate has passed no check, so a stranger to the payment could have sent it.
+        # A duplicate that awaits its first copy's outcome has passed no check, so a stranger to the
+        # refunded payment could have sent it. It must not hold up other refunds.
         if isinstance(decided, Wait) and not isinstance(decided, AwaitsOutcome):
-            self.refund_queues.join(request, self._refunds.claims(request.transfers, request.terms))
+            needs = self._refunds.needs(request.transfers, request.terms)
+            self.refund_queues.join(request, needs)
         else:
             self.leave_refund_queues(request)
-        if isinstance(decided, AwaitsRefund):  # those that go first may need the same funds
+        if isinstance(decided, AwaitsRefund):
+            # The refunds ahead of this one may need the same payers' funds, so they must not queue
+            # behind this refund's debits.
             self._withdraw_debits(self._checks.payers(request), request.transaction_id)
 
     def leave_refund_queues(self, request: RefundRequest) -> None:
         """Take a request out of the queues of refunds, if it is in any."""
-        self.refund_queues.leave(identity_of(request))
+        self.refund_queues.leave(refund_id_of(request))
 
     def _withdraw_debits(self, payer_ids: Iterable[str], transaction_id: str) -> None:
-        """Let no other debit of these payers queue behind those of a transaction."""
+        """Stop these payers' other debits from queueing behind a transaction's (`shortfalls`)."""
         for payer_id in payer_ids:
             payer = self._accounts.numbers.get(payer_id)
             if payer is not None:
@@ -191,8 +219,12 @@ class Transactions:
 
     def _decide_request(self, request: ShareRequest) -> Event | Blocked | Awaits | None:
         key = key_of(request)
-        if not self._owners.is_here(key[0]):
+        first_payer_id, _ = key
+        is_driver = self._owners.is_here(first_payer_id)
+        if not is_driver:
             return self.shares.decide(request)
+        # The driver has sent this request to itself. Its decision ends its own share, so a request
+        # that arrives after the decision is obsolete.
         driven = self.driven.get(key)
         if driven is None or driven.is_decided:
             return None
@@ -200,44 +232,64 @@ class Transactions:
 
     def _decide_command(self, command: Transaction) -> Event | Blocked | Awaits | None:
         # The same order as for a transfer: partition, caller, duplicate, capacity, the rest.
-        owners = self._owners
-        if not owners.is_here(command.from_account_id):
+        if not self._owners.is_here(command.from_account_id):
             return _rejected(command, Failure(Rejection.WRONG_PARTITION, 0))
-        if not owners.may_debit(command.caller, command.from_account_id):
-            is_own = owners.owned_when_made(command.caller, key_of(command))
-            return (self._decide_duplicate(command) if is_own else None) or TransferForbidden()
-        return self._decide_duplicate(command) or self._decide_new(command)
+        if not self._owners.may_debit(command.caller, command.from_account_id):
+            return self._decide_unauthorised(command)
+        if duplicate := self._decide_duplicate(command):
+            return duplicate
+        return self._decide_new(command)
+
+    def _decide_unauthorised(self, command: Transaction) -> Event | Awaits:
+        """Forbid a transaction, unless the first payer's former owner retries one of its own."""
+        if not self._owners.owned_when_made(command.caller, key_of(command)):
+            return TransferForbidden()
+        return self._decide_duplicate(command) or TransferForbidden()
 
     def _decide_duplicate(self, command: Transaction) -> Event | Awaits | None:
+        """Decide a transaction whose idempotency key is in use. Return None if the key is free."""
         key = key_of(command)
         state = self._layer.keys.lookup(key)
         if state is None:
             return None
         decided = decide_duplicate(key, state, self._content(command, command.hold_id))
-        return decided or _rejected(command, Failure(Rejection.IDEMPOTENCY_CONFLICT, 0))
+        if decided is None:
+            return _rejected(command, Failure(Rejection.IDEMPOTENCY_CONFLICT, 0))
+        return decided
 
     def _decide_new(self, command: Transaction) -> Event | Blocked | Awaits | None:
-        """Return None if the caller has no room at a partition that has a share (backpressure)."""
+        """Decide a transaction whose idempotency key is free.
+
+        Return None if the caller has no room at a partition that has a share (backpressure).
+        """
         rounds = rounds_of(command.transfers, self._owners.slots)
         others = self._others(rounds)
         for other in others:
             if not self._occupancy[other].has_room(caller_name(command)):
                 return None
+
+        # If the first round is the driver's own, its share is checked and reserved right away.
         sides = rounds[0].get(self._owners.partition)
         if sides is None:
             return _begun(command)
-        payable = self._checks.affordable(command) if type(command.terms) is UpTo else command
-        if not isinstance(payable, Transaction):
-            return self._decide_failed(command, payable)
+        payable = command
+        if type(command.terms) is UpTo:
+            affordable = self._checks.affordable(command)
+            if not isinstance(affordable, Transaction):
+                return self._decide_failed(command, affordable)
+            payable = affordable
         verdict = self._checks.check(payable, sides, command.hold_id)
         if not isinstance(verdict, Passed):
             return self._decide_failed(command, verdict)
-        head = (command.transaction_id, payable.transfers)
-        if not others:
+
+        if not others:  # all accounts are in this partition, so one event does everything
             capture = self._checks.capture(command, command.hold_id)
-            return TransactionCompleted(*head, capture, verdict.terms)
+            return TransactionCompleted(
+                command.transaction_id, payable.transfers, capture, verdict.terms
+            )
         return TransactionBegun(
-            *head,
+            command.transaction_id,
+            payable.transfers,
             command.hold_id,
             command.caller,
             sides,
@@ -249,72 +301,95 @@ class Transactions:
     def _decide_failed(
         self, command: Transaction, verdict: Failure | Blocked | Awaits
     ) -> Event | Blocked | Awaits:
-        """Decide a new transaction whose driver's share didn't pass."""
+        """Decide a new transaction whose share in this partition failed a check, or must wait."""
         if not isinstance(verdict, Failure):
             return verdict
-        if not all(self._owners.is_here(each.from_account_id) for each in command.transfers):
-            return _begun(command)  # an abort consumes the other partitions' keys too
-        free = self._checks.free_payers(command, command.caller)
-        return _rejected(command, verdict, (command.from_account_id, *free))
+        payer_ids = (transfer.from_account_id for transfer in command.transfers)
+        if not all(map(self._owners.is_here, payer_ids)):
+            # A rejection here can't consume the keys of payers in other partitions, but an abort
+            # does. So the transaction begins, and its share is checked again in the first round.
+            return _begun(command)
+        free_payer_ids = self._checks.free_payers(command, command.caller)
+        return _rejected(command, verdict, (command.from_account_id, *free_payer_ids))
 
     def decide_response(self, response: ShareResponse) -> Event | None:
-        """Return the decision or the outcome, if this response is the last that it needs."""
-        key = key_of(response)
-        driven = self.driven.get(key)
+        """Return the transaction's decision or its outcome, if it lacked only this response."""
+        driven = self.driven.get(key_of(response))
         if driven is None:
             return None
-        begun, progress = driven.begun, driven.progress
         if driven.is_decided:
-            ends = progress.ends | {response.partition: response.end_sequence}
-            if not response.end_sequence or len(ends) < len(driven.others):
-                return None
-            failure, sequences = driven.failure, tuple(sorted(ends.items()))
-            if failure is None:
-                return TransactionFinished(*key, None, None, sequences)
-            return TransactionFinished(*key, failure.reason, failure.transfer_index, sequences)
+            return _outcome_after(driven, response)
         if not response.may_decide:
-            return None  # it follows a later leader's decision; its frame has no space for an event
+            # The share was told of a decision that is unknown here, so a later leader has made it.
+            # The response's weight also leaves no space in the frame for a decision's event.
+            return None
+        return self._decision_after(driven, response)
+
+    def _decision_after(
+        self, driven: Driven, response: ShareResponse
+    ) -> SharePosted | ShareReleased | None:
+        """Return the abort or the commit that a response causes; None if it causes neither."""
+        begun = driven.begun
         if response.reason is not None:
             failure = Failure(response.reason, response.transfer_index)
             return self.shares.released(begun, failure, begun.caller)
-        if progress.timer.is_expired and _delays(response, progress.rounds[0]):
+
+        progress = driven.progress
+        current_round = progress.rounds[0]
+        if progress.timer.is_expired and _reports_wait(response, current_round):
             failure = Failure(Rejection.COORDINATION_TIMED_OUT, response.transfer_index)
             return self.shares.released(begun, failure, begun.caller)
-        current, *later = progress.rounds
-        if later or len(current) > 1 or not _confirms(response, current):
-            return None
-        return self.shares.posted(begun, begun.hold_id)
 
-    def _content(self, transaction: _Request, hold_id: str) -> bytes:
+        lacks_one_share = len(progress.rounds) == 1 and len(current_round) == 1
+        if lacks_one_share and _confirms(response, current_round):
+            return self.shares.posted(begun, begun.hold_id)
+        return None
+
+    def _content(self, transaction: _HasContent, hold_id: str) -> bytes:
         """Return the content fingerprint of what the client sent, not of what was decided."""
-        transfers, terms = transaction.transfers, transaction.terms
+        transfers = transaction.transfers
+        terms = transaction.terms
+        if terms is None:
+            return self._outcomes.content_of(transfers, hold_id)
         if isinstance(terms, Refund):
             terms = terms.uncited()
         elif isinstance(terms, Force):
-            terms = Force()  # a retry of a request from before format 11 must match its record
+            # Since journal format 11, proxies send a `CountedForce`. A retry of an older request
+            # must still match that request's record.
+            terms = Force()
         elif type(terms) is UpTo:
             transfers = (replace(transfers[0], amount_minor=terms.requested_minor),)
-        return self._outcomes.content_of(transfers, hold_id, *filter(None, [terms]))
+        return self._outcomes.content_of(transfers, hold_id, terms)
 
     def _others(self, rounds: list[Round]) -> list[int]:
-        return sorted(set().union(*rounds) - {self._owners.partition})
+        """Return the other partitions that have a share, in ascending order."""
+        partitions = set().union(*rounds)
+        return sorted(partitions - {self._owners.partition})
 
     # --- messages to send: see `Partition.after` ---
 
     def after_command(self, command: Transaction, event: Event | None) -> list[Outgoing]:
         """Return the first requests of a transaction that has begun."""
-        is_begun = type(event) is TransactionBegun
-        return self._requests(self.driven[key_of(command)]) if is_begun else []
+        if type(event) is not TransactionBegun:
+            return []
+        return self._requests(self.driven[key_of(command)])
 
     def after_request(self, request: ShareRequest, event: Event | None) -> list[Outgoing]:
-        """Return the response to the driver, or the requests if its own share has decided."""
-        key, partition = key_of(request), self._owners.partition
+        """Return the share's response to the driver.
+
+        If the request has ended the driver's own share, that is the transaction's decision. Return
+        the requests that announce the decision instead.
+        """
+        key = key_of(request)
         driven = self.driven.get(key)
         if driven is not None and type(event) in _DECISIONS:
             return self._requests(driven)
-        driver = self._owners.slots.partition_of(key[0])
+
+        first_payer_id, _ = key
+        driver = self._owners.slots.partition_of(first_payer_id)
+        partition = self._owners.partition
         if driver == partition and (driven is None or driven.is_decided):
-            return []
+            return []  # an obsolete request from the driver to itself
         response = self.shares.respond(request, partition)
         return [] if response is None else [Outgoing(driver, response)]
 
@@ -328,47 +403,72 @@ class Transactions:
         driven = self.driven.get(key_of(response))
         if driven is None:
             return []
-        is_decision = type(event) in _DECISIONS
-        return self._requests(driven) if is_decision else self._advance(driven, response)
+        if type(event) in _DECISIONS:
+            return self._requests(driven)
+        return self._advance(driven, response)
 
     def pending_requests(self, *, is_tick: bool) -> list[Outgoing]:
-        """Return the requests that have no response yet; on a tick, only the overdue ones."""
-        return [
-            request
-            for driven in self.driven.values()
-            if not is_tick or driven.progress.timer.tick()
-            for request in self._requests(driven)
-        ]
+        """Return the requests that have no response yet.
+
+        With `is_tick`, count a tick for each transaction, and return only the overdue requests.
+        """
+        requests: list[Outgoing] = []
+        for driven in self.driven.values():
+            if is_tick:
+                is_overdue = driven.progress.timer.tick()
+                if not is_overdue:
+                    continue
+            requests += self._requests(driven)
+        return requests
 
     def _advance(self, driven: Driven, response: ShareResponse) -> list[Outgoing]:
+        """Record a response. If it completes a round, return the requests of the next one."""
         progress = driven.progress
         if driven.is_decided:
             if response.end_sequence:
-                progress.ends[response.partition] = response.end_sequence
-        elif _delays(response, progress.rounds[0]):
+                progress.end_sequences[response.partition] = response.end_sequence
+            return []
+
+        current_round = progress.rounds[0]
+        if _reports_wait(response, current_round):
             progress.timer.is_waiting = True
-        elif _confirms(response, progress.rounds[0]):
-            del progress.rounds[0][response.partition]
-            if not progress.rounds[0]:
+        elif _confirms(response, current_round):
+            del current_round[response.partition]
+            if not current_round:
                 del progress.rounds[0]
                 progress.timer.next_requests()
                 return self._requests(driven)
         return []
 
     def _requests(self, driven: Driven) -> list[Outgoing]:
-        begun, progress, failure = driven.begun, driven.progress, driven.failure
-        head = (begun.transaction_id, begun.transfers)
+        """Return a request for each share whose response the transaction needs now."""
+        begun = driven.begun
+        progress = driven.progress
         if not driven.is_decided:
             return [
-                Outgoing(partition, ReserveShare(*head, sides, begun.caller, begun.terms))
+                Outgoing(
+                    partition,
+                    ReserveShare(
+                        begun.transaction_id, begun.transfers, sides, begun.caller, begun.terms
+                    ),
+                )
                 for partition, sides in progress.rounds[0].items()
             ]
-        request = (
-            PostShare(*head)
-            if failure is None
-            else ReleaseShare(*head, failure.reason, failure.transfer_index, begun.caller)
-        )
-        return [Outgoing(other, request) for other in driven.others if other not in progress.ends]
+
+        failure = driven.failure
+        decision: PostShare | ReleaseShare
+        if failure is None:
+            decision = PostShare(begun.transaction_id, begun.transfers)
+        else:
+            decision = ReleaseShare(
+                begun.transaction_id,
+                begun.transfers,
+                failure.reason,
+                failure.transfer_index,
+                begun.caller,
+            )
+        ended = progress.end_sequences
+        return [Outgoing(other, decision) for other in driven.others if other not in ended]
 
     # --- evolve ---
 
@@ -391,12 +491,14 @@ class Transactions:
             case TransactionCompleted():
                 self._complete(event, sequence)
             case TransactionRejected():
-                if event.payer_ids:
+                if event.payer_ids:  # otherwise the rejection consumes no key
                     self.shares.consume(key, event.payer_ids, sequence)
                     self._record(event, event.hold_id, sequence, event.reason)
 
     def _complete(self, event: TransactionCompleted, sequence: int) -> None:
-        if hold_id := event.capture.hold_id if event.capture else "":
+        """Apply a transaction within this partition, which begins and ends in one event."""
+        hold_id = event.capture.hold_id if event.capture else ""
+        if hold_id:
             self._holds.close((event.from_account_id, hold_id), Rejection.HOLD_CAPTURED)
         if isinstance(event.terms, Refund):
             self._refunds.reserve(event.transfers, event.terms)
@@ -405,13 +507,17 @@ class Transactions:
         self._record(event, hold_id, sequence, None)
 
     def _begin(self, begun: TransactionBegun, at_ms: int) -> Driven:
+        """Start to drive a transaction, and put its idempotency key in flight."""
+        key = key_of(begun)
         rounds = rounds_of(begun.transfers, self._owners.slots)
-        progress = _Progress(rounds[1:] if begun.sides else rounds)
-        driven = self.driven[key_of(begun)] = Driven(begun, at_ms, self._others(rounds), progress)
+        # An event that has sides has reserved the first round itself.
+        unconfirmed_rounds = rounds[1:] if begun.sides else rounds
+        driven = Driven(begun, at_ms, self._others(rounds), _Progress(unconfirmed_rounds))
+        self.driven[key] = driven
         caller = "" if begun.caller is None else begun.caller.name
         for other in driven.others:
-            self._occupancy[other].add(key_of(begun), caller)
-        self._layer.keys.claim(key_of(begun), self._content(begun, begun.hold_id))
+            self._occupancy[other].add(key, caller)
+        self._layer.keys.claim(key, self._content(begun, begun.hold_id))
         return driven
 
     def _finish(self, driven: Driven, sequence: int, reason: Rejection | None) -> None:
@@ -423,20 +529,26 @@ class Transactions:
     def _reserve(
         self, key: IdempotencyKey, event: TransactionBegun | ShareReserved, sequence: int
     ) -> None:
+        """Reserve sides of this partition's share. The driver's debits also claim the hold."""
         self.shares.reserve(event, sequence)
-        if (hold := self._hold_of(key)) and event.sides is not Sides.CREDITS:
+        hold = self._hold_of(key)
+        if hold and event.sides is not Sides.CREDITS:
             self._layer.holds.begin_capture(hold)
 
     def _end_share(
         self, key: IdempotencyKey, event: SharePosted | ShareReleased, sequence: int
     ) -> None:
-        driven, hold = self.driven.get(key), self._hold_of(key)
-        if isinstance(event, ShareReleased):  # the share may have been waiting
+        """Post or release this partition's share. In the driver, that decides the transaction."""
+        driven = self.driven.get(key)
+        hold = self._hold_of(key)  # needs the share, so it must come before `shares.end`
+        if isinstance(event, ShareReleased):
+            # If the share was still waiting, no refund or debit may keep queueing behind it.
             self.refund_queues.leave(key)
             self._withdraw_debits((event.from_account_id, *event.payer_ids), event.transaction_id)
         self.shares.end(event, sequence, is_driver=driven is not None)
         if driven is None:
             return
+
         assert not driven.is_decided, "a transaction is decided once"
         driven.is_decided = True
         driven.progress.timer.next_requests()
@@ -447,16 +559,18 @@ class Transactions:
         elif hold:
             self._holds.close(hold, Rejection.HOLD_CAPTURED)
 
-    def _hold_of(self, key: IdempotencyKey) -> tuple[str, str] | None:
+    def _hold_of(self, key: IdempotencyKey) -> HoldKey | None:
         """Return the hold that a transaction driven here has reserved with its debits, if any."""
         driven = self.driven.get(key)
         if driven is None or not driven.begun.hold_id or key not in self.shares.reserved:
             return None
-        return key[0], driven.begun.hold_id
+        first_payer_id, _ = key
+        return first_payer_id, driven.begun.hold_id
 
     def _record(
-        self, transaction: _Request, hold_id: str, sequence: int, reason: Rejection | None
+        self, transaction: _HasContent, hold_id: str, sequence: int, reason: Rejection | None
     ) -> None:
+        """Store the outcome of a transaction that took only one event."""
         fingerprint = self._outcomes.fingerprint(*key_of(transaction))
         self._outcomes.put(fingerprint, sequence, self._content(transaction, hold_id), reason)
 
@@ -464,21 +578,25 @@ class Transactions:
 
     def dump_state(self) -> Iterator[bytes]:
         """Return one lazily encoded chunk."""
-        driven = [
-            (each.begun, each.begun_at_ms, each.is_decided, each.failure)
-            for each in self.driven.values()
-        ]
-        shares = [*self.shares.reserved.items()]
-        return map(msgpack.encode, [_Snapshot(driven, shares, self._refunds.dump_state())])
+        snapshot = _Snapshot(
+            driven=[
+                _StoredDriven(driven.begun, driven.begun_at_ms, driven.is_decided, driven.failure)
+                for driven in self.driven.values()
+            ],
+            shares=list(self.shares.reserved.items()),
+            refunds=self._refunds.dump_state(),
+        )
+        return map(msgpack.encode, [snapshot])
 
     def load_state(self, chunk: bytes) -> None:
         """Restore the output of `dump_state`, after the accounts and the holds."""
-        frozen = msgpack.decode(chunk, type=_Snapshot)
-        self._refunds.load_state(frozen.refunds)
-        for begun, at_ms, is_decided, failure in frozen.driven:
-            driven = self._begin(begun, at_ms)
-            driven.is_decided, driven.failure = is_decided, failure
-        for key, share in frozen.shares:
+        snapshot = msgpack.decode(chunk, type=_Snapshot)
+        self._refunds.load_state(snapshot.refunds)
+        for stored in snapshot.driven:
+            driven = self._begin(stored.begun, stored.begun_at_ms)
+            driven.is_decided = stored.is_decided
+            driven.failure = stored.failure
+        for key, share in snapshot.shares:
             self.shares.restore(key, share)
             if hold := self._hold_of(key):
                 self._layer.holds.begin_capture(hold)
@@ -490,33 +608,68 @@ def payer_ids_of(event: TransactionEvent) -> tuple[str, ...]:
         return ()  # authorised when the debits were reserved
     payer_ids: Iterable[str]
     if isinstance(event, TransactionCompleted):
-        payer_ids = (each.from_account_id for each in event.transfers)
+        payer_ids = (transfer.from_account_id for transfer in event.transfers)
     elif isinstance(event, TransactionBegun):
         payer_ids = (event.from_account_id, *event.payer_ids)
     else:
         payer_ids = event.payer_ids
-    return tuple(dict.fromkeys(payer_ids))
+    return tuple(dict.fromkeys(payer_ids))  # each payer once, in order
+
+
+def _outcome_after(driven: Driven, response: ShareResponse) -> TransactionFinished | None:
+    """Return a decided transaction's outcome, if a response reports that its last share ended."""
+    if not response.end_sequence:
+        return None
+    end_sequences = driven.progress.end_sequences | {response.partition: response.end_sequence}
+    if len(end_sequences) < len(driven.others):
+        return None
+    key = key_of(response)
+    sequences = tuple(sorted(end_sequences.items()))
+    failure = driven.failure
+    if failure is None:
+        return TransactionFinished(*key, reason=None, transfer_index=None, sequences=sequences)
+    return TransactionFinished(*key, failure.reason, failure.transfer_index, sequences)
 
 
 def _confirms(response: ShareResponse, round_: Round) -> bool:
-    return bool(response.reserved & round_.get(response.partition, 0))
+    """Return whether a share has reserved what this round requests of it."""
+    requested_sides = round_.get(response.partition, 0)
+    return bool(response.reserved & requested_sides)
 
 
-def _delays(response: ShareResponse, round_: Round) -> bool:
-    """Return whether a share waits in this round. A late response may be of an earlier one."""
-    return response.is_waiting and bool(round_.get(response.partition, 0) & Sides.DEBITS)
+def _reports_wait(response: ShareResponse, round_: Round) -> bool:
+    """Return whether a share reports that the debits of this round wait.
+
+    Only debits wait. If the round requests none of the share, the response is a late one from an
+    earlier round.
+    """
+    if not response.is_waiting:
+        return False
+    requested_sides = round_.get(response.partition, 0)
+    return bool(requested_sides & Sides.DEBITS)
 
 
 def _begun(command: Transaction) -> TransactionBegun:
     """Return the event that begins a transaction without reserving anything."""
-    head = (command.transaction_id, command.transfers, command.hold_id, command.caller)
-    return TransactionBegun(*head, terms=command.terms)
+    return TransactionBegun(
+        command.transaction_id,
+        command.transfers,
+        command.hold_id,
+        command.caller,
+        terms=command.terms,
+    )
 
 
 def _rejected(
     command: Transaction, failure: Failure, payer_ids: tuple[str, ...] = ()
 ) -> TransactionRejected:
-    head = (command.transaction_id, command.transfers, command.hold_id)
+    """Return the event that rejects a transaction, and consumes the keys of `payer_ids`."""
     return TransactionRejected(
-        *head, failure.reason, failure.transfer_index, payer_ids, command.terms
+        command.transaction_id,
+        command.transfers,
+        command.hold_id,
+        failure.reason,
+        failure.transfer_index,
+        payer_ids,
+        command.terms,
     )

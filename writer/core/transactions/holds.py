@@ -5,8 +5,8 @@
         └▶ REJECTED       └─ its time comes ───────────────────────▶ EXPIRED
 
 While a cross-partition capture is undecided, whatever else would close the hold waits. Only open
-holds are in memory. A closed or rejected one is a record in the idempotency store, whose reason is
-the rejection, or what a later capture is told.
+holds are in memory. Any other hold is a record in the idempotency store. The record's reason says
+why the hold was rejected, or how it was closed, which is the rejection that a later capture gets.
 
 A hold that anyone but the account's owner placed is *binding*: the owner can't capture, void or
 replace it. Nor can the owner forestall it, by placing the same hold first.
@@ -43,11 +43,14 @@ from writer.core.accounts.shortfalls import Debit, Namespace
 from writer.core.rules import Awaits, AwaitsExpiries, AwaitsHold, Blocked
 
 RESERVATIONS_WAIT_FOR: Final = (ReservationKind.DEBIT_VOTE,)
-"""The lock that a hold or a transaction's debit waits for. A payee's vote relies only on headroom,
-and its transfer may be waiting for funds that the same transaction has reserved elsewhere.
+"""The only lock that a hold or a transaction's debit waits for: the account's 2PC vote as a payer.
+
+Its vote as a payee relies only on headroom, which a debit doesn't use. Waiting for that vote could
+also deadlock: the 2PC transfer may need funds that the same transaction has reserved elsewhere.
 """
 
 _CLOSED: Final = frozenset({Rejection.HOLD_CAPTURED, Rejection.HOLD_VOIDED, Rejection.HOLD_EXPIRED})
+"""The reasons in the record of a hold that was placed, and has been closed since."""
 
 
 class Holds:
@@ -65,8 +68,8 @@ class Holds:
     def expired(self, at_ms: int, count_max: int) -> list[Event]:
         """Return the events that end expired holds. Evolve them before anything is decided."""
         return [
-            HoldExpired(each.account_id, each.hold_id, each.amount_minor, each.currency)
-            for each in self._holds.take_expired(at_ms, count_max)
+            HoldExpired(hold.account_id, hold.hold_id, hold.amount_minor, hold.currency)
+            for hold in self._holds.take_expired(at_ms, count_max)
         ]
 
     def decide_place(self, command: PlaceHold) -> Event | Blocked | Awaits:
@@ -75,9 +78,8 @@ class Holds:
         if not self._owners.is_here(command.account_id):
             return _rejected(command, Rejection.WRONG_PARTITION)
         record = self._record(key)
-        if not self._owners.may_debit(command.caller, command.account_id) and not (
-            record and self._owners.owned_at(command.caller, key[0], record.first_sequence)
-        ):
+        may_debit = self._owners.may_debit(command.caller, command.account_id)
+        if not may_debit and not self._was_owner(command, record):
             return TransferForbidden()
         if reason := self._check_account(command):
             return _rejected(command, reason)
@@ -85,8 +87,9 @@ class Holds:
             return self._decide_new(command)
         if not self._is_retry(command, record):
             return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
-        reason = None if record.reason in _CLOSED else record.reason
-        return HoldDeduplicated(*key, record.first_sequence, reason)
+        # A retry gets the first outcome. For a hold that has been closed since, that was a success.
+        first_reason = None if record.reason in _CLOSED else record.reason
+        return HoldDeduplicated(*key, record.first_sequence, first_reason)
 
     def decide_void(self, command: VoidHold) -> Event | Awaits:
         """Decide a request to void a hold. A former owner can only retry one."""
@@ -95,32 +98,36 @@ class Holds:
             return HoldVoidRejected(*key, Rejection.WRONG_PARTITION)
         may_debit = self._owners.may_debit(command.caller, command.account_id)
         record = self._record(key)
-        if (
-            record is not None
-            and record.reason is Rejection.HOLD_VOIDED
-            and (may_debit or self._owners.owned_at(command.caller, key[0], record.first_sequence))
-        ):
-            return HoldDeduplicated(*key, record.first_sequence, None)
+        if record is not None and record.reason is Rejection.HOLD_VOIDED:
+            may_retry = may_debit or self._was_owner(command, record)
+            if may_retry:
+                return HoldDeduplicated(*key, record.first_sequence, None)
         if not may_debit:
             return TransferForbidden()
-        found = self.find(key, command.caller)
-        if isinstance(found, HoldPlaced):
-            return HoldVoided(*key, found.amount_minor, found.currency)
-        return HoldVoidRejected(*key, found) if isinstance(found, Rejection) else found
+        match self.find(key, command.caller):
+            case HoldPlaced() as hold:
+                return HoldVoided(*key, hold.amount_minor, hold.currency)
+            case Rejection() as reason:
+                return HoldVoidRejected(*key, reason)
+            case wait:
+                return wait
 
     def find(self, key: HoldKey, caller: Caller | None) -> HoldPlaced | Rejection | AwaitsHold:
-        """Return a hold that a caller who may debit its account may close now.
+        """Return a hold if the caller may close it now; otherwise the rejection, or the wait.
 
-        Otherwise return the rejection, or the wait.
+        The caller must be allowed to debit the hold's account.
         """
         hold = self._holds.open.get(key)
         if hold is None:
             record = self._record(key)
             reason = None if record is None else record.reason
-            return reason if reason and reason in _CLOSED else Rejection.HOLD_NOT_FOUND
+            if reason is not None and reason in _CLOSED:
+                return reason
+            return Rejection.HOLD_NOT_FOUND
         if self.binds(key, caller):
             return Rejection.HOLD_BINDING
-        if key in self._holds.capturing or 0 < hold.placed.expires_at_ms <= self._holds.due_ms:
+        is_overdue = 0 < hold.placed.expires_at_ms <= self._holds.due_ms  # 0 means "never"
+        if is_overdue or key in self._holds.capturing:
             return AwaitsHold(*key)
         return hold.placed
 
@@ -131,6 +138,12 @@ class Holds:
         hold = self._holds.open.get(key)
         return hold is not None and hold.placed.is_binding
 
+    def _was_owner(self, command: PlaceHold | VoidHold, record: IdempotencyRecord | None) -> bool:
+        """Return whether the caller is a former owner, who had the account when the id was used."""
+        if record is None:
+            return False
+        return self._owners.owned_at(command.caller, command.account_id, record.first_sequence)
+
     def _placed_by(self, command: PlaceHold) -> PlacedBy:
         if command.caller is None:
             return PlacedBy.UNKNOWN
@@ -138,45 +151,54 @@ class Holds:
         return PlacedBy.OWNER if command.caller.name == owner else PlacedBy.OTHER
 
     def _is_retry(self, command: PlaceHold, record: IdempotencyRecord) -> bool:
-        """Return whether a request repeats the one that used its id.
-
-        A request for a binding hold doesn't repeat an owner's, whose hold would bind nobody.
-        """
+        """Return whether a request repeats the one that used its hold id."""
         if record.content == self._content(command):
             return True
         if record.content != self._content(command, is_placed_by_owner=True):
             return False
+        # The account's owner placed the same hold, which binds nobody. Any other caller would get a
+        # binding hold, so its request is a retry only if it was that owner.
         if self._placed_by(command) is not PlacedBy.OTHER:
             return True
-        return self._owners.owned_at(command.caller, command.account_id, record.first_sequence)
+        return self._was_owner(command, record)
 
     def _check_account(self, command: PlaceHold) -> Rejection | None:
         """Check that the account exists in the hold's currency. A failure leaves the id free."""
         number = self._accounts.numbers.get(command.account_id)
         if number is None:
             return Rejection.ACCOUNT_NOT_OWNED
-        is_same = command.currency in {None, self._accounts.currency(number)}
-        return None if is_same else Rejection.CURRENCY_MISMATCH
+        if command.currency is not None and command.currency != self._accounts.currency(number):
+            return Rejection.CURRENCY_MISMATCH
+        return None
 
     def _decide_new(self, command: PlaceHold) -> Event | Blocked | Awaits:
-        account_id, holds = command.account_id, self._holds
+        """Decide a hold whose id is free. The first failing check wins."""
+        account_id = command.account_id
         currency = self._accounts.currency(self._accounts.numbers[account_id])
+        # A frozen account may still lower a hold, which `_check_debit` looks into.
         may_lower = isinstance(command, ReplaceHold)
         if reason := self._checks.payer(account_id, currency, passes_freeze=may_lower):
             return _rejected(command, reason)
-        old = None
+
+        old: HoldPlaced | None = None
         if command.replaces:
-            old = self.find((account_id, command.replaces), command.caller)
-        if isinstance(old, Rejection | AwaitsHold):
-            return _rejected(command, old) if isinstance(old, Rejection) else old
+            match self.find((account_id, command.replaces), command.caller):
+                case HoldPlaced() as hold:
+                    old = hold
+                case Rejection() as reason:
+                    return _rejected(command, reason)
+                case wait:
+                    return wait
+
         if verdict := self._check_debit(command, currency, old):
             return _rejected(command, verdict) if isinstance(verdict, Rejection) else verdict
-        if 0 < command.expires_at_ms <= holds.due_ms:
+        if 0 < command.expires_at_ms <= self._holds.due_ms:
             return _rejected(command, Rejection.EXPIRY_IN_PAST)
-        if old is None and holds.is_full(account_id):
+        if old is None and self._holds.is_full(account_id):
             return self._decide_full(command)
-        kind = HoldReplaced if command.replaces else HoldPlaced
-        return kind(
+
+        event_type = HoldReplaced if command.replaces else HoldPlaced
+        return event_type(
             account_id,
             command.hold_id,
             command.amount_minor,
@@ -188,12 +210,15 @@ class Holds:
         )
 
     def _check_debit(self, command: PlaceHold, currency: str, old: HoldPlaced | None) -> Verdict:
+        """Check the funds for a hold. `old` is the hold that it replaces, if any."""
         debit = self._debit(command, currency, old)
+        # `_decide_new` has checked the payer except for a freeze, so nothing else can fail here.
         is_frozen = self._checks.payer(command.account_id, currency) is not None
         if not is_frozen:
             return self._checks.debit(debit, ReservationKind.HOLD, waits_for=RESERVATIONS_WAIT_FOR)
         if old is None or not _lowers(command, old):
             return Rejection.FROM_ACCOUNT_NOT_OPEN
+        # Lowering a hold only releases funds. Like a forced debit, it needs none.
         return self._checks.forced_debit(debit, waits_for=RESERVATIONS_WAIT_FOR)
 
     def _debit(self, command: PlaceHold, currency: str, old: HoldPlaced | None) -> Debit:
@@ -206,13 +231,16 @@ class Holds:
         )
 
     def _decide_full(self, command: PlaceHold) -> Event | Awaits:
+        """Reject a hold for which there is no room, unless an overdue hold may yet make some."""
         holds = self._holds
-        if holds.may_expire(holds.due_ms):  # any account's hold may make room
+        if holds.may_expire(holds.due_ms):  # the expiry of any account's hold may make room
             return AwaitsExpiries()
-        return holds.overdue(command.account_id) or _rejected(command, Rejection.TOO_MANY_HOLDS)
+        if wait := holds.overdue(command.account_id):
+            return wait
+        return _rejected(command, Rejection.TOO_MANY_HOLDS)
 
     def _record(self, key: HoldKey) -> IdempotencyRecord | None:
-        """Return what is known of a hold id. An open hold has no reason."""
+        """Return a hold id's record; None if the id is free. An open hold's has no reason."""
         hold = self._holds.open.get(key)
         if hold is None:
             return self._outcomes.get(self._outcomes.hold_fingerprint(*key))
@@ -224,15 +252,18 @@ class Holds:
     def _content(
         self, hold: PlaceHold | HoldPlaced | HoldRejected, *, is_placed_by_owner: bool = False
     ) -> bytes:
-        """Return a content fingerprint. Stored ones stay valid, since it omits what is unset."""
+        """Return the content fingerprint of a hold, by which a retry is recognised."""
         if isinstance(hold, HoldPlaced):
             replaces = hold.replaced.hold_id if hold.replaced else ""
         else:
             replaces = hold.replaces
-        optional = filter(None, [replaces, is_placed_by_owner])
-        return self._outcomes.content_of(
-            hold.amount_minor, hold.expires_at_ms, hold.memo, *optional
-        )
+        fields: list[object] = [hold.amount_minor, hold.expires_at_ms, hold.memo]
+        # Optional fields count only when set, so that fingerprints stored without them still match.
+        if replaces:
+            fields.append(replaces)
+        if is_placed_by_owner:
+            fields.append(is_placed_by_owner)
+        return self._outcomes.content_of(*fields)
 
     # --- evolve ---
 

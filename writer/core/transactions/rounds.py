@@ -18,14 +18,16 @@ Round = dict[int, Sides]
 
 def rounds_of(transfers: tuple[LinkedTransfer, ...], slots: SlotMap) -> list[Round]:
     """Return the rounds in order. The last payers' partition reserves both sides at once."""
-    payers, payees = set(), set()
+    debit_partitions = set()
+    credit_partitions = set()
     for transfer in transfers:
-        payers.add(slots.partition_of(transfer.from_account_id))
-        payees.add(slots.partition_of(transfer.to_account_id))
-    *earlier, last = sorted(payers)
+        debit_partitions.add(slots.partition_of(transfer.from_account_id))
+        credit_partitions.add(slots.partition_of(transfer.to_account_id))
+    *earlier, last = sorted(debit_partitions)
     rounds = [{partition: Sides.DEBITS} for partition in earlier]
-    rounds.append({last: Sides.BOTH if last in payees else Sides.DEBITS})
-    payees.discard(last)
-    if payees:
-        rounds.append(dict.fromkeys(sorted(payees), Sides.CREDITS))
+    last_sides = Sides.BOTH if last in credit_partitions else Sides.DEBITS
+    rounds.append({last: last_sides})
+    credit_partitions.discard(last)
+    if credit_partitions:
+        rounds.append(dict.fromkeys(sorted(credit_partitions), Sides.CREDITS))
     return rounds

@@ -7,6 +7,8 @@ The first failure wins. Ownership comes first, so that a caller learns nothing a
 it may not debit. Sums are Python integers, so they can't overflow before they are checked.
 """
 
+from typing import Final
+
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -24,12 +26,16 @@ from contracts.messages.commands import (
 from contracts.messages.events import Capture, HoldPlaced, Reservation
 from contracts.messages.steps import ReserveShare
 from contracts.rejections import Rejection
+from writer.core.accounts.checks import Verdict
 from writer.core.accounts.layer import AccountLayer
 from writer.core.accounts.reservations import ReservationKind
 from writer.core.accounts.shortfalls import Debit
-from writer.core.rules import Awaits, Blocked
+from writer.core.rules import Awaits, AwaitsRefund, Blocked
 from writer.core.transactions.holds import RESERVATIONS_WAIT_FOR, Holds
 from writer.core.transactions.refunds import Refunds
+
+_FIRST_TRANSFER: Final = 0
+"""The index of the transfer whose payer is the first payer."""
 
 
 class Failure(Struct, frozen=True, array_like=True):
@@ -40,7 +46,7 @@ class Failure(Struct, frozen=True, array_like=True):
 
 
 class Passed(Struct, frozen=True):
-    """Sides of a share that can be reserved: see `ShareReserved`."""
+    """What a share reserves once its checks have passed. `ShareReserved` describes the fields."""
 
     payer_ids: tuple[str, ...]
     reservations: tuple[Reservation, ...]
@@ -63,7 +69,10 @@ class ShareChecks:
     def check(
         self, request: Transaction | ReserveShare, sides: Sides, hold_id: str
     ) -> ShareVerdict:
-        """Check sides of the share. The driver has checked the first payer's key."""
+        """Check the share's debits, its credits, or both, as `sides` says.
+
+        The driver has already checked the first payer's idempotency key.
+        """
         passed = Passed((), (), request.terms)
         if sides is not Sides.CREDITS:
             debits = self._check_debits(request, hold_id)
@@ -74,22 +83,30 @@ class ShareChecks:
             credits_ = self._check_credits(request.transfers, request.terms)
             if isinstance(credits_, Failure):
                 return credits_
-            passed = Passed(passed.payer_ids, merged(passed.reservations, credits_), passed.terms)
+            reservations = merged(passed.reservations, credits_)
+            passed = Passed(passed.payer_ids, reservations, passed.terms)
         return passed
 
     def affordable(self, command: Transaction) -> Transaction | Failure | Blocked | Awaits:
         """Return an `UpTo` transfer with the amount that its payer can pay."""
         (transfer,) = command.transfers
-        payer_id, amount_minor = transfer.from_account_id, transfer.amount_minor
-        debit = Debit(
-            payer_id, transfer.currency, amount_minor, amount_minor, command.transaction_id
+        if reason := self._check_payer(transfer, command.terms):
+            return Failure(reason, _FIRST_TRANSFER)
+        requested = Debit(
+            transfer.from_account_id,
+            transfer.currency,
+            transfer.amount_minor,
+            transfer.amount_minor,  # all of it counts against a spending limit
+            command.transaction_id,
         )
-        found = self._check_payer(transfer, command.terms) or self._layer.checks.affordable(
-            debit, waits_for=RESERVATIONS_WAIT_FOR
-        )
-        if isinstance(found, Debit):
-            return replace(command, transfers=(replace(transfer, amount_minor=found.amount_minor),))
-        return Failure(found, 0) if isinstance(found, Rejection) else found
+        match self._layer.checks.affordable(requested, waits_for=RESERVATIONS_WAIT_FOR):
+            case Debit() as debit:
+                payable = replace(transfer, amount_minor=debit.amount_minor)
+                return replace(command, transfers=(payable,))
+            case Rejection() as reason:
+                return Failure(reason, _FIRST_TRANSFER)
+            case wait:
+                return wait
 
     def payers(self, transaction: OfTransaction) -> dict[str, int]:
         """Return the payers in this partition, each with the index of its first transfer."""
@@ -101,11 +118,14 @@ class ShareChecks:
         return payers
 
     def free_payers(self, transaction: OfTransaction, caller: Caller | None) -> tuple[str, ...]:
-        """Return the payers here, except the first, whose keys a rejection consumes."""
+        """Return the payers here, except the first payer, whose keys a rejection consumes.
+
+        Those are the payers that the caller may debit, and whose keys are still free.
+        """
         return tuple(
             payer_id
             for payer_id, index in self.payers(transaction).items()
-            if index
+            if index != _FIRST_TRANSFER
             and self._owners.may_debit(caller, payer_id)
             and self._layer.keys.lookup((payer_id, transaction.transaction_id)) is None
         )
@@ -119,25 +139,43 @@ class ShareChecks:
         return Capture(hold_id, held_minor, net_debit_minor(transaction.transfers, payer_id))
 
     def _check_debits(self, request: Transaction | ReserveShare, hold_id: str) -> ShareVerdict:
-        payers, terms = self.payers(request), request.terms
+        """Check the payers in this partition, in the order that the module's docstring shows."""
+        payers = self.payers(request)
+        if failure := self._check_payers(request, payers):
+            return failure
+        if hold_id:
+            hold_verdict = self._check_hold(request, hold_id)
+            if hold_verdict is not None:
+                return hold_verdict
+        terms = request.terms
+        if isinstance(terms, Refund):
+            match self._refunds.check(request, terms):
+                case (reason, index):
+                    return Failure(reason, index)
+                case AwaitsRefund() as wait:
+                    return wait
+                case None:
+                    terms = self._refunds.with_totals(request.transfers, terms)
+        return self._check_funds(request, payers, terms, self.capture(request, hold_id))
+
+    def _check_payers(
+        self, request: Transaction | ReserveShare, payers: dict[str, int]
+    ) -> Failure | None:
+        """Check the ownership of all payers, then their idempotency keys, then their accounts."""
         for payer_id, index in payers.items():
             if not self._owners.may_debit(request.caller, payer_id):
                 return Failure(Rejection.ACCOUNT_NOT_OWNED, index)
         for payer_id, index in payers.items():
-            if index and self._layer.keys.lookup((payer_id, request.transaction_id)):
+            if index == _FIRST_TRANSFER:
+                continue  # the driver has checked this key
+            if self._layer.keys.lookup((payer_id, request.transaction_id)):
                 return Failure(Rejection.IDEMPOTENCY_CONFLICT, index)
         for index, transfer in enumerate(request.transfers):
-            if transfer.from_account_id in payers and (
-                reason := self._check_payer(transfer, terms)
-            ):
+            if transfer.from_account_id not in payers:
+                continue
+            if reason := self._check_payer(transfer, request.terms):
                 return Failure(reason, index)
-        if hold_id and (failure := self._check_hold(request, hold_id)):
-            return failure
-        if isinstance(terms, Refund):
-            if found := self._refunds.check(request, terms):
-                return Failure(*found) if isinstance(found, tuple) else found
-            terms = self._refunds.with_totals(request.transfers, terms)
-        return self._check_funds(request, payers, terms, self.capture(request, hold_id))
+        return None
 
     def _check_payer(self, transfer: LinkedTransfer, terms: Terms | None) -> Rejection | None:
         if transfer.from_account_id == transfer.to_account_id:
@@ -149,12 +187,14 @@ class ShareChecks:
     def _check_hold(
         self, transaction: Transaction | ReserveShare, hold_id: str
     ) -> Failure | Awaits | None:
-        transfers, payer_id = transaction.transfers, transaction.from_account_id
+        """Check that the first payer's hold can be captured now, and covers its net debit."""
+        transfers = transaction.transfers
+        payer_id = transaction.from_account_id
         hold = self._holds.find((payer_id, hold_id), transaction.caller)
         if not isinstance(hold, HoldPlaced):
-            return Failure(hold, 0) if isinstance(hold, Rejection) else hold
+            return Failure(hold, _FIRST_TRANSFER) if isinstance(hold, Rejection) else hold
         if exemptions_of(transaction.terms).funds:
-            return None
+            return None  # a forced debit may exceed the hold that it captures
         if net_debit_minor(transfers, payer_id) <= hold.amount_minor:
             return None
         index = _first_uncovered(transfers, payer_id, hold.amount_minor)
@@ -167,61 +207,84 @@ class ShareChecks:
         terms: Terms | None,
         capture: Capture | None,
     ) -> ShareVerdict:
-        """Check every payer even if one must wait, so that no debit queues behind a funded one."""
-        accounts, checks, transfers = self._accounts, self._layer.checks, transaction.transfers
+        """Check each payer's net debit. The earliest failing transfer wins, then the first wait.
+
+        A check also updates a debit's place in its payer's queue for funds. So every payer is
+        checked even if one must wait, or other debits could queue behind one that has its funds.
+        """
+        transfers = transaction.transfers
         failures: list[Failure] = []
-        wait: Blocked | Awaits | None = None
+        first_wait: Blocked | Awaits | None = None
         reservations = []
         for payer_id, index in payers.items():
             net_minor = net_debit_minor(transfers, payer_id)
-            if capture is not None and not index:
-                net_minor = max(net_minor - capture.held_minor, 0)
+            if capture is not None and index == _FIRST_TRANSFER:
+                net_minor = max(net_minor - capture.held_minor, 0)  # what the hold doesn't cover
             currency = transfers[index].currency
-            reservations.append(Reservation(payer_id, currency, net_minor, 0))
+            reservations.append(Reservation(payer_id, currency, net_minor, incoming_minor=0))
             if not net_minor:
                 continue
+
             spent_minor = spending_minor(terms, transfers, payer_id, net_minor)
             debit = Debit(payer_id, currency, net_minor, spent_minor, transaction.transaction_id)
-            found = (
-                checks.forced_debit(debit, waits_for=RESERVATIONS_WAIT_FOR)
-                if exemptions_of(terms).funds
-                else checks.debit(
-                    debit, ReservationKind.HELD_DEBIT, waits_for=RESERVATIONS_WAIT_FOR
-                )
-            )
-            if found is Rejection.INSUFFICIENT_FUNDS:
-                available_minor = accounts.available_minor(accounts.numbers[payer_id])
-                failures.append(
-                    Failure(found, _first_uncovered(transfers, payer_id, available_minor))
-                )
-            elif isinstance(found, Rejection):
-                failures.append(Failure(found, index))
-            else:
-                wait = wait or found
+            verdict = self._check_debit(debit, terms)
+            if verdict is Rejection.INSUFFICIENT_FUNDS:
+                available_minor = self._accounts.available_minor(self._accounts.numbers[payer_id])
+                uncovered_index = _first_uncovered(transfers, payer_id, available_minor)
+                failures.append(Failure(verdict, uncovered_index))
+            elif isinstance(verdict, Rejection):
+                failures.append(Failure(verdict, index))
+            elif first_wait is None:
+                first_wait = verdict  # still None if the debit has passed
+
         if failures:
             return min(failures, key=lambda failure: failure.transfer_index)
-        return wait or Passed(tuple(payers), tuple(reservations), terms)
+        if first_wait is not None:
+            return first_wait
+        return Passed(tuple(payers), tuple(reservations), terms)
+
+    def _check_debit(self, debit: Debit, terms: Terms | None) -> Verdict:
+        checks = self._layer.checks
+        if exemptions_of(terms).funds:
+            return checks.forced_debit(debit, waits_for=RESERVATIONS_WAIT_FOR)
+        return checks.debit(debit, ReservationKind.HELD_DEBIT, waits_for=RESERVATIONS_WAIT_FOR)
 
     def _check_credits(
         self, transfers: tuple[LinkedTransfer, ...], terms: Terms | None
     ) -> tuple[Reservation, ...] | Failure:
-        found: dict[str, Reservation] = {}
+        """Return a reservation for each payee in this partition, or the first credit that fails."""
+        reservations: dict[str, Reservation] = {}
         for index, transfer in enumerate(transfers):
-            payee_id, currency = transfer.to_account_id, transfer.currency
+            payee_id = transfer.to_account_id
             if not self._owners.is_here(payee_id):
                 continue
-            sum_minor = transfer.amount_minor
-            if payee_id in found:
-                sum_minor += found[payee_id].incoming_minor
-            passing_minor = min(_paid_minor(transfers, payee_id), sum_minor)
-            room_minor = max(capped_minor(terms, index, sum_minor) - passing_minor, 0)
-            exempt_minor = sum_minor - room_minor
-            if reason := self._layer.checks.credit(
-                payee_id, currency, sum_minor, ReservationKind.CREDIT, exempt_minor=exempt_minor
-            ):
+            # Each transfer is checked together with the earlier ones to the same payee.
+            incoming_minor = transfer.amount_minor
+            if payee_id in reservations:
+                incoming_minor += reservations[payee_id].incoming_minor
+
+            # A maximum balance applies neither to what the payee pays out again in this
+            # transaction, nor to what the terms of a refund exempt.
+            passing_minor = min(_paid_minor(transfers, payee_id), incoming_minor)
+            needs_room_minor = max(capped_minor(terms, index, incoming_minor) - passing_minor, 0)
+            currency = transfer.currency
+            reason = self._layer.checks.credit(
+                payee_id,
+                currency,
+                incoming_minor,
+                ReservationKind.CREDIT,
+                exempt_minor=incoming_minor - needs_room_minor,
+            )
+            if reason:
                 return Failure(reason, index)
-            found[payee_id] = Reservation(payee_id, currency, 0, sum_minor, passing_minor)
-        return tuple(found.values())
+            reservations[payee_id] = Reservation(
+                payee_id,
+                currency,
+                held_minor=0,
+                incoming_minor=incoming_minor,
+                passing_minor=passing_minor,
+            )
+        return tuple(reservations.values())
 
 
 def merged(
@@ -230,23 +293,26 @@ def merged(
     """Return the reservations of both sides, with one for each account."""
     if not debits:
         return credits_
-    found = {each.account_id: each for each in debits}
-    for each in credits_:
-        held_minor = found[each.account_id].held_minor if each.account_id in found else 0
-        found[each.account_id] = replace(each, held_minor=held_minor)
-    return tuple(found.values())
+    by_account = {debit.account_id: debit for debit in debits}
+    for credit in credits_:
+        debit = by_account.get(credit.account_id)
+        held_minor = 0 if debit is None else debit.held_minor
+        by_account[credit.account_id] = replace(credit, held_minor=held_minor)
+    return tuple(by_account.values())
 
 
 def _paid_minor(transfers: tuple[LinkedTransfer, ...], account_id: str) -> int:
-    return sum(each.amount_minor for each in transfers if each.from_account_id == account_id)
+    """Return the sum of an account's debits in a transaction."""
+    return sum(leg.amount_minor for leg in transfers if leg.from_account_id == account_id)
 
 
 def _first_uncovered(transfers: tuple[LinkedTransfer, ...], payer_id: str, funds_minor: int) -> int:
     """Return the index of the first debit that a payer's funds and all its credits don't cover."""
-    funds_minor += sum(each.amount_minor for each in transfers if each.to_account_id == payer_id)
+    received_minor = sum(leg.amount_minor for leg in transfers if leg.to_account_id == payer_id)
+    left_minor = funds_minor + received_minor
     for index, transfer in enumerate(transfers):
         if transfer.from_account_id == payer_id:
-            funds_minor -= transfer.amount_minor
-            if funds_minor < 0:
+            left_minor -= transfer.amount_minor
+            if left_minor < 0:
                 return index
     raise AssertionError("the net debit exceeds the funds")

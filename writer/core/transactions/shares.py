@@ -45,7 +45,7 @@ class Share(Struct, frozen=True, array_like=True):
     sides: Sides
     reservations: tuple[Reservation, ...]
     sequence: int
-    """Sequence of its first reservation."""
+    """Sequence of the event that reserved the share's first side."""
     terms: Terms | None
 
 
@@ -65,19 +65,25 @@ class Shares:
     # --- decide ---
 
     def decide(self, request: ShareRequest, hold_id: str = "") -> Event | Blocked | Awaits | None:
-        """Return the event that a request causes, or None for a duplicate."""
+        """Return the event that a request causes, or None for a duplicate.
+
+        Only the driver passes `hold_id`, the hold that the transaction captures.
+        """
         key = key_of(request)
         share = self.reserved.get(key)
         if share is None and self._outcomes.find_tombstone(key) is not None:
-            return None
+            return None  # the share has ended
         match request:
             case ReserveShare():
-                is_duplicate = share is not None and share.sides & request.sides
-                return None if is_duplicate else self._reserve(request, hold_id)
+                if share is not None and share.sides & request.sides:
+                    return None  # these sides are reserved already
+                return self._reserve(request, hold_id)
             case PostShare():
-                # Only a stale leader, whose events would be fenced, can lack a reservation.
-                is_whole = share is not None and not self._lacks_credits(request, share)
-                return self.posted(request) if is_whole else None
+                # The driver commits only when all sides are reserved. A leader that lacks a
+                # reservation is therefore stale, and its events would be fenced.
+                if share is None or self._lacks_credits(request, share):
+                    return None
+                return self.posted(request)
             case ReleaseShare():
                 failure = Failure(request.reason, request.transfer_index)
                 return self.released(request, failure, request.caller)
@@ -101,6 +107,7 @@ class Shares:
     ) -> ShareReleased:
         """Return the event that ends a share without posting it."""
         share = self.reserved.get(key_of(transaction))
+        # A reservation consumes its payers' keys. If there was none, this event consumes them.
         return ShareReleased(
             transaction.transaction_id,
             transaction.transfers,
@@ -111,19 +118,32 @@ class Shares:
         )
 
     def respond(self, request: ShareRequest, partition: int) -> ShareResponse | None:
-        """Return the share's state after a request was decided; None if there is none."""
+        """Return the share's state after a request was decided.
+
+        Return None if the share is neither reserved nor ended.
+        """
         key = key_of(request)
-        head = (*key, partition, len(request.transfers), type(request) is ReserveShare)
+        transfer_count = len(request.transfers)
+        may_decide = type(request) is ReserveShare
         share = self.reserved.get(key)
         if share is not None:
-            return ShareResponse(*head, share.sides)
-        end = self._outcomes.find_tombstone(key)
-        if end is None:
+            return ShareResponse(*key, partition, transfer_count, may_decide, share.sides)
+        tombstone = self._outcomes.find_tombstone(key)
+        if tombstone is None:
             return None
-        return ShareResponse(*head, Sides.NONE, end.sequence, end.reason, end.transfer_index)
+        return ShareResponse(
+            *key,
+            partition,
+            transfer_count,
+            may_decide,
+            Sides.NONE,
+            tombstone.sequence,
+            tombstone.reason,
+            tombstone.transfer_index,
+        )
 
     def respond_waiting(self, request: ReserveShare, partition: int) -> ShareResponse:
-        """Return the response for a share whose debits wait. It names the first of them."""
+        """Return the response for a share whose debits wait, with the index of its first debit."""
         return ShareResponse(
             *key_of(request),
             partition,
@@ -136,7 +156,8 @@ class Shares:
     def _reserve(self, request: ReserveShare, hold_id: str) -> Event | Blocked | Awaits:
         verdict = self.checks.check(request, request.sides, hold_id)
         if isinstance(verdict, Passed):
-            transfers = request.transfers if _debits_refund(request) else ()
+            # Applying the event takes the transfers only to put a refund in flight.
+            transfers = request.transfers if _refund_terms(request) else ()
             return ShareReserved(
                 *key_of(request),
                 request.sides,
@@ -150,68 +171,78 @@ class Shares:
         return verdict
 
     def _lacks_credits(self, transaction: OfTransaction, share: Share) -> bool:
-        return share.sides is Sides.DEBITS and any(
-            self._owners.is_here(transfer.to_account_id) for transfer in transaction.transfers
-        )
+        """Return whether a share has payees, but only its debits are reserved."""
+        if share.sides is not Sides.DEBITS:
+            return False
+        return any(self._owners.is_here(leg.to_account_id) for leg in transaction.transfers)
 
     # --- evolve: the caller applies the event's postings ---
 
     def reserve(self, event: TransactionBegun | ShareReserved, sequence: int) -> None:
         """Add reserved sides to a share, and consume its payers' keys."""
-        key, added = key_of(event), Share(event.sides, event.reservations, sequence, event.terms)
+        key = key_of(event)
         debits = self.reserved.get(key)
+        added = Share(event.sides, event.reservations, sequence, event.terms)
         self.restore(key, added)
-        if debits is not None:
+        if debits is not None:  # an earlier round reserved the debits, and this one the credits
             assert (debits.sides, added.sides) == (Sides.DEBITS, Sides.CREDITS), "debits come first"
             reservations = merged(debits.reservations, added.reservations)
             self.reserved[key] = Share(Sides.BOTH, reservations, debits.sequence, debits.terms)
-        if refund := _debits_refund(event):
+        if refund := _refund_terms(event):
             self._refunds.reserve(event.transfers, refund)
         self.consume(key, event.payer_ids, sequence)
 
     def restore(self, key: IdempotencyKey, share: Share) -> None:
         """Add a share, and record what it sets aside."""
         self.reserved[key] = share
-        for reservation in self._set_aside(share.reservations):
-            self._reservations.add(*reservation, key, share.sequence)
+        for kind, account, amount_minor in self._set_aside(share.reservations):
+            self._reservations.add(kind, account, amount_minor, key, share.sequence)
 
     def end(self, event: SharePosted | ShareReleased, sequence: int, *, is_driver: bool) -> None:
-        """Forget a share's reservations, and leave its tombstone."""
+        """Forget a share's reservations, and leave its tombstone unless this is the driver."""
         key = key_of(event)
-        share = self.reserved.pop(key, None)
+        is_posted = type(event) is SharePosted
+        share = self.reserved.pop(key, None)  # None if it is released before any reservation
         assert event.reservations == (share.reservations if share else ()), "all is released"
-        for reservation in self._set_aside(event.reservations):
-            self._reservations.remove(*reservation, key, is_undone=type(event) is ShareReleased)
-        if share and (refund := _debits_refund(share)):
-            self._refunds.end(event.transfers, refund, is_posted=type(event) is SharePosted)
-        tombstone = Tombstone(sequence, None, 0)
+        for kind, account, amount_minor in self._set_aside(event.reservations):
+            self._reservations.remove(kind, account, amount_minor, key, is_undone=not is_posted)
+        refund = None if share is None else _refund_terms(share)
+        if refund is not None:
+            self._refunds.end(event.transfers, refund, is_posted=is_posted)
+
         if isinstance(event, ShareReleased):
             self.consume(key, event.payer_ids, sequence)
             tombstone = Tombstone(sequence, event.reason, event.transfer_index)
+        else:
+            tombstone = Tombstone(sequence, reason=None, transfer_index=0)
         if not is_driver:
             self._outcomes.put_tombstone(key, tombstone)
 
     def consume(self, key: IdempotencyKey, payer_ids: tuple[str, ...], sequence: int) -> None:
         """Consume a transaction's id for payers, except for its first payer, whose key is `key`."""
+        first_payer_id, transaction_id = key
         for payer_id in payer_ids:
-            if payer_id != key[0]:
-                self._outcomes.consume((payer_id, key[1]), sequence)
+            if payer_id != first_payer_id:
+                self._outcomes.consume((payer_id, transaction_id), sequence)
 
     def _set_aside(
         self, reservations: tuple[Reservation, ...]
     ) -> Iterator[tuple[ReservationKind, int, int]]:
-        """Yield the kind, account and amount of all that a share sets aside."""
-        for each in reservations:
-            number = self._accounts.numbers[each.account_id]
-            if each.held_minor:
-                yield ReservationKind.HELD_DEBIT, number, each.held_minor
-            if gain_minor := each.incoming_minor - each.passing_minor:
+        """Yield the kind, account number and amount of all that a share sets aside."""
+        for reservation in reservations:
+            number = self._accounts.numbers[reservation.account_id]
+            if reservation.held_minor:
+                yield ReservationKind.HELD_DEBIT, number, reservation.held_minor
+            gain_minor = reservation.incoming_minor - reservation.passing_minor
+            if gain_minor:
                 yield ReservationKind.CREDIT, number, gain_minor
-            if each.passing_minor:
-                yield ReservationKind.PASSING_CREDIT, number, each.passing_minor
+            if reservation.passing_minor:
+                yield ReservationKind.PASSING_CREDIT, number, reservation.passing_minor
 
 
-def _debits_refund(share: Share | ReserveShare | TransactionBegun | ShareReserved) -> Refund | None:
-    """Return the terms of a refund if these sides of a share include its debits."""
+def _refund_terms(share: Share | ReserveShare | TransactionBegun | ShareReserved) -> Refund | None:
+    """Return a share's terms if it belongs to a refund and its sides include the debits."""
     terms = share.terms
-    return terms if isinstance(terms, Refund) and share.sides is not Sides.CREDITS else None
+    if isinstance(terms, Refund) and share.sides is not Sides.CREDITS:
+        return terms
+    return None

@@ -23,6 +23,7 @@ class Timer(Struct):
     ticks: int = 0
     """Ticks since the latest requests were first sent."""
     waited_ticks: int = 0
+    """Ticks during which a share was known to wait, summed over all rounds."""
     is_waiting: bool = False
     """Whether a share was reported to wait since its request was last due."""
 
@@ -41,7 +42,8 @@ class Timer(Struct):
         is_due = count_tick(self, SHARE_RESEND_TICKS_MAX)
         if self.is_waiting:
             self.waited_ticks += 1
-            is_due = is_due or self.is_expired
+            if self.is_expired:
+                is_due = True  # only a response can abort the transaction, so ask for one now
         if is_due:
             self.is_waiting = False
         return is_due
