@@ -47,11 +47,14 @@ _PAYEE_RESERVES: Final = {
     BranchState.RESERVED: ReservationKind.CREDIT,
     BranchState.LOCKED: ReservationKind.CREDIT_VOTE,
 }
-"""What each branch sets aside on its account, by its state."""
+"""What the payer's and the payee's branch set aside on their accounts, by the branch's state."""
+
+_LONG_AGO: Final = 0
+"""Stands for the sequence of a reservation that was made before a snapshot."""
 
 
 class Branch(Struct, array_like=True):
-    """One branch of an unfinished transfer. The payee's needs to know no more than this."""
+    """One branch of an unfinished transfer. The payee's branch has only these fields."""
 
     from_account_id: str
     to_account_id: str
@@ -63,7 +66,7 @@ class Branch(Struct, array_like=True):
 
 
 class PayerBranch(Branch):
-    """The branch that claims a transfer's idempotency key, and has its outcome."""
+    """The payer's branch, which claims the transfer's idempotency key and records its outcome."""
 
     coordination: Coordination
     started_at_ms: int
@@ -92,15 +95,15 @@ class Branches:
         self.payees: dict[IdempotencyKey, Branch] = {}
         """Branches of transfers whose payee is here."""
         self._occupancy = defaultdict[int, Occupancy](lambda: Occupancy(DESTINATION_TRANSFERS_MAX))
-        """The payers' branches, by the payee's partition. Only the leader that started a transfer
-        knows its caller.
+        """Counts the payers' branches by caller, for each payee's partition. Only the leader that
+        started a transfer knows its caller, so a replayed one counts for the unknown caller "".
         """
         self._reservation_ends_ms: dict[IdempotencyKey, int] = {}
-        """When reservations expire, Unix ms. Sorted, because all have the same lifetime."""
+        """When each held debit expires, Unix ms. Sorted, because all have the same lifetime."""
 
     @property
     def full(self) -> list[FullDestination]:
-        """The destinations to which nobody, or not their heaviest caller, can start a transfer."""
+        """The destinations that have no room for anyone, or none for their heaviest caller."""
         full: list[FullDestination] = []
         for receiver, occupancy in self._occupancy.items():
             caller = occupancy.heaviest_caller
@@ -133,22 +136,30 @@ class Branches:
         # The funds check runs although the start moves no money. Otherwise a client could probe
         # with amounts it does not have, and infer the payee's balance from the rejections.
         verdict = self._layer.checks.debit(debit_of(command), None, waits_for=())
-        return verdict or TransferStarted(*content_of(command), command.coordination, command.memo)
+        if verdict:
+            return verdict
+        return TransferStarted(*content_of(command), command.coordination, command.memo)
 
     def decide(self, request: TakeStep) -> Event | Blocked | Awaits | None:
         """Return the event that a step causes, or None if it was already taken or rejected."""
         state = self._state(request)
         move = MOVES.get((state, request.step))
-        if move is None or (state is BranchState.ABSENT and self._outcomes.find(*key_of(request))):
+        if move is None:
             return None
-        reason = self._check(request, move) if move.may_be_rejected else None
-        if isinstance(reason, Wait):
-            return reason
+        if state is BranchState.ABSENT and self._outcomes.find(*key_of(request)):
+            return None  # the branch is absent because it has ended
+
+        verdict = self._check(request, move) if move.may_be_rejected else None
+        if isinstance(verdict, Wait):
+            return verdict
+
+        # The payee's branch only takes or rejects steps. The payer's also ends the transfer, if it
+        # rejects a step or takes its last one.
         if request.step in CREDIT_STEPS:
-            if reason is not None:
-                return StepRejected(request.step, *content_of(request), reason, request.memo)
-        elif reason is not None:
-            return TransferFinished(*key_of(request), request.step, reason)
+            if verdict is not None:
+                return StepRejected(request.step, *content_of(request), verdict, request.memo)
+        elif verdict is not None:
+            return TransferFinished(*key_of(request), request.step, verdict)
         elif move.to in FINAL:
             aborts = move.to is BranchState.UNDONE
             assert aborts == (request.reason is not None), "an abort has a reason"
@@ -156,15 +167,19 @@ class Branches:
         return StepTaken(request.step, *content_of(request), request.memo)
 
     def _check(self, request: TakeStep, move: Move) -> Verdict:
-        """Check a branch's first step. Later ones take nothing that a 2PC vote could rely on."""
-        checks, payee_id = self._layer.checks, request.to_account_id
+        """Check a branch's first step.
+
+        Later steps take nothing that a 2PC vote could rely on, so they need not wait for its lock.
+        """
+        checks = self._layer.checks
         if not move.receives:
             return checks.debit(debit_of(request), _PAYER_RESERVES[move.to])
+        payee_id = request.to_account_id
         reserves = _PAYEE_RESERVES.get(move.to)
-        if reserves is ReservationKind.CREDIT_VOTE and (
-            blocked := self._layer.reservations.blocked(payee_id)
-        ):
-            return blocked  # an account has one vote at a time
+        if reserves is ReservationKind.CREDIT_VOTE:
+            blocked = self._layer.reservations.blocked(payee_id)
+            if blocked:
+                return blocked  # an account has one vote at a time
         return checks.credit(payee_id, request.currency, request.amount_minor, reserves)
 
     def respond(self, request: TakeStep, event: Event | None) -> StepResponse | None:
@@ -174,22 +189,25 @@ class Branches:
         """
         if event is None:
             return self._replay_response(request)
+        # A reason in the response means that the step was rejected. The event of an aborting step
+        # has a reason too, but that is the transfer's: the step itself was taken.
+        is_aborting = request.step in ABORTING_STEPS
         reason = None
-        if (
-            isinstance(event, StepRejected | TransferFinished)
-            and request.step not in ABORTING_STEPS
-        ):
+        if isinstance(event, StepRejected | TransferFinished) and not is_aborting:
             reason = event.reason
         return StepResponse(request.step, *key_of(request), reason)
 
     def _replay_response(self, request: TakeStep) -> StepResponse | None:
-        outcome = self._outcomes.find(*key_of(request))
-        if outcome is None:
+        """Return the response to a step that caused no event; None if it arrived out of order."""
+        key = key_of(request)
+        outcome = self._outcomes.find(*key)
+        if outcome is None:  # the branch has not ended
             is_taken = (self._state(request), request.step) in ALREADY_TAKEN
-            return StepResponse(request.step, *key_of(request), None) if is_taken else None
-        if request.step in ABORTING_STEPS:
-            return StepResponse(request.step, *key_of(request), None) if outcome.reason else None
-        return StepResponse(request.step, *key_of(request), outcome.reason)
+        elif request.step in ABORTING_STEPS:
+            is_taken = outcome.reason is not None  # a branch that has failed needs no abort
+        else:
+            return StepResponse(request.step, *key, outcome.reason)
+        return StepResponse(request.step, *key, None) if is_taken else None
 
     def _state(self, request: TakeStep) -> BranchState:
         branch = self._find(key_of(request))
@@ -204,9 +222,9 @@ class Branches:
     def requests_of(self, branches: Iterable[PayerBranch]) -> list[Outgoing]:
         """Return a request to the coordinator for each branch that has taken no step yet."""
         return [
-            Outgoing(COORDINATOR, self._request(each))
-            for each in branches
-            if each.state is BranchState.STARTED
+            Outgoing(COORDINATOR, self._request(branch))
+            for branch in branches
+            if branch.state is BranchState.STARTED
         ]
 
     def _request(self, branch: PayerBranch) -> Coordinate:
@@ -228,11 +246,12 @@ class Branches:
         if state in FINAL:
             assert key not in self.payers, "a payer's branch ends with the transfer"
             self.payees.pop(key, None)
-            aborted = state is BranchState.UNDONE
-            self._outcomes.insert(event, sequence, Rejection.CANCELLED if aborted else None)
+            reason = Rejection.CANCELLED if state is BranchState.UNDONE else None
+            self._outcomes.insert(event, sequence, reason)
             return
-        if branch is None:
-            branch = self.payees[key] = Branch(*content_of(event), event.memo, state)
+        if branch is None:  # the first step of the payee's branch
+            branch = Branch(*content_of(event), event.memo, state)
+            self.payees[key] = branch
         elif isinstance(branch, PayerBranch):
             branch.ticks = 0
         branch.state = state
@@ -250,22 +269,26 @@ class Branches:
         self._layer.keys.finish(key, sequence, event.reason)
 
     def _add(self, branch: PayerBranch) -> None:
-        self.payers[key_of(branch)] = branch
-        self._occupancy_of(branch).add(key_of(branch), "")
-        self._layer.keys.claim(key_of(branch), self._outcomes.content(branch))
-        self._reserve(branch, 0)
+        """Add a payer's branch that is new or restored, and put its idempotency key in flight."""
+        key = key_of(branch)
+        self.payers[key] = branch
+        self._occupancy_of(branch).add(key, "")  # on the leader, `after_start` names the caller
+        self._layer.keys.claim(key, self._outcomes.content(branch))
+        self._reserve(branch, _LONG_AGO)  # a new branch sets nothing aside yet
 
     def _post(self, event: BranchEvent, branch: Branch | None) -> BranchState:
         """Apply an event's postings, end the branch's reservation, and return its new state."""
         self._accounts.post(branch_postings(event, branch))
         state = move_of(event, branch).to
-        if branch is not None and (reservation := self._reservation(branch)):
+        if branch is None:
+            return state
+        if reservation := self._reservation(branch):
             self._layer.reservations.remove(*reservation, is_undone=state is BranchState.UNDONE)
             self._reservation_ends_ms.pop(key_of(branch), None)
         return state
 
     def _reserve(self, branch: Branch, sequence: int) -> None:
-        """Record what a branch sets aside in its state. `sequence` is 0 if it is long past."""
+        """Record what a branch sets aside in its current state, since the event at `sequence`."""
         if reservation := self._reservation(branch):
             self._layer.reservations.add(*reservation, sequence)
 
@@ -273,32 +296,33 @@ class Branches:
         self, branch: Branch
     ) -> tuple[ReservationKind, int, int, IdempotencyKey] | None:
         """Return the kind, account, amount and key of what a branch sets aside, if anything."""
-        is_payers = isinstance(branch, PayerBranch)
-        kind = (_PAYER_RESERVES if is_payers else _PAYEE_RESERVES).get(branch.state)
+        if isinstance(branch, PayerBranch):
+            kind = _PAYER_RESERVES.get(branch.state)
+            account_id = branch.from_account_id
+        else:
+            kind = _PAYEE_RESERVES.get(branch.state)
+            account_id = branch.to_account_id
         if kind is None:
             return None
-        account = self._accounts.numbers[
-            branch.from_account_id if is_payers else branch.to_account_id
-        ]
-        return kind, account, branch.amount_minor, key_of(branch)
+        return kind, self._accounts.numbers[account_id], branch.amount_minor, key_of(branch)
 
     # --- snapshots ---
 
     def dump_state(self) -> Iterator[bytes]:
         """Return one lazily encoded chunk. Branches are mutable, so they are copied now."""
-        frozen = _Snapshot(
+        snapshot = _Snapshot(
             payers=[replace(branch, ticks=0) for branch in self.payers.values()],
-            payees=[*map(replace, self.payees.values())],
-            reservation_ends_ms=[*self._reservation_ends_ms.items()],
+            payees=[replace(branch) for branch in self.payees.values()],
+            reservation_ends_ms=list(self._reservation_ends_ms.items()),
         )
-        return map(msgpack.encode, [frozen])
+        return map(msgpack.encode, [snapshot])
 
     def load_state(self, chunk: bytes) -> None:
         """Restore the output of `dump_state`, after the accounts."""
-        frozen = msgpack.decode(chunk, type=_Snapshot)
-        for payers in frozen.payers:
-            self._add(payers)
-        for branch in frozen.payees:
-            self.payees[key_of(branch)] = branch
-            self._reserve(branch, 0)
-        self._reservation_ends_ms.update(frozen.reservation_ends_ms)
+        snapshot = msgpack.decode(chunk, type=_Snapshot)
+        for payer_branch in snapshot.payers:
+            self._add(payer_branch)
+        for payee_branch in snapshot.payees:
+            self.payees[key_of(payee_branch)] = payee_branch
+            self._reserve(payee_branch, _LONG_AGO)
+        self._reservation_ends_ms.update(snapshot.reservation_ends_ms)

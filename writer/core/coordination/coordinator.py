@@ -58,7 +58,10 @@ class CoordinatedTransfer(Struct, array_like=True):
 
 
 class Coordinator:
-    """The coordinator's rules, and the state derived from its events."""
+    """The coordinator's rules, and the state derived from its events.
+
+    The machine runs it like a `writer.core.partition.Partition`, whose interface it has.
+    """
 
     def __init__(self, slots: SlotMap) -> None:
         self._slots = slots
@@ -66,39 +69,42 @@ class Coordinator:
         self.running: dict[IdempotencyKey, CoordinatedTransfer] = {}
         """Unfinished transfers, the oldest first."""
         self._occupancy = defaultdict[int, Occupancy](lambda: Occupancy(DESTINATION_TRANSFERS_MAX))
-        """The same transfers, by the payee's partition. Only the leader that began a transfer knows
-        its caller.
+        """Counts the same transfers by caller, for each payee's partition. Only the leader that
+        began a transfer knows its caller, so a replayed one counts for the unknown caller "".
         """
         self.unlocked: list[int] = []
+        """Always empty, because the coordinator has no accounts to lock."""
         self._overdue: dict[IdempotencyKey, None] = {}
         """Timed-out transfers, to abort once a commit group has room. Not derived from events."""
 
     @property
     def unfinished_count(self) -> int:
-        """See Partition."""
+        """Number of transfers that the coordinator drives."""
         return len(self.running)
 
     @property
     def oldest_started_at_ms(self) -> int:
-        """See Partition."""
+        """When the oldest unfinished transfer was begun, Unix ms; 0 if there is none."""
         oldest = next(iter(self.running.values()), None)
         return 0 if oldest is None else oldest.begun_at_ms
 
     def due(self, _at_ms: int) -> list[Event]:
-        """See Partition. Transfers that waited too long for a try or a vote are aborted."""
+        """Return the events that abort transfers which waited too long for a try or a vote."""
         return [CoordinationTimedOut(*key) for key in islice(self._overdue, DUE_EVENTS_MAX)]
 
     def keys(self, message: Message) -> list[bytes]:
-        """See Partition."""
-        return [self.outcomes.fingerprint(*key_of(message))] if type(message) is Coordinate else []
+        """Return the fingerprints of the idempotency keys that deciding a message may look up."""
+        if type(message) is not Coordinate:
+            return []
+        return [self.outcomes.fingerprint(*key_of(message))]
 
     def decide(self, message: Message) -> Event | None:
-        """See Partition."""
+        """Return the event that a message causes; None if it changes nothing."""
         match message:
             case Coordinate():
                 key = key_of(message)
                 if key in self.running or self.outcomes.find(*key) is not None:
-                    return None
+                    return None  # a duplicate
                 if not self._occupancy_of(message).has_room(message.caller_name):
                     return None  # the payer's partition will resend it
                 return CoordinationBegun(*content_of(message), message.coordination, message.memo)
@@ -118,11 +124,11 @@ class Coordinator:
         return StepResponseRecorded(*key, response.step, response.reason)
 
     def allows(self, _caller: Caller, _event: Event) -> bool:
-        """See Partition. The payer's partition has checked the caller."""
+        """Return True, because the payer's partition has checked the caller."""
         return True
 
     def evolve(self, event: Event, sequence: int, at_ms: int) -> None:
-        """See Partition."""
+        """Apply an event to the state. This never rejects."""
         match event:
             case EpochOpened():
                 self.outcomes.set_key(event.fingerprint_key)
@@ -132,29 +138,27 @@ class Coordinator:
                 self._begin(event, at_ms)
             case StepResponseRecorded():
                 running = self.running[key_of(event)]
-                running.reason = running.reason or event.reason
+                running.reason = running.reason or event.reason  # the first reason stays
                 self._enter(running, _phase_after(running, event), sequence)
             case CoordinationTimedOut():
                 running = self.running[key_of(event)]
                 running.reason = running.reason or Rejection.COORDINATION_TIMED_OUT
-                self._enter(
-                    running, PROTOCOLS[running.coordination].timed_out(running.phase), sequence
-                )
+                phase = PROTOCOLS[running.coordination].timed_out(running.phase)
+                self._enter(running, phase, sequence)
             case _:
                 raise AssertionError("an account partition's event in the coordinator's journal")
 
     def _begin(self, event: CoordinationBegun, at_ms: int) -> None:
-        phase = PROTOCOLS[event.coordination].first_phase(
-            event.from_account_id, event.to_account_id
-        )
+        protocol = PROTOCOLS[event.coordination]
+        phase = protocol.first_phase(event.from_account_id, event.to_account_id)
         running = CoordinatedTransfer(
             *content_of(event), event.memo, event.coordination, at_ms, phase
         )
         self.running[key_of(event)] = running
-        self._occupancy_of(event).add(key_of(event), "")
+        self._occupancy_of(event).add(key_of(event), "")  # on the leader, `after` names the caller
 
     def _enter(self, running: CoordinatedTransfer, phase: Phase | None, sequence: int) -> None:
-        """Go to the next phase. The last one ends the transfer."""
+        """Go to the next phase. A phase that awaits no response ends the transfer."""
         assert phase is not None, "an event leads to another phase"
         key = key_of(running)
         running.phase = phase
@@ -166,33 +170,32 @@ class Coordinator:
             self.outcomes.insert(running, sequence, running.reason)
 
     def after(self, message: Message | None, event: Event | None) -> Iterable[Outgoing]:
-        """See Partition."""
+        """Return the steps to request once an evolved event is durable."""
         if isinstance(message, Coordinate) and isinstance(event, CoordinationBegun):
             self._occupancy_of(message).add(key_of(message), message.caller_name)
-        if isinstance(event, CoordinationBegun | StepResponseRecorded | CoordinationTimedOut):
-            running = self.running.get(key_of(event))
-            # After the first of two responses, there is nothing new to request.
-            return (
-                ()
-                if running is None or _is_stage_partly_done(running)
-                else self._requests_of([running])
-            )
-        return ()
+        if not isinstance(event, CoordinationBegun | StepResponseRecorded | CoordinationTimedOut):
+            return ()
+        running = self.running.get(key_of(event))
+        if running is None:
+            return ()  # the event has ended the transfer
+        if _is_stage_partly_done(running):
+            return ()  # the stage's other step has been requested already
+        return self._requests_of([running])
 
     def pending_requests(self) -> Iterable[Outgoing]:
-        """See Partition."""
+        """Return every request that the partitions have yet to respond to."""
         return self._requests_of(self.running.values())
 
     def check(self) -> None:
-        """See Partition. The coordinator has no money to check."""
+        """Do nothing, because the coordinator has no money to check."""
 
     def dump_state(self) -> Iterator[bytes]:
-        """See Partition. Transfers are mutable, so they are copied."""
+        """Return the state as lazily encoded chunks. Transfers are mutable, so they are copied."""
         running = [replace(transfer, ticks=0) for transfer in self.running.values()]
         return chain([self.outcomes.dump_state()], map(msgpack.encode, [running]))
 
     def load_state(self, chunks: Iterator[bytes]) -> None:
-        """See Partition."""
+        """Restore the output of `dump_state` into a fresh coordinator."""
         self.outcomes.load_state(next(chunks))
         for running in msgpack.decode(next(chunks), type=list[CoordinatedTransfer]):
             self.running[key_of(running)] = running
@@ -202,10 +205,11 @@ class Coordinator:
         return self._occupancy[self._slots.partition_of(transfer.to_account_id)]
 
     def tick(self) -> list[Outgoing]:
-        """See Partition. Also mark the transfers that have timed out."""
+        """Count a tick, mark the transfers that have timed out, and return the overdue requests."""
         to_resend = [running for running in self.running.values() if count_tick(running)]
         for key, running in self.running.items():
             is_late = running.ticks >= STEP_RESPONSE_TICKS_MAX
+            # `timed_out` returns the phase after a timeout, or None if this phase never times out.
             if is_late and PROTOCOLS[running.coordination].timed_out(running.phase):
                 self._overdue[key] = None
         return self._requests_of(to_resend)
@@ -233,5 +237,7 @@ def _phase_after(
 
 
 def _is_stage_partly_done(running: CoordinatedTransfer) -> bool:
+    """Return whether some steps of a transfer's current stage have had their response."""
     phase = running.phase
-    return phase.awaited != PROTOCOLS[running.coordination].stages[phase.stage].steps
+    stage = PROTOCOLS[running.coordination].stages[phase.stage]
+    return phase.awaited != stage.steps
