@@ -16,7 +16,8 @@ def decide_definition(command: DefineAsset, partition: int, assets: Assets) -> E
     """Return the event that a definition causes in a partition that has these assets."""
     if partition != ASSET_PARTITION:
         return AssetDefinitionRejected(command.code, Rejection.WRONG_PARTITION)
-    if (known := assets.get(command.code)) is not None:
+    known = assets.get(command.code)
+    if known is not None:
         if known.decimals == command.decimals:
             return AssetDefinitionDeduplicated(command.code, known.sequence)
         return AssetDefinitionRejected(command.code, Rejection.ASSET_EXISTS)

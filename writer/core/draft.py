@@ -11,10 +11,11 @@ from contracts.messages.frames import Source
 from writer.core.rules import Outgoing
 
 
-class _Sender(Struct):
-    """The sender of consecutive events. It becomes a `Source`."""
+class _Run(Struct):
+    """A run of events that consecutive messages of one sender caused. It becomes a `Source`."""
 
     sender_id: str
+    """Empty if the events have no sender, as when time caused them."""
     first_number: int
     count: int
 
@@ -26,11 +27,12 @@ class Draft:
         self.now_ms = now_ms
         """The writer's time, Unix ms."""
         self.sequence = tip.sequence
+        """Sequence of the last event added."""
         self.at_ms = at_ms
         """Time of the events, Unix ms: the writer's, or the partition's if that is ahead."""
         self.events: list[Event] = []
         self.outgoing: list[Outgoing] = []
-        self._senders: list[_Sender] = []
+        self._runs: list[_Run] = []
         self._callers: dict[Caller, int] = {}
         """Caller → its 1-based index in the frame's `callers`."""
         self._caller_indexes: dict[int, int] = {}
@@ -43,30 +45,33 @@ class Draft:
             self._caller_indexes[len(self.events)] = index
         self.events.append(event)
         self.sequence += 1
-        last = self._senders[-1] if self._senders else None
-        if (
-            last is not None
-            and last.sender_id == sender_id
-            and (last.first_number + last.count == number or not sender_id)
-        ):
-            last.count += 1
-        else:
-            self._senders.append(_Sender(sender_id, number, 1))
+        if self._runs:
+            run = self._runs[-1]
+            # Events without a sender have no numbers, so any of them continues such a run.
+            is_next = not sender_id or number == run.first_number + run.count
+            if is_next and run.sender_id == sender_id:
+                run.count += 1
+                return
+        self._runs.append(_Run(sender_id, number, 1))
 
     def sources(self, sender_id: str, first_number: int) -> list[Source]:
-        """Return the sources in order. The last identifies the latest queued frame consumed."""
+        """Return the frame's sources, given the origin of the latest queued frame consumed.
+
+        A replay takes its position in the queue from the last source. So if that is not the queued
+        frame's, a source without events is added.
+        """
         sources = [
-            Source(sender.sender_id, sender.first_number, self.at_ms, sender.count)
-            for sender in self._senders
+            Source(run.sender_id, run.first_number, self.at_ms, run.count) for run in self._runs
         ]
-        frame_id = (sender_id, first_number)
-        if (sources[-1].sender_id, sources[-1].first_number) != frame_id:
-            sources.append(Source(*frame_id, self.at_ms, 0))
+        last = sources[-1]
+        if last.sender_id != sender_id or last.first_number != first_number:
+            sources.append(Source(sender_id, first_number, self.at_ms, 0))
         return sources
 
     def callers(self) -> tuple[tuple[Caller, ...], tuple[int, ...]]:
         """Return the fields `callers` and `caller_indexes` of the frame."""
         if not self._callers:
             return (), ()
+        # One index for each event, and 0 for an event without a caller. `map` loops at C speed.
         indexes = map(self._caller_indexes.get, range(len(self.events)), repeat(0))
         return tuple(self._callers), tuple(indexes)

@@ -16,6 +16,8 @@ Fencing of stale leaders is a separate mechanism: see `contracts.chain`.
 from enum import IntEnum
 from typing import Final
 
+from msgspec import Struct
+
 from contracts.limits import COMMAND_AGE_MS_MAX
 from contracts.messages.commands import (
     Caller,
@@ -71,27 +73,39 @@ _FENCED_BY: Final[dict[type, tuple[FenceKind, ...]]] = {
 FENCE_MS: Final = 2 * COMMAND_AGE_MS_MAX
 """Minimum lifetime of a fence. By then the queue has long deleted the commands behind it."""
 FENCES_MIN: Final = 4_096
-"""The newest fences are kept whatever their age, because a clock jump ages them but not the queue.
+"""How many of the newest fences are kept whatever their age. After a jump of the clock, a fence
+may look old while the commands behind it are still in the queue.
 """
 
-Fence = tuple[str, str, FenceKind, int, int]
-"""(proxy id, caller's name, kind, highest rejected request number, its time in Unix ms)."""
+
+class Fence(Struct, frozen=True, array_like=True, gc=False):
+    """The latest provisional rejection of one kind, for one caller of one proxy."""
+
+    proxy_id: str
+    caller_name: str
+    kind: FenceKind
+    number: int
+    """The number of the rejected request. Commands at or below it are dropped."""
+    at_ms: int
+    """When the request was rejected, Unix ms."""
 
 
 class Fences:
     """The fences of one partition. They are derived from the journal, so they survive failover."""
 
     def __init__(self, fences: tuple[Fence, ...] = ()) -> None:
-        self._marks = {fence[:3]: fence[3:] for fence in fences}
+        self._fences = {(fence.proxy_id, fence.caller_name, fence.kind): fence for fence in fences}
         """Ordered by time, the oldest first."""
 
     def blocks(self, sender_id: str, caller: Caller | None, number: int, command: type) -> bool:
         """Return whether a command of this type must be dropped without a decision."""
-        if self._marks:
-            for kind in _FENCED_BY.get(command, ()):
-                mark = self._marks.get((sender_id, caller.name if caller else "", kind))
-                if mark is not None and number <= mark[0]:
-                    return True
+        if not self._fences:
+            return False
+        caller_name = caller.name if caller else ""
+        for kind in _FENCED_BY.get(command, ()):
+            fence = self._fences.get((sender_id, caller_name, kind))
+            if fence is not None and number <= fence.number:
+                return True
         return False
 
     def advance(
@@ -101,13 +115,18 @@ class Fences:
         reason = getattr(event, "reason", None)
         if reason is not None and reason not in PROVISIONAL:
             return
-        marks = self._marks
-        key = sender_id, caller.name if caller else "", FENCING_EVENTS[type(event)]
-        marks.pop(key, None)
-        marks[key] = number, at_ms
-        while len(marks) > FENCES_MIN and marks[oldest := next(iter(marks))][1] < at_ms - FENCE_MS:
-            del marks[oldest]
+        caller_name = caller.name if caller else ""
+        kind = FENCING_EVENTS[type(event)]
+        key = sender_id, caller_name, kind
+        self._fences.pop(key, None)  # so that the new fence goes to the end
+        self._fences[key] = Fence(sender_id, caller_name, kind, number, at_ms)
+
+        while len(self._fences) > FENCES_MIN:
+            oldest_key, oldest = next(iter(self._fences.items()))
+            if at_ms - oldest.at_ms <= FENCE_MS:
+                break
+            del self._fences[oldest_key]
 
     def dump_state(self) -> tuple[Fence, ...]:
         """Return the state for a snapshot. The constructor restores it."""
-        return tuple((*key, *mark) for key, mark in self._marks.items())
+        return tuple(self._fences.values())

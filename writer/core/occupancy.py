@@ -11,12 +11,13 @@ from collections.abc import Hashable
 
 
 def has_room(caller_max: int, total: int, own: int, weight: int = 1) -> bool:
-    """Return whether a caller may add a weight, given what all hold and what it holds itself.
+    """Return whether a caller that holds `own` may add `weight`, while all together hold `total`.
 
     `caller_max` is the weight that a single caller gets: two thirds of the table.
     """
-    free = caller_max + caller_max // 2 - total - weight
-    return own + weight <= 2 * free
+    table_size = caller_max + caller_max // 2
+    free_afterwards = table_size - total - weight
+    return own + weight <= 2 * free_afterwards
 
 
 class Occupancy:

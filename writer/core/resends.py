@@ -20,6 +20,7 @@ class Requester(Protocol):
     """Something unfinished that repeats a request until another partition responds."""
 
     ticks: int
+    """Ticks since the request was first sent."""
 
 
 def count_tick(requester: Requester, interval_max: int = RESEND_TICKS_MAX) -> bool:
@@ -27,8 +28,12 @@ def count_tick(requester: Requester, interval_max: int = RESEND_TICKS_MAX) -> bo
 
     `interval_max` is the longest interval in ticks, a power of two.
     """
-    requester.ticks = ticks = requester.ticks + 1
-    return ticks >= RESEND_TICKS and (ticks.bit_count() == 1 or ticks % interval_max == 0)
+    requester.ticks += 1
+    ticks = requester.ticks
+    if ticks < RESEND_TICKS:
+        return False
+    is_power_of_two = ticks.bit_count() == 1
+    return is_power_of_two or ticks % interval_max == 0
 
 
 class Resends:
@@ -37,11 +42,13 @@ class Resends:
     def __init__(self, partition: int) -> None:
         self._partition = partition
         self.overdue: dict[int, dict[StepMessage, None]] = {}
+        """Each receiver's requests, as an ordered set."""
 
     def tick(self, requests: Iterable[Outgoing]) -> list[Outgoing]:
         """Add the requests that have become overdue, and return a ping for each receiver."""
         for request in requests:
-            self.overdue.setdefault(request.partition, {})[request.message] = None
+            messages = self.overdue.setdefault(request.partition, {})
+            messages[request.message] = None
         return [Outgoing(receiver, Ping(self._partition)) for receiver in self.overdue]
 
     def respond(self, message: Ping | Pong) -> list[Outgoing]:

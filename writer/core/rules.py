@@ -23,7 +23,9 @@ def caller_name(message: Message | TransferBatch) -> str:
 
 def weight_of(message: Message) -> int:
     """Return the number of commands or steps that a message counts as in a commit group."""
-    return commands.weight_of(message) if isinstance(message, Command) else steps.weight_of(message)
+    if isinstance(message, Command):
+        return commands.weight_of(message)
+    return steps.weight_of(message)
 
 
 class Outgoing(Struct, frozen=True):
@@ -66,14 +68,14 @@ class AwaitsOutcome(Wait, frozen=True):
 
 
 class AwaitsHold(Wait, frozen=True):
-    """A capture or void can't be decided until another capture of the hold, or its expiry, is."""
+    """A message can't be decided while a hold is being captured, or is overdue to expire."""
 
     account_id: str
     hold_id: str
 
 
 class AwaitsRefund(Wait, frozen=True):
-    """A refund can't be decided until those that compete for its bound are."""
+    """A refund can't be decided before the other refunds that compete for its bound."""
 
     request: RefundRequest
     """The refund itself, so that it is woken alone when its turn comes."""
@@ -84,4 +86,4 @@ class AwaitsExpiries(Wait, frozen=True):
 
 
 Awaits = AwaitsFunds | AwaitsCapacity | AwaitsOutcome | AwaitsHold | AwaitsRefund | AwaitsExpiries
-"""The settlement that a message waits for."""
+"""The settlement that a message waits for. Equal values share a queue in `waits`."""

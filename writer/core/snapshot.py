@@ -18,8 +18,8 @@ from writer.core.partition import Partition
 class Head(Struct, frozen=True, array_like=True, tag=13):
     """The first chunk: the snapshot's position in its journal.
 
-    Increase the tag when any chunk changes, and keep reading the earlier ones from 13 on. No replay
-    can rebuild the snapshots of a base (ADR 57).
+    The tag is the format's version. Increase it when any chunk changes. Keep reading all versions
+    from 13 on, because no replay can rebuild the snapshots of a base (ADR 57).
     """
 
     stream_sequence: int
@@ -47,9 +47,10 @@ def load_state(machine: Machine, chunks: Iterator[bytes]) -> Head:
     try:
         head = msgpack.decode(next(chunks), type=Head)
         machine.rules.load_state(chunks)
-    except StopIteration:  # it can't propagate from a thread to an awaiting task
+    except StopIteration:  # this exception can't propagate from a thread to an awaiting task
         raise DecodeError("the snapshot ends too early") from None
-    machine.tip, machine.position = head.tip, head.position
+    machine.tip = head.tip
+    machine.position = head.position
     machine.fences = Fences(head.fences)
     if isinstance(machine.rules, Partition):
         machine.rules.layer.reservations.shortfalls.sequence = head.tip.sequence

@@ -16,7 +16,7 @@ _CHOREOGRAPHY: Final = Coordination.CHOREOGRAPHY  # an enum's members cost more 
 
 
 class Transfers:
-    """The rules for one partition's transfers. The parts that it is given hold their state."""
+    """The rules for one partition's transfers. All state is in the account layer and engines."""
 
     def __init__(self, layer: AccountLayer, outboxes: Outboxes, branches: Branches) -> None:
         self._number = layer.owners.partition
@@ -26,18 +26,28 @@ class Transfers:
         self._branches = branches
 
     def decide(self, command: Transfer) -> Event | Blocked | Awaits | None:
-        """See `Partition.decide`."""
+        """Return the event that a transfer causes, or what it must wait for.
+
+        Return None if its destination has no capacity, so that its proxy must resend it.
+        """
         # Checks run in this order: partition, caller, duplicate, capacity, locks, then those of
-        # the Rejection enum. An unauthorised caller can't consume an owner's idempotency keys, and
-        # a former owner can only retry its own transfers.
+        # the Rejection enum. The caller comes before the duplicate, so that an unauthorised caller
+        # can't consume an owner's idempotency keys.
         if self._slots.partition_of(command.from_account_id) != self._number:
             return _rejected(command, Rejection.WRONG_PARTITION)
-        caller, owners = command.caller, self._layer.owners
-        if caller is not None and not owners.may_debit(caller, command.from_account_id):
-            is_own = owners.owned_when_made(caller, key_of(command))
-            return (self._decide_duplicate(command) if is_own else None) or TransferForbidden()
-        decided = self._decide_duplicate(command) or self._decide_new(command)
+        caller = command.caller
+        if caller is not None and not self._layer.owners.may_debit(caller, command.from_account_id):
+            return self._decide_unauthorised(command)
+        if duplicate := self._decide_duplicate(command):
+            return duplicate
+        decided = self._decide_new(command)
         return _rejected(command, decided) if isinstance(decided, Rejection) else decided
+
+    def _decide_unauthorised(self, command: Transfer) -> Event | Awaits:
+        """Forbid a transfer, unless the payer's former owner retries one of its own."""
+        if not self._layer.owners.owned_when_made(command.caller, key_of(command)):
+            return TransferForbidden()
+        return self._decide_duplicate(command) or TransferForbidden()
 
     def _decide_duplicate(self, command: Transfer) -> Event | Awaits | None:
         """Return the event for an idempotency key that is already used, or None if it is free."""
@@ -46,13 +56,19 @@ class Transfers:
         if state is None:
             return None
         decided = decide_duplicate(key, state, self._layer.outcomes.content(command))
-        return decided or _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
+        if decided is None:
+            return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
+        return decided
 
     def _decide_new(self, command: Transfer) -> Event | Rejection | Blocked | Awaits | None:
+        """Decide a transfer whose idempotency key is free."""
         receiver = self._slots.partition_of(command.to_account_id)
         if receiver == self._number:
-            return self._layer.checks.transfer(command) or TransferCompleted(
-                command.from_account_id,  # field by field, because most events are made here
+            if verdict := self._layer.checks.transfer(command):
+                return verdict
+            # Most events are made here, and naming the fields is faster than `content_of`.
+            return TransferCompleted(
+                command.from_account_id,
                 command.to_account_id,
                 command.amount_minor,
                 command.currency,

@@ -1,13 +1,16 @@
 """Messages that wait for a locked account, or for something unfinished to settle (`Awaits`).
 
-They are kept only in memory: they are not decided yet, and their senders resend them. An unlock
-decides its messages at once, so that a new vote can't overtake them. Thousands may wait for one
-settlement, so they resume in the next commit groups. To avoid a thundering herd, a settlement wakes
-only the first few, and each one that gets through wakes as many more (passing the baton). One that
-must wait again keeps its place. Any message behind it is still decided whenever it is resent.
+Waiting messages are kept only in memory: they are not decided yet, and their senders resend them.
 
-Callers take turns at each settlement (round robin). In order of arrival, a debit would wait for
-another caller's whole backlog, in which each transaction may reserve the funds until it times out.
+When an account is unlocked, its messages are decided at once, so that a new vote can't overtake
+them. But thousands of messages may wait for one settlement, so those resume in the next commit
+groups. To avoid a thundering herd, a settlement wakes only the first few, and each one that gets
+through wakes as many more (passing the baton). A woken message that must wait again keeps its
+place. The messages behind it are still decided whenever they are resent.
+
+Callers take turns at each settlement (round robin). If messages were woken in order of arrival, a
+debit would wait for another caller's whole backlog, in which each transaction may reserve the funds
+until it times out.
 
 A command that its proxy has not resent for WAIT_MS_DEFAULT is dropped, because its client may soon
 learn that it will never execute.
@@ -40,7 +43,7 @@ class Envelope(Struct):
     at_ms: int
     """When it last arrived, by the writer's clock, Unix ms."""
     is_woken: bool = False
-    """Whether it has resumed, and only keeps its place in case it must wait again."""
+    """Whether the message has resumed. It stays queued to keep its place if it must wait again."""
 
 
 _Queue = dict[tuple[str, Message], Envelope]
@@ -80,7 +83,7 @@ class Waits:
         return has_room
 
     def unlocked(self, account: int, now_ms: int) -> list[Envelope]:
-        """Take the messages that waited for an account."""
+        """Take the messages that waited for an account, except commands no longer resent."""
         queue = self._blocked.pop(account, {})
         for key in queue:
             self._blocked_occupancy.remove((account, key))
@@ -103,20 +106,25 @@ class Waits:
         """Return whether a message has resumed from this wait, as opposed to having arrived."""
         if isinstance(wait, Blocked):
             return False
-        queue = self.awaiting.get(wait, {}).get(caller_name(envelope.message), {})
+        queues = self.awaiting.get(wait, {})
+        queue = queues.get(caller_name(envelope.message), {})
         kept = queue.get((envelope.sender_id, envelope.message))
         return kept is not None and kept.is_woken
 
     def wake(self, settlements: Iterable[Awaits], now_ms: int) -> Iterator[tuple[Awaits, Envelope]]:
         """Yield the messages that these settlements wake. Call `leave` if one stops waiting."""
-        for awaited, count in Counter(filter(self.awaiting.__contains__, settlements)).items():
-            left = count * _WAKE_COUNT
+        # A settlement may have happened several times, and each time wakes its share of messages.
+        awaited_settlements = filter(self.awaiting.__contains__, settlements)
+        for awaited, count in Counter(awaited_settlements).items():
+            wakes_left = count * _WAKE_COUNT
             for envelope in self._envelopes(awaited):
-                if not envelope.is_woken and _is_recent(envelope, now_ms):
-                    envelope.is_woken = True
-                    yield awaited, envelope
-                    if not (left := left - 1):
-                        break
+                if envelope.is_woken or not _is_recent(envelope, now_ms):
+                    continue
+                envelope.is_woken = True
+                yield awaited, envelope
+                wakes_left -= 1
+                if wakes_left == 0:
+                    break
 
     def leave(self, awaited: Awaits, envelope: Envelope) -> None:
         """Remove a message that no longer waits for a settlement. That ends its caller's turn."""
@@ -135,8 +143,9 @@ class Waits:
 
     def expire(self, now_ms: int) -> None:
         """Drop the messages that await a settlement, but that their senders no longer resend."""
-        for awaited in [*self.awaiting]:
-            stale = [each for each in self._envelopes(awaited) if not _is_recent(each, now_ms)]
+        for awaited in list(self.awaiting):
+            envelopes = self._envelopes(awaited)
+            stale = [envelope for envelope in envelopes if not _is_recent(envelope, now_ms)]
             for envelope in stale:
                 self.leave(awaited, envelope)
 
