@@ -38,7 +38,7 @@ _RENEWAL_TTL_S: Final = 60
 _QUORUM_MS: Final = 2_000
 """How long a stored renewal counts as evidence that NATS has a quorum."""
 _RENEWED_S: Final = LEASE_RENEWED_MS / 1_000
-_LEASE: Final = lease_subject("")
+_LEASE_PREFIX: Final = lease_subject("")
 _RENEWALS: Final = msgspec.json.Decoder(Renewal)
 
 
@@ -73,7 +73,8 @@ class Election:
             async with asyncio.TaskGroup() as works:
                 works.create_task(self._renew())
                 async for messages in consumer:
-                    for message in messages:  # a backlog after a pause
+                    # After a pause there is a backlog. Take all of it in before deciding.
+                    for message in messages:
                         self._receive(message)
                     self._decide()
         finally:
@@ -89,7 +90,7 @@ class Election:
                 while any(leadership.is_used for leadership in self.leaderships.values()):
                     self._changed.clear()
                     await self._changed.wait()
-                await self._publish(b"", _LEAVING_S_MAX)
+                await self._publish(b"", _LEAVING_S_MAX)  # an empty message ends the lease
 
     # --- this process's lease ---
 
@@ -128,24 +129,27 @@ class Election:
     def present(self) -> Renewal:
         """This process's current state, as its next renewal will report it."""
         leaderships = self.leaderships.items()
-        led = {
-            partition: leadership
+        ready = frozenset(
+            partition
+            for partition, leadership in leaderships
+            if leadership.is_ready and not self._is_barred
+        )
+        leads = {
+            partition: leadership.epoch
             for partition, leadership in leaderships
             if leadership.granted.is_set() or leadership.is_used
         }
         return Renewal(
-            ready=frozenset(
-                partition
-                for partition, leadership in leaderships
-                if leadership.is_ready and not self._is_barred
-            ),
-            leads={partition: leadership.epoch for partition, leadership in led.items()},
+            ready=ready,
+            leads=leads,
             is_new=any(leadership.is_new for leadership in self.leaderships.values()),
             is_ahead=bool(self._skew.ahead_ms),
         )
 
     async def _renew(self) -> None:
-        loop, is_logged = asyncio.get_running_loop(), False
+        """Renew the lease every LEASE_RENEWED_MS, and whenever this process's state changes."""
+        loop = asyncio.get_running_loop()
+        is_logged = False
         while not self._is_leaving:
             self._changed.clear()
             next_s = loop.time() + _RENEWED_S
@@ -196,17 +200,18 @@ class Election:
     # --- reacting to renewals ---
 
     def _receive(self, message: StoredMessage) -> None:
-        writer_id = message.subject.removeprefix(_LEASE)
-        if message.data:
-            try:
-                renewal = _RENEWALS.decode(message.data)
-            except DECODE_ERRORS:  # a reader can make NATS store other messages here
-                return
-            self.leases.renewed(writer_id, renewal, self._now_ms())
-            if writer_id == self._writer_id:
-                self._skew.compare(renewal.sent, message.at_ns // 1_000_000)
-        else:
+        """Record a writer's renewal, or the end of its lease."""
+        writer_id = message.subject.removeprefix(_LEASE_PREFIX)
+        if not message.data:
             self.leases.ended(writer_id)
+            return
+        try:
+            renewal = _RENEWALS.decode(message.data)
+        except DECODE_ERRORS:  # a reader can make NATS store other messages here
+            return
+        self.leases.renewed(writer_id, renewal, self._now_ms())
+        if writer_id == self._writer_id:
+            self._skew.compare(renewal.sent, message.at_ns // 1_000_000)
 
     def _check_clock(self) -> None:
         """Give up all partitions while this process's clock is ahead."""
@@ -217,28 +222,36 @@ class Election:
             for leadership in self.leaderships.values():
                 if leadership.granted.is_set():
                     leadership.withdraw()
-                leadership.settled.set()  # it has started, and its status says what is wrong
+                # The process counts as started even so, and its status says what is wrong.
+                leadership.settled.set()
         elif was_barred and not self._is_barred:
             _log.info("This writer's clock no longer keeps it from leading")
 
     def _decide(self) -> None:
         """Grant and withdraw leadership according to the current assignment."""
-        if self._is_leaving or not self.leases.expire(self._now_ms()):
+        if self._is_leaving:
             return
+        is_view_current = self.leases.expire(self._now_ms())
+        if not is_view_current:
+            return  # this process may be isolated
         self._check_clock()
         self.leases.live[self._writer_id] = self.present  # the last renewal may be outdated
         if self._is_barred:
             return
-        leaders, assigned = self.leases.leaders, self.leases.assigned()
+
+        leaders = self.leases.leaders
+        assigned = self.leases.assigned()
         for partition, leadership in self.leaderships.items():
-            is_assignee = assigned.get(partition, self._writer_id) == self._writer_id
             if leadership.is_used and not leadership.epoch:
-                # Opening its epoch. If the previous leader returns, the first append wins.
+                # This process is opening an epoch. If the previous leader returns meanwhile, the
+                # journal decides between them: the first append wins.
                 continue
-            if leadership.granted.is_set() and not is_assignee:
-                _log.info("%s: handing over to %s", partition_title(partition), assigned[partition])
+            assignee = assigned.get(partition)
+            is_for_another = assignee is not None and assignee != self._writer_id
+            if leadership.granted.is_set() and is_for_another:
+                _log.info("%s: handing over to %s", partition_title(partition), assignee)
                 leadership.withdraw()
             elif leadership.is_ready and partition in leaders:
                 leadership.settled.set()
-            elif leadership.is_ready and partition in assigned and is_assignee:
+            elif leadership.is_ready and assignee == self._writer_id:
                 leadership.grant()

@@ -21,6 +21,7 @@ class Leadership:
         self.has_lapsed = has_lapsed
         """Returns whether this process has seen no leader in the last `leases.LAPSE_MS`."""
         self.granted = asyncio.Event()
+        """Set while the election allows this process to lead."""
         self.on_withdrawn: Callable[[], None] | None = None
         """Callback that stops the leader. None while this process is not leading."""
         self.is_new = True
@@ -30,12 +31,13 @@ class Leadership:
         self.is_ready = False
         """Whether this process could take over the partition immediately."""
         self.settled = asyncio.Event()
-        """Set once this process is the leader or another's standby, or has quarantined it."""
+        """Set once this process leads the partition, stands by for its leader, or can't lead it."""
         self.is_used = False
         """Whether this process may still have frames in flight as the leader."""
         self.epoch = 0
         """The epoch that this process's leader opened; 0 until then."""
         self._changed = changed
+        """Makes the election renew the lease early, so that other writers learn of a change."""
 
     def grant(self) -> None:
         """Allow this process to lead."""
@@ -51,7 +53,8 @@ class Leadership:
 
     def note(self, *, is_ready: bool, is_new: bool) -> None:
         """Set `is_ready` and `is_new`, and notify the other writers."""
-        self.is_ready, self.is_new = is_ready, is_new
+        self.is_ready = is_ready
+        self.is_new = is_new
         self._changed()
 
     def use(self) -> bool:
@@ -62,7 +65,8 @@ class Leadership:
     def release(self) -> None:
         """Record that no frame is in flight here any more, so another writer may lead."""
         if self.is_used:
-            self.is_used, self.epoch = False, 0
+            self.is_used = False
+            self.epoch = 0
             self.on_withdrawn = None
             self._changed()
 

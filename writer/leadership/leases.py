@@ -32,15 +32,19 @@ lease has expired by then, because its last renewal is at most one interval olde
 LAPSE_MS: Final = WAIT_MS_MAX
 """A partition's leadership has lapsed once it has had no leader for this long.
 
-Nobody then knows how old the commands in its queue are. A paused NATS server stores those in its
-sockets when it resumes, and dates them then, so they would outlive their `final_at`. A leader would
-have replaced that queue within seconds. After a lapse, the next leader discards the queue.
+Nobody then knows how old the commands in its queue are. When a paused NATS server resumes, it
+stores the commands that waited in its sockets and dates them as new, so they would outlive their
+`final_at`. Had the partition had a leader, it would have replaced that queue within seconds. So
+after a lapse, the next leader discards the queue.
 """
 
 _IMBALANCE_MIN: Final = 2
 """A partition moves if one writer leads this many more than another. At a difference of one, the
 two would merely swap roles.
 """
+
+_UNCONFIRMED_EPOCH: Final = -1
+"""Replaces the epochs in a writer's first renewal. It loses against any other claim to lead."""
 
 
 class Renewal(Struct, frozen=True):
@@ -82,16 +86,22 @@ class Leases:
         self.own_renewal_ms = -inf
         """When this writer last received its own renewal."""
         self._sightings: dict[int, _Sighting] = {}
+        """By partition."""
 
     def renewed(self, writer_id: str, renewal: Renewal, now_ms: int) -> None:
         """Record a writer's renewal."""
-        if writer_id not in {*self.live, self._own_id}:
+        is_first_renewal = writer_id not in self.live and writer_id != self._own_id
+        if is_first_renewal:
             # NATS keeps a dead writer's last renewal for a minute and may redeliver it. A first
             # renewal therefore earns no partition, and any other leader takes precedence.
-            renewal = Renewal(frozenset(), dict.fromkeys(renewal.leads, -1))
-        self.live[writer_id], self._ends_ms[writer_id] = renewal, now_ms + LEASE_MS
+            leads = dict.fromkeys(renewal.leads, _UNCONFIRMED_EPOCH)
+            renewal = Renewal(ready=frozenset(), leads=leads)
+        self.live[writer_id] = renewal
+        self._ends_ms[writer_id] = now_ms + LEASE_MS
         if writer_id == self._own_id:
             self._extend_leases(now_ms)
+
+        # Note which partitions have a leader, which keeps them from lapsing.
         if self.is_isolated(now_ms):
             return  # the renewal may have waited in a backlog, so its leader may be long gone
         for partition, epoch in renewal.leads.items():
@@ -112,7 +122,8 @@ class Leases:
 
     def _extend_leases(self, now_ms: int) -> None:
         """Extend the leases by the time during which this writer missed its own renewals."""
-        elapsed_ms, self.own_renewal_ms = now_ms - self.own_renewal_ms, now_ms
+        elapsed_ms = now_ms - self.own_renewal_ms  # infinite for the first renewal
+        self.own_renewal_ms = now_ms
         if elapsed_ms > _ISOLATED_MS:
             for writer_id, end_ms in self._ends_ms.items():
                 later_ms = end_ms + elapsed_ms - LEASE_RENEWED_MS
@@ -131,7 +142,7 @@ class Leases:
         """Remove expired leases. Return False, removing none, if this writer may be isolated."""
         if self.is_isolated(now_ms):
             return False
-        for writer_id, end_ms in [*self._ends_ms.items()]:
+        for writer_id, end_ms in list(self._ends_ms.items()):
             if end_ms <= now_ms:
                 self.ended(writer_id)
         return True
@@ -144,6 +155,7 @@ class Leases:
             for writer_id, renewal in self.live.items()
             for partition, epoch in renewal.leads.items()
         )
+        # Claims with later epochs come last, and overwrite the others.
         return {partition: writer_id for _, writer_id, partition in claims}
 
     @property
@@ -168,19 +180,27 @@ def assign(
     writer that is ready for it. It is omitted if it has neither a leader nor a ready writer.
     Writers in `new` only get partitions that have no leader and no other ready writer.
     """
-    load = dict.fromkeys(sorted(ready), 0)
+    load = dict.fromkeys(sorted(ready), 0)  # sorted, so that all writers break ties alike
     assigned: dict[int, str] = {}
+
+    # Live leaders keep their partitions.
     for partition, leader in sorted(leaders.items()):
         if leader in load:
             assigned[partition] = leader
             load[leader] += 1
-    for partition in sorted(set().union(*ready.values()) - assigned.keys()):
+
+    # Each partition without a leader goes to the least loaded writer that is ready for it.
+    leaderless = set().union(*ready.values()) - assigned.keys()
+    for partition in sorted(leaderless):
         eligible = [writer_id for writer_id in load if partition in ready[writer_id]]
-        candidates = [writer_id for writer_id in eligible if writer_id not in new] or eligible
-        assigned[partition] = candidate = min(candidates, key=load.__getitem__)
+        preferred = [writer_id for writer_id in eligible if writer_id not in new]
+        candidate = min(preferred or eligible, key=load.__getitem__)
+        assigned[partition] = candidate
         load[candidate] += 1
+
+    # Partitions move from busy writers to those that aren't new, until the load is balanced.
     settled = {writer_id: ready[writer_id] for writer_id in ready if writer_id not in new}
-    while (move := _balancing_move(settled, load, assigned)) is not None:
+    while move := _balancing_move(settled, load, assigned):
         partition, candidate = move
         load[assigned[partition]] -= 1
         load[candidate] += 1
@@ -194,13 +214,15 @@ def _balancing_move(
     """Return a partition and the writer to move it to, or None if no move improves the balance."""
     if max(load.values(), default=0) - min(load.values(), default=0) < _IMBALANCE_MIN:
         return None
+
+    def leader_load(partition: int) -> int:
+        return load[assigned[partition]]
+
     for candidate in sorted(ready, key=load.__getitem__):
-        movable = [
-            (-load[assigned[partition]], partition)
-            for partition in ready[candidate]
-            if partition in assigned
-        ]
-        most, partition = min(movable, default=(0, -1))
-        if -most - load[candidate] >= _IMBALANCE_MIN:
+        movable = sorted(partition for partition in ready[candidate] if partition in assigned)
+        if not movable:
+            continue
+        partition = max(movable, key=leader_load)  # in a tie, the lowest partition
+        if leader_load(partition) - load[candidate] >= _IMBALANCE_MIN:
             return partition, candidate
     return None

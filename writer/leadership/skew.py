@@ -18,24 +18,38 @@ class SkewMonitor:
 
     def __init__(self, read: Callable[[], Reading]) -> None:
         self.read = read
+        """Reads this writer's clocks."""
         self.ahead_ms = 0
         """How far the event clock is ahead of NATS's; 0 while that is tolerable."""
         self.offset_ms = 0
         """The wall clock minus NATS's, as far as the renewal's round trip can't explain it."""
 
     def compare(self, sent: Reading, stored_ms: int) -> None:
-        """Take the reading from before a renewal was sent, and NATS's timestamp for it.
+        """Compare the reading from before a renewal was sent with NATS's timestamp for it.
 
-        Delays only make the clocks look slower, so they cause no false alarm. If the wall clock
-        agrees with NATS, both were set back together, as on a single machine. The event clock is
-        then only slewing towards them from a time that the journals already have. A step back that
-        is shorter than the renewal's round trip goes unnoticed, and can cause a brief false alarm.
+        Delays only make this writer's clocks look slower, so they cause no false alarm. But if the
+        wall clock is set back by less than the renewal's round trip, that goes unnoticed, and can
+        cause a brief one.
         """
-        (event_ms, wall_ms), received_ms = sent, self.read()[1]
-        if received_ms < wall_ms:
+        sent_event_ms, sent_wall_ms = sent
+        _, received_wall_ms = self.read()
+        if received_wall_ms < sent_wall_ms:
             return  # the clock was set back in between, so neither reading is comparable
-        self.offset_ms = max(wall_ms - stored_ms, 0) + min(received_ms - stored_ms, 0)
-        if event_ms - stored_ms <= AHEAD_MS_MAX:
+
+        # NATS stored the renewal between the two readings, so only a time outside them is skew.
+        if stored_ms < sent_wall_ms:
+            self.offset_ms = sent_wall_ms - stored_ms
+        elif stored_ms > received_wall_ms:
+            self.offset_ms = received_wall_ms - stored_ms
+        else:
+            self.offset_ms = 0
+
+        # An alarm begins only if the wall clock is ahead too. If it agrees with NATS, both were set
+        # back together, as on a single machine. The event clock is then only slewing towards them,
+        # from a time that the journals already have.
+        event_ahead_ms = sent_event_ms - stored_ms
+        is_wall_ahead = sent_wall_ms - stored_ms > AHEAD_MS_MAX
+        if event_ahead_ms <= AHEAD_MS_MAX:
             self.ahead_ms = 0
-        elif self.ahead_ms or wall_ms - stored_ms > AHEAD_MS_MAX:
-            self.ahead_ms = event_ms - stored_ms
+        elif self.ahead_ms or is_wall_ahead:
+            self.ahead_ms = event_ahead_ms
