@@ -85,7 +85,7 @@ class Writers(Struct, frozen=True):
 
     def works(self) -> list[Coroutine[Any, Any, None]]:
         """Return the process's coroutines. A failing partition is quarantined; the others go on."""
-        contained = (
+        partition_works = (
             self.quarantine.contain(
                 writer.partition,
                 writer.run(),
@@ -96,7 +96,7 @@ class Writers(Struct, frozen=True):
         shared = self.shared
         snapshots = SnapshotServer(shared.broker, "writer", shared.writer_id, self._running)
         works = [shared.clock.run(), self.election.run(), shared.steps.run(), snapshots.run()]
-        works += contained
+        works += partition_works
         if self.archive is not None:
             oldest = OldestSnapshots(shared.broker, self._own_snapshot)
             archiver = Archiver(
@@ -107,19 +107,22 @@ class Writers(Struct, frozen=True):
                 secret=self.backup_secret,
                 is_in_snapshots=oldest.include,
             )
-            works += [
-                archiver.run(
-                    lambda: [each.partition for each in self.all_partitions if each.leader]
-                ),
-                archiver.check(shared.clock.now_ms),
-            ]
+            works += [archiver.run(self._led), archiver.check(shared.clock.now_ms)]
         return works
 
+    def _led(self) -> list[int]:
+        """Return the partitions that this process leads now."""
+        return [writer.partition for writer in self.all_partitions if writer.leader]
+
     def _running(self, partition: int) -> PartitionWriter | None:
-        running = (each for each in self.all_partitions if each.is_running)
-        return next((each for each in running if each.partition == partition), None)
+        """Return a partition's writer if it leads, or stands by at the journal's end."""
+        for writer in self.all_partitions:
+            if writer.partition == partition and writer.is_running:
+                return writer
+        return None
 
     def _own_snapshot(self, partition: int) -> int:
+        """Return the stream sequence of a running partition's snapshot; otherwise 0."""
         writer = self._running(partition)
         return writer.stream_sequence if writer else 0
 
@@ -128,7 +131,7 @@ class Writers(Struct, frozen=True):
         for writer in self.all_partitions:
             writer.is_stopping = True
         await self.election.leave()
-        await write_last_snapshots(each.take_last_snapshot() for each in self.all_partitions)
+        await write_last_snapshots(writer.take_last_snapshot() for writer in self.all_partitions)
 
 
 async def serve(stop: asyncio.Event) -> None:
@@ -139,18 +142,22 @@ async def serve(stop: asyncio.Event) -> None:
     raise_open_file_limit(FILES_MAX * len(led))
     writer_id = f"writer-{secrets.token_hex(6)}"
     name_process(writer_id)
-    broker, silent = await unless_stopped(stop, _connect(settings, writer_id))
+    broker, unchecked_servers = await unless_stopped(stop, _connect(settings, writer_id))
     stream_leaders = StreamLeaderWatch(settings.nats_monitor_url)
     watching = asyncio.create_task(stream_leaders.run())
     try:
         status = StatusServer(writer_id, settings.served, stream_leaders)
         await broker.serve(status_subject("writer"), status.respond)
+
+        # Prepare the wallet: check its backup, create what is missing, and upgrade it if due.
         backup = BackupWatch(broker, *settings.required_backup())
         await unless_stopped(stop, retry_until_success(broker, backup.check_start, "the streams"))
         slots = await unless_stopped(stop, provide(broker, settings.partition_count))
         upgrade = partial(upgrade_stopped_wallet, broker, settings.nats_monitor_url, writer_id)
         await unless_stopped(stop, retry_until_success(broker, upgrade, "the upgrade"))
         cluster_version = await unless_stopped(stop, ClusterVersion.load(broker))
+
+        # Run until any of the works ends. On `stop`, `_leave` ends after it has handed over.
         with ExitStack() as stack:
             writers = make_writers(
                 broker,
@@ -170,7 +177,10 @@ async def serve(stop: asyncio.Event) -> None:
                 cluster_version.follow(broker),
                 backup.run(slots.partition_count, writers.nats_errors),
                 watch_health(
-                    settings.nats_monitor_url, writers.nats_errors, writers.nats_servers, silent
+                    settings.nats_monitor_url,
+                    writers.nats_errors,
+                    writers.nats_servers,
+                    unchecked_servers,
                 ),
                 writers.shared.monitor.probe_loop(),
                 writers.shared.monitor.watch_disks(settings),
@@ -195,13 +205,13 @@ async def _connect(settings: WriterSettings, writer_id: str) -> tuple[NatsBroker
     """
     broker = await connect(settings, name=writer_id, role="writer", replicas=settings.replicas)
     try:
-        silent = await check_sync_always(settings.nats_monitor_url, settings.replicas)
+        unchecked_servers = await check_sync_always(settings.nats_monitor_url, settings.replicas)
         broker.waits_for_archive = True
         await serve_reader_consumers(broker, settings.served)
     except BaseException:
         await broker.close()
         raise
-    return broker, silent
+    return broker, unchecked_servers
 
 
 async def provide(broker: Broker, partition_count: int) -> SlotMap:
@@ -245,12 +255,13 @@ def make_writers(
     )
     election = Election(broker, writer_id, sorted(led), SkewMonitor(shared.clock.read))
     restore_lock = asyncio.Lock()
-    quarantine = Quarantine([partition for partition in led if partition != COORDINATOR] or led)
+    account_partitions = [partition for partition in led if partition != COORDINATOR]
+    quarantine = Quarantine(account_partitions or led)
     writers = Writers(
         shared,
         election,
         quarantine,
-        [],
+        all_partitions=[],
         archive=settings.archive,
         backup_secret=settings.backup_secret,
     )
@@ -299,13 +310,16 @@ def _writer_metrics(writers: Writers) -> WriterMetrics:
 
 def writer_status(writers: Writers) -> WriterStatus:
     """Return this process's status. It reports no led partitions while NATS is unwritable."""
-    can_store = writers.election.can_store
-    leaders = [each.leader for each in writers.all_partitions if each.leader and can_store]
+    leaders = []
+    if writers.election.can_store:
+        leaders = [writer.leader for writer in writers.all_partitions if writer.leader]
     return WriterStatus(
         id=writers.shared.writer_id,
-        partitions=[_partition_status(each) for each in leaders if each.partition != COORDINATOR],
+        partitions=[
+            _partition_status(leader) for leader in leaders if leader.partition != COORDINATOR
+        ],
         coordinators=[
-            _coordinator_status(each) for each in leaders if each.partition == COORDINATOR
+            _coordinator_status(leader) for leader in leaders if leader.partition == COORDINATOR
         ],
         serves=sorted(writers.election.leaderships.keys() - {COORDINATOR}),
         standing_by=sorted(writers.election.present.ready),

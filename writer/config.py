@@ -18,11 +18,13 @@ _UNITS: Final = {"MB": 10**6, "GB": 10**9, "TB": 10**12}
 
 def _parse_retention(text: str) -> dict[str, int]:
     """Parse a retention limit into the corresponding field of `Archive`."""
-    found = re.fullmatch("([1-9][0-9]{0,5})(MB|GB|TB|d)", text)
-    if found is None:
+    match = re.fullmatch("(?P<count>[1-9][0-9]{0,5})(?P<unit>MB|GB|TB|d)", text)
+    if match is None:
         raise ValueError("be a size such as 10GB, or days such as 90d")
-    number, unit = int(found[1]), found[2]
-    return {"keep_days": number} if unit == "d" else {"keep_bytes": number * _UNITS[unit]}
+    count = int(match["count"])
+    if match["unit"] == "d":
+        return {"keep_days": count}
+    return {"keep_bytes": count * _UNITS[match["unit"]]}
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -33,7 +33,7 @@ from writer.service.clock import Clock
 from writer.service.group_commit import GroupCommit
 from writer.service.leader import Leader
 from writer.service.partition_writer import PartitionWriter
-from writer.service.shared import PartitionContext, Shared
+from writer.service.shared import REPLAY_STALL_S_MAX, PartitionContext, Shared
 from writer.service.snapshots import Snapshots
 from writer.service.steps import StepSender
 
@@ -68,6 +68,8 @@ class OnePartition:
         """Whether authentication is on for writers that are started from now on."""
         self.clock = Clock()
         """The clock of writers that are started from now on."""
+        self.replay_stall_s_max = REPLAY_STALL_S_MAX
+        """How long the replay of writers that are started from now on may stall."""
         self._folder = folder
         self._requests = count(1)
         self.leaderships: dict[str, Leadership] = {}
@@ -103,6 +105,7 @@ class OnePartition:
                 self.clock,
                 lambda: _KEY,
                 self.needs_callers,
+                replay_stall_s_max=self.replay_stall_s_max,
             )
             writer = self.partition = PartitionWriter(
                 PartitionContext(shared, 0, leadership, high_water_mark, snapshots)

@@ -320,7 +320,7 @@ async def test_a_journal_whose_end_never_arrives_is_consumed_again(
     world: OnePartition, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The replica being read may be lagging."""
-    monkeypatch.setattr(standby, "STALL_S_MAX", 0.05)
+    world.replay_stall_s_max = 0.05
     connection = world.server.connect()
     reported, last_sequence = asyncio.Event(), connection.last_sequence
 

@@ -11,8 +11,11 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, MutableMapping, Sequence
+from itertools import chain
 from math import inf
 from typing import Final
+
+from msgspec import Struct
 
 from contracts.chain import UnsupportedFormatError, tip_after
 from contracts.partitions import COORDINATOR, partition_title
@@ -36,6 +39,14 @@ _DAY_NS: Final = 86_400 * 10**9
 _MINUTE_S: Final = 60
 
 
+class _Loss(Struct, frozen=True):
+    """Where the scrub has found a corrupt or missing part, or a broken chain."""
+
+    partition: int
+    first_part: int
+    """The journal's `JournalBase.first_part` at that time. A new base changes it."""
+
+
 class OldestSnapshots:
     """Knows how far the snapshots of all running writers and readers reach."""
 
@@ -51,17 +62,21 @@ class OldestSnapshots:
     async def include(self, partition: int, stream_sequence: int, journal_bytes: int) -> bool:
         """Return whether all snapshots include a frame. Ask for new ones if not."""
         now_s = asyncio.get_running_loop().time()
-        is_known = now_s < self._expiries_s.get(partition, -inf)
-        if not is_known or self._oldest[partition] < stream_sequence:
-            request = partition, stream_sequence, journal_bytes
-            collections = [collect_positions(self._broker, "writer", *request)]
-            if partition != COORDINATOR:
-                collections.append(collect_positions(self._broker, "reader", *request))
-            positions = [each for found in await asyncio.gather(*collections) for each in found]
-            self._oldest[partition] = min((each.stream_sequence for each in positions), default=inf)
+        is_cached = now_s < self._expiries_s.get(partition, -inf)
+        if not is_cached or self._oldest[partition] < stream_sequence:
+            self._oldest[partition] = await self._collect(partition, stream_sequence, journal_bytes)
             self._expiries_s[partition] = now_s + _PAUSE_S
-        # This process is never absent, even if its own response was late.
+        # This process's own snapshot always counts, even if its response came too late.
         return min(self._oldest[partition], self._own(partition)) >= stream_sequence
+
+    async def _collect(self, partition: int, stream_sequence: int, journal_bytes: int) -> float:
+        """Return the lowest stream sequence that any process reports; infinity if none responds."""
+        request = partition, stream_sequence, journal_bytes
+        collections = [collect_positions(self._broker, "writer", *request)]
+        if partition != COORDINATOR:
+            collections.append(collect_positions(self._broker, "reader", *request))
+        positions = chain.from_iterable(await asyncio.gather(*collections))
+        return min((position.stream_sequence for position in positions), default=inf)
 
 
 class Archiver:
@@ -84,9 +99,9 @@ class Archiver:
         self._secret = secret
         self._is_in_snapshots = is_in_snapshots
         self._first_parts: dict[int, int] = {}
-        """Each `JournalBase.first_part`. It is read only when the scrub fails."""
-        self._losses: dict[str, tuple[int, int]] = {}
-        """Each loss that the scrub has found → its partition, and `first_part` at that time."""
+        """By partition, `JournalBase.first_part`. The base is read only once a scrub has failed."""
+        self._losses: dict[str, _Loss] = {}
+        """The losses that are being reported, by their message, which is their key in `faults`."""
         self._broker = broker
         self._archive = archive
         self._faults = faults
@@ -98,7 +113,8 @@ class Archiver:
         """Truncate the journals of the led partitions, one at a time, until cancelled."""
         while True:
             await self._broker.connected()
-            if not any([await self.truncate_if_due(partition) for partition in led()]):
+            are_truncated = [await self.truncate_if_due(partition) for partition in led()]
+            if not any(are_truncated):
                 await asyncio.sleep(_PAUSE_S)  # noqa: TID251  # journal size has to be polled
 
     async def check(self, now_ms: Callable[[], int]) -> None:
@@ -113,25 +129,35 @@ class Archiver:
                     _log.warning("%s: skipped a check of the archive: %s", journal, error)
 
     async def _scrub(self, partition: int, journal: str, minute: int) -> None:
-        """Report a loss until this process ends, or until a new base makes it harmless."""
-        known = [loss for loss, (of, _) in self._losses.items() if of == partition]
-        if known:
-            first_part = await self._refresh_first_part(partition)
-            for loss in known:
-                if self._losses[loss] != (partition, first_part):
-                    del self._losses[loss], self._faults[loss]
+        """Check a journal's parts that are due in this minute.
+
+        A loss is reported until this process ends, or until a new base makes it harmless.
+        """
+        await self._forget_harmless_losses(partition)
         while True:
             first_part = self._first_parts.get(partition, 1)
             try:
                 await self._check(partition, journal, minute, first_part)
-            except (FatalBrokerError, UnsupportedFormatError) as loss:
+            except (FatalBrokerError, UnsupportedFormatError) as error:
                 if await self._refresh_first_part(partition) != first_part:
-                    continue
-                _log.error("%s", loss)
+                    continue  # there is a new base, which may not need the lost part
+                _log.error("%s", error)
                 count_fault(Fault.DAMAGED_JOURNAL)
-                self._faults[str(loss)] = str(loss)
-                self._losses[str(loss)] = partition, first_part
+                message = str(error)
+                self._faults[message] = message
+                self._losses[message] = _Loss(partition, first_part)
             return
+
+    async def _forget_harmless_losses(self, partition: int) -> None:
+        """Stop reporting the losses that were found before a partition's current base."""
+        losses = {key: loss for key, loss in self._losses.items() if loss.partition == partition}
+        if not losses:
+            return
+        first_part = await self._refresh_first_part(partition)
+        for key, loss in losses.items():
+            if loss.first_part != first_part:
+                del self._losses[key]
+                del self._faults[key]
 
     async def _refresh_first_part(self, partition: int) -> int:
         base = await wallet_base(self._broker, self._archive.location, self._secret)
@@ -139,13 +165,15 @@ class Archiver:
         return self._first_parts[partition]
 
     async def _check(self, partition: int, journal: str, minute: int, first_part: int) -> None:
+        """Run `Archive.check`. If it read the newest part, compare that part's end with NATS."""
         check = self._archive.check
         newest = await in_archive_thread(check, journal, minute, self._slots, first_part)
-        if newest is not None:
-            in_nats = await self._broker.stored_message(journal_stream(partition), newest.sequence)
-            if in_nats not in (None, newest):
-                evidence = f"message {newest.sequence} differs between the archive and NATS"
-                raise BrokenChainError(partition, tip_after(newest.data).sequence, evidence)
+        if newest is None:
+            return
+        in_nats = await self._broker.stored_message(journal_stream(partition), newest.sequence)
+        if in_nats is not None and in_nats != newest:
+            evidence = f"message {newest.sequence} differs between the archive and NATS"
+            raise BrokenChainError(partition, tip_after(newest.data).sequence, evidence)
 
     async def truncate_if_due(self, partition: int) -> bool:
         """Drop a journal's oldest part if it exceeds retention, and return whether it did.
@@ -155,11 +183,13 @@ class Archiver:
         stream = journal_stream(partition)
         try:
             extent = await self._broker.extent(stream)
-            if not (extent.may_truncate or self._archive.keeps_all or self._journals):
+            is_first_look = not self._journals  # so the warning is logged only once
+            if is_first_look and not extent.may_truncate and not self._archive.keeps_all:
                 _log.warning("%s", UNTRUNCATABLE)
             self._journals[partition] = extent.archived_as
-            is_due = extent.may_truncate and self._is_due(extent)
-            is_truncated = is_due and await self._truncate(partition, extent)
+            is_truncated = False
+            if extent.may_truncate and self._is_due(extent):
+                is_truncated = await self._truncate(partition, extent)
         except (BrokerError, OSError) as error:
             message = f"NATS keeps the old part of {stream}: {str(error).removesuffix('.')}."
             if self._faults.get(stream) != message:
@@ -170,6 +200,7 @@ class Archiver:
         return is_truncated
 
     def _is_due(self, extent: Extent) -> bool:
+        """Return whether retention lets NATS drop a journal's oldest part."""
         archive = self._archive
         if archive.keeps_all:
             return False
@@ -178,44 +209,51 @@ class Archiver:
         return extent.byte_count > archive.keep_bytes + archive.part_bytes
 
     async def _truncate(self, partition: int, extent: Extent) -> bool:
-        """Return False if the backup or a local snapshot has yet to get the oldest part.
+        """Drop a journal's oldest part from NATS, and return True.
 
-        Raise BrokerError or OSError.
+        Return False if the backup or a local snapshot has yet to get that part. Raise BrokerError
+        or OSError.
         """
+        # Read the part from the backup. The oldest message in NATS is normally the last one of the
+        # part before, but after a crash it may be an earlier one.
         journal = extent.archived_as
-        # NATS begins with a part's last message, or after a crash with an earlier one.
         stored = list(await self._archive.read(journal, extent.first))
         if extent.first > 1 and not stored:
             raise FatalBrokerError(
                 f"the backup lacks message {extent.first}, with which NATS begins. Check"
                 f" EWALLET_BACKUP, and mount its disk. {ADVICE}"
             )
-        if len(stored) == 1:
+        if len(stored) == 1:  # that message ends its part, so the next part is the one to drop
             stored += await self._archive.read(journal, extent.first + 1)
         if len(stored) <= 1:
             return False
+        last_sequence = stored[-1].sequence
+
+        # Make sure that the backup has the same messages as NATS, and that no process needs them.
         stream = journal_stream(partition)
         skips_messages = stored[0].sequence != extent.first
         if skips_messages or not await self._is_in_nats(stream, stored):
             raise FatalBrokerError(
                 f"{self._archive.location}/{journal} has other messages than NATS between"
-                f" {extent.first} and {stored[-1].sequence}. Keep both, and find out which is right"
+                f" {extent.first} and {last_sequence}. Keep both, and find out which is right"
                 " with `ewallet verify`"
             )
-        bound = partition, stored[-1].sequence, extent.byte_count
-        if self._is_in_snapshots and not await self._is_in_snapshots(*bound):
-            return False
-        # The service may have died right after it renamed the part.
+        if self._is_in_snapshots is not None:
+            is_included = await self._is_in_snapshots(partition, last_sequence, extent.byte_count)
+            if not is_included:
+                return False
+
+        # The backup service may have died right after it renamed the part, before syncing that.
         await in_archive_thread(self._archive.location.sync, journal)
-        await self._broker.truncate(stream, stored[-1].sequence)
-        _log.info(
-            "%s: its journal is archived up to %s", partition_title(partition), stored[-1].sequence
-        )
+        await self._broker.truncate(stream, last_sequence)
+        _log.info("%s: its journal is archived up to %s", partition_title(partition), last_sequence)
         return True
 
     async def _is_in_nats(self, stream: str, stored: Sequence[StoredMessage]) -> bool:
         """Return whether NATS has exactly these messages."""
-        for end in (stored[0], stored[-1]):  # so the consumer neither skips nor awaits any
+        # Check both ends first. If NATS lacked one, the consumer would skip messages, or wait for
+        # some that never come.
+        for end in (stored[0], stored[-1]):
             message = await self._broker.stored_message(stream, end.sequence)
             if message is None or message.without_note() != end:
                 return False

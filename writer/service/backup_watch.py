@@ -1,8 +1,8 @@
 """Watches the backup's location for a successor, a stalled backup service and holes.
 
-A location that can't be read never stops payments. Only authenticated evidence of a successor does,
-or of a predecessor that went on, because two wallets with the same accounts would spend each
-balance twice.
+A location that can't be read never stops payments. The writer stops only on authenticated evidence
+that a successor has replaced this wallet, or that a predecessor has kept running. Two wallets with
+the same accounts would spend each balance twice.
 """
 
 import asyncio
@@ -25,14 +25,18 @@ _POLL_S: Final = 10.0
 _START_S_MAX: Final = 3.0
 """How long a location that hangs may delay a start."""
 _POLLS_WITHOUT_CUT_MAX: Final = 9
-"""Even an idle wallet gets cuts."""
+"""After this many polls without a new cut, the backup has stalled. Even idle wallets get cuts."""
 _POLLS_PER_CUT_LISTING: Final = 6
-"""The interval while new cuts appear. A bucket charges for each listing."""
+"""While new cuts appear, they are listed only this often, because a bucket charges per listing."""
 _POLLS_PER_FAULT_CHECK: Final = 30
 _FIRST_POLLS: Final = 6
 """Each of the first polls looks for faults: the backup service may be reading a new location."""
 _CUTS_LISTED: Final = 100
 """The highest number may be a stray object's, so a listing resumes this many cuts before it."""
+
+_BACKUP_FAULT: Final = "backup"
+_STALL_FAULT: Final = "stall"
+"""The keys of this module's messages in `faults`."""
 
 _T = TypeVar("_T")
 
@@ -46,25 +50,29 @@ class BackupWatch:
         self._location = archive.location
         self._secret = secret
         self._listed_cuts: list[int] = []
-        """The highest numbers of the last listing."""
+        """The highest cut numbers of the last listing, in ascending order."""
         self._has_had_cut = False
+        """Whether any listing has found a cut of this wallet's timeline."""
 
     async def check_start(self) -> None:
         """Raise FatalError if the wallet must not start with this location, or BrokerError."""
-        if await self._exists():
+        if await self._wallet_exists():
             try:
                 timeline = await wallet_timeline(self._broker)
             except FatalBrokerError:  # partition 0 will be quarantined, and the others go on
                 return
             await _unless_unreachable(lambda: self._check_owner(timeline))
             return
-        if await self._continues_others() and not await self._exists():
+
+        # NATS has no wallet, so this writer is about to create an empty one. Another writer may
+        # create it at any moment, so look again before each error.
+        if await self._has_inherited_journals() and not await self._wallet_exists():
             raise FatalError(
                 "NATS has journals but no wallet, as after an interrupted restore. Run `ewallet"
                 " restore` again with the same backup."
             )
         is_taken = await _unless_unreachable(lambda: timelines_with_cuts(self._location))
-        if is_taken and not await self._exists():  # another writer may just have created it
+        if is_taken and not await self._wallet_exists():
             raise FatalError(
                 f"{self._location} has the backup of a wallet, so no empty one is started there. To"
                 f" get that wallet back, run `ewallet restore {self._location}`. For a new wallet,"
@@ -87,42 +95,54 @@ class BackupWatch:
                 if is_listing_due and await in_archive_thread(self._has_new_cut, timeline):
                     polls_without_cut = 0
                 is_check_due = poll < _FIRST_POLLS or poll % _POLLS_PER_FAULT_CHECK == 0
-                if is_check_due or faults.keys() & {"backup", "stall"}:
+                has_fault = _BACKUP_FAULT in faults or _STALL_FAULT in faults
+                if is_check_due or has_fault:
                     check = backup_fault(self._broker, self._archive, self._secret, partition_count)
-                    _report(faults, "backup", await check)
+                    _report(faults, _BACKUP_FAULT, await check)
             except (BrokerError, OSError) as error:
                 reason = f"It can't be read: {error}"
-            stall = f"The backup in {self._location} is not being updated. {reason}"
-            _report(faults, "stall", stall if polls_without_cut >= _POLLS_WITHOUT_CUT_MAX else "")
+            stall = ""
+            if polls_without_cut >= _POLLS_WITHOUT_CUT_MAX:
+                stall = f"The backup in {self._location} is not being updated. {reason}"
+            _report(faults, _STALL_FAULT, stall)
 
-    async def _exists(self) -> bool:
-        found = await self._broker.value(SLOT_MAP_SUBJECT)
-        return found is not None
+    async def _wallet_exists(self) -> bool:
+        slot_map = await self._broker.value(SLOT_MAP_SUBJECT)
+        return slot_map is not None
 
-    async def _continues_others(self) -> bool:
+    async def _has_inherited_journals(self) -> bool:
+        """Return whether partition 0's journal in NATS continues an older one."""
         try:
-            return (await self._broker.extent(journal_stream(0))).first > 1
+            extent = await self._broker.extent(journal_stream(0))
         except BrokerError:  # a new wallet has no journals yet
             return False
+        return extent.first > 1
 
     def _check_owner(self, timeline: str) -> None:
-        """Raise FatalError if a successor has replaced this wallet, or a predecessor went on."""
+        """Raise FatalError if a successor has replaced this wallet, or a predecessor still ran."""
         if reason := why_superseded(self._location, timeline, self._secret):
             raise FatalError(reason)
-        if not self._has_had_cut and (reason := why_stale(self._location, timeline, self._secret)):
+        if self._has_had_cut:
+            return  # with its first cut, this timeline has replaced its predecessors
+        if reason := why_stale(self._location, timeline, self._secret):
             raise FatalError(reason)
 
     def _has_new_cut(self, timeline: str) -> bool:
-        listed = self._listed_cuts
-        numbers = cut_numbers(self._location, timeline, after=listed[0] if listed else 0)
-        if listed and set(numbers) <= set(listed):  # numbers start again in an emptied location
+        """List the newest cuts, and return whether the last listing lacked any of them."""
+        known = set(self._listed_cuts)
+        after = self._listed_cuts[0] if known else 0
+        numbers = cut_numbers(self._location, timeline, after=after)
+        if known and known.issuperset(numbers):
+            # Nothing is new at the end. But in a location that was emptied, numbers start again.
             numbers = cut_numbers(self._location, timeline)
         self._listed_cuts = numbers[-_CUTS_LISTED:]
-        self._has_had_cut |= bool(numbers)
-        return not set(self._listed_cuts) <= set(listed)
+        if numbers:
+            self._has_had_cut = True
+        return not known.issuperset(self._listed_cuts)
 
 
 async def _unless_unreachable(read: Callable[[], _T]) -> _T | None:
+    """Return what `read` finds in the backup's location; None if that fails or hangs."""
     try:
         async with asyncio.timeout(_START_S_MAX):
             return await in_archive_thread(read)
@@ -132,6 +152,7 @@ async def _unless_unreachable(read: Callable[[], _T]) -> _T | None:
 
 
 def _report(faults: MutableMapping[str, str], key: str, message: str) -> None:
+    """Set a fault, and log it if it is new. An empty message clears the fault."""
     if not message:
         faults.pop(key, None)
     elif faults.get(key) != message:

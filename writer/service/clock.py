@@ -38,14 +38,17 @@ class Clock:
         self._wall_ns = wall_ns
         self._read_at_ns = stopwatch_ns()
         self._time_ns = wall_ns()
+        """This clock's time when the stopwatch showed `_read_at_ns`, Unix ns."""
         self._newest_ms = 0
         """Latest timestamp in the journals that this process has started to lead, Unix ms."""
         self._is_wrong = False
+        """Whether `report` last found an error."""
 
     def now_ms(self) -> int:
         """Return the timestamp for new events, Unix ms. It never decreases."""
         read_at_ns = self.stopwatch_ns()
         elapsed_ns = read_at_ns - self._read_at_ns
+        # Follow the wall clock, but advance by 0.5 to 1.5 times the elapsed time.
         earliest_ns = self._time_ns + elapsed_ns // 2
         latest_ns = earliest_ns + elapsed_ns
         self._read_at_ns = read_at_ns
@@ -68,9 +71,9 @@ class Clock:
         if abs(offset_ms) <= _OFFSET_MS_MAX:
             return ""
         wall = datetime.fromtimestamp(wall_ms / 1_000, UTC).isoformat(timespec="seconds")
-        direction, remedy = (
-            ("ahead of", "wait") if offset_ms > 0 else ("behind", "restart the writer")
-        )
+        is_ahead = offset_ms > 0
+        direction = "ahead of" if is_ahead else "behind"
+        remedy = "wait" if is_ahead else "restart the writer"
         return (
             f"New events are dated {abs(offset_ms) / 1_000:.1f} s {direction} the clock of their"
             f" writer's machine, which says {wall}. Check that clock. If it is right, {remedy}."

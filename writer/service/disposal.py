@@ -19,6 +19,7 @@ async def dispose(machine: Machine) -> None:
     """Free all that only this machine refers to. Any later use of it raises AttributeError."""
     values = _take_attributes(machine)
     while values:
+        # This drops a container but keeps what it held, which is then released slice by slice.
         contents = _contents(values.pop())
         while len(contents) > SLICE_OBJECTS:
             del contents[-SLICE_OBJECTS:]
@@ -30,17 +31,18 @@ def _take_attributes(component: object) -> list[object]:
 
     This breaks their reference cycles.
     """
-    values = [*vars(component).values()]
+    values = list(vars(component).values())
     vars(component).clear()
-    for each in [*filter(_is_component, values)]:
-        values += _take_attributes(each)
+    parts = [value for value in values if _is_component(value)]
+    for part in parts:
+        values += _take_attributes(part)
     return values
 
 
 def _is_component(value: object) -> bool:
     """Return whether a value is a mutable part of one machine, rather than a struct or an enum."""
     kind = type(value)
-    is_plain_class = type(kind) is type
+    is_plain_class = type(kind) is type  # structs and enums have metaclasses of their own
     is_core = kind.__module__.startswith("writer.core.") or kind in {Accounts, Spending}
     return is_plain_class and is_core
 

@@ -44,6 +44,7 @@ class GroupCommit:
             self._open()
 
     def _open(self) -> None:
+        """Open the next round. After a timeout, it no longer waits for the frames in flight."""
         self._in_flight.clear()
         self._is_open.set()
         if self._timer is not None:

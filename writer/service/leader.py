@@ -93,7 +93,9 @@ class Leader:
         """Set when a commit group is taken from the buffer."""
         self._is_tick_due = False
         self._postponed: dict[int, int] = {}
-        """Queue sequence of the latest batch that waited for holds to expire → when, Unix ms."""
+        """At most one entry: the queue sequence of the latest batch that waited for holds to
+        expire → when it began to wait, Unix ms.
+        """
         self._read_lease = ReadLease(
             context.shared.clock.stopwatch_ns, self._woken, context.leadership.is_isolated
         )
@@ -114,9 +116,10 @@ class Leader:
 
         `received_ns` is when the journal's last message was received, by the clock's stopwatch.
         """
-        machine, shared = self.machine, self._shared
+        machine = self.machine
+        shared = self._shared
         self._leadership.on_withdrawn = self._finish
-        # Before the epoch: a leader that can't read its queue must leave no trace in the journal.
+        # The queue comes first, so that a leader that can't read it leaves no trace in the journal.
         self._queue = await self._consume_queue(machine.position)
         extent = await self._broker.extent(journal_stream(self.partition))
         if extent.is_replicated and self.journal_sequence:
@@ -124,11 +127,16 @@ class Leader:
         if self._is_withdrawn:
             return False  # opening an epoch would needlessly fence the new leader
         self._check_not_paused()
+
+        # Append the epoch's first frame, which fences the previous leader.
         shared.clock.note_journal(machine.tip.at_ms)
         opened = machine.open_epoch(shared.writer_id, shared.fresh_key(), shared.clock.now_ms())
         assert opened.data is not None, "an epoch is an event"
-        self._note_durable(opened, await (await self._append(opened.data)))
+        acknowledged = await self._append(opened.data)
+        self._note_durable(opened, await acknowledged)
         self._leadership.epoch = self.epoch
+
+        # Tell readers where the journal ends, and resend the requests that have no response yet.
         if extent.is_replicated:
             subject = end_subject(self.partition)
             self._end_requests = await self._broker.serve(subject, self._read_lease.respond)
@@ -149,22 +157,23 @@ class Leader:
         in the same event loop iteration, and the process would keep writing.
         """
         self._steps.local[self.partition] = self._arrive
-        works = (self._buffer_queued(), self._write(), self._send_ticks())
-        _, writing, *_ = tasks = [asyncio.create_task(work) for work in works]
+        buffering = asyncio.create_task(self._buffer_queued())
+        writing = asyncio.create_task(self._write())
+        ticking = asyncio.create_task(self._send_ticks())
+        tasks = [buffering, writing, ticking]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
             is_finished = writing.done()
             for task in tasks:
                 task.cancel()
-            ended = await asyncio.gather(*tasks, return_exceptions=True)
-        errors = [each for each in ended if isinstance(each, Exception)]
-        if is_finished and not errors:
-            return
-        # A bug or a fatal error takes precedence over a lost connection.
-        raise min(
-            errors, key=_is_recoverable, default=BrokerError("the queue's consumer was closed")
-        )
+            results = await asyncio.gather(*tasks, return_exceptions=True)
+        errors = [result for result in results if isinstance(result, Exception)]
+        if errors:
+            # A bug or a fatal error takes precedence over a lost connection: False sorts first.
+            raise min(errors, key=_is_recoverable)
+        if not is_finished:
+            raise BrokerError("the queue's consumer was closed")
 
     async def end(self) -> None:
         """Stop consuming the queue and accepting steps. Undecided steps are resent by senders."""
@@ -176,9 +185,13 @@ class Leader:
 
     async def _outlast_read_lease(self, received_ns: int) -> None:
         """Wait until the previous leader's read lease has certainly expired."""
-        stopwatch_ns = self._shared.clock.stopwatch_ns
-        while (left_ns := received_ns + SUCCESSOR_WAIT_NS - stopwatch_ns()) > 0:  # noqa: ASYNC110
-            # The event loop has another clock, with a resolution of a millisecond.
+        deadline_ns = received_ns + SUCCESSOR_WAIT_NS
+        while True:
+            left_ns = deadline_ns - self._shared.clock.stopwatch_ns()
+            if left_ns <= 0:
+                return
+            # The event loop sleeps by another clock, with a resolution of a millisecond. So add
+            # one, and check the stopwatch again afterwards.
             await asyncio.sleep(left_ns / 1e9 + 0.001)  # noqa: TID251  # a lease is a duration
 
     def _finish(self) -> None:
@@ -200,6 +213,7 @@ class Leader:
     # --- the queue ---
 
     async def _consume_queue(self, position: Position) -> Consumer:
+        """Start to consume the queue after the last message that the journal has decided."""
         stream = queue_stream(self.partition)
         await self._broker.restore_queue(stream, discard=self._leadership.has_lapsed())
         after = await self._last_taken(position)
@@ -220,6 +234,7 @@ class Leader:
         return message if (position.sender_id, position.first_number) in origins else None
 
     async def _buffer_queued(self) -> None:
+        """Move valid frames from the queue to the buffer, and pause while the buffer is full."""
         assert self._queue is not None, "it has begun"
         async for messages in self._queue:
             needs_callers = self._shared.needs_callers
@@ -252,53 +267,77 @@ class Leader:
         hops = self._shared.monitor.hops
         while commit_group := await self._next_commit_group():
             self._check_not_paused()
-            taken_us, taken_s = unix_us(), perf_counter()
+
+            # Decide, and measure how long the commands were queued and how long deciding takes.
+            taken_us = unix_us()
+            taken_s = perf_counter()
             if queued_ns := queued_since_ns(commit_group):
                 hops["queue"].observe(taken_us - queued_ns // 1_000)
             decision = self._decide(commit_group)
             decided_s = perf_counter()
             decide_us = round(1e6 * (decided_s - taken_s))
             hops["decide"].observe(decide_us)
+
+            # Make the events durable. Nothing is awaited between the decision and the append, so
+            # frames are appended in the order in which they were decided.
             if decision.data is not None:
-                # Nothing else is awaited in between, so frames are appended in decision order.
                 times = format_decision_times(taken_us, decide_us)
                 acknowledged = await self._append(decision.data, times)
                 self._shared.group_commit.sent(acknowledged)
                 self._note_durable(decision, await acknowledged)
                 hops["append"].observe(1e6 * (perf_counter() - decided_s))
                 self._snapshots.take_if_due(self.machine, self.journal_sequence)
+
+            # Only now may other partitions learn of the events. Messages whose wait has ended go
+            # to the front of the buffer.
             self._steps.send(decision.outgoing, self.machine.timestamp())
             self._buffer.extendleft(reversed(decision.resumed))
             await yield_for_group_commit()
-            # Avoid head-of-line blocking: single requests overtake the remaining batches and parts.
             if _is_from_batch(commit_group):
+                # Avoid head-of-line blocking: single requests overtake the remaining batches and
+                # parts. The sort is stable, so both groups keep their order.
                 self._buffer = deque(sorted(self._buffer, key=_is_batch_or_part))
 
     def _decide(self, commit_group: CommitGroup) -> Decision:
         """Decide without awaiting, so that no key is flushed between lookup and decision."""
-        machine, now_ms = self.machine, self._shared.clock.now_ms()
-        if isinstance(commit_group, CreditCommitGroup):
+        machine = self.machine
+        now_ms = self._shared.clock.now_ms()
+        if isinstance(commit_group, MessageCommitGroup):
+            frames = commit_group.frames
+        elif isinstance(commit_group, CreditCommitGroup):
             return machine.decide_credits(commit_group.ranges, now_ms)
-        if isinstance(commit_group, QueuedBatch):
-            # Like a single transfer, a batch can spend what expired holds release. It waits for
-            # them only once, or a steady stream of expiries would starve it.
-            if machine.may_expire_holds(now_ms) and commit_group.sequence not in self._postponed:
-                self._postponed = {commit_group.sequence: now_ms}
-                self._buffer.appendleft(commit_group)
-                return machine.decide([], now_ms, {})
-            # It keeps that time. By now more holds may be overdue, and would defer its rejections.
-            batch = machine.batch(commit_group, self._postponed.pop(commit_group.sequence, now_ms))
-            stored = self._snapshots.find(batch.records["key"])
-            decision = machine.decide_batch(commit_group, batch, stored)
+        else:
+            decision = self._decide_whole_batch(commit_group, now_ms)
             if decision is not None:
                 return decision
-            first, *rest = parts_of(commit_group)
-            commit_group = MessageCommitGroup([first])
-            self._buffer.extendleft(reversed(rest))
-        keys = machine.keys(commit_group.frames)
-        return machine.decide(
-            commit_group.frames, now_ms, {**dict.fromkeys(keys, b""), **self._snapshots.find(keys)}
-        )
+            # The batch must be decided as ordinary commands, one part per commit group.
+            first_part, *later_parts = parts_of(commit_group)
+            frames = [first_part]
+            self._buffer.extendleft(reversed(later_parts))
+
+        keys = machine.keys(frames)
+        stored = dict.fromkeys(keys, b"")  # empty for a key that has no record on disk
+        stored |= self._snapshots.find(keys)
+        return machine.decide(frames, now_ms, stored)
+
+    def _decide_whole_batch(self, queued: QueuedBatch, now_ms: int) -> Decision | None:
+        """Decide a batch as columns, or expire holds first. Return None if it must be split."""
+        machine = self.machine
+        # Like a single transfer, a batch may spend what expired holds release, but its frame can't
+        # contain their expiries. So it goes back to the buffer, while an empty commit group expires
+        # them. A batch waits only once, or a steady stream of expiries would starve it.
+        if machine.may_expire_holds(now_ms) and queued.sequence not in self._postponed:
+            self._postponed = {queued.sequence: now_ms}
+            self._buffer.appendleft(queued)
+            return machine.decide([], now_ms, {})
+
+        # A batch that has waited is decided as of the time when it began to wait. More holds may
+        # have become overdue since, and a transfer that lacks funds is deferred instead of rejected
+        # while its payer may have an overdue hold.
+        at_ms = self._postponed.pop(queued.sequence, now_ms)
+        batch = machine.batch(queued, at_ms)
+        stored = self._snapshots.find(batch.records["key"])
+        return machine.decide_batch(queued, batch, stored)
 
     async def _next_commit_group(self) -> CommitGroup | None:
         """Wait for messages and return as many as fit in a frame; None if the epoch has ended.
@@ -306,10 +345,11 @@ class Leader:
         The commit group is empty if there are only holds to release.
         """
         while not self._is_withdrawn:
-            if self._is_tick_due:  # only one after a stall, however long that was
+            if self._is_tick_due:  # a flag, so a stall of any length is followed by only one tick
                 self._is_tick_due = False
                 self._steps.send([Outgoing(self.partition, Tick(self.epoch))], self.durable.at_ms)
-            # Any frame renews the lease. Barriers that went first could starve a batch.
+            # Any frame renews the read lease, so only an empty buffer needs a barrier. If barriers
+            # went before the buffered frames, they could starve a batch.
             if self._read_lease.needs_barrier and not self._buffer:
                 self._buffer.append(_BARRIER)
             if self._buffer:
@@ -324,6 +364,11 @@ class Leader:
         return None
 
     async def _append(self, data: bytes, note: str = "") -> asyncio.Future[int]:
+        """Send a frame to the journal, on condition that no other writer has extended it.
+
+        Return a future of the frame's stream sequence, which completes once the frame is durable,
+        and fails if the condition does. `note` is for diagnostics, and is no part of the frame.
+        """
         self._read_lease.sending(self.journal_sequence + 1)
         return await self._broker.append(
             journal_subject(self.partition),
@@ -343,16 +388,20 @@ class Leader:
 
 
 def _is_batch_or_part(queued: Queued) -> bool:
-    return queued.is_part if isinstance(queued, QueuedFrame) else isinstance(queued, QueuedBatch)
+    if isinstance(queued, QueuedFrame):
+        return queued.is_part
+    return isinstance(queued, QueuedBatch)
 
 
 def _is_from_batch(commit_group: CommitGroup) -> bool:
+    """Return whether a commit group is a batch, or begins with a part of one."""
     if isinstance(commit_group, MessageCommitGroup):
         return bool(commit_group.frames) and commit_group.frames[0].is_part
     return isinstance(commit_group, QueuedBatch)
 
 
 def _is_recoverable(error: BaseException) -> bool:
-    return isinstance(error, BrokerError | CorruptFileError) and not isinstance(
-        error, FatalBrokerError
-    )
+    """Return whether the writer can go on after an error, by rebuilding the partition's state."""
+    if isinstance(error, FatalBrokerError):
+        return False
+    return isinstance(error, BrokerError | CorruptFileError)

@@ -13,9 +13,9 @@ from contracts.partitions import partition_title
 from infra.broker.port import BrokerError, FatalBrokerError
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.integrity import Fault, count_fault
-from writer.core.machine import Machine
 from writer.service.leader import Leader
 from writer.service.shared import PartitionContext
+from writer.service.snapshots import DurableState
 from writer.service.standby import Standby
 
 _log = logging.getLogger(__name__)
@@ -38,8 +38,8 @@ class PartitionWriter:
         self.is_leading = asyncio.Event()
         self.is_stopping = False
         """Whether the process is about to exit, so that a leader should not stand by again."""
-        self._final: tuple[Machine, int] | None = None
-        """The machine of a leader that has stepped down to exit, and its last stream sequence."""
+        self._final: DurableState | None = None
+        """The state of a leader that has stepped down to exit, kept for its last snapshot."""
 
     @property
     def leader(self) -> Leader | None:
@@ -48,27 +48,30 @@ class PartitionWriter:
 
     @property
     def is_running(self) -> bool:
-        """Whether it leads, or stands by at the journal's end. It is then a `LocalSnapshot`."""
+        """Whether this process leads the partition, or stands by at the journal's end.
+
+        Only then does this object serve as a `LocalSnapshot`, with the next three members.
+        """
         is_standing_by = self._standby.has_caught_up and self._standby.replayed is not None
         return is_standing_by or self.leader is not None
 
     @property
     def folder(self) -> Path:
-        """See LocalSnapshot."""
+        """The folder that holds the partition's snapshot."""
         return self.snapshots.folder
 
     @property
     def stream_sequence(self) -> int:
-        """See LocalSnapshot."""
+        """The stream sequence of the last frame in the snapshot on disk, or 0."""
         return self.snapshots.stream_sequence
 
     async def renew(self) -> None:
-        """See LocalSnapshot."""
+        """Start a new snapshot: now if the state is durable, and otherwise after the next frame."""
         leader = self.leader
         if leader is None:
             self.snapshots.renew(self._standby.replayed)
         elif leader.machine.tip == leader.durable:
-            self.snapshots.renew((leader.machine, leader.journal_sequence))
+            self.snapshots.renew(DurableState(leader.machine, leader.journal_sequence))
         else:  # a frame is in flight
             self.snapshots.renew(None)
 
@@ -95,9 +98,10 @@ class PartitionWriter:
         except FatalBrokerError:
             raise
         except (BrokerError, CorruptFileError) as error:
-            # Logged as text: a retained record would keep the error alive.
+            # The error is logged as text, because a retained log record would keep it alive.
             _log.warning("%s: rebuilding after %s", partition_title(self.partition), repr(error))
-            # Its frames refer to it, and that cycle would keep the leader's buffers for good.
+            # The frames of the traceback refer back to the error. That reference cycle would keep
+            # the leader's buffers alive for good.
             traceback.clear_frames(error.__traceback__)
             if isinstance(error, CorruptFileError):
                 count_fault(Fault.CORRUPT_STORE)
@@ -112,18 +116,22 @@ class PartitionWriter:
     async def _lead_once(self) -> None:
         """Stand by, then lead until leadership is withdrawn."""
         machine, journal_sequence = await self._standby.until_leadership()
-        if self._leadership.use():  # unless withdrawn while the journal's tail was replayed
-            leader = self._leader = Leader(self._context, machine, journal_sequence)
-            if await leader.begin(self._standby.received_ns):
-                self.is_leading.set()
-                self._leadership.settled.set()
-                await leader.run()
-                if self.is_stopping:
-                    self._final = machine, leader.journal_sequence
+        if not self._leadership.use():
+            return  # leadership was withdrawn while the journal's tail was replayed
+        leader = Leader(self._context, machine, journal_sequence)
+        self._leader = leader
+        if not await leader.begin(self._standby.received_ns):
+            return
+        self.is_leading.set()
+        self._leadership.settled.set()
+        await leader.run()
+        if self.is_stopping:
+            self._final = DurableState(machine, leader.journal_sequence)
 
     async def _stop_leading(self) -> None:
         self.is_leading.clear()
-        leader, self._leader = self._leader, None
+        leader = self._leader
+        self._leader = None
         if leader is not None:
             self._standby.note_received(leader.journal_sequence)
             await leader.end()

@@ -63,6 +63,10 @@ _BUFFERED_BATCHES_MAX: Final = 8
 """Much lower than the limit on frames, because a batch takes several megabytes."""
 BUFFERED_BYTES_MAX: Final = 4 * 1_024 * 1_024
 """Encoded size of the frames other than batches."""
+_FRAME_HEADER_BYTES_MAX: Final = ID_LENGTH_MAX + 32
+"""Encoded size of a command frame without its commands: the sender's id, a number and framing."""
+_CHARACTER_BYTES_MAX: Final = 4
+"""The longest encoding of a character in UTF-8."""
 
 
 class OncePerSecond(logging.Filter):
@@ -120,34 +124,44 @@ def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
     """
     try:
         if message.subject == step_subject(partition):
-            steps = queued_steps(
-                message.sequence, STEP_FRAME.decode(message.data), len(message.data)
-            )
-            is_heavy = isinstance(steps, QueuedFrame) and steps.weight > COMMIT_GROUP_COMMANDS_MAX
-            return None if is_heavy else steps
+            return _valid_steps(message)
         frame = decode_commands(message.data)
         if isinstance(frame, TransferBatch):
-            queued = QueuedBatch(message.sequence, frame, columns_of(frame), message.at_ns)
-            is_valid = (
-                is_sender_id(frame.sender_id)
-                and len(message.data) <= BATCH_FRAME_BYTES_MAX
-                and _are_memos(frame.memos)
-            )
-            return queued if is_valid else None
+            return _valid_batch(message, frame)
     except (FrameDecodeError, InvalidBatchError):
         return None
-    # Other characters could give two transfers one fingerprint, and so create or destroy money.
+
+    # Ids with other characters could give two transfers the same fingerprint, and so create or
+    # destroy money.
     if not has_id_characters("".join(_ids_in(frame))):
         return None
     if not is_sender_id(frame.sender_id) or not all(map(_is_valid, frame.commands)):
         return None
-    commands = QueuedFrame(
-        message.sequence, frame, queued_ns=message.at_ns, size_bytes=len(message.data)
+    size_bytes = len(message.data)
+    queued = QueuedFrame(message.sequence, frame, queued_ns=message.at_ns, size_bytes=size_bytes)
+    weight = queued.weight
+    bytes_max = weight * COMMAND_BYTES_MAX + _FRAME_HEADER_BYTES_MAX
+    fits = weight <= COMMAND_FRAME_COMMANDS_MAX and size_bytes <= bytes_max
+    return queued if fits else None
+
+
+def _valid_steps(message: StoredMessage) -> QueuedFrame | QueuedCredits | None:
+    """Return the steps in a message; None if they are too many for one commit group."""
+    queued = queued_steps(message.sequence, STEP_FRAME.decode(message.data), len(message.data))
+    if isinstance(queued, QueuedFrame) and queued.weight > COMMIT_GROUP_COMMANDS_MAX:
+        return None
+    return queued
+
+
+def _valid_batch(message: StoredMessage, batch: TransferBatch) -> QueuedBatch | None:
+    """Return a batch as it is buffered, or None if it is invalid. Raise InvalidBatchError."""
+    columns = columns_of(batch)
+    is_valid = (
+        is_sender_id(batch.sender_id)
+        and len(message.data) <= BATCH_FRAME_BYTES_MAX
+        and _memos_fit(batch.memos)
     )
-    weight = commands.weight
-    bytes_max = weight * COMMAND_BYTES_MAX + ID_LENGTH_MAX + 32
-    fits = weight <= COMMAND_FRAME_COMMANDS_MAX and len(message.data) <= bytes_max
-    return commands if fits else None
+    return QueuedBatch(message.sequence, batch, columns, message.at_ns) if is_valid else None
 
 
 def queued_steps(
@@ -161,30 +175,38 @@ def queued_steps(
 
 
 def _is_valid(command: Command) -> bool:
+    """Check the rules for a command that decoding doesn't enforce."""
     if isinstance(command, Transfer):
-        return bool(command.coordination) and (not command.memo or _are_memos([command.memo]))
+        names_protocol = bool(command.coordination)  # only Coordination.NONE is false
+        return names_protocol and (not command.memo or _memos_fit([command.memo]))
     if isinstance(command, OpenAccount):
-        return is_currency(command.currency) and _are_memos([command.memo])
+        return is_currency(command.currency) and _memos_fit([command.memo])
     if isinstance(command, DefineAsset):
         return is_asset_code(command.code)
     if isinstance(command, Transaction):
         return _is_valid_transaction(command)
-    return not isinstance(command, PlaceHold | ChangeAccount) or _are_memos([command.memo or ""])
+    if isinstance(command, PlaceHold | ChangeAccount):
+        return _memos_fit([command.memo or ""])
+    return True
 
 
-def _are_memos(memos: Sequence[str]) -> bool:
+def _memos_fit(memos: Sequence[str]) -> bool:
     """Return whether no memo has too many bytes. Decoding counts only characters."""
-    return (
-        max(map(len, memos), default=0) <= MEMO_BYTES_MAX // 4
-        or max(map(len, map(str.encode, memos))) <= MEMO_BYTES_MAX
-    )
+    characters_max = max(map(len, memos), default=0)
+    if characters_max * _CHARACTER_BYTES_MAX <= MEMO_BYTES_MAX:
+        return True  # the usual case, which needs no encoding
+    encoded = map(str.encode, memos)
+    return max(map(len, encoded)) <= MEMO_BYTES_MAX
 
 
 def _is_valid_transaction(command: Transaction) -> bool:
-    first, *others = (each.memo for each in command.transfers)
-    # An entry has its own transfer's reference, and the metadata of the first.
-    memos = [first, *(with_metadata_of(first, each) for each in others)]
-    if any(map(is_long, others)) or not _are_memos(memos):
+    # Only the first transfer's memo has metadata. A later transfer has just a reference, which its
+    # entries combine with that metadata, so the combination must fit too.
+    first_memo, *references = (transfer.memo for transfer in command.transfers)
+    if any(map(is_long, references)):
+        return False
+    combined = (with_metadata_of(first_memo, reference) for reference in references)
+    if not _memos_fit([first_memo, *combined]):
         return False
     terms = command.terms
     if terms is None:
@@ -195,36 +217,43 @@ def _is_valid_transaction(command: Transaction) -> bool:
 
 
 def _has_valid_terms(transfers: tuple[LinkedTransfer, ...], terms: Terms) -> bool:
-    if isinstance(terms, CountedRefund) and not (
-        len(terms.exempt_minor) == len(terms.received_minor) == len(transfers)
-    ):
-        return False
-    if isinstance(terms, ForcedRefund) and len(transfers) > 1:
-        return False
     if isinstance(terms, Refund):
-        return len(terms.paid_minor) == len(transfers) and not terms.refunded_minor
+        return _is_valid_refund(terms, len(transfers))
     if len(transfers) > 1:
-        return False
+        return False  # only a single transfer may be forced, or pay what is available
     return isinstance(terms, Force) or terms == UpTo(transfers[0].amount_minor)
 
 
+def _is_valid_refund(refund: Refund, transfer_count: int) -> bool:
+    """Return whether a refund cites its amounts for each transfer, and no totals."""
+    if refund.refunded_minor:
+        return False  # only a writer fills these in, for its events
+    if isinstance(refund, ForcedRefund) and transfer_count > 1:
+        return False
+    cited = [refund.paid_minor]
+    if isinstance(refund, CountedRefund):
+        cited += [refund.exempt_minor, refund.received_minor]
+    return all(len(amounts) == transfer_count for amounts in cited)
+
+
 def _ids_in(frame: CommandFrame) -> list[str]:
+    """Return the account, transaction and hold ids that a frame's commands name."""
     ids: list[str] = []
-    for each in frame.commands:
-        if isinstance(each, Transfer):
-            ids += (each.from_account_id, each.to_account_id, each.transaction_id)
-        elif isinstance(each, Transaction):
-            ids += (each.transaction_id, each.hold_id)
-            if isinstance(each.terms, Refund):
-                ids += (each.terms.from_account_id, each.terms.transaction_id)
-            for transfer in each.transfers:
+    for command in frame.commands:
+        if isinstance(command, Transfer):
+            ids += (command.from_account_id, command.to_account_id, command.transaction_id)
+        elif isinstance(command, Transaction):
+            ids += (command.transaction_id, command.hold_id)
+            if isinstance(command.terms, Refund):
+                ids += (command.terms.from_account_id, command.terms.transaction_id)
+            for transfer in command.transfers:
                 ids += (transfer.from_account_id, transfer.to_account_id)
-        elif isinstance(each, PlaceHold):
-            ids += (each.account_id, each.hold_id, each.replaces)
-        elif isinstance(each, VoidHold):
-            ids += (each.account_id, each.hold_id)
+        elif isinstance(command, PlaceHold):
+            ids += (command.account_id, command.hold_id, command.replaces)
+        elif isinstance(command, VoidHold):
+            ids += (command.account_id, command.hold_id)
         else:
-            ids.append(each.routing_account_id)
+            ids.append(command.routing_account_id)
     return ids
 
 
@@ -239,7 +268,7 @@ def _lacks_callers(queued: Queued) -> bool:
 
 def is_buffer_full(frames: Sequence[Queued]) -> bool:
     """Return whether a leader must stop taking frames, which applies backpressure to its queue."""
-    sizes = [each.size_bytes for each in frames if not isinstance(each, QueuedBatch)]
+    sizes = [queued.size_bytes for queued in frames if not isinstance(queued, QueuedBatch)]
     batch_count = len(frames) - len(sizes)
     return (
         len(frames) > _BUFFERED_FRAMES_MAX
@@ -255,10 +284,14 @@ def next_commit_group(frames: deque[Queued]) -> CommitGroup:
         return first
     if isinstance(first, QueuedCredits):
         return _take_credits(first, frames)
-    commit_group, count = [first], first.weight
-    while frames and isinstance(frame := frames[0], QueuedFrame):
-        count += frame.weight
-        if count > COMMIT_GROUP_COMMANDS_MAX:
+    commit_group = [first]
+    weight = first.weight
+    while frames:
+        frame = frames[0]
+        if not isinstance(frame, QueuedFrame):
+            break
+        weight += frame.weight
+        if weight > COMMIT_GROUP_COMMANDS_MAX:
             break
         commit_group.append(frame)
         frames.popleft()
@@ -278,39 +311,42 @@ def queued_since_ns(commit_group: CommitGroup) -> int:
 
 def _take_credits(first: QueuedCredits, frames: deque[Queued]) -> CreditCommitGroup:
     """Pop the waiting ranges of all senders, up to the size of a batch, in each sender's order."""
-    commit_group, others = [first], list[Queued]()
-    count, size = first.credits.transfers.count, first.credits.transfers.size
-    passed = set[int]()  # senders with an earlier message that stays in the buffer
+    commit_group = [first]
+    count = first.credits.transfers.count
+    size_bytes = first.credits.transfers.size
+    remaining: list[Queued] = []
+    # Once credits of a sender stay in the buffer, its later ranges must not overtake them.
+    held_back_senders = set[int]()
     for queued in frames:
         if isinstance(queued, QueuedCredits):
+            sender = queued.credits.sender
             transfers = queued.credits.transfers
-            if (
-                queued.credits.sender not in passed
-                and count + transfers.count <= BATCH_FRAME_TRANSFERS_MAX
-                and (larger := size + transfers.size) <= BATCH_FRAME_BYTES_MAX
-            ):
-                commit_group.append(queued)
-                count, size = count + transfers.count, larger
-                continue
-            passed.add(queued.credits.sender)
+            total_count = count + transfers.count
+            if sender not in held_back_senders and total_count <= BATCH_FRAME_TRANSFERS_MAX:
+                total_bytes = size_bytes + transfers.size  # checked last: `size` reads all memos
+                if total_bytes <= BATCH_FRAME_BYTES_MAX:
+                    commit_group.append(queued)
+                    count = total_count
+                    size_bytes = total_bytes
+                    continue
+            held_back_senders.add(sender)
         elif isinstance(queued.frame, StepFrame):
-            passed.update(step.sender for step in queued.frame.steps if isinstance(step, Credit))
-        others.append(queued)
+            steps = queued.frame.steps
+            held_back_senders.update(step.sender for step in steps if isinstance(step, Credit))
+        remaining.append(queued)
     frames.clear()
-    frames.extend(others)
+    frames.extend(remaining)
     return CreditCommitGroup(commit_group)
 
 
 def parts_of(queued: QueuedBatch) -> list[QueuedFrame]:
     """Split a batch into ordinary command frames."""
-    sender_id, first_number = queued.frame.sender_id, queued.frame.first_number
-    commands: list[Command] = [*transfers_of(queued.frame)]
-    size = COMMAND_FRAME_COMMANDS_MAX // max(map(weight_of, commands))
-    return [
-        QueuedFrame(
-            queued.sequence,
-            CommandFrame(sender_id, first_number + at, commands[at : at + size]),
-            is_part=True,
-        )
-        for at in range(0, len(commands), size)
-    ]
+    batch = queued.frame
+    commands: list[Command] = list(transfers_of(batch))
+    part_length = COMMAND_FRAME_COMMANDS_MAX // max(map(weight_of, commands))
+    parts = []
+    for start in range(0, len(commands), part_length):
+        part = commands[start : start + part_length]
+        frame = CommandFrame(batch.sender_id, batch.first_number + start, part)
+        parts.append(QueuedFrame(queued.sequence, frame, is_part=True))
+    return parts

@@ -75,11 +75,12 @@ class ReadLease:
         """Return the journal's end, or None if no frame is acknowledged in time."""
         arrived_ns = self._stopwatch_ns()
         if self._is_isolated():
-            # A successor may be waiting. Back-to-back leases would keep it out for good.
+            # A successor may be waiting for this lease to end, and back-to-back barriers would keep
+            # it out for good. So pause first, unless the lease covers the request.
             with suppress(TimeoutError):
                 async with asyncio.timeout(_ISOLATED_PAUSE_S):
                     await self._expiry.reach(arrived_ns)
-        if arrived_ns > self._expiry.reached:
+        if arrived_ns > self._expiry.reached:  # the lease has expired, so ask for a barrier
             self._wanted_ns = max(self._wanted_ns, arrived_ns)
             self._woken.set()
             try:

@@ -1,6 +1,7 @@
 """Dependencies of a writer's partitions: process-wide and per partition."""
 
 from collections.abc import Callable
+from typing import Final
 
 from msgspec import Struct, field
 
@@ -15,6 +16,8 @@ from writer.service.clock import Clock
 from writer.service.group_commit import GroupCommit
 from writer.service.snapshots import Snapshots
 from writer.service.steps import StepSender
+
+REPLAY_STALL_S_MAX: Final = 5.0
 
 
 class Shared(Struct, frozen=True):
@@ -35,6 +38,8 @@ class Shared(Struct, frozen=True):
     """Unsettled transfers from one partition to another."""
     owner_limits: OwnerLimits = NO_OWNER_LIMITS
     monitor: Monitor = field(default_factory=lambda: Monitor(("queue", "decide", "append")))
+    replay_stall_s_max: float = REPLAY_STALL_S_MAX
+    """How long a standby's replay may stall before the journal's end until it is restarted."""
 
 
 class PartitionContext(Struct, frozen=True):

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from contracts.limits import COMMIT_GROUP_COMMANDS_MAX
 from contracts.partitions import COORDINATOR, partition_title
@@ -31,10 +31,20 @@ _BATCH_TRANSFERS_PER_EVENT: Final = 8
 """How many transfers of a large batch replay in the time of one ordinary event."""
 
 
+class DurableState(NamedTuple):
+    """A machine whose decisions are all durable, so that a snapshot may capture it."""
+
+    machine: Machine
+    stream_sequence: int
+    """Stream sequence of the machine's last frame."""
+
+
 def replay_cost(events: int, frames: int = 1) -> int:
     """Return the cost of replaying events in so many frames, in units of one ordinary event."""
-    batched = max(events - frames * COMMIT_GROUP_COMMANDS_MAX, 0)  # only a batch has more
-    return events - batched + batched // _BATCH_TRANSFERS_PER_EVENT + _FRAME_EVENTS * frames
+    # Only a batch has more events than a commit group may, so the excess must be batched transfers.
+    batched = max(events - frames * COMMIT_GROUP_COMMANDS_MAX, 0)
+    ordinary = events - batched
+    return ordinary + batched // _BATCH_TRANSFERS_PER_EVENT + _FRAME_EVENTS * frames
 
 
 class Snapshots:
@@ -66,8 +76,9 @@ class Snapshots:
         )
         self._restored: Machine | None = None
         """The machine that was restored last."""
-        self._sequence = self._stream_sequence = 0
-        """The journal's end when `_new_events` was last updated."""
+        self._sequence = 0
+        self._stream_sequence = 0
+        """The journal's last event and last frame when `_new_events` was last updated."""
         self._new_events = 0
         """Cost of replaying from the latest snapshot, which may still be being written."""
         self._is_wanted = False
@@ -100,27 +111,36 @@ class Snapshots:
         seen its outcomes. The machine of the previous call is freed first, and becomes unusable.
         """
         await self._snapshotter.interrupt()
-        previous, self._restored = self._restored, None
+        previous = self._restored
+        self._restored = None
         if previous is not None:
             await dispose(previous)
+
+        # Load the local snapshot. If `fetch` then downloads another one, load that instead.
         machine, head = await self._load(fresh)
-        present = head.stream_sequence if head else 0
-        if self._fetch is not None and await self._fetch(self.folder, present):
+        local_stream_sequence = head.stream_sequence if head else 0
+        if self._fetch is not None and await self._fetch(self.folder, local_stream_sequence):
             await dispose(machine)
             machine, head = await self._load(fresh)  # this also deletes an incomplete download
         self._restored = machine
         self._snapshotter.stream_sequence = head.stream_sequence if head else 0
+
+        # Check that the journal has the frame at which the snapshot was taken.
         last = None
         if head is not None:
             stored = HighWaterMark(machine.tip.sequence, machine.tip.hash, head.stream_sequence)
             what = f"its history in {self._history.folder}"
             last = await check_journal(self._broker, self._partition, stored, what)
             _log.info("%s: snapshot at sequence %s restored", self._name, machine.tip.sequence)
-        self._sequence = self.restored_sequence = machine.tip.sequence
-        self._stream_sequence, self._new_events = last.sequence if last else 0, 0
+
+        self.restored_sequence = machine.tip.sequence
+        self._sequence = machine.tip.sequence
+        self._stream_sequence = last.sequence if last else 0
+        self._new_events = 0
         return machine, last
 
     async def _load(self, fresh: Callable[[], Machine]) -> tuple[Machine, Head | None]:
+        """Return the snapshot's machine and head, or a fresh machine and None if it is unusable."""
         machine = fresh()
         async with self._restore_lock:
             load = partial(_load_checked, machine)
@@ -147,10 +167,14 @@ class Snapshots:
         `stream_sequence` is that of the last frame. Raise CorruptFileError if the files of
         idempotency records are unusable; the caller must then recover.
         """
-        self._history.find(())  # otherwise a standby would notice damage only when it leads
+        # An empty lookup raises if the files are known to be damaged. A standby makes no other
+        # lookups, so it would otherwise notice the damage only when it leads.
+        self._history.find(())
         sequence = machine.tip.sequence
-        events, frames = sequence - self._sequence, stream_sequence - self._stream_sequence
-        self._sequence, self._stream_sequence = sequence, stream_sequence
+        events = sequence - self._sequence
+        frames = stream_sequence - self._stream_sequence
+        self._sequence = sequence
+        self._stream_sequence = stream_sequence
         self._new_events += replay_cost(events, frames)
         accounts = 0 if self._partition == COORDINATOR else len(machine.partition.accounts)
         snapshotter = self._snapshotter
@@ -163,31 +187,32 @@ class Snapshots:
         self._is_wanted = True
         self.take_if_due(machine, stream_sequence)
 
-    def renew(self, durable: tuple[Machine, int] | None) -> None:
+    def renew(self, durable: DurableState | None) -> None:
         """Start a snapshot of a durable state. Without one, `take_if_due` starts the next."""
         if self._snapshotter.is_writing:
             return
         if durable is None:
             self._is_wanted = True
             return
-        machine, stream_sequence = durable
-        if stream_sequence > self.stream_sequence:
-            self._take(machine, stream_sequence)
+        if durable.stream_sequence > self.stream_sequence:
+            self._take(durable.machine, durable.stream_sequence)
 
-    async def take_last(self, durable: Callable[[], tuple[Machine, int] | None]) -> None:
+    async def take_last(self, durable: Callable[[], DurableState | None]) -> None:
         """Write a snapshot unless the last one is current, and wait for it. A failure is logged.
 
-        `durable` returns the arguments of `take_if_due`, or None if there is no such state now.
+        `durable` is called once no other snapshot is being written. It returns None if there is no
+        durable state then.
         """
         await self._snapshotter.written()
-        if (state := durable()) is None:
+        state = durable()
+        if state is None:
             return
-        machine, stream_sequence = state
-        if machine.tip.sequence > max(self.written_sequence, self.restored_sequence):
-            self._take(machine, stream_sequence)
+        if state.machine.tip.sequence > max(self.written_sequence, self.restored_sequence):
+            self._take(state.machine, state.stream_sequence)
             await self._snapshotter.written()
 
     def _take(self, machine: Machine, stream_sequence: int) -> None:
+        """Capture the machine's state and its unflushed records now, and start to write them."""
         outcomes = machine.rules.outcomes
         records = outcomes.begin_flush()
         store = partial(self._history.store, records, dump_state(machine, stream_sequence))

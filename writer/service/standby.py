@@ -20,6 +20,7 @@ from infra.runtime.local_snapshots import needs_backup
 from infra.runtime.waits import Progress, first_of, progress_bar
 from writer.core.machine import Machine
 from writer.service.shared import PartitionContext
+from writer.service.snapshots import DurableState
 
 _log = logging.getLogger(__name__)
 
@@ -27,9 +28,6 @@ _NEW_S: Final = 10.0
 """How long after catching up other writers are still preferred. This prevents flapping: a writer
 that always fails would otherwise regain the partition at once and displace a healthy leader.
 """
-
-STALL_S_MAX: Final = 5.0
-"""How long the replay may stall before the journal's end until it is restarted."""
 
 
 class Standby:
@@ -46,6 +44,7 @@ class Standby:
         self._high_water_mark = context.high_water_mark
         self._snapshots = context.snapshots
         self._leadership = context.leadership
+        self._stall_s_max = shared.replay_stall_s_max
         self._position = Progress(0)
         """Stream sequence of the last message replayed."""
         self._tip_position = 0
@@ -58,17 +57,24 @@ class Standby:
         self._received = 0
         """The highest stream sequence that this process has seen stored."""
         self.received_ns = 0
-        """When it first saw that, by the stopwatch."""
+        """When this process first saw that sequence, by the stopwatch."""
 
     @property
-    def replayed(self) -> tuple[Machine, int] | None:
-        """The machine and the stream sequence of its tip; None unless this is standing by."""
-        return None if self._machine is None else (self._machine, self._tip_position)
+    def replayed(self) -> DurableState | None:
+        """The state that the replay has reached; None unless this process is standing by."""
+        if self._machine is None:
+            return None
+        return DurableState(self._machine, self._tip_position)
 
     def note_received(self, stream_sequence: int) -> None:
-        """Note a stored message. Replaying it again doesn't restart the wait for a read lease."""
+        """Note when a stored message was first seen.
+
+        A new leader counts from then to outlast its predecessor's read lease. Seeing the message
+        again in a later replay doesn't restart that wait.
+        """
         if stream_sequence > self._received:
-            self._received, self.received_ns = stream_sequence, self._stopwatch_ns()
+            self._received = stream_sequence
+            self.received_ns = self._stopwatch_ns()
 
     async def until_leadership(self) -> tuple[Machine, int]:
         """Replay the journal and keep consuming it until leadership is granted.
@@ -77,10 +83,13 @@ class Standby:
         """
         self._leadership.note(is_ready=False, is_new=True)
         self.has_caught_up = False
-        mark, what = self._high_water_mark.newest, "this writer's high-water mark"
-        await check_mark(self._broker, self._partition, mark, what)
+
+        # Restore the snapshot, and start a task that replays the journal from there.
+        mark = self._high_water_mark.newest
+        await check_mark(self._broker, self._partition, mark, "this writer's high-water mark")
         machine, last = await self._snapshots.restore(self._fresh)
-        start = self._tip_position = last.sequence if last else 0
+        start = last.sequence if last else 0
+        self._tip_position = start
         self._position = Progress(start)
         self.note_received(start)
         end = await self._end_now()
@@ -88,6 +97,8 @@ class Standby:
         consumer = await self._broker.consume(journal_stream(self._partition), after=last)
         replaying = asyncio.create_task(self._replay_all(machine, chain, consumer))
         try:
+            # Catch up. Frames from the archive are trusted only once a frame in NATS has continued
+            # their chain, so read on until the replay is anchored there.
             await self._reach(end, replaying)
             while not await self._is_anchored(machine):
                 await self._reach(await self._end_now(), replaying)
@@ -97,21 +108,27 @@ class Standby:
             _log.info("%s: replayed %s frames", self._name, end - start)
             await self._snapshot_if_behind_nats()
             self.has_caught_up = True
+
+            # Stand by until leadership is granted: as a new writer at first, then as any other.
             self._leadership.note(is_ready=True, is_new=True)
             await _unless_ended(replaying, self._leadership.granted.wait(), timeout_s=_NEW_S)
             self._leadership.note(is_ready=True, is_new=False)
             await _unless_ended(replaying, self._leadership.granted.wait())
+
+            # Replay whatever the previous leader has appended until now.
             await self._reach(await self._end_now(), replaying)
         finally:
             self._leadership.note(is_ready=False, is_new=False)
             replaying.cancel()
             await asyncio.gather(replaying, return_exceptions=True)
             await consumer.close()
-        if not await self._is_anchored(machine):  # a standby that lags reads the archive again
+        # A standby that lagged behind a truncation has read from the archive again.
+        if not await self._is_anchored(machine):
             raise BrokerError(f"{self._name}: another writer has archived what was replayed")
         return machine, self._position.reached
 
     async def _replay_all(self, machine: Machine, chain: ChainVerifier, consumer: Consumer) -> None:
+        """Apply the journal's frames as they arrive, until cancelled or the consumer is closed."""
         self._machine = machine
         try:
             async for messages in consumer:
@@ -123,7 +140,8 @@ class Standby:
                         self._tip_position = stored.sequence
                         self._high_water_mark.record(tip.sequence, tip.hash, stored.sequence)
                         self._snapshots.take_if_due(machine, stored.sequence)
-                    # No await since the last frame: on cancellation, machine and position agree.
+                    # Nothing has been awaited since the last frame was applied. So whenever this
+                    # task is cancelled, the machine and the position agree.
                     self._position.advance(message.sequence)
         finally:
             self._machine = None
@@ -131,10 +149,12 @@ class Standby:
     async def _snapshot_if_behind_nats(self) -> None:
         """Make sure that a restart needs only this writer's files and NATS."""
         extent = await self._broker.extent(journal_stream(self._partition))
-        if self.replayed and needs_backup(self._snapshots.stream_sequence, extent):
-            self._snapshots.take_soon(*self.replayed)
+        replayed = self.replayed
+        if replayed is not None and needs_backup(self._snapshots.stream_sequence, extent):
+            self._snapshots.take_soon(replayed.machine, replayed.stream_sequence)
 
     async def _is_anchored(self, machine: Machine) -> bool:
+        """Return whether the replay has reached a frame in NATS, which vouches for earlier ones."""
         tip = HighWaterMark(machine.tip.sequence, machine.tip.hash, self._tip_position)
         return await is_anchored(self._broker, self._partition, tip, self._position.reached)
 
@@ -143,8 +163,9 @@ class Standby:
 
     async def _reach(self, last: int, replaying: asyncio.Task[None]) -> None:
         """Wait until the journal is replayed up to stream sequence `last`, logging progress."""
-        while (reached := self._position.reached) < last:
-            await _unless_ended(replaying, self._position.reach(last), timeout_s=STALL_S_MAX)
+        while self._position.reached < last:
+            reached = self._position.reached
+            await _unless_ended(replaying, self._position.reach(last), timeout_s=self._stall_s_max)
             if self._position.reached == reached:
                 raise BrokerError(
                     f"{self._name}: no message after {reached}, though the journal goes to {last}: "

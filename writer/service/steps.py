@@ -40,8 +40,8 @@ class StepSender:
     def send(self, outgoing: Iterable[Outgoing], at_ms: int) -> None:
         """Send steps in order per destination. `at_ms` is the sending partition's timestamp."""
         by_partition: dict[int, list[StepMessage]] = {}
-        for each in outgoing:
-            by_partition.setdefault(each.partition, []).append(each.message)
+        for step in outgoing:
+            by_partition.setdefault(step.partition, []).append(step.message)
         for partition, steps in by_partition.items():
             self._timestamps_ms[partition] = max(at_ms, self._timestamps_ms.get(partition, 0))
             arrive = self.local.get(partition)
@@ -56,10 +56,11 @@ class StepSender:
         await self._unsent.run(self._publish)
 
     def _frames(self, partition: int, steps: list[StepMessage]) -> Iterator[StepFrame]:
+        """Pack steps into frames, and give them the next numbers for their destination."""
         for chunk in _chunks(steps):
-            first = self._next_numbers.get(partition, 1)
-            self._next_numbers[partition] = first + len(chunk)
-            yield StepFrame(self._sender_id, first, chunk, self._timestamps_ms[partition])
+            first_number = self._next_numbers.get(partition, 1)
+            self._next_numbers[partition] = first_number + len(chunk)
+            yield StepFrame(self._sender_id, first_number, chunk, self._timestamps_ms[partition])
 
     async def _publish(self, partition: int, steps: list[StepMessage]) -> None:
         for frame in self._frames(partition, steps):
@@ -74,13 +75,14 @@ class StepSender:
 def _chunks(steps: list[StepMessage]) -> Iterator[list[StepMessage]]:
     """Split steps into the contents of frames. A range of credits fills a frame."""
     chunk: list[StepMessage] = []
-    total = 0
+    chunk_weight = 0
     for step in steps:
         weight = STEP_FRAME_STEPS_MAX if type(step) is CreditRange else weight_of(step)
-        if total + weight > STEP_FRAME_STEPS_MAX:
+        if chunk_weight + weight > STEP_FRAME_STEPS_MAX:
             yield chunk
-            chunk, total = [], 0
+            chunk = []
+            chunk_weight = 0
         chunk.append(step)
-        total += weight
+        chunk_weight += weight
     if chunk:
         yield chunk
