@@ -1,13 +1,20 @@
-"""Batch requests: parse transfers from JSON or Arrow, and respond with an outcome for each."""
+"""Batch requests: parse transfers from JSON or Arrow, and respond with an outcome for each.
+
+An invalid transfer does not fail its batch. Only the valid transfers go to the gateway, and the
+response merges their outcomes with the rejections of the invalid ones, in request order. Batches of
+accounts (`account_batches.py`) share the functions of the last section.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 import numpy as np
 import orjson
 
+from contracts.arrays import Mask
 from contracts.coordination import Coordination
 from contracts.limits import ARROW_BYTES_MAX, BODY_BYTES_MAX, JSON_BATCH_BYTES_MAX, WAIT_MS_DEFAULT
 from contracts.messages.commands import Caller
@@ -49,7 +56,7 @@ _NO_ARROW: Final = (
     "This wallet can't read Arrow streams, because pyarrow is not installed. Send JSON, or ask an"
     " operator to run `pip install pyarrow` with the pip of the wallet's own environment."
 )
-"""Goes to clients, so it names no path on the server."""
+"""This text goes to clients, so it names no path on the server."""
 
 
 _Command = TypeVar("_Command")
@@ -62,91 +69,66 @@ class _ParsedBatch(NamedTuple):
     size: int
     """Number of transfers, including invalid ones."""
     valid: Transfers
-    response: Callable[[OutcomeColumns], WholeResponse]
-    """Builds the response from the outcomes of the valid transfers."""
+    respond: Callable[[OutcomeColumns], WholeResponse]
+    """Builds the response, in the request's format, from the outcomes of the valid transfers."""
 
 
 async def submit_batch(app: App, request: Request, coordination: Coordination) -> WholeResponse:
     """Submit a batch, and respond with an outcome for each transfer."""
     is_arrow = is_declared(request.http, ARROW)
     async with batch_slot(app, request.quota, is_arrow=is_arrow):
-        batch = await (_read_arrow if is_arrow else _read_json)(app, request, coordination)
+        if is_arrow:
+            batch = await _read_arrow(app, request, coordination)
+        else:
+            batch = await _read_json(app, request, coordination)
         wait_ms = preferences_of(request.http).wait_ms or WAIT_MS_DEFAULT
-        result = await app.gateway.submit_all(batch.valid, wait_ms=wait_ms, timing=request.timing)
-        charge(request.quota, batch.size, int(np.count_nonzero(result.replayed)))
-        return batch.response(result)
+        outcomes = await app.gateway.submit_all(batch.valid, wait_ms=wait_ms, timing=request.timing)
+        replay_count = int(np.count_nonzero(outcomes.replayed))
+        charge(request.quota, batch.size, replay_count)
+        return batch.respond(outcomes)
 
 
-@asynccontextmanager
-async def batch_slot(app: App, quota: Quota, *, is_arrow: bool) -> AsyncIterator[None]:
-    """Wait for a batch slot. Raise Problem if the caller has too many batches in flight.
-
-    A request takes its slot before its body is read, which applies backpressure.
-    """
-    share = quota.arrow_batches if is_arrow else quota.json_batches
-    if not share.try_acquire():
-        raise Problem(
-            TOO_MANY_REQUESTS,
-            f"You have {share.limit} batches in flight on this server, which is the limit for one"
-            " caller. Nothing was done. Retry when one of them has completed.",
-        )
-    try:
-        async with app.arrow_batches if is_arrow else app.json_batches:
-            yield
-    finally:
-        share.release()
-
-
-def charge(quota: Quota, size: int, replays: int) -> None:
-    """Charge the items of a batch to the caller's rate limit."""
-    cost = size - replays + replays // _REPLAYS_PER_REQUEST
-    quota.charge(cost - 1)  # the request itself has been counted
-
-
-async def read_json_batch(app: App, request: Request) -> tuple[bytes, bool]:
-    """Return the body, and whether it has one item per line. Raise Problem like `read_body`."""
-    is_lines = is_declared(request.http, JSON_LINES)
-    body = await read_body(
-        request.http,
-        timeout_s=_BODY_TIMEOUT_FACTOR * app.body_timeout_s,
-        bytes_max=JSON_BATCH_BYTES_MAX,
-        content_type=JSON_LINES if is_lines else JSON,
-    )
-    return body, is_lines
-
-
-def json_outcomes(outcomes: Sequence[Mapping[str, object]], *, is_lines: bool) -> WholeResponse:
-    """Return the response to a JSON batch, in the format of the request."""
-    if not is_lines:
-        return json_response(200, outcomes)
-    lines = [orjson.dumps(outcome, option=orjson.OPT_APPEND_NEWLINE) for outcome in outcomes]
-    return WholeResponse(200, JSON_LINES, b"".join(lines))
+# --- transfers as JSON ---
 
 
 async def _read_json(app: App, request: Request, coordination: Coordination) -> _ParsedBatch:
     body, is_lines = await read_json_batch(app, request)
-    caller = request.identity.caller
-
-    async def parse(lookup: CurrencyLookup) -> tuple[Transfers, dict[int, TransferOutcome]]:
-        transfers = parse_transfers(body, coordination, caller, lookup, is_lines=is_lines)
-        if transfers is not None:
-            return transfers, {}
-        valid, rejected = await parse_each(
-            split_items(body, is_lines=is_lines),
-            lambda item: parse_transfer(item, coordination, caller, lookup),
-            lambda item, problem: rejection_of(transaction_id_in(item), problem),
-        )
-        amounts_minor = [transfer.amount_minor for transfer in valid]
-        return columns_of(valid, amounts_minor, coordination, caller), rejected
-
+    # `parse_async` supplies the lookup of currencies, and parses again if it had to load an asset.
+    parse = partial(_parse_json, body, coordination, request.identity.caller, is_lines=is_lines)
     transfers, rejected = await app.gateway.assets.parse_async(parse)
-    transaction_ids = [*map(bytes.decode, transfers.transaction_ids.tolist())]
+    transaction_ids = list(map(bytes.decode, transfers.transaction_ids.tolist()))
 
-    def respond(result: OutcomeColumns) -> WholeResponse:
-        outcomes = in_order(outcomes_of(transaction_ids, result), rejected)
+    def respond(of_valid: OutcomeColumns) -> WholeResponse:
+        outcomes = in_order(outcomes_of(transaction_ids, of_valid), rejected)
         return json_outcomes(outcomes, is_lines=is_lines)
 
-    return _ParsedBatch(len(transfers) + len(rejected), transfers, respond)
+    return _ParsedBatch(size=len(transfers) + len(rejected), valid=transfers, respond=respond)
+
+
+async def _parse_json(
+    body: bytes,
+    coordination: Coordination,
+    caller: Caller | None,
+    lookup: CurrencyLookup,
+    *,
+    is_lines: bool,
+) -> tuple[Transfers, dict[int, TransferOutcome]]:
+    """Return the valid transfers, and the rejections of the others by index in the request."""
+    # Fast path: parse the whole body at once, which succeeds only if every transfer is valid.
+    transfers = parse_transfers(body, coordination, caller, lookup, is_lines=is_lines)
+    if transfers is not None:
+        return transfers, {}
+
+    commands, rejected = await parse_each(
+        split_items(body, is_lines=is_lines),
+        parse=lambda item: parse_transfer(item, coordination, caller, lookup),
+        reject=lambda item, problem: rejection_of(transaction_id_in(item), problem),
+    )
+    amounts_minor = [command.amount_minor for command in commands]
+    return columns_of(commands, amounts_minor, coordination, caller), rejected
+
+
+# --- transfers as an Arrow stream ---
 
 
 async def _read_arrow(app: App, request: Request, coordination: Coordination) -> _ParsedBatch:
@@ -156,8 +138,8 @@ async def _read_arrow(app: App, request: Request, coordination: Coordination) ->
         bytes_max=ARROW_BYTES_MAX,
         content_type=ARROW,
     )
-    # Use a thread, because pyarrow releases the GIL for most of its work.
     caller = request.identity.caller
+    # Use a thread, because pyarrow releases the GIL for most of its work.
     return await app.gateway.assets.parse_async(
         lambda lookup: asyncio.to_thread(_parse_arrow, body, coordination, caller, lookup)
     )
@@ -174,13 +156,75 @@ def _parse_arrow(
         raise Problem(UNSUPPORTED_MEDIA_TYPE, _NO_ARROW) from None
     batch = read_transfers(body, coordination, caller, lookup)
 
-    def respond(result: OutcomeColumns) -> WholeResponse:
-        size = len(batch.is_valid)
-        all_results = OutcomeColumns(np.full(size, INVALID, np.uint8), np.zeros(size, np.bool_))
-        all_results.codes[batch.is_valid], all_results.replayed[batch.is_valid] = result
-        return WholeResponse(200, ARROW, write_outcomes(batch.transaction_ids, all_results))
+    def respond(of_valid: OutcomeColumns) -> WholeResponse:
+        outcomes = _with_invalid_rows(of_valid, batch.is_valid)
+        return WholeResponse(200, ARROW, write_outcomes(batch.transaction_ids, outcomes))
 
-    return _ParsedBatch(len(batch.is_valid), batch.valid, respond)
+    return _ParsedBatch(size=len(batch.is_valid), valid=batch.valid, respond=respond)
+
+
+def _with_invalid_rows(of_valid: OutcomeColumns, is_valid: Mask) -> OutcomeColumns:
+    """Return an outcome for each row of a request, given those of its valid rows.
+
+    >>> of_valid = OutcomeColumns(codes=np.array([0, 5]), replayed=np.array([False, True]))
+    >>> outcomes = _with_invalid_rows(of_valid, is_valid=np.array([True, False, True]))
+    >>> outcomes.codes.tolist() == [0, INVALID, 5]
+    True
+    >>> outcomes.replayed.tolist()
+    [False, False, True]
+    """
+    codes = np.full(len(is_valid), INVALID, np.uint8)
+    codes[is_valid] = of_valid.codes
+    replayed = np.zeros(len(is_valid), np.bool_)
+    replayed[is_valid] = of_valid.replayed
+    return OutcomeColumns(codes, replayed)
+
+
+# --- for batches of transfers and of accounts ---
+
+
+@asynccontextmanager
+async def batch_slot(app: App, quota: Quota, *, is_arrow: bool) -> AsyncIterator[None]:
+    """Wait for a batch slot. Raise Problem if the caller has too many batches in flight.
+
+    A request takes its slot before its body is read, which applies backpressure.
+    """
+    if is_arrow:
+        caller_slots = quota.arrow_batches
+        process_slots = app.arrow_batches
+    else:
+        caller_slots = quota.json_batches
+        process_slots = app.json_batches
+    if not caller_slots.try_acquire():
+        raise Problem(
+            TOO_MANY_REQUESTS,
+            f"You have {caller_slots.limit} batches in flight on this server, which is the limit"
+            " for one caller. Nothing was done. Retry when one of them has completed.",
+        )
+    try:
+        async with process_slots:
+            yield
+    finally:
+        caller_slots.release()
+
+
+def charge(quota: Quota, size: int, replays: int) -> None:
+    """Charge a batch of `size` items, of which `replays` were replays, to the rate limit."""
+    new_items = size - replays
+    cost = new_items + replays // _REPLAYS_PER_REQUEST
+    quota.charge(cost - 1)  # the request itself has been counted
+
+
+async def read_json_batch(app: App, request: Request) -> tuple[bytes, bool]:
+    """Return the body, and whether it has one item per line. Raise Problem like `read_body`."""
+    is_lines = is_declared(request.http, JSON_LINES)
+    body = await read_body(
+        request.http,
+        timeout_s=_BODY_TIMEOUT_FACTOR * app.body_timeout_s,
+        bytes_max=JSON_BATCH_BYTES_MAX,
+        content_type=JSON_LINES if is_lines else JSON,
+    )
+    return body, is_lines
 
 
 async def parse_each(
@@ -190,6 +234,7 @@ async def parse_each(
 ) -> tuple[list[_Command], dict[int, _Outcome]]:
     """Parse items one by one, yielding to the event loop periodically.
 
+    `parse` raises Problem for an invalid item, and `reject` turns the problem into its outcome.
     Return the commands of the valid items, and the rejections of the others by index.
     """
     commands: list[_Command] = []
@@ -202,15 +247,28 @@ async def parse_each(
                 commands.append(parse(item))
             except Problem as problem:
                 rejected[index] = reject(item, problem)
-        if index in rejected or not index % _YIELD_INTERVAL:
-            await asyncio.sleep(0)  # also after each invalid item, as validation is slow
+        # Finding out what is wrong with an invalid item is slow, so also yield after each of those.
+        if index in rejected or index % _YIELD_INTERVAL == 0:
+            await asyncio.sleep(0)
     return commands, rejected
 
 
 def in_order(outcomes: list[_Outcome], rejected: Mapping[int, _Outcome]) -> list[_Outcome]:
-    """Merge the outcomes of the valid items with the rejections, in request order."""
+    """Merge the outcomes of the valid items with the rejections, in request order.
+
+    >>> in_order(["completed", "pending"], {1: "invalid"})
+    ['completed', 'invalid', 'pending']
+    """
     if not rejected:
         return outcomes
-    others = iter(outcomes)
+    of_valid = iter(outcomes)
     count = len(outcomes) + len(rejected)
-    return [rejected.get(index) or next(others) for index in range(count)]
+    return [rejected[index] if index in rejected else next(of_valid) for index in range(count)]
+
+
+def json_outcomes(outcomes: Sequence[Mapping[str, object]], *, is_lines: bool) -> WholeResponse:
+    """Return the response to a JSON batch, in the format of the request."""
+    if not is_lines:
+        return json_response(200, outcomes)
+    lines = [orjson.dumps(outcome, option=orjson.OPT_APPEND_NEWLINE) for outcome in outcomes]
+    return WholeResponse(200, JSON_LINES, b"".join(lines))

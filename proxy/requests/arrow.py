@@ -1,8 +1,16 @@
 """Parse a batch of transfers from an Arrow stream. Requires the optional pyarrow package.
 
-The input is untrusted, and memory and CPU time must stay proportional to its size. So the message
-headers are checked first, then all lengths and offsets that pyarrow would trust, and finally each
-value, by the same rules as in JSON. Dictionaries may expand the valid rows only so far.
+The input is untrusted, and memory and CPU time must stay proportional to its size. Parsing has
+three phases, each with a section below:
+
+1. Check the stream's structure: its message headers, its schema, and all lengths and offsets that
+   pyarrow would trust. A flaw here fails the whole request.
+2. Check each value, by the same rules as in JSON. A flaw here makes only its row invalid.
+3. Convert the valid rows to `Transfers`.
+
+A column of strings may be dictionary-encoded: it stores its strings once, in a dictionary, and for
+each row an index. A small body can then stand for much more text, so values are checked before
+they are decoded, and `_check_expansion` limits what the valid rows may decode to.
 """
 
 from collections.abc import Callable
@@ -14,8 +22,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec import Struct
-from numpy.typing import NDArray
 
+from contracts.arrays import Mask
 from contracts.coordination import Coordination
 from contracts.identifiers import ID_PATTERN, has_id_characters
 from contracts.limits import ARROW_EXPANSION_MAX, ARROW_TRANSFERS_MAX, ID_LENGTH_MAX
@@ -33,15 +41,23 @@ _REQUIRED_COLUMNS: Final = frozenset({*_ID_COLUMNS, "amount_minor", "currency"})
 _KNOWN_COLUMNS: Final = _REQUIRED_COLUMNS | {"reference"}
 """A stream may also have metadata columns, whose names begin with `PREFIX`."""
 
+_QUOTED_NAMES_LENGTH_MAX: Final = 200
+_QUOTED_TYPE_LENGTH_MAX: Final = 50
+"""Characters of a client's column names, and of a column's type, that an error repeats."""
+
+_STRING_OFFSET: Final = np.dtype("<i4")
+"""The type of the offsets at which the values of a `StringArray` start in its data buffer."""
+
 
 class ArrowTransfers(Struct, frozen=True):
     """A parsed Arrow batch."""
 
     transaction_ids: pa.StringArray
     """One id per row; null where the id is invalid."""
-    is_valid: NDArray[np.bool_]
-    """Whether each transfer is valid."""
+    is_valid: Mask
+    """For each row, whether its transfer is valid."""
     valid: Transfers
+    """Only the valid rows."""
 
 
 class _Rows(Struct, frozen=True):
@@ -50,8 +66,11 @@ class _Rows(Struct, frozen=True):
     required: pa.Table
     """The required columns without dictionaries; null where a value is invalid."""
     references: Strings | None
+    """None if the stream has no column `reference`."""
     metadata: MetadataColumns | None
-    is_valid: NDArray[np.bool_]
+    """None if the stream has no metadata columns."""
+    is_valid: Mask
+    """For each row, whether all its values are valid."""
 
 
 def read_transfers(
@@ -66,8 +85,8 @@ def read_transfers(
         columns = {name: _combined(table[name]) for name in table.column_names}
         rows = _checked_rows(columns, lookup, len(body))
     except (InvalidArrowError, pa.ArrowException, OSError, UnicodeDecodeError) as error:
-        cause = str(error).partition("\n")[0]
-        raise Problem(INVALID_ARROW, f"{INVALID_ARROW.detail} Cause: {cause}.") from None
+        first_line, _, _ = str(error).partition("\n")
+        raise Problem(INVALID_ARROW, f"{INVALID_ARROW.detail} Cause: {first_line}.") from None
     _check_expansion(columns, rows, len(body))
     return ArrowTransfers(
         transaction_ids=rows.required["transaction_id"].combine_chunks(),
@@ -102,7 +121,8 @@ def _check_column_names(names: list[str]) -> None:
     missing = _REQUIRED_COLUMNS - distinct
     unknown = distinct.difference(_KNOWN_COLUMNS, metadata_names)
     if has_duplicates or missing or unknown:
-        raise InvalidArrowError(f"its columns are {', '.join(names)[:200]}")
+        listed = ", ".join(names)[:_QUOTED_NAMES_LENGTH_MAX]
+        raise InvalidArrowError(f"its columns are {listed}")
 
 
 def _check_column_type(field: pa.Field) -> None:
@@ -113,7 +133,8 @@ def _check_column_type(field: pa.Field) -> None:
     else:
         is_allowed = _is_text(field.type)
     if not is_allowed:
-        raise InvalidArrowError(f"the column {field.name} is of type {str(field.type)[:50]}")
+        type_name = str(field.type)[:_QUOTED_TYPE_LENGTH_MAX]
+        raise InvalidArrowError(f"the column {field.name} is of type {type_name}")
 
 
 def _is_text(arrow_type: pa.DataType) -> bool:
@@ -121,7 +142,7 @@ def _is_text(arrow_type: pa.DataType) -> bool:
 
 
 def _combined(column: pa.ChunkedArray) -> pa.Array:
-    """Validate the chunks of a column, and return them as one array."""
+    """Validate the chunks of a column, one per record batch, and return them as one array."""
     if pa.types.is_dictionary(column.type):
         return _combined_dictionaries(column)
     column.validate(full=True)
@@ -129,10 +150,18 @@ def _combined(column: pa.ChunkedArray) -> pa.Array:
 
 
 def _combined_dictionaries(column: pa.ChunkedArray) -> pa.DictionaryArray:
-    """Concatenate the dictionaries of a column, and shift the indices to match.
+    """Concatenate the dictionaries of a column's chunks, and shift the indices to match.
 
-    pyarrow would validate and unify a dictionary once for every chunk that uses it.
+    pyarrow's own methods would validate and unify a dictionary once for every chunk that uses it.
+    Here, each run of consecutive chunks that share a dictionary costs that work only once.
+
+    >>> first = pa.array(["USD", "EUR"]).dictionary_encode()
+    >>> second = pa.array(["USD"]).dictionary_encode()
+    >>> combined = _combined_dictionaries(pa.chunked_array([first, second]))
+    >>> combined.dictionary.to_pylist(), combined.indices.to_pylist()
+    (['USD', 'EUR', 'USD'], [0, 1, 2])
     """
+    # Both lists start with an empty array, because a column may have no chunks.
     dictionaries = [pa.array([], column.type.value_type)]
     shifted_indices = [pa.array([], pa.int64())]
     value_count = 0
@@ -145,10 +174,21 @@ def _combined_dictionaries(column: pa.ChunkedArray) -> pa.DictionaryArray:
     values = pa.concat_arrays(dictionaries)
     indices = pa.concat_arrays(shifted_indices)
     if len(values) > len(indices):  # values that no row uses are not worth checking
-        used = indices.dictionary_encode()
-        values = values.take(used.dictionary)
-        indices = used.indices
+        return _without_unused_values(indices, values)
     return pa.DictionaryArray.from_arrays(indices, values)
+
+
+def _without_unused_values(indices: pa.Array, values: pa.Array) -> pa.DictionaryArray:
+    """Return a column whose dictionary has only the values that `indices` point to.
+
+    >>> column = _without_unused_values(pa.array([3, 1, 3]), pa.array(["a", "b", "c", "d"]))
+    >>> column.dictionary.to_pylist(), column.indices.to_pylist()
+    (['d', 'b'], [0, 1, 0])
+    """
+    # Encoding the indices themselves lists the ones in use, and gives each row its place there.
+    renumbered = indices.dictionary_encode()
+    used_values = values.take(renumbered.dictionary)
+    return pa.DictionaryArray.from_arrays(renumbered.indices, used_values)
 
 
 def _combined_run(chunks: list[pa.DictionaryArray]) -> pa.DictionaryArray:
@@ -171,6 +211,8 @@ def _dictionary_identity(chunk: pa.DictionaryArray) -> tuple[int, list[int]]:
 
 def _checked_rows(columns: dict[str, pa.Array], lookup: CurrencyLookup, body_bytes: int) -> _Rows:
     """Find the rows whose values are all valid. Raise InvalidArrowError."""
+    # In a required column, an invalid value becomes null, like a missing one. Arrow's own
+    # `is_valid` means "is not null".
     required = {name: _decoded(columns[name], _valid_ids) for name in _ID_COLUMNS}
     required["amount_minor"] = _valid_amounts(columns["amount_minor"])
     required["currency"] = _decoded(columns["currency"], partial(_valid_currencies, lookup))
@@ -183,12 +225,13 @@ def _checked_rows(columns: dict[str, pa.Array], lookup: CurrencyLookup, body_byt
         masks.append(has_valid_reference)
 
     metadata = None
-    metadata_columns = {name: each for name, each in columns.items() if name.startswith(PREFIX)}
+    metadata_columns = {name: columns[name] for name in columns if name.startswith(PREFIX)}
     if metadata_columns:
         metadata = MetadataColumns(metadata_columns, body_bytes)
         masks.append(metadata.is_valid)
 
-    return _Rows(table, references, metadata, is_valid=np.logical_and.reduce(masks))
+    is_valid = np.logical_and.reduce(masks)  # true where every mask is
+    return _Rows(table, references, metadata, is_valid)
 
 
 def _decoded(texts: pa.Array, keep_valid: Callable[[pa.Array], pa.Array]) -> pa.StringArray:
@@ -201,57 +244,78 @@ def _decoded(texts: pa.Array, keep_valid: Callable[[pa.Array], pa.Array]) -> pa.
 
 
 def _valid_ids(texts: pa.Array) -> pa.Array:
+    """Replace invalid ids by null.
+
+    >>> _valid_ids(pa.array(["alice", "no spaces", "bob"])).to_pylist()
+    ['alice', None, 'bob']
+    """
     if _are_certainly_ids(texts):
         return texts
     is_short = pc.less_equal(pc.binary_length(texts), ID_LENGTH_MAX)
-    return _null_unless(pc.and_(is_short, pc.match_substring_regex(texts, ID_PATTERN)), texts)
+    has_id_syntax = pc.match_substring_regex(texts, ID_PATTERN)
+    return _null_unless(pc.and_(is_short, has_id_syntax), texts)
 
 
 def _are_certainly_ids(texts: pa.Array) -> bool:
-    """Check a whole column at once, which is ten times as fast as a regex for each value."""
+    """Check a whole column at once, which is ten times as fast as a regex for each value.
+
+    False means only that the values must be checked one by one.
+    """
     lengths = pc.min_max(pc.binary_length(texts)).as_py()
-    if not lengths["min"]:  # None if the column has no values
+    if not lengths["min"]:  # 0 if a value is empty, and None if the column has no values
         return False
     if lengths["max"] > ID_LENGTH_MAX:
         return False
-    _, _, data = texts.buffers()
+    # Arrow stores all values back to back in one buffer. Latin-1 decodes any bytes.
+    _validity, _offsets, data = texts.buffers()
     joined = str(data, "latin-1")
-    if "." in joined and pc.any(pc.starts_with(texts, ".")).as_py():  # it may have only dots
+    # An id must not consist only of dots, so leave values that start with a dot to the regex.
+    if "." in joined and pc.any(pc.starts_with(texts, ".")).as_py():
         return False
     return has_id_characters(joined)
 
 
 def _valid_amounts(amounts_minor: pa.Array) -> pa.Array:
+    """Replace amounts below 1 by null."""
     return _null_unless(pc.greater(amounts_minor, 0), amounts_minor)
 
 
 def _valid_currencies(lookup: CurrencyLookup, codes: pa.Array) -> pa.Array:
+    """Replace unknown currency codes by null. Each distinct code is looked up once."""
     distinct = codes.unique().drop_null().to_pylist()
     known = pa.array([code for code in distinct if lookup(code)], codes.type)
     return _null_unless(pc.is_in(codes, value_set=known), codes)
 
 
 def _null_unless(is_valid: pa.BooleanArray, column: pa.Array) -> pa.Array:
-    if pc.all(is_valid).as_py():
+    if pc.all(is_valid).as_py():  # the usual case needs no copy
         return column
     return pc.if_else(is_valid, column, None)
 
 
-def _references(texts: pa.Array) -> tuple[Strings, NDArray[np.bool_]]:
-    """Return each row's reference (empty for null), and whether it is valid.
+def _references(texts: pa.Array) -> tuple[Strings, Mask]:
+    r"""Return each row's reference (empty for null), and whether it is valid.
 
     Dictionary-encoded rows with the same reference share one `str`, because such a row may take one
     byte of the body and stand for 560.
+
+    >>> references, is_valid = _references(pa.array(["rent", None, "a\nb"]).dictionary_encode())
+    >>> references.tolist(), is_valid.tolist()
+    (['rent', '', 'a\nb'], [True, True, False])
     """
+    # Bring both encodings into one form, in which row n has the reference `values[indices[n]]`.
     if isinstance(texts, pa.DictionaryArray):
-        values = _strings(texts.dictionary.fill_null(""))
-        index_of_null = len(values)
-        values = np.append(values, np.array([""], object))
-        indices = texts.indices.cast(pa.int64()).fill_null(index_of_null).to_numpy()
+        dictionary = _strings(texts.dictionary.fill_null(""))
+        values = np.append(dictionary, np.array([""], object))  # for the rows that are null
+        index_of_empty = len(dictionary)
+        wide_indices = texts.indices.cast(pa.int64())
+        indices = wide_indices.fill_null(index_of_empty).to_numpy()
     else:
         values = _strings(texts.fill_null(""))
         indices = np.arange(len(texts))
     references = values[indices]
+
+    # Check all values at once, and one by one only if some are invalid.
     if are_references(values.tolist()):
         return references, np.ones(len(references), np.bool_)
     is_valid_value = np.array([is_reference(value) for value in values])
@@ -266,10 +330,10 @@ def _check_expansion(columns: dict[str, pa.Array], rows: _Rows, body_bytes: int)
     decoded_bytes = 0
     for name, column in columns.items():
         if name in _KNOWN_COLUMNS and isinstance(column, pa.DictionaryArray):
-            sizes = pc.binary_length(column.dictionary).take(column.indices)
-            decoded_bytes += pc.sum(sizes.filter(rows.is_valid), min_count=0).as_py()
+            decoded_bytes += _decoded_bytes(column, rows.is_valid)
     if rows.metadata is not None:
-        decoded_bytes += int(rows.metadata.sizes[rows.is_valid].sum())
+        metadata_sizes = rows.metadata.sizes[rows.is_valid]
+        decoded_bytes += int(metadata_sizes.sum())
     if decoded_bytes > ARROW_EXPANSION_MAX * body_bytes:
         raise Problem(
             BODY_TOO_LARGE,
@@ -277,6 +341,19 @@ def _check_expansion(columns: dict[str, pa.Array], rows: _Rows, body_bytes: int)
             f" {ARROW_EXPANSION_MAX} times its size. Nothing was done. Send the columns with long"
             " values as plain strings, in smaller batches if necessary.",
         )
+
+
+def _decoded_bytes(column: pa.DictionaryArray, is_valid: Mask) -> int:
+    """Return the total size of the valid rows' strings, without decoding them.
+
+    >>> column = pa.array(["rent", "tip", "rent"]).dictionary_encode()
+    >>> _decoded_bytes(column, is_valid=np.array([True, False, True]))
+    8
+    """
+    value_sizes = pc.binary_length(column.dictionary)
+    row_sizes = value_sizes.take(column.indices)
+    total: int = pc.sum(row_sizes.filter(is_valid), min_count=0).as_py()
+    return total
 
 
 # --- 3. the valid rows as transfers ---
@@ -289,19 +366,24 @@ def _valid_transfers(
     table = rows.required
     if not rows.is_valid.all():
         table = table.filter(rows.is_valid)
+
+    # Payers and payees share one dictionary, so encode them as one array: first all the payers.
     payer_ids = table["from_account_id"].combine_chunks()
     payee_ids = table["to_account_id"].combine_chunks()
     accounts = pa.concat_arrays([payer_ids, payee_ids]).dictionary_encode()
     account_indices = accounts.indices.to_numpy().astype(np.int64)
+
     codes = table["currency"].combine_chunks().dictionary_encode()
     currencies = [lookup(code) for code in codes.dictionary.to_pylist()]
+    currency_indices = codes.indices.to_numpy().astype(np.int64)
+
     return Transfers(
         account_ids=_strings(accounts.dictionary),
         payers=account_indices[: table.num_rows],
         payees=account_indices[table.num_rows :],
         amounts_minor=table["amount_minor"].to_numpy(),
         currency_codes=np.array(currencies, object),
-        currencies=codes.indices.to_numpy().astype(np.int64),
+        currencies=currency_indices,
         transaction_ids=_texts(table["transaction_id"].combine_chunks()),
         memos=memos,
         coordination=coordination,
@@ -310,24 +392,34 @@ def _valid_transfers(
 
 
 def _valid_memos(rows: _Rows) -> Strings | None:
+    """Return the memo of each valid row, or None if the stream has no column for memos."""
     references = rows.references
     if references is not None and not rows.is_valid.all():
         references = references[rows.is_valid]
-    if rows.metadata is None:
+    if rows.metadata is None:  # a memo without metadata is just its reference
         return references
     return rows.metadata.memos(references, rows.is_valid)
 
 
 def _strings(column: pa.Array) -> Strings:
+    """Convert a column to a NumPy array of `str` objects."""
     strings: Strings = column.to_numpy(zero_copy_only=False)
     return strings
 
 
 def _texts(column: pa.StringArray) -> Texts:
-    """Convert a column from its buffers, without a Python object per row."""
-    if len(column) == 0:  # it may have no buffers
+    """Convert a column to fixed-width bytes from its buffers, without a Python object per row.
+
+    >>> _texts(pa.array(["t1", "order-2", "t3"])).tolist()
+    [b't1', b'order-2', b't3']
+    """
+    if len(column) == 0:  # an empty column may have no buffers
         return texts_in(b"", np.empty(0, np.int32))
-    _, offset_buffer, data = column.buffers()
-    all_offsets = np.frombuffer(offset_buffer, "<i4")
+    # Value n is `data[offsets[n] : offsets[n + 1]]`. The column may be a slice of a longer one,
+    # whose buffers it shares, and then begins at their row `column.offset`.
+    _validity, offset_buffer, data = column.buffers()
+    all_offsets = np.frombuffer(offset_buffer, _STRING_OFFSET)
     offsets = all_offsets[column.offset : column.offset + len(column) + 1]
-    return texts_in(data[offsets[0] : offsets[-1]], np.diff(offsets))
+    joined = data[offsets[0] : offsets[-1]]
+    lengths = np.diff(offsets)
+    return texts_in(joined, lengths)

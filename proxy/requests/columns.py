@@ -1,4 +1,8 @@
-"""A batch's valid transfers in columnar form, for vectorised processing."""
+"""A batch's valid transfers in columnar form, for vectorised processing.
+
+Accounts and currencies are dictionary-encoded: each distinct string is stored once, and a column
+holds indices into those strings. So the payer of row 5 is `account_ids[payers[5]]`.
+"""
 
 from collections.abc import Sequence
 from typing import Any
@@ -25,17 +29,20 @@ class Transfers(Struct, frozen=True):
     payers: Numbers
     """Indices into `account_ids`."""
     payees: Numbers
+    """Indices into `account_ids`."""
     amounts_minor: Numbers
     currency_codes: Strings
-    """Dictionary of the distinct currencies; not a column."""
+    """Dictionary of the distinct currencies (see `contracts.money`); not a column."""
     currencies: Numbers
     """Indices into `currency_codes`."""
     transaction_ids: Texts
+    """As ASCII bytes."""
     memos: Strings | None
-    """None if no transfer has one."""
+    """Each transfer's memo, which may be empty. None means that no transfer has a memo."""
     coordination: Coordination
     """The commit protocol for cross-partition transfers."""
     caller: Caller | None
+    """None if the wallet runs without authentication."""
 
     def __len__(self) -> int:
         return len(self.payers)
@@ -43,12 +50,16 @@ class Transfers(Struct, frozen=True):
     @property
     def owner(self) -> str | None:
         """Owner of the accounts that the caller may read and debit; None if it may use all."""
-        return None if self.caller is None or self.caller.may_debit_any else self.caller.name
+        if self.caller is None or self.caller.may_debit_any:
+            return None
+        return self.caller.name
 
     def keys_of(self, indices: Numbers) -> list[tuple[str, str]]:
         """Return the idempotency keys (payer, transaction id) of the given rows."""
-        payers = self.account_ids[self.payers[indices]].tolist()
-        return list(zip(payers, map(bytes.decode, self.transaction_ids[indices]), strict=True))
+        payers = self.payers[indices]
+        payer_ids = self.account_ids[payers].tolist()
+        transaction_ids = map(bytes.decode, self.transaction_ids[indices])
+        return list(zip(payer_ids, transaction_ids, strict=True))
 
     def command(self, index: int) -> Transfer:
         """Return one row as a command."""
@@ -73,25 +84,30 @@ def columns_of(
     currencies: Sequence[str] | None = None,
     memos: Sequence[str] | None = None,
 ) -> Transfers:
-    """Convert one caller's transfers to columns. Requests need `currencies` and `memos`."""
-    payers = [transfer.from_account_id for transfer in transfers]
-    payees = [transfer.to_account_id for transfer in transfers]
-    ids = [transfer.transaction_id for transfer in transfers]
+    """Convert one caller's transfers to columns. Every sequence has one item per transfer.
+
+    A `Transfer` command has its currency and its memo. A `TransferRequest` has only the fields that
+    the client sent, so for requests, pass the parsed `currencies` and `memos` too.
+    """
+    if currencies is None:
+        currencies = [transfer.currency for transfer in transfers]
     if memos is None:
         memos = [transfer.memo for transfer in transfers if type(transfer) is Transfer]
-        assert len(memos) == len(transfers)
-    account_ids, legs = _dictionary_encode([*payers, *payees])
-    currency_codes, indices = _dictionary_encode(
-        currencies or [transfer.currency for transfer in transfers]
-    )
+        assert len(memos) == len(transfers), "requests need `memos`"
+
+    # Payers and payees share one dictionary, so encode them as one list: first all the payers.
+    payer_ids = [transfer.from_account_id for transfer in transfers]
+    payee_ids = [transfer.to_account_id for transfer in transfers]
+    account_ids, account_indices = _dictionary_encode([*payer_ids, *payee_ids])
+    currency_codes, currency_indices = _dictionary_encode(currencies)
     return Transfers(
         account_ids=account_ids,
-        payers=legs[: len(payers)],
-        payees=legs[len(payers) :],
+        payers=account_indices[: len(transfers)],
+        payees=account_indices[len(transfers) :],
         amounts_minor=np.array(amounts_minor, np.int64),
         currency_codes=currency_codes,
-        currencies=indices,
-        transaction_ids=texts_in("".join(ids).encode(), np.array([*map(len, ids)], np.int64)),
+        currencies=currency_indices,
+        transaction_ids=_as_texts([transfer.transaction_id for transfer in transfers]),
         memos=np.array(memos, object) if any(memos) else None,
         coordination=coordination,
         caller=caller,
@@ -99,7 +115,24 @@ def columns_of(
 
 
 def _dictionary_encode(texts: Sequence[str]) -> tuple[Strings, Numbers]:
-    """Dictionary-encode strings: return the distinct values, and each string's index."""
-    indices: dict[str, int] = {}
-    found = [indices.setdefault(text, len(indices)) for text in texts]
-    return np.array(list(indices), object), np.array(found, np.int64)
+    """Return the distinct strings in order of appearance, and each string's index among them.
+
+    >>> dictionary, indices = _dictionary_encode(["bob", "alice", "bob"])
+    >>> dictionary.tolist(), indices.tolist()
+    (['bob', 'alice'], [0, 1, 0])
+    """
+    index_by_text: dict[str, int] = {}
+    # A new string gets the next free index, which is the number of distinct strings so far.
+    indices = [index_by_text.setdefault(text, len(index_by_text)) for text in texts]
+    dictionary = list(index_by_text)
+    return np.array(dictionary, object), np.array(indices, np.int64)
+
+
+def _as_texts(ids: Sequence[str]) -> Texts:
+    """Convert ASCII strings to an array of fixed-width bytes.
+
+    >>> _as_texts(["t1", "order-2", "t3"]).tolist()
+    [b't1', b'order-2', b't3']
+    """
+    lengths = np.array(list(map(len, ids)), np.int64)
+    return texts_in("".join(ids).encode(), lengths)
