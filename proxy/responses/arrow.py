@@ -1,35 +1,54 @@
-"""Batch outcomes as an Arrow IPC stream. Importing this module requires pyarrow."""
+"""Batch outcomes as an Arrow IPC stream. Importing this module requires pyarrow.
 
-from typing import Any, Final
+A batch has many rows, but few different outcomes. So each text column is built for the short list
+of all possible outcomes, and each row then takes its value from its own outcome's position there.
+"""
+
+from typing import Final
 
 import numpy as np
 import orjson
 import pyarrow as pa
+from numpy.typing import NDArray
 
 from proxy.responses.outcomes import BY_CODE, OutcomeColumns
 
-_INDEXES: Final = np.zeros(256, np.int8)
-"""Maps each code to its index in `BY_CODE`."""
-_INDEXES[list(BY_CODE)] = range(len(BY_CODE))
+_OUTCOMES: Final = tuple(BY_CODE.values())
+"""Every outcome that a row can have."""
+
+_CODE_COUNT: Final = 256
+"""An outcome code is one byte."""
 
 _DETAILS: Final = orjson.dumps(
-    {outcome["code"]: outcome["detail"] for outcome in BY_CODE.values() if "code" in outcome}
+    {outcome["code"]: outcome["detail"] for outcome in _OUTCOMES if "code" in outcome}
 )
+"""A JSON object with the description of each error code."""
 
 
-def write_outcomes(transaction_ids: Any, result: OutcomeColumns) -> bytes:
+def _positions_by_code() -> NDArray[np.int8]:
+    """Return a lookup table from an outcome code to the position of its outcome in `_OUTCOMES`."""
+    positions = np.zeros(_CODE_COUNT, np.int8)
+    for position, code in enumerate(BY_CODE):
+        positions[code] = position
+    return positions
+
+
+_POSITIONS_BY_CODE: Final = _positions_by_code()
+
+
+def write_outcomes(transaction_ids: pa.StringArray, outcomes: OutcomeColumns) -> bytes:
     """Return a stream with the columns `transaction_id`, `status`, `code` and `replayed`.
 
-    `transaction_ids` is an Arrow array of strings. The schema's metadata `details` is a JSON object
-    with the description of each code.
+    Both arguments have one entry per row of the request. The schema's metadata `details` is a JSON
+    object with the description of each error code.
     """
-    indexes = pa.array(_INDEXES[result.codes])
+    positions = pa.array(_POSITIONS_BY_CODE[outcomes.codes])
     table = pa.table(
         {
             "transaction_id": transaction_ids,
-            "status": _column("status", indexes),
-            "code": _column("code", indexes),
-            "replayed": pa.array(result.replayed),
+            "status": _field_column("status", positions),
+            "code": _field_column("code", positions),
+            "replayed": pa.array(outcomes.replayed),
         },
         metadata={"details": _DETAILS},
     )
@@ -40,8 +59,13 @@ def write_outcomes(transaction_ids: Any, result: OutcomeColumns) -> bytes:
     return written
 
 
-def _column(name: str, indexes: Any) -> Any:
-    texts = pa.array(
-        [outcome.get(name) for outcome in BY_CODE.values()], pa.string()
-    ).dictionary_encode()
-    return pa.DictionaryArray.from_arrays(texts.indices.take(indexes), texts.dictionary)
+def _field_column(field: str, positions: pa.Array) -> pa.DictionaryArray:
+    """Return a field of the outcomes at these positions in `_OUTCOMES`; null where one lacks it.
+
+    >>> _field_column("status", pa.array([0, 2, 0])).to_pylist()
+    ['completed', 'rejected', 'completed']
+    """
+    values = [outcome.get(field) for outcome in _OUTCOMES]
+    per_outcome = pa.array(values, pa.string()).dictionary_encode()
+    row_indices = per_outcome.indices.take(positions)
+    return pa.DictionaryArray.from_arrays(row_indices, per_outcome.dictionary)

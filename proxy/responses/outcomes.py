@@ -1,4 +1,8 @@
-"""Outcomes of the items of a batch, and of transfers that are sent over WebSocket."""
+"""Outcomes of the items of a batch, and of transfers that are sent over WebSocket.
+
+Inside the proxy, a transfer's outcome is a one-byte outcome code (`Codes`). Clients get an object
+instead (`TransferOutcome`), whose field `code` is an error code such as `insufficient_funds`.
+"""
 
 from collections.abc import Iterable
 from http import HTTPStatus
@@ -8,6 +12,7 @@ import numpy as np
 from msgspec import Meta
 from numpy.typing import NDArray
 
+from contracts.arrays import Mask
 from contracts.messages.batches import COMPLETED
 from contracts.messages.results import Result
 from proxy.problems import (
@@ -27,16 +32,18 @@ _ERRORS_MAX: Final = len(TransferRequest.__struct_fields__)
 Codes = NDArray[np.uint8]
 """One code per transfer: COMPLETED, PENDING, INVALID, or the number of its `Rejection`."""
 
+# Only the proxy has these two codes. From a writer, the same numbers mean SENT and DEFERRED.
 PENDING: Final = 254
+"""The transfer's outcome is not known yet."""
 INVALID: Final = 253
-"""Only the proxy has these two codes. From a writer, the same numbers mean SENT and DEFERRED."""
+"""The transfer failed validation, and was not sent to a writer."""
 
 
 class OutcomeColumns(NamedTuple):
     """The outcomes of a batch as columns, in request order."""
 
     codes: Codes
-    replayed: NDArray[np.bool_]
+    replayed: Mask
     """Whether each outcome is a replay of an earlier decision. False while it is pending."""
 
 
@@ -83,7 +90,9 @@ def code_of(result: Result | None) -> int:
     """Return the code of a result, or PENDING for None."""
     if result is None:
         return PENDING
-    return COMPLETED if result.rejection is None else result.rejection
+    if result.rejection is None:
+        return COMPLETED
+    return result.rejection
 
 
 def outcome_of(transaction_id: str, result: Result | None) -> TransferOutcome:
@@ -94,16 +103,19 @@ def outcome_of(transaction_id: str, result: Result | None) -> TransferOutcome:
     return outcome
 
 
-def outcomes_of(transaction_ids: Iterable[str], result: OutcomeColumns) -> list[TransferOutcome]:
-    """Describe the outcomes of a batch."""
+def outcomes_of(transaction_ids: Iterable[str], columns: OutcomeColumns) -> list[TransferOutcome]:
+    """Describe the outcomes of a batch, as `outcome_of` would for each of its transfers."""
+    codes = columns.codes.tolist()
+    # Most transfers complete, and a literal is faster than a copy from `BY_CODE`.
     outcomes: list[TransferOutcome] = [
-        {**BY_CODE[code], "transaction_id": transaction_id}
-        if code  # fast path: most transfers complete
-        else {"transaction_id": transaction_id, "status": "completed"}
-        for transaction_id, code in zip(transaction_ids, result.codes.tolist(), strict=True)
+        {"transaction_id": transaction_id, "status": "completed"}
+        if code == COMPLETED
+        else {**BY_CODE[code], "transaction_id": transaction_id}
+        for transaction_id, code in zip(transaction_ids, codes, strict=True)
     ]
-    for index in np.flatnonzero(result.replayed).tolist():
-        outcomes[index]["replayed"] = True
+    replayed_rows = np.flatnonzero(columns.replayed)
+    for row in replayed_rows.tolist():
+        outcomes[row]["replayed"] = True
     return outcomes
 
 
@@ -113,7 +125,10 @@ def rejection_of(transaction_id: str | None, problem: Problem) -> TransferOutcom
 
 
 def account_outcome(account_id: str | None, result: Result | Problem | None) -> AccountOutcome:
-    """Describe an opening by its result, by why it was not sent, or by None if it is not known."""
+    """Describe the opening of one account.
+
+    `result` is a Problem if the command was not sent, and None if its outcome is not known.
+    """
     if result is None:
         return {"account_id": account_id, "status": "pending"}
     if isinstance(result, Problem):
@@ -126,6 +141,7 @@ def account_outcome(account_id: str | None, result: Result | Problem | None) -> 
 
 
 def _failure(problem: Problem) -> _Outcome:
+    """Describe a problem as an outcome: pending if a retry may succeed, and otherwise rejected."""
     status = problem.kind.status
     may_succeed = status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == TOO_MANY_REQUESTS.status
     outcome: _Outcome = {

@@ -4,13 +4,13 @@ The counters are monotonic, so the difference between two samples covers that in
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Annotated, Final, TypedDict
+from typing import Annotated, Final, NamedTuple, TypedDict
 
 import numpy as np
 from msgspec import Meta
-from numpy.typing import NDArray
 
-from contracts.histogram import BOUNDS_US, Histogram
+from contracts.arrays import Numbers
+from contracts.histogram import BOUNDS_US, BUCKETS, Histogram
 from contracts.messages.batches import COMPLETED
 from contracts.messages.status import ProxyStatus
 from contracts.rejections import Rejection
@@ -24,6 +24,7 @@ class TransferMetrics:
     def __init__(self) -> None:
         self.completed = 0
         self.rejections = dict.fromkeys(BY_REJECTION, 0)
+        """Rejected transfers by reason."""
         self.pending = 0
         """Transfers whose outcome was not known in time."""
         self.failed = 0
@@ -37,7 +38,7 @@ class TransferMetrics:
         return sum(self.rejections.values())
 
     def record(self, elapsed_s: float, rejection: Rejection | None, count: int = 1) -> None:
-        """Count transfers with the same outcome."""
+        """Count transfers with the same outcome. `rejection` is None if they completed."""
         self.latency.observe(1e6 * elapsed_s, count)
         if rejection is None:
             self.completed += count
@@ -45,16 +46,28 @@ class TransferMetrics:
             self.rejections[rejection] = self.rejections.get(rejection, 0) + count
 
     def record_batch(self, elapsed_s: float, codes: Codes) -> None:
-        """Count each transfer of a batch."""
-        others = codes[codes != COMPLETED]
-        self.record(elapsed_s, None, len(codes) - len(others))
-        if len(others):
-            counts = np.bincount(others)
-            for code in np.flatnonzero(counts).tolist():
-                if code == PENDING:
-                    self.pending += int(counts[code])
-                else:
-                    self.record(elapsed_s, Rejection(code), int(counts[code]))
+        """Count each transfer of a batch, given the outcome code of each."""
+        other_codes = codes[codes != COMPLETED]
+        completed_count = len(codes) - len(other_codes)
+        self.record(elapsed_s, None, completed_count)
+        if len(other_codes) == 0:
+            return
+        for code, count in _counts_by_code(other_codes).items():
+            if code == PENDING:
+                self.pending += count
+            else:
+                self.record(elapsed_s, Rejection(code), count)
+
+
+def _counts_by_code(codes: Codes) -> dict[int, int]:
+    """Return how often each code occurs.
+
+    >>> _counts_by_code(np.array([7, 3, 7]))
+    {3: 1, 7: 2}
+    """
+    counts = np.bincount(codes)  # indexed by code
+    occurring_codes = np.flatnonzero(counts).tolist()
+    return {code: int(counts[code]) for code in occurring_codes}
 
 
 _Latency = Annotated[
@@ -85,52 +98,76 @@ class MetricsSummary(TypedDict):
     latency_p99_ms: _Latency
 
 
+class _Samples(NamedTuple):
+    """The counters of one proxy at the start and at the end of an interval."""
+
+    old: ProxyStatus
+    new: ProxyStatus
+
+
 class MetricsSampler:
     """Computes rates and percentiles from successive samples of all proxies' counters."""
 
     def __init__(self) -> None:
-        self._before: Mapping[str, ProxyStatus] = {}
-        self._before_ms = -_LONGEST_MS
-        self._newest: MetricsSummary | None = None
+        self._sample: Mapping[str, ProxyStatus] = {}
+        """The latest sample, by proxy id."""
+        self._sampled_at_ms = -_LONGEST_MS
+        self._summary: MetricsSummary | None = None
+        """The summary of the interval that ended with the latest sample."""
 
     def measure(self, proxies: Sequence[ProxyStatus], now_ms: int) -> MetricsSummary | None:
         """Return the metrics since the previous sample, or None if there is no recent one.
 
         A new process is included from the next sample on.
         """
-        interval_ms = now_ms - self._before_ms
-        if not 0 <= interval_ms < _SHORTEST_MS:
-            self._newest = self._measured(proxies, now_ms, interval_ms)
-        return self._newest
+        interval_ms = now_ms - self._sampled_at_ms  # negative if the clock was set back
+        if 0 <= interval_ms < _SHORTEST_MS:
+            return self._summary
 
-    def _measured(
-        self, proxies: Sequence[ProxyStatus], now_ms: int, interval_ms: int
-    ) -> MetricsSummary | None:
-        before = self._before
-        self._before, self._before_ms = {proxy.id: proxy for proxy in proxies}, now_ms
-        pairs = [(before[proxy.id], proxy) for proxy in proxies if proxy.id in before]
-        if not pairs or not 0 < interval_ms <= _LONGEST_MS:
-            return None
-        growth = [np.subtract(new.latency.counts, old.latency.counts) for old, new in pairs]
-        cumulative = np.cumsum(np.sum(growth, axis=0))
-        completed = sum(new.completed - old.completed for old, new in pairs)
-        rejected = sum(new.rejected - old.rejected for old, new in pairs)
-        return {
-            "interval_ms": interval_ms,
-            "proxies": len(pairs),
-            "completed_per_s": round(completed * 1_000 / interval_ms, 1),
-            "rejected_per_s": round(rejected * 1_000 / interval_ms, 1),
-            "latency_p50_ms": _latency_ms(cumulative, 50),
-            "latency_p99_ms": _latency_ms(cumulative, 99),
-        }
+        previous = self._sample
+        self._sample = {proxy.id: proxy for proxy in proxies}
+        self._sampled_at_ms = now_ms
+        samples = [_Samples(previous[new.id], new) for new in proxies if new.id in previous]
+        if samples and 0 < interval_ms <= _LONGEST_MS:
+            self._summary = _summary_of(samples, interval_ms)
+        else:
+            self._summary = None
+        return self._summary
 
 
-def _latency_ms(cumulative: NDArray[np.int64], percent: int) -> float | None:
-    """Return the upper bound of the bucket that contains the given percentile.
+def _summary_of(samples: Sequence[_Samples], interval_ms: int) -> MetricsSummary:
+    """Add up how much each proxy's counters grew in an interval."""
+    completed = 0
+    rejected = 0
+    bucket_counts = np.zeros(BUCKETS, np.int64)
+    for old, new in samples:
+        completed += new.completed - old.completed
+        rejected += new.rejected - old.rejected
+        bucket_counts += np.subtract(new.latency.counts, old.latency.counts)
+    cumulative_counts = np.cumsum(bucket_counts)
+    return {
+        "interval_ms": interval_ms,
+        "proxies": len(samples),
+        "completed_per_s": round(completed * 1_000 / interval_ms, 1),
+        "rejected_per_s": round(rejected * 1_000 / interval_ms, 1),
+        "latency_p50_ms": _latency_ms(cumulative_counts, 50),
+        "latency_p99_ms": _latency_ms(cumulative_counts, 99),
+    }
 
-    `cumulative` holds the cumulative count of each bucket.
+
+def _latency_ms(cumulative_counts: Numbers, percent: int) -> float | None:
+    """Return the upper bound of the bucket that contains a percentile; None without transfers.
+
+    `cumulative_counts` has, for each bucket of a `Histogram`, the transfers in that bucket and all
+    faster ones. Here the median of ten transfers is in the second bucket, which ends at 297 µs:
+
+    >>> _latency_ms(np.array([2, 9, 10]), 50)
+    0.297
     """
-    if not cumulative[-1]:
+    total = cumulative_counts[-1]
+    if total == 0:
         return None
-    index = int(np.searchsorted(cumulative, cumulative[-1] * percent / 100))
-    return BOUNDS_US[min(index, len(BOUNDS_US) - 1)] / 1_000
+    rank = total * percent / 100
+    bucket = int(np.searchsorted(cumulative_counts, rank))  # the first whose count reaches the rank
+    last_bounded_bucket = len(BOUNDS_US) - 1  # the overflow bucket after it has no upper bound
+    return BOUNDS_US[min(bucket, last_bounded_bucket)] / 1_000
