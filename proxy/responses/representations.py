@@ -435,7 +435,11 @@ def terms_fields(terms: Terms | None, currency: str) -> TermsFields:
 def transfer_completed(
     command: Transfer, result: Result, partition: int, to_partition: int, to_sequence: int | None
 ) -> TransferCompleted:
-    """Describe a completed transfer."""
+    """Describe a completed transfer: the body of its `201`.
+
+    `partition` is the payer's and `to_partition` the payee's. `to_sequence` is a sequence at which
+    the payee's journal includes the credit, or None if that was not known in time.
+    """
     return {
         "status": "completed",
         **transfer_fields(command),

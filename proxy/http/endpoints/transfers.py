@@ -93,8 +93,10 @@ async def transfer(app: App, request: Request) -> WholeResponse:
 
 
 async def _make_transfer(app: App, request: Request, body: bytes) -> WholeResponse:
+    """Parse, authorise and submit one transfer: a whole request, or a line of a coalesced one."""
     coordination = _coordination(app, request.http)
     caller = request.identity.caller
+    # The asset cache runs the parser, because it may first have to load a custom currency.
     command = await app.gateway.assets.parse(parse_single_transfer, body, coordination, caller)
     check_payment(command, request.identity)
     return await submit(app, request, command, is_transfer=True)
