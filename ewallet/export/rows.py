@@ -1,13 +1,20 @@
 """The rows of each table, as docs/guide/sql.md describes them, and their Arrow types.
 
-Rows are collected into raw batches, which `final_batch` converts column by column. Each field's
-annotation says how: see `ewallet.export.columns`.
+    rows ── batch_of_rows ───────┐
+                                 ├──▶ raw batch ── final_batch ──▶ final batch, for a Parquet file
+    arrays ── batch_of_columns ──┘
+
+A raw batch is an Arrow record batch with the values that rows have, such as minor units. A final
+batch has the values that users query, such as decimals. Each field's annotation holds the `Column`
+that converts it (see `ewallet.export.columns`), and the order of the fields is that of the table.
+
+The snapshot in `ewallet.export.state` stores rows, so increase its tag when you change one.
 """
 
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from functools import cache, lru_cache
-from typing import Annotated, Any, Final, get_type_hints
+from typing import Annotated, Any, Final, get_args, get_type_hints
 
 import numpy as np
 import pyarrow as pa
@@ -24,8 +31,8 @@ from ewallet.export.columns import (
     MEMO_AS_REFERENCE,
     METADATA,
     TIME,
+    BatchContext,
     Column,
-    Context,
     enum_labels,
     labels,
     plain,
@@ -55,7 +62,9 @@ OPENING: Final = max(KIND_NAMES) + 1
 """The kind of an entry that has an account's whole balance at a base."""
 
 _CODES: Final = {reason: problem.code for reason, problem in BY_REJECTION.items()}
+"""The API's error code for each `Rejection`."""
 
+# The types of fields. Each pairs the Python type of a raw value with its `Column`.
 Text = Annotated[str, plain(pa.string())]
 OptionalText = Annotated[str | None, plain(pa.string())]
 Flag = Annotated[bool, plain(pa.bool_())]
@@ -69,8 +78,9 @@ OptionalTime = Annotated[int | None, TIME]
 Currency = Annotated[int, CURRENCY]
 """An index into the list of currencies that `final_batch` takes."""
 Memo = Annotated[str, MEMO_AS_REFERENCE]
-"""The table shows its reference here, and its metadata in the place of `Metadata`."""
+"""The table shows only the memo's reference in this place."""
 Metadata = Annotated[None, METADATA]
+"""A placeholder, always None in a row. The table shows the metadata of the row's memo there."""
 
 
 class Row(Struct, array_like=True, gc=False):
@@ -106,6 +116,7 @@ class TransferRow(Row):
     memo: Memo
     status: Annotated[int, enum_labels(TransferStatus)]
     code: Annotated[int | None, labels(_CODES)]
+    """The `Rejection`; None unless the transfer was rejected."""
     coordination: Annotated[int, labels(COORDINATION_NAMES)]
     caller: OptionalText
     """None if the payment began before a base."""
@@ -113,6 +124,7 @@ class TransferRow(Row):
     partition: Number
     sequence: EventSequence
     transfer_index: OptionalNumber = None
+    """The transfer's index in its transaction; None for a plain transfer."""
     leg: OptionalNumber = None
     """As in the API, the index of the transfer that made the transaction fail."""
     hold_id: OptionalText = None
@@ -130,7 +142,7 @@ class EntryRow(Row):
     account_id: Text
     amount: Amount
     account_index: Annotated[int, ACCOUNT_AS_BALANCE]
-    """Its index in `State.accounts`. The table shows its balance after the entry instead."""
+    """An index into `State.accounts`. The table shows the balance after the entry instead."""
     currency: Currency
     counterparty_id: Text
     transaction_id: Text
@@ -192,60 +204,95 @@ TABLES: Final[Mapping[str, type[Row]]] = {
     "holds": HoldRow,
     "assets": AssetRow,
 }
+"""The type of each table's rows, by the table's name."""
+
+
+# --- schemas ---
 
 
 @cache
-def _columns(kind: type[Row]) -> dict[str, Column]:
+def _columns(row_type: type[Row]) -> dict[str, Column]:
     """Return the `Column` in each field's annotation, by the field's name."""
-    hints = get_type_hints(kind, include_extras=True)
-    return {name: hints[name].__metadata__[0] for name in kind.__struct_fields__}
+    annotations = get_type_hints(row_type, include_extras=True)
+    columns = {}
+    for name in row_type.__struct_fields__:
+        _python_type, column = get_args(annotations[name])
+        columns[name] = column
+    return columns
 
 
 @cache
-def raw_schema(kind: type[Row]) -> pa.Schema:
-    """Return the schema of a batch whose values are those of rows."""
-    return pa.schema([(name, column.raw_type) for name, column in _columns(kind).items()])
+def raw_schema(row_type: type[Row]) -> pa.Schema:
+    """Return the schema of a table's raw batches."""
+    return pa.schema([(name, column.raw_type) for name, column in _columns(row_type).items()])
 
 
-def final_schema(kind: type[Row]) -> pa.Schema:
-    """Return the schema of the result of `final_batch`."""
-    fields = [
-        (column.final_name or name, column.final_type) for name, column in _columns(kind).items()
-    ]
+def final_schema(row_type: type[Row]) -> pa.Schema:
+    """Return the schema of a table's final batches."""
+    columns = _columns(row_type)
+    fields = [(column.final_name or name, column.final_type) for name, column in columns.items()]
     return pa.schema(fields)
 
 
-def batch_of_rows(kind: type[Row], rows: Sequence[Row]) -> pa.RecordBatch:
+# --- raw batches ---
+
+
+def batch_of_rows(row_type: type[Row], rows: Sequence[Row]) -> pa.RecordBatch:
     """Transpose rows into a raw batch."""
+    # pyarrow does the transposing: it stores an array of structs as one array per field.
     tuples = list(map(structs.astuple, rows))
-    array = pa.array(tuples, pa.struct(raw_schema(kind)))
-    return pa.RecordBatch.from_struct_array(array)
+    struct_type = pa.struct(raw_schema(row_type))
+    return pa.RecordBatch.from_struct_array(pa.array(tuples, struct_type))
 
 
-def batch_of_columns(kind: type[Row], count: int, /, **columns: Any) -> pa.RecordBatch:
-    """Return a raw batch. A column is an array, or one value for all rows; by default null."""
-    schema = raw_schema(kind)
+def batch_of_columns(row_type: type[Row], row_count: int, /, **columns: Any) -> pa.RecordBatch:
+    """Return a raw batch, given its columns by the names of their fields.
+
+    A column is an Arrow array, a NumPy array of integers, or one value for all rows. A column that
+    is not given is null, whatever default its field has.
+    """
+    schema = raw_schema(row_type)
     arrays = [
-        _array(columns.get(name), arrow_type, count)
+        _as_array(columns.get(name), arrow_type, row_count)
         for name, arrow_type in zip(schema.names, schema.types, strict=True)
     ]
     return pa.RecordBatch.from_arrays(arrays, schema=schema)
 
 
-def _array(column: Any, arrow_type: pa.DataType, count: int) -> pa.Array:
+def _as_array(column: Any, arrow_type: pa.DataType, row_count: int) -> pa.Array:
     if column is None or isinstance(column, int | str):
-        # Rounding up to a power of two lets batches of different sizes share a cached array.
-        capacity = 1 << count.bit_length()
-        return _repeated(column, arrow_type, capacity).slice(0, count)
+        return _constant_array(column, arrow_type, row_count)
     if isinstance(column, np.ndarray):
-        integers = column.astype(f"i{arrow_type.byte_width}", copy=False)
-        return pa.Array.from_buffers(arrow_type, count, [None, pa.py_buffer(integers)])
+        return _integer_array(column, arrow_type, row_count)
     return column
+
+
+def _constant_array(value: int | str | None, arrow_type: pa.DataType, row_count: int) -> pa.Array:
+    """Return an array with the same value in every row, as a slice of a cached array.
+
+    >>> _constant_array(7, pa.int32(), 3).to_pylist()
+    [7, 7, 7]
+    """
+    # Rounding up to a power of two lets batches of different sizes share a cached array.
+    capacity = 2 ** row_count.bit_length()
+    return _repeated(value, arrow_type, capacity).slice(0, row_count)
 
 
 @lru_cache(maxsize=64)
 def _repeated(value: int | str | None, arrow_type: pa.DataType, count: int) -> pa.Array:
     return pa.repeat(pa.scalar(value, arrow_type), count)
+
+
+def _integer_array(values: Numbers, arrow_type: pa.DataType, row_count: int) -> pa.Array:
+    """Return integers as an Arrow array, which shares their memory if they have the right width.
+
+    >>> _integer_array(np.array([7, 3, 7]), pa.int16(), 3).to_pylist()
+    [7, 3, 7]
+    """
+    numpy_type = f"int{arrow_type.bit_width}"
+    integers = values.astype(numpy_type, copy=False)
+    no_nulls = None
+    return pa.Array.from_buffers(arrow_type, row_count, [no_nulls, pa.py_buffer(integers)])
 
 
 def with_columns(batch: pa.RecordBatch, **columns: Any) -> pa.RecordBatch:
@@ -257,16 +304,20 @@ def with_columns(batch: pa.RecordBatch, **columns: Any) -> pa.RecordBatch:
     return batch
 
 
+# --- final batches ---
+
+
 def final_batch(
-    kind: type[Row],
+    row_type: type[Row],
     raw: pa.RecordBatch,
     currencies: Sequence[str],
     balances_minor: Numbers | None = None,
 ) -> pa.RecordBatch:
     """Convert a raw batch to decimals, timestamps, text and maps.
 
-    A batch of entries needs `balances_minor`, the account's balance after each.
+    `currencies` has the currency for each number in the column `currency`. A batch of entries also
+    needs `balances_minor`, the account's balance after each entry.
     """
-    context = Context(raw, currencies, balances_minor)
-    arrays = [column.convert(raw[name], context) for name, column in _columns(kind).items()]
-    return pa.RecordBatch.from_arrays(arrays, schema=final_schema(kind))
+    context = BatchContext(raw, currencies, balances_minor)
+    arrays = [column.convert(raw[name], context) for name, column in _columns(row_type).items()]
+    return pa.RecordBatch.from_arrays(arrays, schema=final_schema(row_type))

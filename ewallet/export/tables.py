@@ -1,36 +1,27 @@
 """The rows that each event adds to the tables. Amounts come from `contracts.postings`.
 
 A transfer's row is written once its outcome is known, so rows never have to be updated or joined.
+Until then, the `State` keeps the row as it will be if the transfer completes.
+
+`add_frame` is the entry point. It passes each event to its function in `HANDLERS`, at the end of
+this file. A large batch takes the faster path of `ewallet.export.batches` instead.
 """
 
 from collections.abc import Callable, Mapping
 from itertools import count
 from typing import Any, Final
 
-import numpy as np
-import pyarrow as pa
 from msgspec import Struct
 
 from contracts import postings
-from contracts.arrays import Numbers
 from contracts.coordination import Coordination, Step
 from contracts.memos import with_metadata_of
 from contracts.messages import events
-from contracts.messages.batches import (
-    COMPLETED,
-    DEFERRED,
-    DUPLICATE,
-    SENT,
-    Outcomes,
-    codes_of,
-    numbers_of,
-    sent_ranges,
-)
 from contracts.messages.changes import Kind
 from contracts.messages.commands import AccountStatus, Limits, Refund, UpTo, is_forced
-from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, ReceivedBatch
+from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
-from ewallet.export.batches import BatchColumns
+from ewallet.export.batches import add_decided, add_received
 from ewallet.export.rows import (
     AccountRow,
     AssetRow,
@@ -40,14 +31,11 @@ from ewallet.export.rows import (
     TransferRow,
     TransferStatus,
 )
-from ewallet.export.state import State
+from ewallet.export.state import Key, State
 from reader.core.rows import TransactionState
 
 COLUMNAR_ROWS_MIN: Final = 64
 """Smaller columnar frames cost less one event at a time."""
-
-_NO_ROW_YET: Final = [SENT, DEFERRED, DUPLICATE, *KEY_NOT_CONSUMED]
-"""The outcome codes of a batch that are not the outcome of a new transfer."""
 
 # Plain numbers cost less to look up and to convert than members of enums.
 _COMPLETED: Final = int(TransferStatus.COMPLETED)
@@ -80,7 +68,7 @@ class Context(Struct, frozen=True, gc=False):
     partition: int
     sequence: int
     caller: str | None
-    """None if the event precedes a base."""
+    """The client's name: empty if the event names no caller, and None if it precedes a base."""
 
 
 def add_frame(
@@ -92,85 +80,40 @@ def add_frame(
     elif frame.count < columnar_rows_min:
         _add_events(state, partition, frame.expanded())
     elif isinstance(frame, DecidedBatch):
-        _add_decided(state, partition, frame)
+        add_decided(state, partition, frame)
     else:
-        _add_received(state, partition, frame)
+        add_received(state, partition, frame)
     state.flush()
 
 
 def _add_events(state: State, partition: int, frame: EventFrame) -> None:
-    times = frame.times_of_events()
+    sequences = count(frame.first_sequence)
+    times_ms = frame.times_of_events()
+    callers = frame.callers_of_events()
     for sequence, at_ms, event, caller in zip(
-        count(frame.first_sequence), times, frame.events, frame.callers_of_events(), strict=False
+        sequences, times_ms, frame.events, callers, strict=False
     ):
-        if (handler := HANDLERS.get(type(event))) is not None:
-            handler(
-                state, event, Context(at_ms, partition, sequence, caller.name if caller else "")
-            )
-
-
-# --- columnar frames ---
-
-
-def _add_decided(state: State, partition: int, frame: DecidedBatch) -> None:
-    batch, codes = frame.transfers, codes_of(frame.transfers, frame.outcomes)
-    shared = {"currency": state.currency(batch.currency), "time": frame.at_ms}
-    columns = BatchColumns(batch, frame.first_sequence, partition=partition, **shared)
-    caller = batch.caller.name if batch.caller else ""
-    rows = np.flatnonzero(~np.isin(codes, _NO_ROW_YET))
-    reasons = codes[rows].astype(np.int16)
-    status = np.where(reasons == COMPLETED, _COMPLETED, TransferStatus.REJECTED)
-    code = pa.array(reasons, pa.int16(), mask=reasons == COMPLETED)
-    state.transfers.add_batch(
-        columns.transfers(rows, status=status, code=code, coordination=_LOCAL, caller=caller)
-    )
-    for receiver, _, sent in sent_ranges(frame.outcomes):
-        state.outboxes[partition, receiver].unsettled.append(
-            columns.transfers(sent, status=_COMPLETED, coordination=_CHOREOGRAPHY, caller=caller)
-        )
-    amounts_minor = columns.amounts_minor
-    debits, credits_ = postings.batch_postings(
-        columns.payers, columns.payees, amounts_minor * (codes == COMPLETED)
-    )
-    sent_minor = postings.outbox_changes(events.TransferSent, amounts_minor * (codes == SENT))
-    posted = np.column_stack((debits.posted_minor + sent_minor, credits_.posted_minor))
-    accounts = _accounts_of(state, partition, frame.outcomes)
-    state.entries.add_batch(columns.entries(posted, accounts))
-    in_transit_minor = postings.in_transit_change(sent_minor)
-    state.post_clearing(in_transit_minor, batch.currency, frame.at_ms, partition)
-
-
-def _add_received(state: State, partition: int, frame: ReceivedBatch) -> None:
-    sequence = frame.first_sequence
-    for received in frame.ranges:
-        batch, outcomes = received.transfers, received.outcomes
-        shared = {"currency": state.currency(batch.currency), "time": frame.at_ms}
-        columns = BatchColumns(batch, sequence, partition=partition, **shared)
-        amounts_minor = columns.amounts_minor * (codes_of(batch, outcomes) == COMPLETED)
-        credited = postings.outbox_changes(events.CreditApplied, amounts_minor)
-        posted = np.column_stack((np.zeros_like(credited), credited))
-        accounts = _accounts_of(state, partition, outcomes)
-        state.entries.add_batch(columns.entries(posted, accounts))
-        in_transit_minor = postings.in_transit_change(credited)
-        state.post_clearing(in_transit_minor, batch.currency, frame.at_ms, partition)
-        sequence += batch.count
-
-
-def _accounts_of(state: State, partition: int, outcomes: Outcomes) -> Numbers:
-    """Return the index of each account of a batch. It is arbitrary for those that aren't here."""
-    numbers = numbers_of(outcomes)
-    indexes = np.frombuffer(state.indexes_by_number[partition], np.int64)
-    return indexes[numbers] if len(indexes) else numbers
+        handler = HANDLERS.get(type(event))
+        if handler is not None:
+            caller_name = caller.name if caller else ""
+            handler(state, event, Context(at_ms, partition, sequence, caller_name))
 
 
 # --- accounts and assets ---
 
 
 def _account_opened(state: State, event: events.AccountOpened, at: Context) -> None:
-    settings = (event.overdraft_limit_minor, event.owner, AccountStatus.OPEN)
-    currency = state.currency(event.currency)
-    account = AccountRow(event.account_id, currency, 0, *settings, at.at_ms, at.partition)
-    account.memo = event.memo
+    account = AccountRow(
+        account_id=event.account_id,
+        currency=state.currency(event.currency),
+        balance=0,
+        overdraft_limit=event.overdraft_limit_minor,
+        owner=event.owner,
+        status=AccountStatus.OPEN,
+        opened_at=at.at_ms,
+        partition=at.partition,
+        memo=event.memo,
+    )
     set_limits(account, event.limits)
     state.open(account)
 
@@ -178,7 +121,8 @@ def _account_opened(state: State, event: events.AccountOpened, at: Context) -> N
 def _account_changed(state: State, event: events.AccountChanged, _at: Context) -> None:
     account = state.accounts[state.indexes[event.account_id]]
     account.overdraft_limit = event.overdraft_limit_minor
-    account.owner, account.status = event.owner, event.status
+    account.owner = event.owner
+    account.status = event.status
     if event.memo is not None:
         account.memo = event.memo
     set_limits(account, event.limits)
@@ -186,7 +130,8 @@ def _account_changed(state: State, event: events.AccountChanged, _at: Context) -
 
 def set_limits(account: AccountRow, limits: Limits) -> None:
     """Fill the columns of an account's limits."""
-    account.max_balance, spending = limits.max_balance_minor, limits.spending
+    account.max_balance = limits.max_balance_minor
+    spending = limits.spending
     account.spending_limit = spending.amount_minor if spending else None
     account.spending_limit_per = spending.per if spending else None
 
@@ -199,22 +144,24 @@ def _asset_defined(state: State, event: events.AssetDefined, at: Context) -> Non
     state.assets.append(AssetRow(event.code, event.decimals, at.at_ms))
 
 
-# --- transfers ---
+# --- transfers within a partition, and through an outbox ---
 
 
 def _transfer_completed(state: State, event: events.TransferCompleted, at: Context) -> None:
-    state.transfers.rows.append(_row(state, event, _LOCAL, at))
+    state.transfers.rows.append(_transfer_row(state, event, _LOCAL, at))
     _post(state, postings.transfer_postings(event), event, _TRANSFER, at)
 
 
 def _transfer_rejected(state: State, event: events.TransferRejected, at: Context) -> None:
-    if event.reason not in KEY_NOT_CONSUMED:  # otherwise another transfer may have its key
-        _end(state, [_row(state, event, _LOCAL, at)], event.reason, at)
+    if event.reason in KEY_NOT_CONSUMED:
+        return  # the key may belong to another transfer, so this one gets no row
+    row = _transfer_row(state, event, _LOCAL, at)
+    _end_payment(state, [row], event.reason, at)
 
 
 def _transfer_sent(state: State, event: events.TransferSent, at: Context) -> None:
     outbox = state.outboxes[at.partition, event.receiver]
-    outbox.unsettled.append(_row(state, event, _CHOREOGRAPHY, at))
+    outbox.unsettled.append(_transfer_row(state, event, _CHOREOGRAPHY, at))
     _post(state, postings.outbox_postings(event), event, _TRANSFER, at)
 
 
@@ -223,37 +170,70 @@ def _credit_applied(state: State, event: events.CreditApplied, at: Context) -> N
 
 
 def _transfer_returned(state: State, event: events.TransferReturned, at: Context) -> None:
-    state.outboxes[at.partition, event.receiver].returned[event.offset] = event.reason
+    outbox = state.outboxes[at.partition, event.receiver]
+    outbox.returned[event.offset] = event.reason
     _post(state, postings.outbox_postings(event), event, Kind.RETURN, at)
 
 
 def _outbox_settled(state: State, event: events.OutboxSettled, at: Context) -> None:
-    """As in the API's listing, these transfers keep the time and sequence of their debits."""
-    for rows in state.outboxes[at.partition, event.receiver].settle(event.end_offset):
-        if isinstance(rows, TransferRow):
-            state.transfers.rows.append(rows)
+    """Write the rows of settled transfers, which keep the time and sequence of their debits.
+
+    The API's listing dates them in the same way.
+    """
+    outbox = state.outboxes[at.partition, event.receiver]
+    for settled in outbox.settle(event.end_offset):
+        if isinstance(settled, TransferRow):
+            state.transfers.rows.append(settled)
         else:
-            state.transfers.add_batch(rows)
+            state.transfers.add_batch(settled)
 
 
-def _branch_event(state: State, event: postings.BranchEvent, at: Context) -> None:
+# --- transfers that take steps: orchestration, TCC and 2PC ---
+
+
+def _transfer_started(state: State, event: events.TransferStarted, at: Context) -> None:
     key = at.partition, event.from_account_id, event.transaction_id
-    branch = state.branches.pop(key, None)
-    if (after := postings.branch_after(event, branch)) is not None:
+    posted = _advance_branch(state, key, event)
+    _post(state, posted, event, _TRANSFER, at)
+    state.started[key] = [_transfer_row(state, event, event.coordination, at)]
+
+
+def _step_taken(state: State, event: events.StepTaken, at: Context) -> None:
+    key = at.partition, event.from_account_id, event.transaction_id
+    posted = _advance_branch(state, key, event)
+    _post(state, posted, event, _TRANSFER, at)
+
+
+def _step_rejected(state: State, event: events.StepRejected, at: Context) -> None:
+    key = at.partition, event.from_account_id, event.transaction_id
+    _advance_branch(state, key, event)  # a rejected step posts nothing
+
+
+def _transfer_finished(state: State, event: events.TransferFinished, at: Context) -> None:
+    key = at.partition, event.from_account_id, event.transaction_id
+    posted = _advance_branch(state, key, event)
+    # The event has only the transfer's key, so its entry takes the payee and the memo from the row.
+    rows = state.started.pop(key)
+    kind = Kind.RETURN if event.step is Step.REFUND else _TRANSFER
+    _post(state, posted, rows[0], kind, at)
+    _end_payment(state, rows, event.reason, at)
+
+
+def _advance_branch(state: State, key: Key, event: postings.BranchEvent) -> postings.Postings:
+    """Move a branch to its next state, or forget it if it has ended. Return the postings."""
+    before = state.branches.pop(key, None)
+    after = postings.branch_after(event, before)
+    if after is not None:
         state.branches[key] = after
-    posted = postings.branch_postings(event, branch)
-    if isinstance(event, events.TransferFinished):
-        rows = state.started.pop(key)
-        _post(state, posted, rows[0], Kind.RETURN if event.step is Step.REFUND else _TRANSFER, at)
-        _end(state, rows, event.reason, at)
-    elif not isinstance(event, events.StepRejected):
-        _post(state, posted, event, _TRANSFER, at)
-    if isinstance(event, events.TransferStarted):
-        state.started[key] = [_row(state, event, event.coordination, at)]
+    return postings.branch_postings(event, before)
 
 
-def _row(state: State, event: _Transfer, coordination: int, at: Context) -> TransferRow:
-    """Return the row of a transfer if it completes."""
+# --- the rows of any transfer ---
+
+
+def _transfer_row(state: State, event: _Transfer, coordination: int, at: Context) -> TransferRow:
+    """Return a transfer's row as it will be if the transfer completes."""
+    # This runs for every transfer, and positional arguments cost less than keywords.
     return TransferRow(
         event.transaction_id,
         event.from_account_id,
@@ -261,8 +241,8 @@ def _row(state: State, event: _Transfer, coordination: int, at: Context) -> Tran
         event.amount_minor,
         state.currency(event.currency),
         event.memo,
-        _COMPLETED,
-        None,
+        _COMPLETED,  # status
+        None,  # code
         coordination,
         at.caller,
         at.at_ms,
@@ -271,11 +251,19 @@ def _row(state: State, event: _Transfer, coordination: int, at: Context) -> Tran
     )
 
 
-def _end(state: State, rows: list[TransferRow], reason: Rejection | None, at: Context) -> None:
-    """Give rows their outcome, with its time and sequence."""
+def _end_payment(
+    state: State, rows: list[TransferRow], reason: Rejection | None, at: Context
+) -> None:
+    """Write a payment's rows with its outcome, and with the time and sequence of that outcome.
+
+    `reason` is None if the payment completed.
+    """
+    status = _COMPLETED if reason is None else TransferStatus.REJECTED
     for row in rows:
-        row.status, row.code = _COMPLETED if reason is None else TransferStatus.REJECTED, reason
-        row.time, row.sequence = at.at_ms, at.sequence
+        row.status = status
+        row.code = reason
+        row.time = at.at_ms
+        row.sequence = at.sequence
     state.transfers.rows += rows
 
 
@@ -286,33 +274,39 @@ def _post(
     kind: int,
     at: Context,
 ) -> None:
-    """Apply a transfer's postings: an entry for each change of a balance."""
+    """Apply a transfer's postings: update held funds, and add a row for each change of a balance.
+
+    `kind` is the `Kind` of the entries.
+    """
     for posting in posted:
-        if (account_id := posting.account_id) is None:  # IN_TRANSIT
+        account_id = posting.account_id
+        if account_id is None:  # IN_TRANSIT
             state.post_clearing(posting.posted_minor, posting.currency, at.at_ms, at.partition)
             continue
-        index = state.indexes[account_id]
-        account = state.accounts[index]
+        account_index = state.indexes[account_id]
+        account = state.accounts[account_index]
         account.held += posting.held_minor
-        if posting.posted_minor:
-            is_payer = account_id == transfer.from_account_id
-            entry = EntryRow(
-                account_id,
-                posting.posted_minor,
-                index,
-                account.currency,
-                transfer.to_account_id if is_payer else transfer.from_account_id,
-                transfer.transaction_id,
-                transfer.memo,
-                at.at_ms,
-                at.partition,
-                at.sequence,
-                kind,
-            )
-            state.entries.rows.append(entry)
+        if posting.posted_minor == 0:
+            continue
+        is_payer = account_id == transfer.from_account_id
+        counterparty_id = transfer.to_account_id if is_payer else transfer.from_account_id
+        entry = EntryRow(  # positional for speed, as in `_transfer_row`
+            account_id,
+            posting.posted_minor,
+            account_index,
+            account.currency,
+            counterparty_id,
+            transfer.transaction_id,
+            transfer.memo,
+            at.at_ms,
+            at.partition,
+            at.sequence,
+            kind,
+        )
+        state.entries.rows.append(entry)
 
 
-# --- transactions and holds ---
+# --- transactions ---
 
 
 def _transaction_completed(state: State, event: events.TransactionCompleted, at: Context) -> None:
@@ -322,10 +316,10 @@ def _transaction_completed(state: State, event: events.TransactionCompleted, at:
 
 
 def _transaction_rejected(state: State, event: events.TransactionRejected, at: Context) -> None:
-    if event.payer_ids:  # otherwise it consumed no key
-        _end_transaction(
-            state, transaction_rows(state, event, event.hold_id, _LOCAL, at), event, at
-        )
+    if not event.payer_ids:
+        return  # the transaction consumed no key, so it gets no rows
+    rows = transaction_rows(state, event, event.hold_id, _LOCAL, at)
+    _end_transaction(state, rows, event, at)
 
 
 def _transaction_begun(state: State, event: events.TransactionBegun, at: Context) -> None:
@@ -335,7 +329,8 @@ def _transaction_begun(state: State, event: events.TransactionBegun, at: Context
 
 
 def _transaction_finished(state: State, event: events.TransactionFinished, at: Context) -> None:
-    rows = state.started.pop((at.partition, event.from_account_id, event.transaction_id))
+    key = at.partition, event.from_account_id, event.transaction_id
+    rows = state.started.pop(key)
     _end_transaction(state, rows, event, at)
 
 
@@ -345,9 +340,11 @@ def _end_transaction(
     outcome: events.TransactionRejected | events.TransactionFinished,
     at: Context,
 ) -> None:
+    """Write a transaction's rows. If it was rejected, each names the leg that failed."""
     for row in rows:
-        row.leg = None if row.transfer_index is None else outcome.transfer_index
-    _end(state, rows, outcome.reason, at)
+        is_plain_transfer = row.transfer_index is None
+        row.leg = None if is_plain_transfer else outcome.transfer_index
+    _end_payment(state, rows, outcome.reason, at)
 
 
 def transaction_rows(
@@ -357,63 +354,77 @@ def transaction_rows(
     coordination: int,
     at: Context,
 ) -> list[TransferRow]:
-    """Return a transaction's rows if it completes. One of a single transfer is a plain transfer."""
+    """Return a transaction's rows as they will be if it completes: one for each transfer.
+
+    A transaction of a single transfer looks like a plain transfer. `hold_id` is empty unless the
+    transaction captures a hold.
+    """
     terms = event.terms
     refund = terms if isinstance(terms, Refund) else None
-    return [
-        TransferRow(
-            event.transaction_id,
-            each.from_account_id,
-            each.to_account_id,
-            each.amount_minor,
-            state.currency(each.currency),
-            with_metadata_of(event.transfers[0].memo, each.memo) if index else each.memo,
-            _COMPLETED,
-            None,
-            coordination,
-            at.caller,
-            at.at_ms,
-            at.partition,
-            at.sequence,
-            transfer_index=index if len(event.transfers) > 1 else None,
+    is_single = len(event.transfers) == 1
+    rows = []
+    for index, transfer in enumerate(event.transfers):
+        memo = transfer.memo
+        if index > 0:  # only the first transfer's memo stores the transaction's metadata
+            memo = with_metadata_of(event.transfers[0].memo, transfer.memo)
+        row = TransferRow(
+            transaction_id=event.transaction_id,
+            from_account_id=transfer.from_account_id,
+            to_account_id=transfer.to_account_id,
+            amount=transfer.amount_minor,
+            currency=state.currency(transfer.currency),
+            memo=memo,
+            status=_COMPLETED,
+            code=None,
+            coordination=coordination,
+            caller=at.caller,
+            time=at.at_ms,
+            partition=at.partition,
+            sequence=at.sequence,
+            transfer_index=None if is_single else index,
             hold_id=hold_id or None,
             refund_of_account_id=refund.from_account_id if refund else None,
             refund_of_transaction_id=refund.transaction_id if refund else None,
             force=is_forced(terms),
             requested_amount=terms.requested_minor if isinstance(terms, UpTo) else None,
         )
-        for index, each in enumerate(event.transfers)
-    ]
+        rows.append(row)
+    return rows
 
 
 def _share_posted(
     state: State, event: events.TransactionCompleted | events.SharePosted, at: Context
 ) -> None:
+    """Add a transaction's entries in one partition, and close the hold that it captured there."""
     _reserve_and_clear(state, event, at)
+
     is_single = len(event.transfers) == 1
     refund = event.terms if isinstance(event.terms, Refund) else None
     for entry in postings.transaction_entries(event):
         row = EntryRow(
-            entry.account_id,
-            entry.amount_minor,
-            state.indexes[entry.account_id],
-            state.currency(entry.currency),
-            entry.counterparty_id,
-            entry.transaction_id,
-            entry.memo,
-            at.at_ms,
-            at.partition,
-            at.sequence,
-            postings.entry_kind(event, entry),
-            None if is_single else entry.transfer_index,
+            account_id=entry.account_id,
+            amount=entry.amount_minor,
+            account_index=state.indexes[entry.account_id],
+            currency=state.currency(entry.currency),
+            counterparty_id=entry.counterparty_id,
+            transaction_id=entry.transaction_id,
+            memo=entry.memo,
+            time=at.at_ms,
+            partition=at.partition,
+            sequence=at.sequence,
+            kind=postings.entry_kind(event, entry),
+            transfer_index=None if is_single else entry.transfer_index,
             refund_of_account_id=refund.from_account_id if refund else None,
             refund_of_transaction_id=refund.transaction_id if refund else None,
             force=is_forced(event.terms),
         )
         state.entries.rows.append(row)
-    if (capture := event.capture) is not None:
+
+    capture = event.capture
+    if capture is not None:
         hold = _close_hold(state, event.from_account_id, capture.hold_id, HoldStatus.CAPTURED, at)
-        hold.captured_amount, hold.transaction_id = capture.captured_minor, event.transaction_id
+        hold.captured_amount = capture.captured_minor
+        hold.transaction_id = event.transaction_id
 
 
 def _reserve_and_clear(
@@ -424,7 +435,11 @@ def _reserve_and_clear(
         if posting.account_id is None:  # IN_TRANSIT
             state.post_clearing(posting.posted_minor, posting.currency, at.at_ms, at.partition)
         elif posting.held_minor:
-            state.accounts[state.indexes[posting.account_id]].held += posting.held_minor
+            account = state.accounts[state.indexes[posting.account_id]]
+            account.held += posting.held_minor
+
+
+# --- holds ---
 
 
 def _hold_placed(state: State, event: events.HoldPlaced, at: Context) -> None:
@@ -458,9 +473,12 @@ def _hold_released(
 def _close_hold(
     state: State, account_id: str, hold_id: str, status: HoldStatus, at: Context
 ) -> HoldRow:
+    """Move an open hold to the closed ones. The caller may fill in more of the returned row."""
     hold = state.holds.pop((account_id, hold_id))
-    hold.status, hold.closed_at = status, at.at_ms
-    hold.partition, hold.sequence = at.partition, at.sequence
+    hold.status = status
+    hold.closed_at = at.at_ms
+    hold.partition = at.partition
+    hold.sequence = at.sequence
     state.closed_holds.rows.append(hold)
     return hold
 
@@ -476,10 +494,10 @@ HANDLERS: Final[Mapping[type, Callable[[State, Any, Context], None]]] = {
     events.CreditApplied: _credit_applied,
     events.TransferReturned: _transfer_returned,
     events.OutboxSettled: _outbox_settled,
-    events.TransferStarted: _branch_event,
-    events.StepTaken: _branch_event,
-    events.StepRejected: _branch_event,
-    events.TransferFinished: _branch_event,
+    events.TransferStarted: _transfer_started,
+    events.StepTaken: _step_taken,
+    events.StepRejected: _step_rejected,
+    events.TransferFinished: _transfer_finished,
     events.TransactionCompleted: _transaction_completed,
     events.TransactionRejected: _transaction_rejected,
     events.TransactionBegun: _transaction_begun,
@@ -492,4 +510,4 @@ HANDLERS: Final[Mapping[type, Callable[[State, Any, Context], None]]] = {
     events.HoldVoided: _hold_released,
     events.HoldExpired: _hold_released,
 }
-"""Other events change no table."""
+"""The function that adds each type of event to the tables. Other events change no table."""
