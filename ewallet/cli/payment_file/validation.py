@@ -6,11 +6,12 @@ An amount is never guessed: `1.000` is one dinar in Kuwait and a thousand in a G
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 from msgspec import Struct
 
+from contracts.arrays import Numbers
 from contracts.identifiers import ID_SYNTAX, are_identifiers, is_identifier
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.memos import metadata_problem
@@ -28,15 +29,25 @@ from contracts.references import is_reference, reference_problem
 from ewallet.cli.payment_file.columns import RawBatch, quoted
 from ewallet_client._columns import FLOAT_ID_PATTERN, METADATA_PREFIX
 
-Problem = tuple[int, str]
-"""A line or row number, and what is wrong there."""
-
-_IDS: Final = ("transaction_id", "from_account_id", "to_account_id")
+_ID_FIELDS: Final = ("transaction_id", "from_account_id", "to_account_id")
 _SWAP_SEPARATORS: Final = str.maketrans(",.", ".,")
 _FLOAT_ID: Final = re.compile(FLOAT_ID_PATTERN)
 _MINOR_UNITS: Final = re.compile(r"[0-9]{1,19}")
 _MAYBE_THOUSANDS: Final = re.compile(r"[1-9][0-9]{0,2}\.[0-9]{3}")
+"""An amount such as `12.500`, whose point may group thousands."""
 _MAYBE_DECIMAL: Final = re.compile(r"[0-9]+,[0-9]+")
+"""An amount such as `12,50`, whose comma may be a decimal one."""
+
+_ParsedAmount = int | str
+"""An amount in minor units, or what is wrong with it."""
+
+
+class Problem(NamedTuple):
+    """Something that is wrong with one transfer of a file."""
+
+    number: int
+    """The transfer's line or row number."""
+    text: str
 
 
 class Batch(Struct, frozen=True):
@@ -45,7 +56,7 @@ class Batch(Struct, frozen=True):
     numbers: list[int]
     """The line or row number of each transfer."""
     texts: dict[str, list[str]]
-    """One column per API field, except the amount. An optional one is absent if it is empty."""
+    """One column per API field, except the amount. An optional column is absent if it is empty."""
     amounts_minor: list[int]
     currencies: dict[str, str]
     """The currency (`contracts.money`) of each code in `texts`."""
@@ -59,6 +70,18 @@ class Batch(Struct, frozen=True):
         return zip(self.texts["from_account_id"], self.texts["transaction_id"], strict=True)
 
 
+class _Amounts(NamedTuple):
+    """The column of a batch's amounts."""
+
+    field: str
+    """`amount` or `amount_minor`, whichever the file has."""
+    cells: list[str]
+    parsed: Sequence[_ParsedAmount]
+
+
+# --- one batch ---
+
+
 def validate(
     raw: RawBatch, decimal_separator: str | None, lookup: CurrencyLookup
 ) -> Batch | list[Problem]:
@@ -66,97 +89,111 @@ def validate(
 
     `decimal_separator` is None if it is probably a point, but a point may also group thousands.
     """
-    texts = {field: list(map(str.strip, raw.cells[field])) for field in _IDS}
-    texts["currency"] = codes = [each.strip().upper() for each in raw.cells["currency"]]
-    known = {code: lookup(code) or "" for code in set(codes)}
-    currencies = [known[code] for code in codes]
+    # Parse each column. The currency of an unknown code is the empty string.
+    texts = _text_columns(raw)
+    currency_by_code = {code: lookup(code) or "" for code in set(texts["currency"])}
+    currencies = [currency_by_code[code] for code in texts["currency"]]
+    metadata = _metadata_columns(raw)
+    metadata_problems = _metadata_problems(raw.numbers, metadata)
+    amounts = _parse_amount_column(raw, decimal_separator, currencies)
+
+    # Check whole columns at once, which is all that a valid batch needs.
+    amounts_minor = [amount for amount in amounts.parsed if isinstance(amount, int)]
+    is_valid = (
+        len(amounts_minor) == len(amounts.parsed)
+        and all(are_identifiers(texts[field]) for field in _ID_FIELDS)
+        and all(currency_by_code.values())
+        and all(map(is_reference, set(texts.get("reference", ()))))
+        and not metadata_problems
+    )
+    if is_valid:
+        return Batch(raw.numbers, texts | metadata, amounts_minor, currency_by_code)
+
+    # Something is wrong, so go through the cells one by one to say what and where.
+    problems = []
+    for row, number in enumerate(raw.numbers):
+        for field, column in texts.items():
+            if reason := _text_problem(field, column[row], lookup):
+                problems.append(Problem(number, f"{field} {quoted(column[row])} {reason}"))
+        amount = amounts.parsed[row]
+        has_known_currency = currencies[row] != ""  # otherwise the currency is the problem
+        if isinstance(amount, str) and has_known_currency:
+            cell = quoted(amounts.cells[row])
+            problems.append(Problem(number, f"{amounts.field} {cell} {amount}"))
+    return sorted(problems + metadata_problems, key=lambda problem: problem.number)
+
+
+def _text_columns(raw: RawBatch) -> dict[str, list[str]]:
+    """Return the trimmed ids and currency codes, and the references if any transfer has one."""
+    texts = {field: list(map(str.strip, raw.cells[field])) for field in _ID_FIELDS}
+    texts["currency"] = [code.strip().upper() for code in raw.cells["currency"]]
     references = raw.cells.get("reference", ())
     if any(references):
         texts["reference"] = list(references)
-    labels = {
+    return texts
+
+
+def _text_problem(field: str, text: str, lookup: CurrencyLookup) -> str | None:
+    """Return what is wrong with a cell of `_text_columns`, or None."""
+    if field == "reference":
+        return reference_problem(text)
+    if field == "currency":
+        if lookup(text):
+            return None
+        return unsupported_iso_problem(text) or UNKNOWN_CURRENCY
+    return None if is_identifier(text) else f"must be {ID_SYNTAX}"
+
+
+def _metadata_columns(raw: RawBatch) -> dict[str, list[str]]:
+    """Return the columns `metadata.<key>` in which any transfer has a value."""
+    return {
         field: list(column)
         for field, column in raw.cells.items()
         if field.startswith(METADATA_PREFIX) and any(column)
     }
-    metadata_problems = _metadata_problems(raw.numbers, labels)
-    amount_field = "amount" if "amount" in raw.cells else "amount_minor"
-    cells = list(map(str.strip, raw.cells[amount_field]))
-    amounts: Sequence[int | str] | None = None
-    if amount_field == "amount_minor":
-        amounts = list(map(_minor_units, cells))
-    elif decimal_separator == ".":
-        amounts = parse_amounts(cells, currencies)  # the usual case, several times faster
-    if amounts is None or 0 in amounts:
-        amounts = list(map(partial(_amount, decimal_separator), cells, currencies))
-    amounts_minor = [each for each in amounts if isinstance(each, int)]
-    if (
-        len(amounts_minor) == len(amounts)
-        and all(are_identifiers(texts[field]) for field in _IDS)
-        and all(known.values())
-        and all(map(is_reference, set(references)))
-        and not metadata_problems
-    ):
-        return Batch(raw.numbers, texts | labels, amounts_minor, known)
-    problems = []
-    for index, number in enumerate(raw.numbers):
-        for field, column in texts.items():
-            if problem := _text_problem(field, column[index], lookup):
-                problems.append((number, f"{field} {quoted(column[index])} {problem}"))
-        if isinstance(amount := amounts[index], str) and currencies[index]:
-            problems.append((number, f"{amount_field} {quoted(cells[index])} {amount}"))
-    return sorted(problems + metadata_problems, key=lambda problem: problem[0])
-
-
-def find_duplicates(batches: Callable[[], Iterable[Batch]], unit: str) -> Iterator[Problem]:
-    """Yield a problem for each transfer that reuses the idempotency key of an earlier one.
-
-    The first pass keeps only a 64-bit hash per transfer. The second compares the keys whose hashes
-    occur more than once.
-    """
-    parts = [np.fromiter(map(hash, batch.keys()), np.int64) for batch in batches()]
-    hashes = np.sort(np.concatenate(parts)) if parts else np.zeros(0, np.int64)
-    suspects = set(hashes[1:][hashes[1:] == hashes[:-1]].tolist())
-    first_numbers: dict[tuple[str, str], int] = {}
-    for batch in batches() if suspects else ():
-        for number, key in zip(batch.numbers, batch.keys(), strict=True):
-            if hash(key) in suspects and (first := first_numbers.setdefault(key, number)) != number:
-                used = f"is already used for the payer {key[0]!r} in {unit} {first}"
-                yield number, f"duplicate transaction_id: {key[1]!r} {used}"
-
-
-def find_float_ids(batches: Iterable[Batch]) -> Iterator[Problem]:
-    """Yield a problem for each transaction id that a tool has probably rewritten as a float."""
-    for batch in batches:
-        for number, text in zip(batch.numbers, batch.texts["transaction_id"], strict=True):
-            if "." in text and _FLOAT_ID.match(text):
-                yield number, f"transaction_id {quoted(text)} looks like a floating-point number"
 
 
 def _metadata_problems(numbers: list[int], columns: dict[str, list[str]]) -> list[Problem]:
+    """Check each transfer's metadata: one pair for each of its cells that is not empty."""
     keys = [field.removeprefix(METADATA_PREFIX) for field in columns]
-    problems = (
-        metadata_problem({key: cell for key, cell in zip(keys, row, strict=True) if cell})
-        for row in zip(*columns.values(), strict=True)
-    )
-    return [(numbers[at], f"metadata {problem}") for at, problem in enumerate(problems) if problem]
+    rows_of_cells = zip(*columns.values(), strict=True)
+    problems = []
+    for row, cells in enumerate(rows_of_cells):
+        metadata = {key: cell for key, cell in zip(keys, cells, strict=True) if cell}
+        if reason := metadata_problem(metadata):
+            problems.append(Problem(numbers[row], f"metadata {reason}"))
+    return problems
 
 
-def _text_problem(field: str, text: str, lookup: CurrencyLookup) -> str | None:
-    if field == "reference":
-        return reference_problem(text)
-    if field == "currency":
-        return None if lookup(text) else unsupported_iso_problem(text) or UNKNOWN_CURRENCY
-    return None if is_identifier(text) else f"must be {ID_SYNTAX}"
+# --- amounts ---
 
 
-def _minor_units(text: str) -> int | str:
+def _parse_amount_column(
+    raw: RawBatch, decimal_separator: str | None, currencies: list[str]
+) -> _Amounts:
+    """Parse a batch's amounts, given the currency of each transfer."""
+    field = "amount" if "amount" in raw.cells else "amount_minor"
+    cells = list(map(str.strip, raw.cells[field]))
+    if field == "amount_minor":
+        return _Amounts(field, cells, list(map(_minor_units, cells)))
+    if decimal_separator == ".":
+        # The usual case: parsing all at once is several times faster, but can't say what is wrong.
+        amounts_minor = parse_amounts(cells, currencies)
+        if amounts_minor is not None and 0 not in amounts_minor:
+            return _Amounts(field, cells, amounts_minor)
+    parse = partial(_amount, decimal_separator)
+    return _Amounts(field, cells, list(map(parse, cells, currencies)))
+
+
+def _minor_units(text: str) -> _ParsedAmount:
+    """Parse a cell of the column `amount_minor`."""
     if _MINOR_UNITS.fullmatch(text) and 0 < int(text) <= AMOUNT_MINOR_MAX:
         return int(text)
     return f"must be a whole number from 1 to {AMOUNT_MINOR_MAX}"
 
 
-def _amount(decimal_separator: str | None, text: str, currency: str) -> int | str:
-    """Return an amount in minor units, or what is wrong with it."""
+def _amount(decimal_separator: str | None, text: str, currency: str) -> _ParsedAmount:
+    """Parse a cell of the column `amount`. `currency` is empty if the transfer's is unknown."""
     if not currency:
         return "has no valid currency"
     if decimal_separator == ",":
@@ -166,7 +203,9 @@ def _amount(decimal_separator: str | None, text: str, currency: str) -> int | st
         return _amount_problem(amount, decimal_separator or ".", text, currency)
     if decimal_separator is None and _MAYBE_THOUSANDS.fullmatch(text):
         return "may have a thousands separator. If the point is a decimal one, use --decimal-point"
-    return amount or "must be above zero"
+    if amount == 0:
+        return "must be above zero"
+    return amount
 
 
 def _amount_problem(problem: AmountProblem, separator: str, text: str, currency: str) -> str:
@@ -181,3 +220,58 @@ def _amount_problem(problem: AmountProblem, separator: str, text: str, currency:
     if separator == "." and _MAYBE_DECIMAL.fullmatch(text):
         return f"{rule}. If the comma is a decimal one, use --decimal-comma"
     return rule
+
+
+# --- the whole file ---
+
+
+def find_duplicates(batches: Callable[[], Iterable[Batch]], unit: str) -> Iterator[Problem]:
+    """Yield a problem for each transfer that reuses the idempotency key of an earlier one.
+
+    Each call of `batches` reads the file from its start. `unit` is "line" or "row".
+    """
+    # The first pass keeps only a 64-bit hash per transfer, to save memory.
+    hashes_by_batch = [np.fromiter(map(hash, batch.keys()), np.int64) for batch in batches()]
+    if not hashes_by_batch:
+        return
+    repeated_hashes = _repeated_values(np.concatenate(hashes_by_batch))
+    if not repeated_hashes:
+        return
+
+    # Different keys may have the same hash, so the second pass compares the keys themselves.
+    first_numbers: dict[tuple[str, str], int] = {}
+    for batch in batches():
+        for number, key in zip(batch.numbers, batch.keys(), strict=True):
+            if hash(key) not in repeated_hashes:
+                continue
+            first_number = first_numbers.setdefault(key, number)
+            if first_number != number:
+                payer_id, transaction_id = key
+                yield Problem(
+                    number,
+                    f"duplicate transaction_id: {transaction_id!r} is already used for the payer"
+                    f" {payer_id!r} in {unit} {first_number}",
+                )
+
+
+def _repeated_values(values: Numbers) -> set[int]:
+    """Return the values that occur more than once. `values` is sorted in place, to save memory.
+
+    >>> _repeated_values(np.array([7, 3, 7]))
+    {7}
+    """
+    values.sort()
+    current = values[1:]
+    previous = values[:-1]
+    repeats = current[current == previous]
+    return set(repeats.tolist())
+
+
+def find_float_ids(batches: Iterable[Batch]) -> Iterator[Problem]:
+    """Yield a problem for each transaction id that a tool has probably rewritten as a float."""
+    for batch in batches:
+        for number, text in zip(batch.numbers, batch.texts["transaction_id"], strict=True):
+            if "." in text and _FLOAT_ID.match(text):
+                yield Problem(
+                    number, f"transaction_id {quoted(text)} looks like a floating-point number"
+                )
