@@ -1,4 +1,11 @@
-"""The rows of a decided or received batch, kept in columnar form until they are looked up."""
+"""The rows of a decided or received batch, kept in columnar form until they are looked up.
+
+Posting a batch needs only its sums by account. Its rows, which have the balances after each
+transfer, are built when a lookup, a flush or a subscriber to changes first needs them.
+
+A column has one value per transfer, unless its description says otherwise. The transfer at
+*position* n of the columns is the event with the sequence `first_sequence + n`.
+"""
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
@@ -10,7 +17,7 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from contracts.arrays import Mask, Numbers
+from contracts.arrays import Mask, Numbers, run_starts, running_sums
 from contracts.identifiers import IdempotencyKey
 from contracts.memos import PAIR_SEPARATOR
 from contracts.messages.batches import (
@@ -18,6 +25,7 @@ from contracts.messages.batches import (
     DEFERRED,
     DUPLICATE,
     SENT,
+    ReceivedRange,
     Texts,
     TransferBatch,
     accounts_of,
@@ -44,65 +52,87 @@ from reader.core.row_sizes import BATCH_TRANSFER_BYTES, TERM_BYTES
 from reader.core.rows import HOLDS, NO_ACCOUNT, OUTCOMES, SEARCH_TERMS, RejectionRow, TransferRow
 from reader.core.search_terms import id_terms, memo_terms
 
-_HAS_ROW: Final = ~np.isin(np.arange(256), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUMED])
-"""Outcome code → whether that outcome produces a row."""
+_CODE_COUNT: Final = 256
+"""An outcome code is one byte."""
+_HAS_ROW: Final = ~np.isin(np.arange(_CODE_COUNT), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUMED])
+"""Outcome code → whether that outcome consumes its idempotency key, and so produces a row."""
 _SLICE_ROWS: Final = 32
 """A batch is stored in slices of this many transfers. Those that all moved money become tables."""
+
+# For the estimate of a batch's memory:
 _PADDING_BYTES_MAX: Final = 256
-"""A column pads every memo to the longest. Beyond this much per row, they get no column."""
+"""A column pads every memo to the longest. With more padding per row, memos are kept in a list."""
 _OBJECT_BYTES: Final = 48
-"""What such a memo takes besides its text."""
+"""What a memo in a list takes besides its text."""
 _NUMBERS_BYTES: Final = 48
 """The numbers and masks of one transfer."""
+
+# How `TransferBatch` and `Outcomes` encode their columns:
+_ACCOUNT_INDEX_TYPE: Final = np.dtype("<u4")
+_ACCOUNT_NUMBER_TYPE: Final = np.dtype("<i4")
+_AMOUNT_TYPE: Final = np.dtype("<i8")
+_ID_END_TYPE: Final = np.dtype("<i4")
+_PARTITION_TYPE: Final = np.dtype("<u2")
 
 
 class ColumnarRows(ABC):
     """The rows of one columnar frame, with the same lookup interface as `memtable.EventRows`."""
 
-    def __init__(self, frame: DecidedBatch | ReceivedBatch, has_row: Mask, is_posted: Mask) -> None:
-        """The masks say which events produce a row, and which of them move money."""
+    def __init__(
+        self,
+        frame: DecidedBatch | ReceivedBatch,
+        batches: Sequence[TransferBatch],
+        *,
+        has_row: Mask,
+        is_posted: Mask,
+    ) -> None:
+        """`batches` are the frame's transfers in order, with their memos."""
         self.first_sequence = frame.first_sequence
         self._at_ms = frame.at_ms
         self._has_row = has_row
+        """Whether a transfer produces a row."""
         self._is_posted = is_posted
-        batches = (
-            [frame.transfers]
-            if isinstance(frame, DecidedBatch)
-            else [each.transfers for each in frame.ranges]
-        )
-        id_bytes = sum(len(each.account_ids) + len(each.transaction_ids) for each in batches)
-        size = id_bytes + _NUMBERS_BYTES * len(has_row)
+        """Whether a transfer moved money. Each that did has a row."""
         self._memos: Texts | None = None
+        """The memos as a column. None if no transfer has one, or if they are ragged."""
         self._ragged_memos: list[bytes] = []
-        """Replaces `_memos` if a few are much longer than the others."""
-        if any(each.memos for each in batches):
-            size += self._keep_memos(np.concatenate([memos_of(each)[0] for each in batches]))
-        self.size_bytes: Final = max(size, BATCH_TRANSFER_BYTES * len(has_row))
+        """The memos as a list, if a few are much longer than the others. Otherwise empty."""
+
+        count = len(has_row)
+        size_bytes = _NUMBERS_BYTES * count
+        size_bytes += sum(len(batch.account_ids) + len(batch.transaction_ids) for batch in batches)
+        if any(batch.memos for batch in batches):
+            memos = np.concatenate([_memos(batch) for batch in batches])
+            size_bytes += self._keep_memos(memos)
+        self.size_bytes: Final = max(size_bytes, BATCH_TRANSFER_BYTES * count)
         """Estimated memory: see `reader.core.row_sizes`."""
 
     def _keep_memos(self, memos: Texts) -> int:
-        """Keep the memos in the form that suits them, and return the bytes that they take."""
-        data = memos.view(np.uint8)
-        text_bytes = int(np.count_nonzero(data))
-        term_bytes = TERM_BYTES * int(np.count_nonzero(data == ord(PAIR_SEPARATOR)))
-        if memos.nbytes - text_bytes > _PADDING_BYTES_MAX * len(memos):
+        """Keep the memos as a column or as a list, and return the bytes that they take."""
+        characters = memos.view(np.uint8)
+        text_bytes = int(np.count_nonzero(characters))  # the padding is zeros
+        padding_bytes = memos.nbytes - text_bytes
+        pair_count = int(np.count_nonzero(characters == ord(PAIR_SEPARATOR)))
+        term_bytes = TERM_BYTES * pair_count
+        if padding_bytes > _PADDING_BYTES_MAX * len(memos):
             self._ragged_memos = memos.tolist()
             return text_bytes + _OBJECT_BYTES * len(memos) + term_bytes
         self._memos = memos
-        return 2 * memos.nbytes + term_bytes  # the table copies them
+        return 2 * memos.nbytes + term_bytes  # twice, because `_table` copies the column
 
     # --- lookups ---
 
     def until(self, sequence: int) -> TransferRow | RejectionRow | None:
         """Return the newest row up to a sequence, None if all are later."""
-        index = min(sequence - self.first_sequence, len(self._has_row) - 1)
-        while index >= 0 and not self._has_row[index]:
-            index -= 1
-        return self._row(index) if index >= 0 else None
+        position = min(sequence - self.first_sequence, len(self._has_row) - 1)
+        while position >= 0 and not self._has_row[position]:
+            position -= 1
+        return self._row(position) if position >= 0 else None
 
     def rows_at(self, sequences: Sequence[int]) -> Iterator[TransferRow | RejectionRow]:
         """Yield the rows with these sequences, which the method `sequences` returned."""
-        return map(self._row, [sequence - self.first_sequence for sequence in sequences])
+        positions = [sequence - self.first_sequence for sequence in sequences]
+        return map(self._row, positions)
 
     def first_after(self, at_ms: int) -> int | None:
         """Return the first sequence if the batch was decided after `at_ms`, otherwise None."""
@@ -110,10 +140,13 @@ class ColumnarRows(ABC):
 
     def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
         """Return up to `count` sequences under `key` in (after, before), newest first."""
-        if HOLDS <= key < SEARCH_TERMS and key != OUTCOMES:
+        if key < HOLDS or key == OUTCOMES:  # the keys below HOLDS are accounts' numbers
+            entries = self._sorted_index
+        elif key >= SEARCH_TERMS:
+            entries = self._sorted_search_index
+        else:  # a batch has no rows about holds, settings, settlements or totals
             return []
         low, high = index_range(key, self.first_sequence, after, before)
-        entries = self._index if key < SEARCH_TERMS else self._term_index
         return sequences_in(entries, low, high, count, self.first_sequence)
 
     @abstractmethod
@@ -121,36 +154,38 @@ class ColumnarRows(ABC):
         """Return the sequences of the keys found here. `wanted` maps fingerprints to keys."""
 
     @cached_property
-    def _index(self) -> memoryview:
-        """The index entries as a segment has them, built by the first lookup."""
+    def _sorted_index(self) -> memoryview:
+        """The entries of `index`, packed and sorted as in a segment. Built by the first lookup."""
         check_may_block()
         return sorted_index(self.index(), self.first_sequence).data
 
     @cached_property
-    def _term_index(self) -> memoryview:
-        """The same for the search terms, built by the first search."""
+    def _sorted_search_index(self) -> memoryview:
+        """The entries of `search_index` in the same form. Built by the first search."""
         return sorted_index(self.search_index(), self.first_sequence).data
 
     # --- flushing ---
 
     def stored_rows(self) -> Iterator[Rows]:
-        """Yield the rows to store: as tables where possible."""
-        count = len(self._has_row)
-        if self._ragged_memos:
-            if self._has_row.any():
-                yield map(self._row, np.flatnonzero(self._has_row).tolist())
+        """Yield the rows to store: as tables where possible, because those are faster to write.
+
+        A table has no gaps, and holds only transfers that moved money.
+        """
+        if self._ragged_memos:  # `_table` lacks these memos
+            positions = np.flatnonzero(self._has_row)
+            if len(positions):
+                yield map(self._row, positions.tolist())
             return
         if self._is_posted.all():
             yield self._table
             return
-        starts = np.arange(0, count, _SLICE_ROWS)
-        are_posted = np.logical_and.reduceat(self._is_posted, starts)
-        changes = starts[np.flatnonzero(np.diff(are_posted)) + 1].tolist()
-        for start, end in pairwise([0, *changes, count]):
+        for start, end in _merged_slices(self._is_posted, _SLICE_ROWS):
             if self._is_posted[start:end].all():
                 yield self._table.part(start, end)
-            elif indexes := (np.flatnonzero(self._has_row[start:end]) + start).tolist():
-                yield map(self._row, indexes)
+                continue
+            positions = start + np.flatnonzero(self._has_row[start:end])
+            if len(positions):
+                yield map(self._row, positions.tolist())
 
     @abstractmethod
     def records(self) -> Records:
@@ -162,7 +197,7 @@ class ColumnarRows(ABC):
 
     @abstractmethod
     def search_index(self) -> Numbers:
-        """Return the index entries of the search terms, in the same shape."""
+        """Return the index entries of the search terms, in the same shape as `index`."""
 
     # --- rows ---
 
@@ -170,236 +205,279 @@ class ColumnarRows(ABC):
     def transfers(self) -> Iterator[TransferRow]:
         """Yield the rows of the transfers that moved money."""
         if self._ragged_memos:
-            return map(self._transfer_row, np.flatnonzero(self._is_posted).tolist())
+            positions = np.flatnonzero(self._is_posted)
+            return map(self._transfer_row, positions.tolist())
         return compress(self._table.rows(TransferRow), self._is_posted.tolist())
 
-    def _row(self, index: int) -> TransferRow | RejectionRow:
+    def _row(self, position: int) -> TransferRow | RejectionRow:
         """Return the row of a transfer that has one."""
-        return self._transfer_row(index)
+        return self._transfer_row(position)
 
-    def _transfer_row(self, index: int) -> TransferRow:
-        row = TransferRow(*self._table.row(index))
+    def _transfer_row(self, position: int) -> TransferRow:
+        """Return a transfer as a `TransferRow`, whatever its outcome."""
+        row = TransferRow(*self._table.row(position))
         if self._ragged_memos:
-            return replace(row, memo=self._ragged_memos[index].decode())
+            return replace(row, memo=self._ragged_memos[position].decode())
         return row
 
     @cached_property
     def _table(self) -> Table:
-        """The rows, as if all transfers had moved money."""
+        """The fields of a `TransferRow` for every transfer, even for those that moved no money."""
         check_may_block()
         return Table(self.first_sequence, self._at_ms, self._columns())
 
     def _memo_column(self) -> Texts:
-        return np.zeros(len(self._has_row), "S1") if self._memos is None else self._memos
+        """Return the memos for `_table`: empty strings if there are none, or if they are ragged."""
+        if self._memos is None:
+            return np.zeros(len(self._has_row), "S1")
+        return self._memos
 
     @abstractmethod
     def _columns(self) -> Sequence[NDArray[Any]]:
-        """Return the fields of `TransferRow` after its timestamp."""
+        """Return the fields of `TransferRow` in order, from `payer` on. Defaults may be omitted."""
 
 
 class DecidedRows(ColumnarRows):
-    """The rows of a batch whose payers are in this partition."""
+    """The rows of a batch whose payers are in this partition.
+
+    The batch lists each of its accounts once, and a transfer names its payer and its payee by their
+    indexes in that list. An index is not the account's number, which rows and `Accounts` use.
+    """
 
     def __init__(
         self,
         decided: DecidedBatch,
-        accounts: Numbers,
-        posted_minor: Numbers,
+        account_numbers: Numbers,
+        balances_before: Numbers,
         fingerprints: KeyFingerprints,
     ) -> None:
         """Take the numbers of the batch's accounts and their posted balances before the batch.
 
         An account that is not open in this partition has NO_ACCOUNT and a balance of 0.
         """
-        self._batch = batch = _without_memos(decided.transfers)
-        self._receivers = decided.outcomes.receivers
-        self._numbers = accounts
-        self._before = posted_minor
+        batch = _without_memos(decided.transfers)
+        self._batch = batch
         self._fingerprints = fingerprints
-        self._payers = np.frombuffer(batch.payers, "<u4")
-        self._payees = np.frombuffer(batch.payees, "<u4")
-        self._amounts = np.frombuffer(batch.amounts_minor, "<i8")
-        self._codes = codes = codes_of(batch, decided.outcomes)
-        self._is_completed = codes == COMPLETED
-        self._is_sent = codes == SENT
-        super().__init__(decided, _HAS_ROW.take(codes), self._is_completed | self._is_sent)
+        self._receivers = decided.outcomes.receivers
+        """The payee's partition for each transfer that was sent. Empty if none was."""
+
+        # One value per account of the batch:
+        self._account_numbers = account_numbers
+        self._balances_before = balances_before
+
+        # One value per transfer:
+        self._payer_indexes = _payer_indexes(batch)
+        self._payee_indexes = _payee_indexes(batch)
+        self._amounts = np.frombuffer(batch.amounts_minor, _AMOUNT_TYPE)
+        self._codes = codes_of(batch, decided.outcomes)
+        self._is_completed = self._codes == COMPLETED
+        """Whether a transfer debited its payer and credited its payee, both in this partition."""
+        self._is_sent = self._codes == SENT
+        """Whether a transfer debited its payer and went into an outbox."""
+
+        super().__init__(
+            decided,
+            [decided.transfers],
+            has_row=_HAS_ROW.take(self._codes),
+            is_posted=self._is_completed | self._is_sent,
+        )
 
     # --- balances ---
 
     def local_changes(self) -> Numbers:
         """Return what the transfers within the partition add to each of the batch's accounts."""
-        return net_changes(self._local_postings(), len(self._numbers))
+        return net_changes(self._local_postings(), len(self._account_numbers))
 
     def debits(self) -> tuple[Numbers, Numbers]:
         """Return the payers' numbers and the amounts of the transfers that went into outboxes."""
-        return self._debits(self._is_sent)
+        return self._payers_and_amounts(self._is_sent)
 
     def spending(self) -> tuple[Numbers, Numbers]:
-        """Like `debits`, for all transfers that passed their payers' checks."""
-        return self._debits(self._is_completed | self._is_sent)
+        """Return the payers' numbers and the amounts of all transfers that moved money."""
+        return self._payers_and_amounts(self._is_posted)
 
-    def _debits(self, is_chosen: Mask) -> tuple[Numbers, Numbers]:
-        chosen = np.flatnonzero(is_chosen)
-        return self._numbers.take(self._payers.take(chosen)), self._amounts.take(chosen)
+    def _payers_and_amounts(self, is_chosen: Mask) -> tuple[Numbers, Numbers]:
+        positions = np.flatnonzero(is_chosen)
+        payer_indexes = self._payer_indexes.take(positions)
+        return self._account_numbers.take(payer_indexes), self._amounts.take(positions)
 
     def _local_postings(self) -> tuple[PostingColumn, PostingColumn]:
-        return batch_postings(self._payers, self._payees, self._amounts * self._is_completed)
+        """Return new columns of debits and credits, with 0 for a transfer that is not completed."""
+        amounts = _zero_unless(self._is_completed, self._amounts)
+        return batch_postings(self._payer_indexes, self._payee_indexes, amounts)
 
-    def _balances(self) -> Numbers:
-        """Return the posted balances after each transfer, shape (2, transfers): payers, payees."""
-        postings = debits, _ = self._local_postings()
+    def _balances_after(self) -> tuple[Numbers, Numbers]:
+        """Return the payer's and the payee's posted balance after each transfer."""
+        debits, credits_ = self._local_postings()
+        payer_changes = debits.posted_minor
         if self._receivers:
-            debits.posted_minor[:] += outbox_changes(TransferSent, self._amounts * self._is_sent)
-        changes = net_changes(postings, len(self._numbers))
-        # 16 bits are enough for the accounts of a batch, and sort fastest.
-        accounts = np.stack([each.accounts for each in postings], axis=1).astype(np.uint16).ravel()
-        moved = np.stack([each.posted_minor for each in postings], axis=1).ravel()
-        order = accounts.argsort(kind="stable")
-        # The running sum does not reset between accounts, so subtract the preceding ones.
-        starts = self._before + changes - np.cumsum(changes)
-        balances = np.empty_like(moved)
-        balances[order] = np.cumsum(moved[order]) + starts[accounts[order]]
-        return balances.reshape(-1, len(postings)).T.copy()
+            sent_amounts = _zero_unless(self._is_sent, self._amounts)
+            payer_changes += outbox_changes(TransferSent, sent_amounts)
 
-    # --- lookups ---
+        # An account may both pay and receive, so put all postings in the order in which a loop
+        # would apply them: the first transfer's debit, its credit, the second's debit, and so on.
+        accounts = _interleaved(debits.accounts, credits_.accounts)
+        changes = _interleaved(payer_changes, credits_.posted_minor)
+        balances = self._balances_before.take(accounts) + running_sums(accounts, changes)
+        return _deinterleaved(balances)
+
+    # --- idempotency keys ---
 
     def find_keys(self, wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
         """Return the sequences of the keys found here. `wanted` maps fingerprints to keys."""
-        known = self._sequences
-        return {key: known[each] for each, key in wanted.items() if each in known}
+        consumed = self._sequence_by_fingerprint
+        return {
+            key: consumed[fingerprint]
+            for fingerprint, key in wanted.items()
+            if fingerprint in consumed
+        }
 
     @cached_property
-    def _sequences(self) -> dict[bytes, int]:
+    def _sequence_by_fingerprint(self) -> dict[bytes, int]:
         """Fingerprint of an idempotency key → the sequence that consumed it."""
-        return dict(zip(fingerprints_of(self._sums), self._outcomes.tolist(), strict=True))
+        sums, sequences = self._consumed_keys()
+        return dict(zip(fingerprints_of(sums), sequences.tolist(), strict=True))
 
-    @property
-    def _sums(self) -> Sums:
-        """Hash sums of the idempotency keys that this batch consumed."""
-        sums = self._fingerprints.transactions(self._transaction_ids)
-        sums += self._fingerprints.payers(self._account_ids).take(self._payers, axis=0)
-        return sums.take(self._outcomes - self.first_sequence, axis=0)
-
-    @property
-    def _outcomes(self) -> Numbers:
-        """Sequences of the transfers that consumed their idempotency keys."""
-        return self.first_sequence + np.flatnonzero(self._has_row)
+    def _consumed_keys(self) -> tuple[Sums, Numbers]:
+        """Return the hash sums and the sequences of the transfers that consumed their keys."""
+        # A key's sums are those of its two ids added up, so each account is hashed only once.
+        sums = self._fingerprints.transactions(_transaction_ids(self._batch))
+        account_sums = self._fingerprints.payers(self._account_ids)
+        sums += account_sums.take(self._payer_indexes, axis=0)
+        positions = np.flatnonzero(self._has_row)
+        return sums.take(positions, axis=0), self.first_sequence + positions
 
     # --- flushing ---
 
     def records(self) -> Records:
         """Return the on-disk records that map idempotency keys to sequences."""
-        return records_of(self._sums, self._outcomes)
+        sums, sequences = self._consumed_keys()
+        return records_of(sums, sequences)
 
     def index(self) -> Numbers:
         """Return the index entries, shape (2, entries): row keys, then their sequences."""
-        debited, credited = np.flatnonzero(self._is_posted), np.flatnonzero(self._is_completed)
-        outcomes = np.flatnonzero(self._has_row)
-        payers, payees = self._numbers[self._payers[debited]], self._numbers[self._payees[credited]]
-        keys = np.concatenate([payers, payees, np.full(len(outcomes), OUTCOMES)])
-        return np.stack([keys, self.first_sequence + np.concatenate([debited, credited, outcomes])])
+        # A transfer that moved money is in its payer's statement.
+        debit_positions = np.flatnonzero(self._is_posted)
+        payer_keys = self._account_numbers[self._payer_indexes[debit_positions]]
+        # A transfer that completed within this partition is in its payee's statement too.
+        credit_positions = np.flatnonzero(self._is_completed)
+        payee_keys = self._account_numbers[self._payee_indexes[credit_positions]]
+        # Every row, even a rejection, is listed among the partition's outcomes.
+        outcome_positions = np.flatnonzero(self._has_row)
+        outcome_keys = np.full(len(outcome_positions), OUTCOMES)
+
+        keys = np.concatenate([payer_keys, payee_keys, outcome_keys])
+        positions = np.concatenate([debit_positions, credit_positions, outcome_positions])
+        return np.stack([keys, self.first_sequence + positions])
 
     def search_index(self) -> Numbers:
-        """Return the index entries of the search terms, in the same shape."""
-        outcomes = np.flatnonzero(self._has_row)
-        sequences = self.first_sequence + outcomes
-        by_id = id_terms(self._fingerprints, self._transaction_ids.take(outcomes), sequences)
+        """Return the index entries of the search terms, in the same shape as `index`."""
+        positions = np.flatnonzero(self._has_row)
+        sequences = self.first_sequence + positions
+        transaction_ids = _transaction_ids(self._batch).take(positions)
+        by_id = id_terms(self._fingerprints, transaction_ids, sequences)
         if self._ragged_memos:
-            memos = [*compress(self._ragged_memos, self._has_row.tolist())]
+            memos = list(compress(self._ragged_memos, self._has_row.tolist()))
         elif self._memos is not None:
-            memos = self._memos.take(outcomes).tolist()
+            memos = self._memos.take(positions).tolist()
         else:
             return by_id
-        return np.concatenate([by_id, memo_terms(self._fingerprints, memos, sequences)], axis=1)
+        by_memo = memo_terms(self._fingerprints, memos, sequences)
+        return np.concatenate([by_id, by_memo], axis=1)
 
     # --- rows ---
 
-    def _row(self, index: int) -> TransferRow | RejectionRow:
-        row = self._transfer_row(index)
-        if self._is_posted[index]:
+    def _row(self, position: int) -> TransferRow | RejectionRow:
+        row = self._transfer_row(position)
+        if self._is_posted[position]:
             return row
-        ids = self._account_ids
+        payer_id = self._account_ids[self._payer_indexes[position]]
+        payee_id = self._account_ids[self._payee_indexes[position]]
         return RejectionRow(
             row.sequence,
             row.at_ms,
-            ids[self._payers[index]].decode(),
-            ids[self._payees[index]].decode(),
+            payer_id.decode(),
+            payee_id.decode(),
             row.transaction_id,
             row.memo,
             row.amount_minor,
             self._batch.currency,
-            int(self._codes[index]),
+            int(self._codes[position]),
             row.payer_balance_minor,
         )
 
     def _columns(self) -> Sequence[NDArray[Any]]:
-        columns = (
-            self._numbers[self._payers],
-            self._numbers[self._payees],
-            self._transaction_ids,
+        payer_balances, payee_balances = self._balances_after()
+        columns: list[NDArray[Any]] = [
+            self._account_numbers[self._payer_indexes],
+            self._account_numbers[self._payee_indexes],
+            _transaction_ids(self._batch),
             self._memo_column(),
             self._amounts,
-            *self._balances(),
-        )
-        if not self._receivers:
-            return columns
-        remote_ids = np.where(self._numbers == NO_ACCOUNT, self._account_ids, b"")
-        receivers = np.zeros(len(self._codes), np.int16)
-        receivers[self._is_sent] = np.frombuffer(self._receivers, "<u2")
-        return *columns, remote_ids.take(self._payees), receivers
+            payer_balances,
+            payee_balances,
+        ]
+        if self._receivers:
+            columns += [self._remote_id_column(), self._receiver_column()]
+        return columns
+
+    def _remote_id_column(self) -> Texts:
+        """Return each payee's id, or an empty string if the payee is open in this partition."""
+        is_remote = self._account_numbers == NO_ACCOUNT
+        remote_ids = np.where(is_remote, self._account_ids, b"")
+        return remote_ids.take(self._payee_indexes)
+
+    def _receiver_column(self) -> NDArray[np.int16]:
+        """Return each payee's partition, or 0 if the transfer was not sent."""
+        receivers = np.zeros(len(self._is_sent), np.int16)
+        receivers[self._is_sent] = np.frombuffer(self._receivers, _PARTITION_TYPE)
+        return receivers
 
     @cached_property
     def _account_ids(self) -> Texts:
+        """The id of each account of the batch."""
         return accounts_of(self._batch)
-
-    @property
-    def _transaction_ids(self) -> Texts:
-        return _transaction_ids(self._batch)
 
 
 class ReceivedRows(ColumnarRows):
-    """The rows of credits from other partitions. A rejected credit has none."""
+    """The rows of credits from other partitions. A rejected credit has none.
+
+    The frame has several ranges of credits, each with a batch of its own. The columns here run
+    through all of them in order.
+    """
 
     def __init__(self, received: ReceivedBatch, posted_minor: Numbers) -> None:
-        """Take the posted balances of all accounts before the batch."""
+        """Take the posted balances of all accounts before the batch, by account number."""
         ranges = received.ranges
-        self._batches = [_without_memos(each.transfers) for each in ranges]
-        codes = np.concatenate([codes_of(each.transfers, each.outcomes) for each in ranges])
+        batches = [part.transfers for part in ranges]
+        codes = np.concatenate([codes_of(part.transfers, part.outcomes) for part in ranges])
         is_applied = codes == COMPLETED
-        super().__init__(received, is_applied, is_applied)
-        self._payees: Numbers = np.concatenate(
-            [
-                np.frombuffer(each.outcomes.accounts, "<i4").take(_payees(each.transfers))
-                for each in ranges
-            ],
-            dtype=np.int64,
-        )
-        amounts = b"".join(each.transfers.amounts_minor for each in ranges)
-        self._amounts = np.frombuffer(amounts, "<i8")
-        self._before = balances_of(self._payees, posted_minor)
+        super().__init__(received, batches, has_row=is_applied, is_posted=is_applied)
+        self._batches = [_without_memos(batch) for batch in batches]
+
+        # One value per credit:
+        payees_by_range = [_payee_numbers(part) for part in ranges]
+        self._payee_numbers: Numbers = np.concatenate(payees_by_range, dtype=np.int64)
+        encoded_amounts = b"".join(batch.amounts_minor for batch in batches)
+        self._amounts = np.frombuffer(encoded_amounts, _AMOUNT_TYPE)
+        self._balances_before = balances_of(self._payee_numbers, posted_minor)
+        """The payee's posted balance before the whole frame."""
 
     def credits(self) -> Iterator[tuple[Numbers, Numbers]]:
         """Yield the payees' numbers and the amounts of the applied credits, by currency."""
-        currencies = [each.currency for each in self._batches]
-        counts = [each.count for each in self._batches]
-        for currency in dict.fromkeys(currencies):
-            is_wanted = np.repeat([each == currency for each in currencies], counts)
-            is_wanted &= self._is_posted
-            yield self._payees[is_wanted], self._amounts[is_wanted]
+        batch_currencies = [batch.currency for batch in self._batches]
+        batch_counts = [batch.count for batch in self._batches]
+        for currency in dict.fromkeys(batch_currencies):  # each once, in order
+            is_batch_wanted = [other == currency for other in batch_currencies]
+            is_credit_wanted = np.repeat(is_batch_wanted, batch_counts)
+            is_credit_wanted &= self._is_posted
+            yield self._payee_numbers[is_credit_wanted], self._amounts[is_credit_wanted]
 
-    def _balances(self) -> Numbers:
+    def _balances_after(self) -> Numbers:
         """Return the payee's posted balance after each credit."""
-        # Sorting packed pairs is several times as fast as a stable argsort.
-        packed = np.sort(self._payees << 32 | np.arange(len(self._payees)))
-        order = packed & 0xFFFF_FFFF
-        moved = outbox_changes(CreditApplied, self._amounts * self._is_posted).take(order)
-        sums = np.cumsum(moved)
-        # The running sum does not reset between accounts, so subtract the preceding ones.
-        starts = np.flatnonzero(np.diff(packed >> 32, prepend=NO_ACCOUNT - 1))
-        sums -= (sums - moved).take(starts).repeat(np.diff(starts, append=len(sums)))
-        balances = np.empty_like(sums)
-        balances[order] = sums
-        return balances + self._before
+        applied_amounts = _zero_unless(self._is_posted, self._amounts)
+        changes = outbox_changes(CreditApplied, applied_amounts)
+        return self._balances_before + running_sums(self._payee_numbers, changes)
 
     def find_keys(self, _wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
         """Return nothing: only the payer's partition records idempotency keys."""
@@ -411,48 +489,123 @@ class ReceivedRows(ColumnarRows):
 
     def index(self) -> Numbers:
         """Return the index entries, shape (2, entries): row keys, then their sequences."""
-        applied = np.flatnonzero(self._is_posted)
-        return np.stack([self._payees.take(applied), self.first_sequence + applied])
+        positions = np.flatnonzero(self._is_posted)
+        payee_keys = self._payee_numbers.take(positions)
+        return np.stack([payee_keys, self.first_sequence + positions])
 
     def search_index(self) -> Numbers:
         """Return no entries: only the payer's partition lists a payment."""
         return NO_KEYS
 
     def _columns(self) -> Sequence[NDArray[Any]]:
-        batches, count = self._batches, len(self._payees)
-        return (
-            np.full(count, NO_ACCOUNT, np.int8),
-            self._payees,
-            np.concatenate([*map(_transaction_ids, batches)]),
+        # The payers are in other partitions, so a row has their ids, but no number or balance.
+        count = len(self._payee_numbers)
+        payer_numbers = np.full(count, NO_ACCOUNT, np.int8)
+        payer_balances = np.zeros(count, np.int8)
+        remote_ids = np.concatenate([_payer_ids(batch) for batch in self._batches])
+        transaction_ids = np.concatenate([_transaction_ids(batch) for batch in self._batches])
+        return [
+            payer_numbers,
+            self._payee_numbers,
+            transaction_ids,
             self._memo_column(),
             self._amounts,
-            np.zeros(count, np.int8),
-            self._balances(),
-            np.concatenate([accounts_of(each).take(_payers(each)) for each in batches]),
-        )
+            payer_balances,
+            self._balances_after(),
+            remote_ids,
+        ]
+
+
+# --- operations on columns ---
 
 
 def balances_of(numbers: Numbers, posted_minor: Numbers) -> Numbers:
-    """Return a copy of the posted balances of these accounts, with 0 for NO_ACCOUNT."""
+    """Return a copy of the posted balances of these accounts, with 0 for NO_ACCOUNT.
+
+    >>> balances_of(np.array([1, NO_ACCOUNT, 0]), posted_minor=np.array([10, 20])).tolist()
+    [20, 0, 10]
+    """
     if not len(posted_minor):
         return np.zeros(len(numbers), np.int64)
-    balances: Numbers = posted_minor.take(numbers) * (numbers != NO_ACCOUNT)
-    return balances
+    balances = posted_minor.take(numbers)  # NO_ACCOUNT is -1, and so takes the last balance
+    return _zero_unless(numbers != NO_ACCOUNT, balances)
 
 
-def _without_memos(batch: TransferBatch) -> TransferBatch:
-    """Drop the memos, which take a quarter of the memory as a column."""
-    return replace(batch, memos=())
+def _zero_unless(is_kept: Mask, values: Numbers) -> Numbers:
+    """Return a copy of the values, with 0 where the mask is false.
+
+    >>> _zero_unless(np.array([True, False, True]), np.array([10, 5, 4])).tolist()
+    [10, 0, 4]
+    """
+    return values * is_kept
 
 
-def _payers(batch: TransferBatch) -> NDArray[np.uint32]:
-    return np.frombuffer(batch.payers, np.dtype("<u4"))
+def _interleaved(first: NDArray[Any], second: NDArray[Any]) -> NDArray[Any]:
+    """Return one column that alternates between the values of two.
+
+    >>> _interleaved(np.array([1, 2, 3]), np.array([10, 20, 30])).tolist()
+    [1, 10, 2, 20, 3, 30]
+    """
+    return np.stack([first, second], axis=1).ravel()
 
 
-def _payees(batch: TransferBatch) -> NDArray[np.uint32]:
-    return np.frombuffer(batch.payees, np.dtype("<u4"))
+def _deinterleaved(values: Numbers) -> tuple[Numbers, Numbers]:
+    """Undo `_interleaved`. Each column is a contiguous copy.
+
+    >>> [column.tolist() for column in _deinterleaved(np.array([1, 10, 2, 20, 3, 30]))]
+    [[1, 2, 3], [10, 20, 30]]
+    """
+    return values[0::2].copy(), values[1::2].copy()
+
+
+def _merged_slices(is_posted: Mask, slice_rows: int) -> list[tuple[int, int]]:
+    """Cut a batch into slices, and merge neighbours that are both wholly posted, or both not.
+
+    Return the positions [start, end) of each merged slice.
+
+    >>> _merged_slices(np.array([True, True, False]), slice_rows=1)
+    [(0, 2), (2, 3)]
+    >>> _merged_slices(np.array([True, False, False]), slice_rows=2)
+    [(0, 3)]
+    """
+    slice_starts = np.arange(0, len(is_posted), slice_rows)
+    is_slice_posted = np.logical_and.reduceat(is_posted, slice_starts)  # `all` of each slice
+    first_slices = run_starts(is_slice_posted.view(np.uint8))
+    starts = slice_starts[first_slices].tolist()
+    return list(pairwise([*starts, len(is_posted)]))
+
+
+# --- the columns of a batch, with one value per transfer ---
+
+
+def _payer_indexes(batch: TransferBatch) -> NDArray[np.uint32]:
+    return np.frombuffer(batch.payers, _ACCOUNT_INDEX_TYPE)
+
+
+def _payee_indexes(batch: TransferBatch) -> NDArray[np.uint32]:
+    return np.frombuffer(batch.payees, _ACCOUNT_INDEX_TYPE)
+
+
+def _payer_ids(batch: TransferBatch) -> Texts:
+    return accounts_of(batch).take(_payer_indexes(batch))
+
+
+def _payee_numbers(received: ReceivedRange) -> NDArray[np.int32]:
+    account_numbers = np.frombuffer(received.outcomes.accounts, _ACCOUNT_NUMBER_TYPE)
+    return account_numbers.take(_payee_indexes(received.transfers))
 
 
 def _transaction_ids(batch: TransferBatch) -> Texts:
-    lengths = np.diff(np.frombuffer(batch.id_ends, "<i4"), prepend=np.int32(0))
+    ends = np.frombuffer(batch.id_ends, _ID_END_TYPE)
+    lengths = np.diff(ends, prepend=np.int32(0))
     return texts_in(batch.transaction_ids.encode(), lengths)
+
+
+def _memos(batch: TransferBatch) -> Texts:
+    memos, _lengths = memos_of(batch)
+    return memos
+
+
+def _without_memos(batch: TransferBatch) -> TransferBatch:
+    """Drop the memos. `ColumnarRows` keeps them as a column, in a quarter of the memory."""
+    return replace(batch, memos=())
