@@ -26,14 +26,24 @@ Records = NDArray[np.uint8]
 """One row of bytes per idempotency key: its fingerprint, then the sequence of its outcome."""
 
 _SUMS: Final = 4
-_WORDS_MAX: Final = ID_LENGTH_MAX // 4 + 1
+"""Sums per key. Each has its own factors, and gives one word of the fingerprint."""
+_WORD_BYTES: Final = 4
+_WORD_TYPE: Final = np.dtype("<u4")
+_FACTOR_TYPE: Final = np.dtype("<u8")
+_HALF_BITS: Final = np.uint64(32)
+_FINGERPRINT_BYTES: Final = _SUMS * _WORD_BYTES
+_FINGERPRINT_TYPE: Final = np.dtype((np.void, _FINGERPRINT_BYTES))
+"""Raw bytes. Unlike NumPy's strings, they keep their trailing zeros."""
+
+_WORDS_MAX: Final = ID_LENGTH_MAX // _WORD_BYTES + 1
 """Words per id. The extra word is for the step number that may follow a transaction id."""
 _SUBSTRING_WORDS: Final = 256
 """Words of a substring that are hashed. No valid reference or pair is longer."""
 _BYTE_MASKS: Final = np.array([0, 0xFF, 0xFFFF, 0xFF_FFFF, 0xFFFF_FFFF], np.uint64)
 """Number of bytes → the mask that keeps as many of a word."""
+
 _SEQUENCE_BYTES: Final = 6
-NO_RECORDS: Final = np.empty((0, 4 * _SUMS + _SEQUENCE_BYTES), np.uint8)
+NO_RECORDS: Final = np.empty((0, _FINGERPRINT_BYTES + _SEQUENCE_BYTES), np.uint8)
 
 
 class KeyFingerprints:
@@ -45,62 +55,128 @@ class KeyFingerprints:
     def use(self, key: bytes) -> None:
         """Derive the factors from the secret key in the partition's journal."""
         self.key = key
-        count = 2 * _WORDS_MAX * _SUMS
-        factors = np.frombuffer(shake_256(key).digest(8 * (count + _SUBSTRING_WORDS)), "<u8")
-        self._factors = factors[:count].reshape(2, _WORDS_MAX, _SUMS)
-        self._substring_factors = factors[count:]
+        # Records on disk were hashed with these factors, so their order must not change.
+        per_id = _WORDS_MAX * _SUMS
+        factor_count = 2 * per_id + _SUBSTRING_WORDS
+        random_bytes = shake_256(key).digest(factor_count * _FACTOR_TYPE.itemsize)
+        factors = np.frombuffer(random_bytes, _FACTOR_TYPE)
+        self._payer_factors = factors[:per_id].reshape(_WORDS_MAX, _SUMS)
+        self._transaction_factors = factors[per_id : 2 * per_id].reshape(_WORDS_MAX, _SUMS)
+        self._substring_factors = factors[2 * per_id :]
 
     def payers(self, ids: Texts) -> Sums:
         """Return the payer ids' contribution to the sums."""
-        return _sums(ids, self._factors[0])
+        return _sums(ids, self._payer_factors)
 
     def transactions(self, ids: Texts) -> Sums:
         """Return the transaction ids' contribution to the sums."""
-        return _sums(ids, self._factors[1])
+        return _sums(ids, self._transaction_factors)
 
     def of_keys(self, keys: Sequence[IdempotencyKey]) -> Sums:
         """Return the sums of whole idempotency keys."""
-        payers, transactions = zip(*keys, strict=True) if keys else ((), ())
-        return self.payers(texts_of(payers)) + self.transactions(texts_of(transactions))
+        payer_ids: Sequence[str] = ()
+        transaction_ids: Sequence[str] = ()
+        if keys:
+            payer_ids, transaction_ids = zip(*keys, strict=True)
+        return self.payers(texts_of(payer_ids)) + self.transactions(texts_of(transaction_ids))
 
     def substrings(self, data: bytes, starts: Numbers, lengths: Numbers) -> NDArray[np.uint64]:
-        """Return one sum for each substring. A long one doesn't make the others cost more."""
-        words = np.ndarray(len(data), "<u4", data + bytes(3), strides=(1,))  # one at every offset
-        sums, rest = np.zeros(len(starts), np.uint64), np.arange(len(starts))
+        """Return one sum for each substring `data[start : start + length]`.
+
+        Pass n adds word n of all substrings at once. A substring that has ended drops out of the
+        later passes, so a long one doesn't make the others cost more.
+        """
+        word_at = _words_at_every_offset(data)
+        sums = np.zeros(len(starts), np.uint64)
+
+        # These three have one value per substring that has not ended.
+        unfinished = np.arange(len(starts))  # its index in `sums`
+        offsets = starts
+        bytes_left = lengths
         for factor in self._substring_factors:
-            if not len(rest):
+            if not len(unfinished):
                 break
-            sums[rest] += (words[starts] & _BYTE_MASKS.take(lengths, mode="clip")) * factor
-            starts, lengths = starts + 4, lengths - 4
-            if not (is_longer := lengths > 0).all():
-                rest, starts, lengths = rest[is_longer], starts[is_longer], lengths[is_longer]
+            # A last word may reach beyond its substring. With "clip", any other is kept whole.
+            masks = _BYTE_MASKS.take(bytes_left, mode="clip")
+            words = word_at[offsets] & masks
+            sums[unfinished] += words * factor
+
+            offsets = offsets + _WORD_BYTES  # not in place, which would change the caller's arrays
+            bytes_left = bytes_left - _WORD_BYTES
+            has_more = bytes_left > 0
+            if not has_more.all():
+                unfinished = unfinished[has_more]
+                offsets = offsets[has_more]
+                bytes_left = bytes_left[has_more]
         return sums
 
 
 def fingerprints_of(sums: Sums) -> list[bytes]:
     """Return the 16-byte fingerprint for each row of sums."""
-    fingerprints: list[bytes] = _upper_halves(sums).view("V16").ravel().tolist()
+    column = _upper_halves(sums).view(_FINGERPRINT_TYPE)  # shape (keys, 1)
+    fingerprints: list[bytes] = column.ravel().tolist()
     return fingerprints
 
 
-def records_of(sums: Sums, sequences: NDArray[np.int64]) -> Records:
+def records_of(sums: Sums, sequences: Numbers) -> Records:
     """Return the on-disk records that map these fingerprints to these sequences."""
-    ends = sequences.astype(">i8").view(np.uint8).reshape(-1, 8)
-    return np.hstack([_upper_halves(sums), ends[:, -_SEQUENCE_BYTES:]])
-
-
-def _upper_halves(sums: Sums) -> NDArray[np.uint8]:
-    return (sums >> np.uint64(32)).astype(">u4").view(np.uint8)
+    return np.hstack([_upper_halves(sums), _sequence_bytes(sequences)])
 
 
 def texts_of(ids: Sequence[str]) -> Texts:
-    """Return ids as a column."""
+    """Return ids as a column.
+
+    >>> texts_of(["anna", "bo", "carla"]).tolist()
+    [b'anna', b'bo', b'carla']
+    """
     # Only ASCII is valid. Anything else can only come from a proxy that skips validation.
     encoded = "".join(ids).encode("ascii", "replace")
-    return texts_in(encoded, np.fromiter(map(len, ids), np.int64, len(ids)))
+    lengths = np.fromiter(map(len, ids), np.int64, len(ids))
+    return texts_in(encoded, lengths)
 
 
-def _sums(ids: Texts, factors: Sums) -> Sums:
-    numbers = ids.view("<u4").reshape(len(ids), ids.itemsize // 4).astype(np.uint64)
-    sums: Sums = numbers @ factors[: numbers.shape[1]]
+def _sums(ids: Texts, factors: NDArray[np.uint64]) -> Sums:
+    r"""Multiply each word of an id by its factor, and add up the products, modulo 2^64.
+
+    `factors` has a row per word and a column per sum. The zeros that pad an id add nothing.
+
+    >>> ids = np.array([b"\1", b"\2", b"\2\0\0\0\3"], "S8")  # the words 1, 0; 2, 0; and 2, 3
+    >>> _sums(ids, np.array([[10], [100]], np.uint64)).tolist()
+    [[10], [20], [320]]
+    """
+    word_count = ids.itemsize // _WORD_BYTES
+    words = ids.view(_WORD_TYPE).reshape(len(ids), word_count)
+    sums: Sums = words.astype(np.uint64) @ factors[:word_count]
     return sums
+
+
+def _words_at_every_offset(data: bytes) -> NDArray[np.uint32]:
+    r"""Return the little-endian word that starts at each byte. Zeros follow the last byte.
+
+    >>> [hex(word) for word in _words_at_every_offset(b"\x11\x22\x33")]
+    ['0x332211', '0x3322', '0x33']
+    """
+    padded = data + bytes(_WORD_BYTES - 1)
+    # With a stride of one byte, the words overlap in memory.
+    return np.ndarray(len(data), _WORD_TYPE, padded, strides=(1,))
+
+
+def _upper_halves(sums: Sums) -> NDArray[np.uint8]:
+    """Return a row of bytes for each row of sums: the upper half of each sum, big-endian.
+
+    >>> _upper_halves(np.array([[5], [1 << 32], [258 << 32]], np.uint64)).tolist()
+    [[0, 0, 0, 0], [0, 0, 0, 1], [0, 0, 1, 2]]
+    """
+    big_endian = (sums >> _HALF_BITS).astype(">u4")
+    return big_endian.view(np.uint8)
+
+
+def _sequence_bytes(sequences: Numbers) -> NDArray[np.uint8]:
+    """Return a row of bytes for each sequence: its lowest _SEQUENCE_BYTES, big-endian.
+
+    >>> _sequence_bytes(np.array([1, 2, 258])).tolist()
+    [[0, 0, 0, 0, 0, 1], [0, 0, 0, 0, 0, 2], [0, 0, 0, 0, 1, 2]]
+    """
+    big_endian = sequences.astype(">i8")
+    all_bytes = big_endian.view(np.uint8).reshape(-1, big_endian.itemsize)
+    return all_bytes[:, -_SEQUENCE_BYTES:]

@@ -1,7 +1,8 @@
 """The memtable of the reader's LSM tree: the newest rows, not yet flushed to disk.
 
 Each batch is one part, as is each run of single events between two batches. All parts are flushed
-together. Rows only ever move from here to a file, so a lookup in that order never misses one.
+together. Rows only ever move from here to a file, so a lookup that searches the memtable before the
+files never misses one.
 """
 
 from array import array
@@ -10,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
-from typing import Final, TypeVar, cast
+from typing import Final, NamedTuple, TypeVar, cast
 
 import numpy as np
 
@@ -33,6 +34,15 @@ _SLICE_ROWS: Final = 1_024
 _T = TypeVar("_T")
 
 
+class _TermIndex(NamedTuple):
+    """The search terms of a part's oldest outcomes. Threads share it, so it is replaced whole."""
+
+    outcome_count: int
+    """How many outcomes are indexed."""
+    entries: Numbers
+    """Their index entries, packed and sorted as in a segment."""
+
+
 class EventRows:
     """Rows of single events, with the lookup interface of `infra.storage.segments.Segment`."""
 
@@ -41,10 +51,10 @@ class EventRows:
     def __init__(self, fingerprints: KeyFingerprints) -> None:
         self._fingerprints = fingerprints
         self.rows: list[AnyRow] = []
+        """In the order of their sequences. A `TimestampRow` may share one with the next row."""
         self._sequences = array("q")
         """The rows' sequences, extended by `rows_at`. They are faster to search than the rows."""
-        self._terms = 0, np.empty(0, np.int64)
-        """How many outcomes a search has indexed so far, and their sorted index entries."""
+        self._terms = _TermIndex(0, np.empty(0, np.int64))
         self.sequences_of: defaultdict[int, list[int]] = defaultdict(list)
         """Row key → sequences of its rows, ascending."""
         self.sequence_by_key: dict[IdempotencyKey, int] = {}
@@ -57,21 +67,24 @@ class EventRows:
 
     def until(self, sequence: int) -> AnyRow | None:
         """Return the newest row up to a sequence, None if all are later."""
-        at = bisect_right(self.rows, sequence, key=_sequence)
-        return self.rows[at - 1] if at else None
+        end = bisect_right(self.rows, sequence, key=_sequence)
+        return self.rows[end - 1] if end else None
 
     def rows_at(self, sequences: Sequence[int]) -> list[AnyRow]:
         """Return the rows with these sequences, which the method `sequences` returned."""
-        rows, known = self.rows, self._sequences
-        if (count := len(known)) < len(rows):
-            added = array("q", map(_sequence, rows[count:]))
-            known[count : count + len(added)] = added  # another thread may have added them too
-        return [rows[bisect_right(known, sequence) - 1] for sequence in sequences]
+        rows = self.rows
+        row_sequences = self._sequences
+        known_count = len(row_sequences)
+        if known_count < len(rows):
+            added = array("q", map(_sequence, rows[known_count:]))
+            # Another thread may have added the same sequences meanwhile, so don't append.
+            row_sequences[known_count : known_count + len(added)] = added
+        return [rows[bisect_right(row_sequences, sequence) - 1] for sequence in sequences]
 
     def row_after(self, at_ms: int) -> AnyRow | None:
         """Return the first row after a time, None if there is none."""
-        at = bisect_right(self.rows, at_ms, key=_time)
-        return self.rows[at] if at < len(self.rows) else None
+        index = bisect_right(self.rows, at_ms, key=_time)
+        return self.rows[index] if index < len(self.rows) else None
 
     def first_after(self, at_ms: int) -> int | None:
         """Return the sequence of the first row after a time, None if there is none."""
@@ -83,10 +96,13 @@ class EventRows:
         if key >= SEARCH_TERMS:
             low, high = index_range(key, self.first_sequence, after, before)
             return sequences_in(self._term_index(), low, high, count, self.first_sequence)
-        if not (found := self.sequences_of.get(key)):
+        ascending = self.sequences_of.get(key)
+        if not ascending:
             return []
-        end = bisect_left(found, before)
-        return found[max(bisect_right(found, after), end - count) : end][::-1]
+        end = bisect_left(ascending, before)
+        start = max(bisect_right(ascending, after), end - count)
+        newest = ascending[start:end]
+        return newest[::-1]
 
     def find_keys(self, wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
         """Return the sequences of the keys found here. `wanted` maps fingerprints to keys."""
@@ -95,16 +111,24 @@ class EventRows:
         }
 
     def _term_index(self) -> memoryview:
-        """Index the outcomes since the last search, so that projecting them need not."""
-        count, entries = self._terms
-        if added := self.sequences_of.get(OUTCOMES, [])[count:]:
-            new = sorted_index(self._terms_of(added), self.first_sequence)
-            entries = np.sort(np.concatenate([entries, new]), kind="stable")  # merges two runs
-            self._terms = count + len(added), entries
+        """Return the sorted index entries of the search terms of all outcomes.
+
+        To keep the projection fast, outcomes are not indexed as they arrive. Instead, each search
+        adds those since the previous search.
+        """
+        indexed_count, entries = self._terms
+        new_outcomes = self.sequences_of.get(OUTCOMES, [])[indexed_count:]
+        if new_outcomes:
+            new_entries = sorted_index(self._terms_of(new_outcomes), self.first_sequence)
+            # Both halves are sorted already, so the stable sort only has to merge them.
+            entries = np.sort(np.concatenate([entries, new_entries]), kind="stable")
+            self._terms = _TermIndex(indexed_count + len(new_outcomes), entries)
         return entries.data
 
     def _terms_of(self, outcomes: Sequence[int]) -> Numbers:
-        return row_terms(self._fingerprints, cast("list[OutcomeRow]", self.rows_at(outcomes)))
+        """Return the index entries of the search terms of the outcomes with these sequences."""
+        rows = cast("list[OutcomeRow]", self.rows_at(outcomes))
+        return row_terms(self._fingerprints, rows)
 
     # --- flushing ---
 
@@ -114,24 +138,37 @@ class EventRows:
 
     def records(self) -> Records:
         """Return the on-disk records that map idempotency keys to sequences."""
-        sequences = np.fromiter(self.sequence_by_key.values(), np.int64, len(self.sequence_by_key))
-        return records_of(self._fingerprints.of_keys([*self.sequence_by_key]), sequences)
+        keys = list(self.sequence_by_key)
+        sequences = np.fromiter(self.sequence_by_key.values(), np.int64, len(keys))
+        return records_of(self._fingerprints.of_keys(keys), sequences)
 
     def index(self) -> Numbers:
         """Return the index entries, shape (2, entries): row keys, then their sequences."""
-        found = self.sequences_of
-        counts = np.fromiter(map(len, found.values()), np.int64, len(found))
-        keys = np.fromiter(found, np.int64, len(found)).repeat(counts)
-        every = chain.from_iterable(found.values())
-        return np.stack([keys, np.fromiter(every, np.int64, len(keys))])
+        return _flattened(self.sequences_of)
 
     def search_index(self, pause: Callable[[], object]) -> Numbers:
         """Return the search terms' index entries in the same shape, pausing between slices."""
-        outcomes = _slices(self.sequences_of.get(OUTCOMES, []), pause)
-        return np.concatenate([NO_KEYS, *map(self._terms_of, outcomes)], axis=1)
+        outcomes = self.sequences_of.get(OUTCOMES, [])
+        entries_by_slice = map(self._terms_of, _slices(outcomes, pause))
+        return np.concatenate([NO_KEYS, *entries_by_slice], axis=1)
+
+
+def _flattened(sequences_of: Mapping[int, Sequence[int]]) -> Numbers:
+    """Return a column of keys and a column of sequences, with an entry for each sequence.
+
+    >>> _flattened({7: [1, 4], 3: [2]}).tolist()
+    [[7, 7, 3], [1, 4, 2]]
+    """
+    key_count = len(sequences_of)
+    distinct_keys = np.fromiter(sequences_of, np.int64, key_count)
+    counts = np.fromiter(map(len, sequences_of.values()), np.int64, key_count)
+    keys = distinct_keys.repeat(counts)
+    sequences = np.fromiter(chain.from_iterable(sequences_of.values()), np.int64, len(keys))
+    return np.stack([keys, sequences])
 
 
 def _slices(items: Sequence[_T], pause: Callable[[], object]) -> Iterator[Sequence[_T]]:
+    """Yield the items in slices, and call `pause` between one slice and the next."""
     for start in range(0, len(items), _SLICE_ROWS):
         if start:
             pause()

@@ -65,6 +65,7 @@ class _WaitingBatch:
         self.first_sequence = decided.first_sequence
         self.proxy_id = decided.transfers.sender_id
         self.codes = np.frombuffer(decided.outcomes.final_codes, np.uint8).copy()
+        """The outcome code of each transfer of the batch: SENT until the transfer is settled."""
         self._first_number = decided.transfers.first_number
         self._replayed = decided.outcomes.replayed
         self._stored = decided.outcomes.stored
@@ -82,13 +83,17 @@ class _Outbox:
 
     def __init__(self) -> None:
         self.first_offset = 0
+        """The offset of the oldest unsettled transfer."""
         self.debits = array("q")
-        """Sequences of the debits, from `first_offset` on."""
+        """Sequences of the debits, from `first_offset` on, as 64-bit integers."""
         self.requests: deque[_WaitingRequest] = deque()
+        """The requests of single transfers. A debit from before the snapshot has none."""
         self.batches: deque[tuple[_WaitingBatch, Numbers]] = deque()
-        """Each batch, with the indexes of its transfers that are still in this outbox."""
+        """Each batch, with the ascending indexes of its transfers that are still in this outbox."""
         self.returns: dict[int, tuple[TransferRow, Rejection]] = {}
-        """Debit's sequence → its return, until the settlement later in the same frame."""
+        """Debit's sequence → its return's row and reason. The settlement that follows in the same
+        frame clears them.
+        """
 
     @property
     def end_offset(self) -> int:
@@ -104,6 +109,7 @@ class Outboxes:
         self._accounts = accounts
         self._memtable = memtable
         self._outboxes: defaultdict[int, _Outbox] = defaultdict(_Outbox)
+        """By receiver, which is the payees' partition."""
         for receiver, first_offset, debits in state.outboxes:
             self._outboxes[receiver].first_offset = first_offset
             self._outboxes[receiver].debits.frombytes(debits)
@@ -141,30 +147,39 @@ class Outboxes:
 
     def is_unsettled(self, debit: TransferRow) -> bool:
         """Return whether a debit is still in its outbox."""
+        # Debits are settled in order, so all from the oldest unsettled one on are unsettled.
         debits = self._outboxes[debit.receiver].debits
         return bool(debits) and debits[0] <= debit.sequence
 
     def unsettled(self) -> Numbers:
         """Return the sequences of all unsettled debits, in no particular order."""
-        return np.frombuffer(b"".join(each.debits for each in self._outboxes.values()), np.int64)
+        joined = b"".join(outbox.debits for outbox in self._outboxes.values())
+        return np.frombuffer(joined, np.int64)
 
     def first_unsettled(self) -> dict[int, int]:
         """Return the sequence of the oldest debit in each outbox that has one, by receiver."""
-        return {number: each.debits[0] for number, each in self._outboxes.items() if each.debits}
+        return {
+            receiver: outbox.debits[0]
+            for receiver, outbox in self._outboxes.items()
+            if outbox.debits
+        }
 
     def oldest_unsettled(self, limit: int) -> Iterator[int]:
         """Yield the sequences of at most `limit` unsettled debits, oldest first."""
-        return islice(merge(*(outbox.debits for outbox in self._outboxes.values())), limit)
+        debits_by_outbox = [outbox.debits for outbox in self._outboxes.values()]
+        return islice(merge(*debits_by_outbox), limit)
 
     # --- columnar frames ---
 
     def send(self, decided: DecidedBatch, rows: DecidedRows) -> None:
         """Debit the payers of a batch's cross-partition transfers, and fill the outboxes."""
-        self._accounts.post_moves(READER_OUTBOX_MOVES[TransferSent], *rows.debits())
+        payers, amounts_minor = rows.debits()
+        self._accounts.post_moves(READER_OUTBOX_MOVES[TransferSent], payers, amounts_minor)
         for receiver, first_offset, indexes in sent_ranges(decided.outcomes):
             outbox = self._outboxes[receiver]
             assert first_offset == outbox.end_offset, "offsets have no gaps"
-            outbox.debits.frombytes((decided.first_sequence + indexes).tobytes())
+            sequences = decided.first_sequence + indexes
+            outbox.debits.frombytes(sequences.tobytes())
 
     def await_settlement(self, decided: DecidedBatch) -> None:
         """Report a batch's outcomes again whenever some of its transfers are settled."""
@@ -182,7 +197,8 @@ class Outboxes:
     def _transfer_sent(
         self, event: TransferSent, sequence: int, request_number: int, context: Context
     ) -> None:
-        accounts, outbox = self._accounts, self._outboxes[event.receiver]
+        accounts = self._accounts
+        outbox = self._outboxes[event.receiver]
         assert event.offset == outbox.end_offset, "offsets have no gaps"
         payer = accounts.numbers[event.from_account_id]
         accounts.post_move(READER_OUTBOX_MOVES[TransferSent], payer, event.amount_minor)
@@ -190,12 +206,12 @@ class Outboxes:
             sequence,
             context.at_ms,
             payer,
-            NO_ACCOUNT,
+            NO_ACCOUNT,  # the payee
             event.transaction_id,
             event.memo,
             event.amount_minor,
             accounts.posted_minor[payer],
-            0,
+            0,  # the payee's balance
             event.to_account_id,
             event.receiver,
         )
@@ -205,7 +221,7 @@ class Outboxes:
         pending.sequences_of[payer].append(sequence)
         pending.sequences_of[OUTCOMES].append(sequence)
         outbox.debits.append(sequence)
-        if not context.is_batch:
+        if not context.is_batch:  # a batch waits as a whole: see `await_settlement`
             outbox.requests.append(_WaitingRequest(row, context.sender_id, request_number))
         if context.changes is not None:
             context.changes.extend(changes_of(row, accounts))
@@ -226,21 +242,25 @@ class Outboxes:
     ) -> TransferRow:
         """Post an amount that arrives from another partition, then add and return its row."""
         move = READER_OUTBOX_MOVES[type(event)]
-        account_id, remote_id = event.to_account_id, event.from_account_id
-        if is_return := not move.receives:
-            account_id, remote_id = remote_id, account_id
+        is_return = not move.receives
+        if is_return:
+            account_id = event.from_account_id
+            remote_id = event.to_account_id
+        else:
+            account_id = event.to_account_id
+            remote_id = event.from_account_id
         accounts = self._accounts
         account = accounts.numbers[account_id]
         accounts.post_move(move, account, event.amount_minor)
         row = TransferRow(
             sequence,
             context.at_ms,
-            NO_ACCOUNT,
+            NO_ACCOUNT,  # the payer
             account,
             event.transaction_id,
             event.memo,
             event.amount_minor,
-            0,
+            0,  # the payer's balance
             accounts.posted_minor[account],
             remote_id,
             is_return=is_return,
@@ -258,18 +278,22 @@ class Outboxes:
         outbox = self._outboxes[event.receiver]
         count = event.end_offset - outbox.first_offset
         assert 0 < count <= len(outbox.debits), "only transfers in the outbox are settled"
-        returns = outbox.returns.items()
+
+        # Record the outcomes of the oldest `count` transfers in one row.
+        returns = {
+            debit_sequence: Return(row.sequence, int(reason))
+            for debit_sequence, (row, reason) in outbox.returns.items()
+        }
+        first_debit = outbox.debits[0]
+        last_debit = outbox.debits[count - 1]
         settlement = SettlementRow(
-            sequence,
-            context.at_ms,
-            outbox.debits[0],
-            outbox.debits[count - 1],
-            event.receiver_sequence,
-            {debit: Return(row.sequence, int(reason)) for debit, (row, reason) in returns},
+            sequence, context.at_ms, first_debit, last_debit, event.receiver_sequence, returns
         )
         pending = self._memtable.pending
         pending.rows.append(settlement)
         pending.sequences_of[SETTLEMENTS + event.receiver].append(sequence)
+
+        # Report the outcomes to the proxies, then take the transfers out of the outbox.
         _resolve_requests(outbox, settlement, context.results)
         _resolve_batches(outbox, settlement, context.results)
         del outbox.debits[:count]
@@ -279,21 +303,29 @@ class Outboxes:
 
 def _resolve_requests(outbox: _Outbox, settlement: SettlementRow, results: Results) -> None:
     """Report the outcomes of the single transfers that a settlement covers."""
-    requests, returns = outbox.requests, outbox.returns
+    requests = outbox.requests
+    returns = outbox.returns
     while requests and requests[0].debit.sequence <= settlement.last_debit:
-        debit, proxy_id, number = requests.popleft()
+        debit, proxy_id, request_number = requests.popleft()
         if debit.sequence in returns:
-            returned, reason = returns[debit.sequence]
-            outcome = (returned.payee_balance_minor, returned.sequence, returned.at_ms)
-            result = Result(number, reason, *outcome, duplicate=False, coordination=_CHOREOGRAPHY)
+            return_row, reason = returns[debit.sequence]
+            result = Result(
+                request_number=request_number,
+                rejection=reason,
+                balance_minor=return_row.payee_balance_minor,  # a return pays the original payer
+                sequence=return_row.sequence,
+                at_ms=return_row.at_ms,
+                duplicate=False,
+                coordination=_CHOREOGRAPHY,
+            )
         else:
             result = Result(
-                number,
-                None,
+                request_number,
+                None,  # no rejection
                 debit.payer_balance_minor,
                 debit.sequence,
                 settlement.at_ms,
-                False,  # noqa: FBT003  # positional is quicker
+                False,  # noqa: FBT003  # not a duplicate; positional is quicker
                 _CHOREOGRAPHY,
                 settlement.receiver_sequence,
             )
@@ -303,16 +335,31 @@ def _resolve_requests(outbox: _Outbox, settlement: SettlementRow, results: Resul
 def _resolve_batches(outbox: _Outbox, settlement: SettlementRow, results: Results) -> None:
     """Report the outcomes so far of the batches that a settlement covers, wholly or in part."""
     while outbox.batches:
-        batch, indexes = outbox.batches[0]
-        count = int(indexes.searchsorted(settlement.last_debit - batch.first_sequence, "right"))
-        if not count:
+        batch, unsettled_indexes = outbox.batches[0]
+        last_settled_index = settlement.last_debit - batch.first_sequence
+        settled_count = _count_up_to(unsettled_indexes, last_settled_index)
+        if not settled_count:
             return
-        batch.codes[indexes[:count]] = COMPLETED
-        for debit, (_, reason) in outbox.returns.items():
-            if 0 <= debit - batch.first_sequence < len(batch.codes):
-                batch.codes[debit - batch.first_sequence] = reason
+
+        # A settled transfer is completed, unless it was returned.
+        batch.codes[unsettled_indexes[:settled_count]] = COMPLETED
+        for debit_sequence, (_, reason) in outbox.returns.items():
+            index = debit_sequence - batch.first_sequence
+            is_in_batch = 0 <= index < len(batch.codes)
+            if is_in_batch:
+                batch.codes[index] = reason
         batch.report(results)
-        if count < len(indexes):
-            outbox.batches[0] = batch, indexes[count:]
+
+        if settled_count < len(unsettled_indexes):  # the settlement ends within this batch
+            outbox.batches[0] = batch, unsettled_indexes[settled_count:]
             return
         outbox.batches.popleft()
+
+
+def _count_up_to(ascending: Numbers, last: int) -> int:
+    """Return how many of the ascending values are at most `last`.
+
+    >>> _count_up_to(np.array([2, 5, 9]), 5)
+    2
+    """
+    return int(ascending.searchsorted(last, "right"))

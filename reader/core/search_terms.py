@@ -5,14 +5,20 @@ caller can't force collisions, but chance does cause some: every hit is checked 
 """
 
 from collections.abc import Sequence
+from typing import Final
 
 import numpy as np
+from numpy.typing import NDArray
 
 from contracts.arrays import Numbers
 from contracts.memos import PAIR_SEPARATOR
 from contracts.messages.batches import Texts
-from reader.core.fingerprints import KeyFingerprints, Sums, texts_of
+from reader.core.fingerprints import KeyFingerprints, texts_of
 from reader.core.rows import SEARCH_TERMS, OutcomeRow, PostingsRow
+
+_TERM_BITS: Final = 30
+_DROPPED_BITS: Final = np.uint64(64 - _TERM_BITS)
+_SEPARATOR: Final = PAIR_SEPARATOR.encode()
 
 
 def memos_of(row: OutcomeRow) -> Sequence[str]:
@@ -20,17 +26,24 @@ def memos_of(row: OutcomeRow) -> Sequence[str]:
     if not isinstance(row, PostingsRow):
         return (row.memo,)
     assert row.outcome is not None
-    return [each.memo for each in row.outcome.transfers]
+    return [transfer.memo for transfer in row.outcome.transfers]
 
 
 def row_terms(fingerprints: KeyFingerprints, rows: Sequence[OutcomeRow]) -> Numbers:
     """Return the index entries of payments, shape (2, entries): terms, then their sequences."""
-    memos = [(memo.encode(), row.sequence) for row in rows for memo in memos_of(row) if memo]
-    by_memo = memo_terms(
-        fingerprints, [memo for memo, _ in memos], np.array([at for _, at in memos], np.int64)
-    )
     ids = texts_of([row.transaction_id for row in rows])
-    by_id = id_terms(fingerprints, ids, np.array([row.sequence for row in rows], np.int64))
+    sequences = np.array([row.sequence for row in rows], np.int64)
+    by_id = id_terms(fingerprints, ids, sequences)
+
+    # A payment may have no memo, or one for each of its transfers.
+    memos: list[bytes] = []
+    memo_sequences: list[int] = []
+    for row in rows:
+        for memo in memos_of(row):
+            if memo:
+                memos.append(memo.encode())
+                memo_sequences.append(row.sequence)
+    by_memo = memo_terms(fingerprints, memos, np.array(memo_sequences, np.int64))
     return np.concatenate([by_id, by_memo], axis=1)
 
 
@@ -38,35 +51,79 @@ def search_terms(fingerprints: KeyFingerprints, transaction_id: str, memo: str) 
     """Return the terms of every payment that has this id and memo. Either may be empty."""
     terms: list[int] = []
     if transaction_id:
-        terms += _terms(fingerprints.transactions(texts_of([transaction_id]))[:, 0]).tolist()
+        terms += _terms_of_ids(fingerprints, texts_of([transaction_id])).tolist()
     if memo:
-        terms += memo_terms(fingerprints, [memo.encode()], np.zeros(1, np.int64))[0].tolist()
+        any_sequence = np.zeros(1, np.int64)
+        terms_of_memo, _sequences = memo_terms(fingerprints, [memo.encode()], any_sequence)
+        terms += terms_of_memo.tolist()
     return terms
 
 
 def id_terms(fingerprints: KeyFingerprints, ids: Texts, sequences: Numbers) -> Numbers:
     """Return the index entries of transaction ids, given the sequence of each."""
-    return np.stack([_terms(fingerprints.transactions(ids)[:, 0]), sequences])
+    return np.stack([_terms_of_ids(fingerprints, ids), sequences])
 
 
 def memo_terms(
     fingerprints: KeyFingerprints, memos: Sequence[bytes], sequences: Numbers
 ) -> Numbers:
-    """Return the index entries of memos in UTF-8: one for each reference and each pair.
+    """Return the index entries of memos in UTF-8, given the sequence of each.
 
-    A pair contains a separator, so its text never equals a reference.
+    A memo's *pieces* are its reference and its pairs of metadata (see `contracts.memos`), and each
+    piece has an entry. A pair has a separator between key and value, so it never equals a
+    reference.
     """
-    data = PAIR_SEPARATOR.encode().join([*memos, b""])
-    ends = np.flatnonzero(np.frombuffer(data, np.uint8) == ord(PAIR_SEPARATOR))
-    if len(ends) > len(memos):
-        memo_ends = np.cumsum(np.fromiter(map(len, memos), np.int64, len(memos)) + 1)
-        sequences = sequences.repeat(np.diff(ends.searchsorted(memo_ends), prepend=0))
-    lengths = np.diff(ends, prepend=-1) - 1
-    used = np.flatnonzero(lengths)  # a reference may be empty
-    sums = fingerprints.substrings(data, (ends - lengths)[used], lengths[used])
-    return np.stack([_terms(sums), sequences[used]])
+    # Join all memos, so that every piece ends with the separator, and find the pieces.
+    data = _SEPARATOR.join([*memos, b""])
+    starts, lengths = _pieces_in(data)
+
+    # Give each piece the sequence of its memo. A memo without metadata is a single piece.
+    piece_sequences = sequences
+    if len(starts) > len(memos):
+        piece_sequences = sequences.repeat(_piece_counts(memos, starts))
+
+    # Hash the pieces, except for empty references.
+    non_empty = np.flatnonzero(lengths)
+    sums = fingerprints.substrings(data, starts[non_empty], lengths[non_empty])
+    return np.stack([_terms(sums), piece_sequences[non_empty]])
 
 
-def _terms(sums: Sums) -> Numbers:
-    """Keep the upper 30 bits, because those of a multilinear hash are the strong ones."""
-    return SEARCH_TERMS + (sums >> np.uint64(34)).view(np.int64)
+def _pieces_in(data: bytes) -> tuple[Numbers, Numbers]:
+    r"""Return the start and the length of each piece. Every piece ends with the separator.
+
+    >>> starts, lengths = _pieces_in(b"rent\x1e" + b"\x1e" + b"k\x1fv\x1e")
+    >>> starts.tolist(), lengths.tolist()
+    ([0, 5, 6], [4, 0, 3])
+    """
+    ends = np.flatnonzero(np.frombuffer(data, np.uint8) == ord(_SEPARATOR))
+    lengths = np.diff(ends, prepend=-1) - 1  # the bytes between two separators
+    return ends - lengths, lengths
+
+
+def _piece_counts(memos: Sequence[bytes], piece_starts: Numbers) -> Numbers:
+    r"""Return the number of pieces in each memo, given where they start in the joined memos.
+
+    >>> _piece_counts([b"rent", b"\x1ek\x1fv"], piece_starts=np.array([0, 5, 6])).tolist()
+    [1, 2]
+    """
+    memo_lengths = np.fromiter(map(len, memos), np.int64, len(memos))
+    memo_ends = np.cumsum(memo_lengths + 1)  # a separator follows each memo
+    pieces_so_far = piece_starts.searchsorted(memo_ends)  # how many start before each end
+    return np.diff(pieces_so_far, prepend=0)
+
+
+def _terms_of_ids(fingerprints: KeyFingerprints, ids: Texts) -> Numbers:
+    first_sums = fingerprints.transactions(ids)[:, 0]  # a term needs only one of an id's sums
+    return _terms(first_sums)
+
+
+def _terms(sums: NDArray[np.uint64]) -> Numbers:
+    """Return the row key for each sum: SEARCH_TERMS plus the sum's upper bits.
+
+    The upper bits of a multilinear hash are the strong ones.
+
+    >>> (_terms(np.array([5, 1 << 34, 7 << 34], np.uint64)) - SEARCH_TERMS).tolist()
+    [0, 1, 7]
+    """
+    upper_bits = sums >> _DROPPED_BITS
+    return SEARCH_TERMS + upper_bits.view(np.int64)
