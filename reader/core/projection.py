@@ -10,6 +10,7 @@ from typing import Final
 import numpy as np
 
 from contracts.accounts import Accounts
+from contracts.arrays import Numbers
 from contracts.chain import only_closes
 from contracts.messages.batches import numbers_of
 from contracts.messages.changes import Change, Direction
@@ -68,19 +69,23 @@ class Projection:
     def __init__(self, state: State, memtable: Memtable) -> None:
         """Resume from `state`, adding rows to `memtable`."""
         self.cursor = state.cursor
+        """The position in the journal after the newest frame that was applied."""
         self.lineage = state.lineage
         self.anchors = Anchors(state.anchors or ())
         self.at_ms = state.at_ms
-        """Timestamp of the newest event. The tip's can be later, if a source has no events."""
+        """Timestamp of the newest event. The tip's can be later, because it also counts a frame's
+        sources that have no events.
+        """
         self.active_ms = state.active_ms
         """Timestamp of the newest event that did more than close a timestamp."""
         self.active_sequence = state.cursor.tip.sequence
-        """No later event has done anything but advance the closed timestamp."""
+        """The events after this sequence have done nothing but advance the closed timestamp."""
         self.recorded_totals = [*map(decode_totals, state.recorded_totals)]
         """The totals before the first event with the timestamp `at_ms`, by currency number."""
         self.memtable = memtable
         memtable.fingerprints.use(state.fingerprint_key)
-        self.accounts = accounts = Accounts(checks_limits=False, keeps_totals=True)
+        accounts = Accounts(checks_limits=False, keeps_totals=True)
+        self.accounts = accounts
         """The accounts; read-only for callers. The writer has already enforced their limits."""
         if state.accounts:
             accounts.load_state(iter(state.accounts))
@@ -121,26 +126,18 @@ class Projection:
         Account changes are appended to `changes`, if given.
         """
         assert frame.first_sequence + frame.count == cursor.tip.sequence + 1, "the cursor follows"
-        if not self.cursor.tip.sequence:
-            self.lineage = Lineage(frame.prev_hash)
-        self.cursor = cursor  # before the events, because a split records it
+        if not self.cursor.tip.sequence:  # this is the journal's first frame
+            self.lineage = Lineage(genesis_hash=frame.prev_hash)
+        self.cursor = cursor  # before the events, because `_partition_split` records the cursor
         if is_anchor(frame):
             self.anchors.add(cursor)
+
         results = Results()
         if isinstance(frame, EventFrame):
             self._apply_events(frame, results, changes, is_batch=False)
-        elif frame.count < COLUMNS_MIN:
-            self._apply_events(frame.expanded(), Results(), changes, is_batch=True)
         else:
-            self._apply_columns(frame, changes)
-        if isinstance(frame, DecidedBatch):
-            batch, outcomes = frame.transfers, frame.outcomes
-            result = BatchResult(
-                batch.first_number, outcomes.final_codes, outcomes.replayed, outcomes.stored
-            )
-            results.batches[batch.sender_id, batch.first_number] = result
-            if outcomes.receivers:
-                self.outboxes.await_settlement(frame)
+            self._apply_batch(frame, results, changes)
+
         if not only_closes(frame):
             self.active_ms = self.at_ms
             self.active_sequence = cursor.tip.sequence
@@ -149,181 +146,64 @@ class Projection:
     def _apply_events(
         self, frame: EventFrame, results: Results, changes: list[Change] | None, *, is_batch: bool
     ) -> None:
-        appliers, spending = self._appliers, self.accounts.spending
+        """Apply events one by one, and add their results to `results`.
+
+        For a plain transfer, the applier is `_transfer_completed`.
+        """
+        appliers = self._appliers
+        spending = self.accounts.spending
         sequence = frame.first_sequence
         first_row = len(self.memtable.pending.rows)
         events = iter(frame.events)
+        # Each source is the sender of the next `source.count` events, which share a timestamp.
         for source in frame.sources:
             if not source.count:
                 continue
             at_ms = source.at_ms
             if at_ms != self.at_ms:
-                self._note_time(sequence, at_ms)
+                self._begin_timestamp(sequence, at_ms)
             context = Context(at_ms, source.sender_id, results, changes, is_batch)
-            responses = results.singles.setdefault(source.sender_id, [])
+            sender_results = results.singles.setdefault(source.sender_id, [])
             request_number = source.first_number
             for event in islice(events, source.count):
                 if spending.is_active:
                     spending.apply(event, sequence, at_ms)
                 result = appliers[type(event)](event, sequence, request_number, context)
                 if result is not None:
-                    responses.append(result)
+                    sender_results.append(result)
                 sequence += 1
                 request_number += 1
-            if not responses:  # many sources are writers, which get no results
+            if not sender_results:  # many sources are writers, which get no results
                 del results.singles[source.sender_id]
         self.memtable.count_events(frame.count, first_row)
 
-    def _apply_columns(
-        self, frame: DecidedBatch | ReceivedBatch, changes: list[Change] | None
-    ) -> None:
-        """Apply a batch, with the same effect as applying its events one by one."""
-        if frame.at_ms != self.at_ms:
-            self._note_time(frame.first_sequence, frame.at_ms)
-        rows = self._decided(frame) if isinstance(frame, DecidedBatch) else self._received(frame)
-        self.memtable.add(rows)
-        if changes is not None:
-            for transfer in rows.transfers:
-                changes += changes_of(transfer, self.accounts)
-
-    def _decided(self, decided: DecidedBatch) -> ColumnarRows:
-        """Post a decided batch, and return its rows."""
-        numbers = numbers_of(decided.outcomes)
-        before = balances_of(numbers, np.frombuffer(self.accounts.posted_minor, np.int64))
-        rows = DecidedRows(decided, numbers, before, self.memtable.fingerprints)
-        self.accounts.post_net(numbers, rows.local_changes())
-        if self.accounts.spending.windows:
-            self.accounts.count_spending(*rows.spending(), decided.first_sequence, decided.at_ms)
-        if decided.outcomes.receivers:
-            self.outboxes.send(decided, rows)
-        return rows
-
-    def _received(self, received: ReceivedBatch) -> ColumnarRows:
-        """Post a received batch, and return its rows."""
-        rows = ReceivedRows(received, np.frombuffer(self.accounts.posted_minor, np.int64))
-        self.outboxes.receive(rows)
-        return rows
-
-    def _note_time(self, sequence: int, at_ms: int) -> None:
+    def _begin_timestamp(self, sequence: int, at_ms: int) -> None:
         """Begin a new timestamp, and record the totals with which the previous one ended."""
         self.at_ms = at_ms
-        pending, totals = self.memtable.pending, self.accounts.totals()
-        changed = {}
+        totals = self.accounts.totals()
+        changed_totals = {}
         if totals != self.recorded_totals:
-            for number, (now, before) in enumerate(zip_longest(totals, self.recorded_totals)):
-                if now != before:
-                    changed[number] = encode_totals(now)
+            # A currency that has come into use since has no recorded totals.
+            for currency, (current, recorded) in enumerate(
+                zip_longest(totals, self.recorded_totals)
+            ):
+                if current != recorded:
+                    changed_totals[currency] = encode_totals(current)
             self.recorded_totals = totals
-        pending.rows.append(TimestampRow(sequence, at_ms, changed))
-        for number in changed:
-            pending.sequences_of[TOTALS + number].append(sequence)
+        pending = self.memtable.pending
+        pending.rows.append(TimestampRow(sequence, at_ms, changed_totals))
+        for currency in changed_totals:
+            pending.sequences_of[TOTALS + currency].append(sequence)
 
-    # --- one event each: see `Applier` ---
-
-    def _epoch_opened(
-        self, event: EpochOpened, _sequence: int, _number: int, _context: Context
-    ) -> None:
-        self.memtable.fingerprints.use(event.fingerprint_key)
-
-    def _partition_split(
-        self, event: PartitionSplit, _sequence: int, _number: int, _context: Context
-    ) -> None:
-        splits = (*self.lineage.splits, (event, self.cursor))
-        self.lineage = Lineage(self.lineage.genesis_hash, splits)
-        self.directory.split(event)
-        self.transactions.holds.forget(self.accounts.departed)
-        self.outboxes.restart()
-
-    def _account_opened(
-        self, event: AccountOpened, sequence: int, request_number: int, context: Context
-    ) -> Result:
-        self.directory.open(event, sequence, context.at_ms)
-        if event.memo:
-            self._add_settings_row(self.accounts.numbers[event.account_id], context)
-        return Result(request_number, None, 0, sequence, context.at_ms, duplicate=False)
-
-    def _account_open_deduplicated(
-        self, event: AccountOpenDeduplicated, _sequence: int, request_number: int, _context: Context
-    ) -> Result:
-        number = self.accounts.numbers[event.account_id]
-        return Result(
-            request_number=request_number,
-            rejection=None,
-            balance_minor=0,
-            sequence=self.accounts.opened_sequence[number],
-            at_ms=self.accounts.opened_at_ms[number],
-            duplicate=True,
-        )
-
-    def _account_changed(
-        self, event: AccountChanged, sequence: int, request_number: int, context: Context
-    ) -> Result:
-        number = self.accounts.numbers[event.account_id]
-        self.directory.change(event, sequence)
-        self._add_settings_row(number, context)
-        posted_minor, held_minor = (
-            self.accounts.posted_minor[number],
-            self.accounts.held_minor[number],
-        )
-        if context.changes is not None:
-            context.changes.append(
-                Change(
-                    account_id=event.account_id,
-                    sequence=sequence,
-                    at_ms=context.at_ms,
-                    posted_minor=posted_minor,
-                    held_minor=held_minor,
-                    transaction_id="",
-                    amount_minor=0,
-                    direction=Direction.SETTINGS,
-                )
-            )
-        return Result(request_number, None, posted_minor, sequence, context.at_ms, duplicate=False)
-
-    def _add_settings_row(self, number: int, context: Context) -> None:
-        """Record the settings that an account has just been given."""
-        settings, pending = self.accounts.settings(number), self.memtable.pending
-        row = SettingsRow(
-            sequence=settings.sequence,
-            at_ms=context.at_ms,
-            account=number,
-            owner=settings.owner,
-            overdraft_limit_minor=settings.overdraft_limit_minor,
-            status=int(settings.status),
-            limits=settings.limits,
-            memo=self.directory.memos.get(number, ""),
-        )
-        pending.rows.append(row)
-        pending.sequences_of[SETTINGS + number].append(settings.sequence)
-
-    def _account_rejected(
-        self,
-        event: AccountOpenRejected | AccountChangeRejected,
-        sequence: int,
-        request_number: int,
-        context: Context,
-    ) -> Result:
-        return Result(
-            request_number=request_number,
-            rejection=event.reason,
-            balance_minor=self.directory.posted_minor(event.account_id),
-            sequence=sequence,
-            at_ms=context.at_ms,
-            duplicate=False,
-        )
-
-    def _timestamp_closed(
-        self, _event: TimestampClosed, sequence: int, request_number: int, context: Context
-    ) -> Result | None:
-        if not context.sender_id:  # a leader's barrier
-            return None
-        return Result(request_number, None, 0, sequence, context.at_ms, duplicate=False)
+    # --- transfers, one event each: see `Applier` ---
 
     def _transfer_completed(
         self, event: TransferCompleted, sequence: int, request_number: int, context: Context
     ) -> Result:
         # The hot path: every transfer pays for every line here.
-        accounts, at_ms, transaction_id = self.accounts, context.at_ms, event.transaction_id
+        accounts = self.accounts
+        at_ms = context.at_ms
+        transaction_id = event.transaction_id
         payer = accounts.numbers[event.from_account_id]
         payee = accounts.numbers[event.to_account_id]
         accounts.post_transfer(payer, payee, event.amount_minor)
@@ -339,6 +219,8 @@ class Projection:
             payer_balance,
             accounts.posted_minor[payee],
         )
+
+        # Index the row by its idempotency key, in both statements, and among all outcomes.
         pending = self.memtable.pending
         pending.rows.append(row)
         pending.sequence_by_key[accounts.account_ids[payer], transaction_id] = sequence
@@ -346,6 +228,7 @@ class Projection:
         sequences_of[payer].append(sequence)
         sequences_of[payee].append(sequence)
         sequences_of[OUTCOMES].append(sequence)
+
         if context.changes is not None:
             context.changes.extend(changes_of(row, accounts))
         return Result(request_number, None, payer_balance, sequence, at_ms, False)  # noqa: FBT003  # positional is quicker
@@ -389,6 +272,7 @@ class Projection:
     def _transfer_awaited(
         self, event: TransferAwaited, _sequence: int, request_number: int, context: Context
     ) -> None:
+        """Let a duplicate request wait for the outcome of an unfinished transfer or transaction."""
         key = (event.from_account_id, event.transaction_id)
         transfer = self.coordinated.unfinished.get(key)
         requests = transfer.requests if transfer else self.transactions.requests[key]
@@ -398,3 +282,170 @@ class Projection:
         self, event: TransferDeduplicated, _sequence: int, request_number: int, _context: Context
     ) -> Result:
         return duplicate_transfer(request_number, event.first_sequence)
+
+    # --- batches ---
+
+    def _apply_batch(
+        self, frame: DecidedBatch | ReceivedBatch, results: Results, changes: list[Change] | None
+    ) -> None:
+        """Apply a batch. Its transfers get no results of their own: see `_report_batch`."""
+        if frame.count < COLUMNS_MIN:
+            discarded_results = Results()
+            self._apply_events(frame.expanded(), discarded_results, changes, is_batch=True)
+        else:
+            self._apply_columns(frame, changes)
+        if isinstance(frame, DecidedBatch):
+            self._report_batch(frame, results)
+
+    def _apply_columns(
+        self, frame: DecidedBatch | ReceivedBatch, changes: list[Change] | None
+    ) -> None:
+        """Apply a batch as columns, with the same effect as applying its events one by one."""
+        if frame.at_ms != self.at_ms:
+            self._begin_timestamp(frame.first_sequence, frame.at_ms)
+        if isinstance(frame, DecidedBatch):
+            rows = self._post_decided(frame)
+        else:
+            rows = self._post_received(frame)
+        self.memtable.add(rows)
+        if changes is not None:
+            for transfer in rows.transfers:
+                changes.extend(changes_of(transfer, self.accounts))
+
+    def _post_decided(self, decided: DecidedBatch) -> ColumnarRows:
+        """Post a batch whose payers are in this partition, and return its rows."""
+        account_numbers = numbers_of(decided.outcomes)  # one per account of the batch
+        balances_before = balances_of(account_numbers, self._posted_column())
+        rows = DecidedRows(decided, account_numbers, balances_before, self.memtable.fingerprints)
+        self.accounts.post_net(account_numbers, rows.local_changes())
+        if self.accounts.spending.windows:  # some account has a spending limit
+            payers, amounts_minor = rows.spending()
+            self.accounts.count_spending(
+                payers, amounts_minor, decided.first_sequence, decided.at_ms
+            )
+        if decided.outcomes.receivers:  # some payees are in other partitions
+            self.outboxes.send(decided, rows)
+        return rows
+
+    def _post_received(self, received: ReceivedBatch) -> ColumnarRows:
+        """Post a batch of credits from other partitions, and return its rows."""
+        rows = ReceivedRows(received, self._posted_column())
+        self.outboxes.receive(rows)
+        return rows
+
+    def _posted_column(self) -> Numbers:
+        """Return a view of all posted balances, by account number.
+
+        Don't keep the view: while it exists, the underlying array can't grow for a new account.
+        """
+        return np.frombuffer(self.accounts.posted_minor, np.int64)
+
+    def _report_batch(self, decided: DecidedBatch, results: Results) -> None:
+        """Report a batch's outcomes now, and again when its transfers in outboxes are settled."""
+        batch = decided.transfers
+        outcomes = decided.outcomes
+        results.batches[batch.sender_id, batch.first_number] = BatchResult(
+            batch.first_number, outcomes.final_codes, outcomes.replayed, outcomes.stored
+        )
+        if outcomes.receivers:
+            self.outboxes.await_settlement(decided)
+
+    # --- accounts and the journal itself, one event each ---
+
+    def _epoch_opened(
+        self, event: EpochOpened, _sequence: int, _number: int, _context: Context
+    ) -> None:
+        self.memtable.fingerprints.use(event.fingerprint_key)
+
+    def _partition_split(
+        self, event: PartitionSplit, _sequence: int, _number: int, _context: Context
+    ) -> None:
+        splits = (*self.lineage.splits, (event, self.cursor))
+        self.lineage = Lineage(self.lineage.genesis_hash, splits)
+        self.directory.split(event)
+        self.transactions.holds.forget(self.accounts.departed)
+        self.outboxes.restart()
+
+    def _account_opened(
+        self, event: AccountOpened, sequence: int, request_number: int, context: Context
+    ) -> Result:
+        self.directory.open(event, sequence, context.at_ms)
+        if event.memo:
+            self._add_settings_row(self.accounts.numbers[event.account_id], context)
+        return Result(request_number, None, 0, sequence, context.at_ms, duplicate=False)
+
+    def _account_open_deduplicated(
+        self, event: AccountOpenDeduplicated, _sequence: int, request_number: int, _context: Context
+    ) -> Result:
+        number = self.accounts.numbers[event.account_id]
+        return Result(
+            request_number=request_number,
+            rejection=None,
+            balance_minor=0,
+            sequence=self.accounts.opened_sequence[number],
+            at_ms=self.accounts.opened_at_ms[number],
+            duplicate=True,
+        )
+
+    def _account_changed(
+        self, event: AccountChanged, sequence: int, request_number: int, context: Context
+    ) -> Result:
+        number = self.accounts.numbers[event.account_id]
+        self.directory.change(event, sequence)
+        self._add_settings_row(number, context)
+        posted_minor = self.accounts.posted_minor[number]
+        held_minor = self.accounts.held_minor[number]
+        if context.changes is not None:
+            context.changes.append(
+                Change(
+                    account_id=event.account_id,
+                    sequence=sequence,
+                    at_ms=context.at_ms,
+                    posted_minor=posted_minor,
+                    held_minor=held_minor,
+                    transaction_id="",
+                    amount_minor=0,
+                    direction=Direction.SETTINGS,
+                )
+            )
+        return Result(request_number, None, posted_minor, sequence, context.at_ms, duplicate=False)
+
+    def _add_settings_row(self, number: int, context: Context) -> None:
+        """Record the settings that an account has just been given."""
+        settings = self.accounts.settings(number)
+        row = SettingsRow(
+            sequence=settings.sequence,
+            at_ms=context.at_ms,
+            account=number,
+            owner=settings.owner,
+            overdraft_limit_minor=settings.overdraft_limit_minor,
+            status=int(settings.status),
+            limits=settings.limits,
+            memo=self.directory.memos.get(number, ""),
+        )
+        pending = self.memtable.pending
+        pending.rows.append(row)
+        pending.sequences_of[SETTINGS + number].append(settings.sequence)
+
+    def _account_rejected(
+        self,
+        event: AccountOpenRejected | AccountChangeRejected,
+        sequence: int,
+        request_number: int,
+        context: Context,
+    ) -> Result:
+        return Result(
+            request_number=request_number,
+            rejection=event.reason,
+            balance_minor=self.directory.posted_minor(event.account_id),
+            sequence=sequence,
+            at_ms=context.at_ms,
+            duplicate=False,
+        )
+
+    def _timestamp_closed(
+        self, _event: TimestampClosed, sequence: int, request_number: int, context: Context
+    ) -> Result | None:
+        if not context.sender_id:  # a leader's barrier, which no proxy requested
+            return None
+        return Result(request_number, None, 0, sequence, context.at_ms, duplicate=False)
