@@ -15,20 +15,22 @@ from reader.core.context import Applier, Context
 def asset_appliers(assets: Assets) -> Mapping[type, Applier]:
     """Return the appliers of the events about assets. They add definitions to `assets`."""
 
-    def defined(event: AssetDefined, sequence: int, number: int, context: Context) -> Result:
+    def defined(
+        event: AssetDefined, sequence: int, request_number: int, context: Context
+    ) -> Result:
         assets[event.code] = Asset(event.decimals, sequence, context.at_ms)
-        return Result(number, None, 0, sequence, context.at_ms, duplicate=False)
+        return Result(request_number, None, 0, sequence, context.at_ms, duplicate=False)
 
     def deduplicated(
-        event: AssetDefinitionDeduplicated, _sequence: int, number: int, _context: Context
+        event: AssetDefinitionDeduplicated, _sequence: int, request_number: int, _context: Context
     ) -> Result:
         asset = assets[event.code]
-        return Result(number, None, 0, asset.sequence, asset.at_ms, duplicate=True)
+        return Result(request_number, None, 0, asset.sequence, asset.at_ms, duplicate=True)
 
     def rejected(
-        event: AssetDefinitionRejected, sequence: int, number: int, context: Context
+        event: AssetDefinitionRejected, sequence: int, request_number: int, context: Context
     ) -> Result:
-        return Result(number, event.reason, 0, sequence, context.at_ms, duplicate=False)
+        return Result(request_number, event.reason, 0, sequence, context.at_ms, duplicate=False)
 
     return {
         AssetDefined: defined,

@@ -29,17 +29,19 @@ def entries_of(account: int, row: EntryRow, ids: Sequence[str]) -> list[Entry]:
     """
     if type(row) is TransferRow:
         if account == row.payer:
-            other, amount_minor = row.payee, TO_PAYER * row.amount_minor
+            counterparty = row.payee
+            amount_minor = TO_PAYER * row.amount_minor
             balance_minor = row.payer_balance_minor
         else:
-            other, amount_minor = row.payer, TO_PAYEE * row.amount_minor
+            counterparty = row.payer
+            amount_minor = TO_PAYEE * row.amount_minor
             balance_minor = row.payee_balance_minor
         return [
             Entry(
                 row.sequence,
                 row.at_ms,
                 row.transaction_id,
-                row.remote_id or ids[other],
+                row.remote_id or ids[counterparty],
                 amount_minor,
                 balance_minor,
                 row.memo,
@@ -82,12 +84,14 @@ def changes_of(row: TransferRow, accounts: Accounts) -> list[Change]:
 
     An account in another partition has none.
     """
-    held, payer, payee = accounts.held_minor, row.payer, row.payee
+    payer = row.payer
+    payee = row.payee
+    held_minor = accounts.held_minor
     changes = []
     if payer != NO_ACCOUNT:
-        changes.append(_debit(row, accounts.account_ids, held[payer]))
+        changes.append(_debit(row, accounts.account_ids, held_minor[payer]))
     if payee != NO_ACCOUNT:
-        changes.append(_credit(row, accounts.account_ids, held[payee]))
+        changes.append(_credit(row, accounts.account_ids, held_minor[payee]))
     return changes
 
 
@@ -97,10 +101,13 @@ def changes_to(account: int, row: EntryRow, ids: Sequence[str], held_minor: int)
     `ids` are the account ids by number. `held_minor` is the amount on hold before the row.
     """
     if isinstance(row, LinesRow):
-        return _line_changes(row, [line for line in row.lines if line.account == account], ids)
+        own_lines = [line for line in row.lines if line.account == account]
+        return _line_changes(row, own_lines, ids)
     if isinstance(row, StepRow):
         return [_step(row, ids[account])]
-    return [(_debit if account == row.payer else _credit)(row, ids, held_minor)]
+    if account == row.payer:
+        return [_debit(row, ids, held_minor)]
+    return [_credit(row, ids, held_minor)]
 
 
 def line_changes(row: LinesRow, ids: Sequence[str]) -> list[Change]:
@@ -109,6 +116,8 @@ def line_changes(row: LinesRow, ids: Sequence[str]) -> list[Change]:
 
 
 def _line_changes(row: LinesRow, lines: Sequence[Line], ids: Sequence[str]) -> list[Change]:
+    """Return a change for each of these lines of a row."""
+    # Each change says how many more changes of its account follow in the same event.
     remaining = Counter(line.account for line in lines)
     # An event changes what is held in one step. Readers before 2.1 stored another amount in the
     # first line of a hold's replacement, so all changes use their account's last line.
@@ -138,7 +147,8 @@ def _line_changes(row: LinesRow, lines: Sequence[Line], ids: Sequence[str]) -> l
 
 
 def _hold_id(hold: Hold, kind: Kind) -> str:
-    """Return the hold that a line is about. A replacement's void is about the old one."""
+    """Return the id of the hold that a line is about, given its row's hold. Empty if none."""
+    # The row of a replacement has the new, open hold, but its first line voids the old hold.
     if kind is Kind.VOID and hold.status is HoldStatus.OPEN:
         return hold.replaces
     return hold.hold_id if kind in _OF_HOLDS else ""
@@ -176,9 +186,12 @@ def _credit(row: TransferRow, ids: Sequence[str], held_minor: int) -> Change:
 
 
 def _step(row: StepRow, account_id: str) -> Change:
+    """Return a step's change: of the posted balance if money moved, or else of what is held."""
     if row.moved_minor:
+        amount_minor = abs(row.moved_minor)
         direction = _CREDIT if row.moved_minor > 0 else _DEBIT
     else:
+        amount_minor = abs(row.held_change_minor)
         direction = Direction.HOLD if row.held_change_minor > 0 else Direction.RELEASE
     return Change(
         account_id,
@@ -187,7 +200,7 @@ def _step(row: StepRow, account_id: str) -> Change:
         row.balance_minor,
         row.held_minor,
         row.transaction_id,
-        abs(row.moved_minor or row.held_change_minor),
+        amount_minor,
         direction,
         row.memo,
         row.counterparty_id,

@@ -41,7 +41,7 @@ Applier = Callable[[Any, int, int, Context], Result | None]
 
 
 def ignore(_event: object, _sequence: int, _number: int, _context: Context) -> None:
-    """Apply an event that changes nothing here, and has no result."""
+    """Apply an event that changes nothing in a reader, and has no result."""
 
 
 class WaitingRequests:
@@ -57,10 +57,20 @@ class WaitingRequests:
         """Register another request."""
         self._requests.append((proxy_id, request_number, duplicate))
         if len(self._requests) > WAITING_REQUESTS_MAX:
-            del self._requests[1]  # keep the first: only its result is not marked as a duplicate
+            # Evict the second oldest. The oldest may be the original request, whose result is the
+            # only one that is not marked as a duplicate.
+            del self._requests[1]
 
-    def resolve(self, sequence: int, first: Callable[[int], Result], results: Results) -> None:
-        """Report the outcome at `sequence`. `first` makes the result of the original request."""
-        for proxy_id, number, duplicate in self._requests:
-            result = duplicate_transfer(number, sequence) if duplicate else first(number)
+    def resolve(
+        self, sequence: int, original_result: Callable[[int], Result], results: Results
+    ) -> None:
+        """Report the outcome at `sequence` to every request.
+
+        `original_result` makes the result of the original request, given its request number.
+        """
+        for proxy_id, request_number, is_duplicate in self._requests:
+            if is_duplicate:
+                result = duplicate_transfer(request_number, sequence)
+            else:
+                result = original_result(request_number)
             results.singles.setdefault(proxy_id, []).append(result)

@@ -49,7 +49,9 @@ class StartedTransfer:
     __slots__ = ("newest", "requests", "start")
 
     def __init__(self, row: UnfinishedRow) -> None:
-        self.start, self.newest = row
+        self.start = row.start
+        self.newest = row.newest
+        """The newest step of the payer's branch; the start itself if there is none."""
         self.requests = WaitingRequests()
 
 
@@ -81,7 +83,9 @@ class CoordinatedTransfers:
     @property
     def unfinished_rows(self) -> list[UnfinishedRow]:
         """All unfinished transfers, oldest first."""
-        return [UnfinishedRow(each.start, each.newest) for each in self.unfinished.values()]
+        return [
+            UnfinishedRow(transfer.start, transfer.newest) for transfer in self.unfinished.values()
+        ]
 
     # --- one event each: see `Applier` ---
 
@@ -107,7 +111,8 @@ class CoordinatedTransfers:
         start = self._add(event, row, context)
         key = (event.from_account_id, event.transaction_id)
         assert key not in self.unfinished, "an idempotency key is used once"
-        self.unfinished[key] = transfer = StartedTransfer(UnfinishedRow(start, start))
+        transfer = StartedTransfer(UnfinishedRow(start, start))
+        self.unfinished[key] = transfer
         transfer.requests.add(context.sender_id, request_number, duplicate=False)
 
     def _transfer_finished(
@@ -131,7 +136,8 @@ class CoordinatedTransfers:
         self, event: StepTaken | StepRejected, sequence: int, _number: int, context: Context
     ) -> None:
         """Add the row of a step that the payee's branch took or rejected."""
-        payer_id, payee_id = event.from_account_id, event.to_account_id
+        payer_id = event.from_account_id
+        payee_id = event.to_account_id
         payee = self._accounts.numbers.get(payee_id, NO_ACCOUNT)
         row = StepRow(
             sequence=sequence,
@@ -147,7 +153,8 @@ class CoordinatedTransfers:
             memo=event.memo,
             amount_minor=event.amount_minor,
         )
-        if self._add(event, row, context).moved_minor:
+        row = self._add(event, row, context)
+        if row.moved_minor:
             assert self._accounts.currency(payee) == event.currency, "it was checked before"
         key = credit_key(payer_id, event.transaction_id, event.step)
         self._memtable.pending.sequence_by_key[key] = sequence
@@ -159,9 +166,12 @@ class CoordinatedTransfers:
     ) -> StepRow:
         """Add and return the row of a step of the payer's branch."""
         transfer = self.unfinished[event.from_account_id, event.transaction_id]
-        kind, reason = _DEBIT, 0
         if isinstance(event, TransferFinished):
-            kind, reason = _OUTCOME, int(event.reason or 0)
+            kind = _OUTCOME
+            reason = int(event.reason or 0)
+        else:
+            kind = _DEBIT
+            reason = 0
         row = replace(
             transfer.start,
             sequence=sequence,
@@ -176,13 +186,19 @@ class CoordinatedTransfers:
 
     def _add(self, event: BranchEvent, row: StepRow, context: Context) -> StepRow:
         """Apply an event's postings, then add and return its row with their effect filled in."""
-        accounts, account = self._accounts, row.account
+        accounts = self._accounts
+        account = row.account
+
+        # Post the step, and advance its branch. A branch that has ended is forgotten.
         key = (event.from_account_id, event.transaction_id)
         branch = self.branches.pop(key, None)
         postings = branch_postings(event, branch)
         accounts.post(postings)
-        if (branch := branch_after(event, branch)) is not None:
-            self.branches[key] = branch
+        next_branch = branch_after(event, branch)
+        if next_branch is not None:
+            self.branches[key] = next_branch
+
+        # Fill in the effect. If there are postings, the first is the one to the branch's account.
         if account != NO_ACCOUNT:
             row = replace(
                 row,
@@ -191,6 +207,8 @@ class CoordinatedTransfers:
                 balance_minor=accounts.posted_minor[account],
                 held_minor=accounts.held_minor[account],
             )
+
+        # Add the row, index it under what it changed, and report the change.
         pending = self._memtable.pending
         pending.rows.append(row)
         if row.moved_minor:

@@ -36,6 +36,7 @@ class Directory:
         self._index()
 
     def _index(self) -> None:
+        """Build both indexes: the account ids, and the same ids prefixed with their owners."""
         self._sorted = SortedList(self._accounts.numbers)
         self._sorted_by_owner = SortedList(map(self._owner_key, self._accounts.numbers))
 
@@ -56,7 +57,7 @@ class Directory:
         self._sorted_by_owner.add(self._owner_key(changed.account_id))
 
     def split(self, split: PartitionSplit) -> None:
-        """Keep only the accounts that stay."""
+        """Keep only the accounts that stay in this partition after a split."""
         self._accounts.split(split)
         self._index()
 
@@ -67,7 +68,9 @@ class Directory:
         """
         accounts = self._accounts
         number = accounts.numbers.get(account_id)
-        if number is None or (owner is not None and owner != accounts.current_owner(number)):
+        if number is None:
+            return None
+        if owner is not None and owner != accounts.current_owner(number):
             return None
         return self._account(number)
 
@@ -75,7 +78,9 @@ class Directory:
         """Return an account that was opened in this journal, even if it has left in a split."""
         accounts = self._accounts
         number = accounts.numbers.get(account_id)
-        return self._account(accounts.departed[account_id] if number is None else number)
+        if number is None:
+            number = accounts.departed[account_id]
+        return self._account(number)
 
     def _account(self, number: int) -> Account:
         accounts = self._accounts
@@ -99,9 +104,9 @@ class Directory:
         if owner is None:
             return iter(self._sorted.irange(account_id, inclusive=(False, True)))
         prefix = owner + _AFTER_OWNER
-        names = self._sorted_by_owner.irange(prefix + account_id, inclusive=(False, True))
-        owned = takewhile(lambda name: name.startswith(prefix), names)
-        return (name[len(prefix) :] for name in owned)
+        later_keys = self._sorted_by_owner.irange(prefix + account_id, inclusive=(False, True))
+        owned_keys = takewhile(lambda key: key.startswith(prefix), later_keys)
+        return (key.removeprefix(prefix) for key in owned_keys)
 
     def _owner_key(self, account_id: str) -> str:
         owner = self._accounts.current_owner(self._accounts.numbers[account_id])

@@ -30,32 +30,34 @@ _Content = (
 
 
 class Publisher(Struct, frozen=True):
-    """Translates one partition's events. Its functions supply what a few of them don't carry."""
+    """Translates one partition's events. Its fields look up what a few events don't carry."""
 
     drives: Callable[[IdempotencyKey], bool]
     """Whether this partition is the driver of a transaction in which it has a share."""
     currency_of: Callable[[str], str]
-    """The currency of one of its accounts."""
+    """The currency of one of the partition's accounts."""
     transfer_of: Callable[[IdempotencyKey], TransferResponse]
-    """A transfer that one of its accounts has started."""
+    """A transfer that one of the partition's accounts has started."""
     transaction_of: Callable[[IdempotencyKey], TransactionRecord]
-    """A transaction that it drives."""
+    """A transaction that the partition drives."""
     memo_of: Callable[[str, str], str]
     """The memo of a hold that was placed, given its account id and its hold id."""
     account_memo_at: Callable[[str, int], str]
-    """The memo of one of its accounts, as of a sequence."""
+    """The memo of one of the partition's accounts, as of a sequence."""
 
     def records(self, frame: JournalFrame, rows: range, frame_hash: bytes) -> Iterator[FeedRecord]:
         """Yield the records for the events at these indexes of a frame."""
         if not isinstance(frame, EventFrame):
-            frame = frame.expanded(rows)
+            frame = frame.expanded(rows)  # the new frame has only the wanted events
             rows = range(len(rows))
         times = frame.times_of_events()
         facts = zip(count(frame.first_sequence), times, frame.events, frame.callers_of_events())
         for sequence, at_ms, event, caller in list(facts)[rows.start : rows.stop]:
-            if (public := self.public(event)) is None:
+            public = self.public(event)
+            if public is None:
                 continue
-            currency = memo = ""
+            currency = ""
+            memo = ""
             if isinstance(event, events.AccountChanged):
                 currency = self.currency_of(event.account_id)
                 memo = self.account_memo_at(event.account_id, sequence)
@@ -88,15 +90,22 @@ class Publisher(Struct, frozen=True):
                 started = self.transfer_of(_key(event))
                 return events.TransferRejected(*_content(started), event.reason, started.memo)
             case events.SharePosted() if self.drives(_key(event)):
-                transaction = (event.transaction_id, event.transfers)
-                return events.TransactionCompleted(*transaction, event.capture, event.terms)
+                return events.TransactionCompleted(
+                    event.transaction_id, event.transfers, event.capture, event.terms
+                )
             case events.ShareReleased() if self.drives(_key(event)):
-                failure = (event.reason, event.transfer_index, (event.from_account_id,))
                 begun = self.transaction_of(_key(event))
                 return events.TransactionRejected(
-                    event.transaction_id, event.transfers, begun.hold_id, *failure, begun.terms
+                    transaction_id=event.transaction_id,
+                    transfers=event.transfers,
+                    hold_id=begun.hold_id,
+                    reason=event.reason,
+                    transfer_index=event.transfer_index,
+                    payer_ids=(event.from_account_id,),
+                    terms=begun.terms,
                 )
-            # These two are no outcome of their idempotency key, which another request may use.
+            # The next two rejections did not consume their idempotency key. They are not its
+            # outcome, which may come from another request.
             case events.TransferRejected() if event.reason in KEY_NOT_CONSUMED:
                 return None
             case events.TransactionRejected(payer_ids=()):
@@ -112,6 +121,7 @@ def _key(
 
 
 def _content(transfer: _Content) -> tuple[str, str, int, str, str]:
+    """Return the leading fields that all events about a transfer share."""
     return (
         transfer.from_account_id,
         transfer.to_account_id,

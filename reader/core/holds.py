@@ -18,6 +18,8 @@ from reader.core.rows import Hold
 
 _NUMBERS: Final = struct.Struct("<4q?")
 """Sequence, time, amount, expiry, and whether the hold is binding."""
+_AFTER_SPACE: Final = "!"
+"""The character that follows the space in ASCII. It too sorts before every character of an id."""
 
 
 class OpenHolds:
@@ -55,8 +57,9 @@ class OpenHolds:
 
     def forget(self, account_ids: Container[str]) -> None:
         """Drop all holds of these accounts."""
-        kept = (each for each in self._packed if _unpacked(each).account_id not in account_ids)
-        self._packed = SortedList(kept)
+        self._packed = SortedList(
+            packed for packed in self._packed if _unpacked(packed).account_id not in account_ids
+        )
 
     def get(self, account_id: str, hold_id: str) -> Hold | None:
         """Return a hold if it is open."""
@@ -65,30 +68,35 @@ class OpenHolds:
 
     def after(self, account_id: str, hold_id: str, limit: int) -> list[Hold]:
         """Return an account's first `limit` holds after an id, in the order of their ids."""
-        later = self._packed.irange(_after(f"{account_id} {hold_id}"), _after(account_id))
+        after_hold = _after(f"{account_id} {hold_id}")
+        after_account = _after(account_id)
+        later = self._packed.irange(after_hold, after_account)
         return [*map(_unpacked, islice(later, limit))]
 
     def _find(self, account_id: str, hold_id: str) -> bytes | None:
         key = f"{account_id} {hold_id}"
-        return next(self._packed.irange(key.encode(), _after(key)), None)
+        matches = self._packed.irange(key.encode(), _after(key))
+        return next(matches, None)
 
 
 def add_binding_flag(packed: bytes) -> bytes:
     """Convert a hold from a snapshot of 1.x, which lacks the flag and is not binding."""
-    account_id, hold_id, rest = packed.split(b" ", 2)
+    account_id, hold_id, body = packed.split(b" ", 2)
     flag_at = _NUMBERS.size - 1
-    return b" ".join((account_id, hold_id, rest[:flag_at] + b"\0" + rest[flag_at:]))
+    body_with_flag = body[:flag_at] + b"\0" + body[flag_at:]
+    return b" ".join((account_id, hold_id, body_with_flag))
 
 
 def _after(key: str) -> bytes:
     """Return what sorts after the holds with these leading ids, and before all later ones."""
-    return f"{key}!".encode()
+    return f"{key}{_AFTER_SPACE}".encode()
 
 
 def _unpacked(packed: bytes) -> Hold:
-    account_id, hold_id, rest = packed.split(b" ", 2)
-    sequence, at_ms, amount_minor, expires_at_ms, is_binding = _NUMBERS.unpack_from(rest)
-    replaces, _, memo = rest[_NUMBERS.size :].decode().partition(" ")
+    account_id, hold_id, body = packed.split(b" ", 2)
+    sequence, at_ms, amount_minor, expires_at_ms, is_binding = _NUMBERS.unpack_from(body)
+    texts = body[_NUMBERS.size :].decode()
+    replaces, _, memo = texts.partition(" ")
     return Hold(
         account_id.decode(),
         hold_id.decode(),

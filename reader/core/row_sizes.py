@@ -20,9 +20,9 @@ from reader.core.rows import (
 )
 
 EVENT_BYTES: Final = 640
-"""The least that an event counts as. It covers a transfer with a reference."""
+"""The least that an event counts as: enough for a transfer with a reference."""
 BATCH_TRANSFER_BYTES: Final = EVENT_BYTES // 4
-"""The same for a transfer that is kept in columns."""
+"""The least that a transfer counts as if its batch is kept in columns."""
 TERM_BYTES: Final = 32
 """A pair of metadata in the inverted index."""
 
@@ -56,8 +56,9 @@ def _postings_bytes(row: PostingsRow) -> int:
         memos.append(row.hold.memo)
     if row.replaced is not None:
         memos.append(row.replaced.memo)
-    parts = len(memos) + len(row.refunded)
-    return _ROW_BYTES + _PART_BYTES * parts + sum(map(_memo_bytes, filter(None, memos)))
+    part_count = len(memos) + len(row.refunded)  # `memos` has an item per part, even if empty
+    memo_bytes = sum(map(_memo_bytes, filter(None, memos)))
+    return _ROW_BYTES + _PART_BYTES * part_count + memo_bytes
 
 
 def _memo_bytes(memo: str) -> int:

@@ -26,7 +26,9 @@ from reader.core.lineage import Cursor, Lineage
 BEFORE_ANY_TIME: Final = -1
 """Stands in for the newest event's timestamp while there are no events."""
 
-# Keys of rows. The entries of an account's statement have the account's number as their key.
+# Row keys. The index maps each key to the sequences of its rows, and a row may have several keys.
+# The rows of an account's statement have the account's number as their key. Each other kind of key
+# has a range of its own, which begins at one of these constants.
 HOLDS: Final = 1 << 28
 """Plus an account's number: the rows that changed its amount on hold."""
 SETTINGS: Final = 2 << 28
@@ -47,11 +49,14 @@ NO_ACCOUNT: Final = -1
 
 
 class TimestampRow(Row, frozen=True, tag=1):
-    """The first event with a new timestamp. An event has that of the newest row up to it."""
+    """Marks the first event with a new timestamp.
+
+    Not every event has a row, so an event's timestamp is that of the newest row up to its sequence.
+    """
 
     totals: Mapping[int, str] = {}
     """Currency number → its totals before this event, if they changed at the previous timestamp.
-    They are stored as text (`contracts.totals`), because they may overflow 64 bits.
+    The totals are stored as text (`contracts.totals`), because they may overflow 64 bits.
     """
 
 
@@ -156,7 +161,7 @@ class StepRow(Row, frozen=True, tag=5):
     reason: int
     """contracts.rejections.Rejection; 0 if there is none."""
     coordination: int
-    """0 on the payee's branch, which does not know it."""
+    """The commit protocol; 0 on the payee's branch, which does not know the protocol."""
     account: int
     """Number of this branch's account, or NO_ACCOUNT."""
     unopened_id: str
@@ -188,6 +193,7 @@ class StepRow(Row, frozen=True, tag=5):
 
 
 _NOT_STORED: Final = EntryTerms()
+"""Marks, by its identity, a line that was stored without the field `terms`."""
 
 
 class Line(Struct, frozen=True, array_like=True, gc=False):
@@ -292,7 +298,7 @@ _POSTINGS_ROWS: Final = Decoder(PostingsRow)
 
 
 def row_of(stored: StoredRow) -> AnyRow:
-    """Decode a stored row. Tables hold only transfers."""
+    """Decode a stored row. A list has the fields of a table's row, which is always a transfer."""
     return TransferRow(*stored) if isinstance(stored, list) else _ROWS.decode(stored)
 
 
@@ -302,9 +308,12 @@ def entry_row_of(stored: StoredRow) -> EntryRow:
         return TransferRow(*stored)
     row = _ENTRY_ROWS.decode(stored)
     if type(row) is LinesRow and row.lines[0].terms is _NOT_STORED:
-        outcome = _POSTINGS_ROWS.decode(stored).outcome  # a cross-partition share may lack it
+        # Version 1.1 stored the terms only in the transaction's outcome, so copy them to the lines.
+        # The row of a cross-partition share may have no outcome.
+        outcome = _POSTINGS_ROWS.decode(stored).outcome
         terms = None if outcome is None else entry_terms(outcome.terms)
-        return replace(row, lines=[replace(line, terms=terms) for line in row.lines])
+        lines = [replace(line, terms=terms) for line in row.lines]
+        return replace(row, lines=lines)
     return row
 
 
@@ -329,7 +338,8 @@ def refunded_key(original: IdempotencyKey, pair: Pair) -> IdempotencyKey:
     A key has room for only two ids, so three of the four are hashed.
     """
     payer_id, transaction_id = original
-    digest = blake2b(" ".join((transaction_id, *pair)).encode(), digest_size=32).hexdigest()
+    hashed_ids = " ".join((transaction_id, *pair))
+    digest = blake2b(hashed_ids.encode(), digest_size=32).hexdigest()
     return payer_id, f"{digest} r"
 
 
@@ -347,21 +357,21 @@ class OutboxState(NamedTuple):
     receiver: int
     first_offset: int
     debits: bytes
-    """Their sequences, 64 bits each."""
+    """The sequences of their debits, 64 bits each."""
 
 
 class State(Struct, frozen=True, array_like=True, tag=14):
     """A projection's state, excluding its history.
 
     Increase the tag when a field, a row, its keys or the encoding of rows changes, and keep reading
-    the earlier ones from 14 on. No replay can rebuild the snapshots of a base (ADR 57).
+    the earlier tags from 14 on, because no replay can rebuild the snapshots of a base (ADR 57).
     """
 
     cursor: Cursor
     at_ms: int = BEFORE_ANY_TIME
     """Time of the newest event, Unix ms; BEFORE_ANY_TIME before the first."""
     fingerprint_key: bytes = b""
-    """See `EpochOpened`. Empty before the first."""
+    """See `EpochOpened`. Empty before the first epoch."""
     unfinished: Sequence[UnfinishedRow] = ()
     """Oldest first."""
     branches: Sequence[tuple[IdempotencyKey, OpenBranch]] = ()
@@ -384,4 +394,4 @@ class State(Struct, frozen=True, array_like=True, tag=14):
     holds_have_binding_flag: bool = False
     """False in the snapshots of 1.x: see `reader.core.holds.add_binding_flag`."""
     anchors: Sequence[Cursor] | None = None
-    """See `Anchors`. They have chunks of their own, except in the snapshots of 1.x: None."""
+    """See `Anchors`. They have chunks of their own. None in a snapshot of 1.x, which has none."""

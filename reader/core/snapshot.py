@@ -1,8 +1,13 @@
-"""Serialises a projection's state to snapshot chunks, and back."""
+"""Serialises a projection's state to snapshot chunks, and back.
 
-from collections.abc import Iterator, Sequence
-from itertools import chain, takewhile
-from typing import Final
+The first chunk is a `State` without the collections that can be large. Those follow in this order:
+the open holds, the accounts' memos, the anchors, and the accounts. Each of the first three takes
+any number of chunks, and ends with an empty one.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
+from typing import Final, TypeVar
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -19,16 +24,18 @@ _decode_holds: Final = msgpack.Decoder(list[bytes]).decode
 _decode_memos: Final = msgpack.Decoder(list[tuple[int, str]]).decode
 _decode_anchors: Final = msgpack.Decoder(list[Cursor]).decode
 
+_T = TypeVar("_T")
+
 
 def dump_state(projection: Projection) -> Iterator[bytes]:
     """Return the current state as chunks, which a thread may read while the projection advances."""
     state = State(
-        projection.cursor,
-        projection.at_ms,
-        projection.memtable.fingerprints.key,
-        projection.coordinated.unfinished_rows,
-        [*projection.coordinated.branches.items()],
-        projection.outboxes.states,
+        cursor=projection.cursor,
+        at_ms=projection.at_ms,
+        fingerprint_key=projection.memtable.fingerprints.key,
+        unfinished=projection.coordinated.unfinished_rows,
+        branches=[*projection.coordinated.branches.items()],
+        outboxes=projection.outboxes.states,
         assets={**projection.assets},
         transactions=[*projection.transactions.unfinished.values()],
         active_ms=projection.active_ms,
@@ -37,6 +44,7 @@ def dump_state(projection: Projection) -> Iterator[bytes]:
         holds_have_binding_flag=True,
         anchors=(),
     )
+    # Copy the collections now, because the chunks are encoded only when they are read.
     holds = projection.transactions.holds.packed()
     memos = [*projection.directory.memos.items()]
     anchors = [*projection.anchors.cursors]
@@ -45,18 +53,31 @@ def dump_state(projection: Projection) -> Iterator[bytes]:
 
 
 def _chunks_of(items: Sequence[object]) -> Iterator[Sequence[object]]:
-    starts = range(0, len(items) + _CHUNK_ITEMS, _CHUNK_ITEMS)  # an empty chunk ends them
-    return (items[at : at + _CHUNK_ITEMS] for at in starts)
+    """Yield the items in chunks, and then an empty chunk that marks their end."""
+    for start in range(0, len(items), _CHUNK_ITEMS):
+        yield items[start : start + _CHUNK_ITEMS]
+    yield []
 
 
 def state_in(chunks: Iterator[bytes]) -> State:
     """Decode a snapshot. Raise msgspec.DecodeError if it has another format version."""
     state = msgpack.decode(next(chunks), type=State)
-    holds = [*chain.from_iterable(takewhile(bool, map(_decode_holds, chunks)))]
+    holds = _read_items(chunks, _decode_holds)
     if not state.holds_have_binding_flag:
         holds = [*map(add_binding_flag, holds)]
-    memos = [*chain.from_iterable(takewhile(bool, map(_decode_memos, chunks)))]
+    memos = _read_items(chunks, _decode_memos)
     anchors = []
-    if state.anchors is not None:
-        anchors = [*chain.from_iterable(takewhile(bool, map(_decode_anchors, chunks)))]
+    if state.anchors is not None:  # a snapshot of 1.x has no chunks for anchors
+        anchors = _read_items(chunks, _decode_anchors)
     return replace(state, holds=holds, account_memos=memos, anchors=anchors, accounts=[*chunks])
+
+
+def _read_items(chunks: Iterator[bytes], decode: Callable[[bytes], list[_T]]) -> list[_T]:
+    """Consume the chunks up to and including the next empty one, and return their items."""
+    items: list[_T] = []
+    for chunk in chunks:
+        chunk_items = decode(chunk)
+        if not chunk_items:
+            break
+        items += chunk_items
+    return items

@@ -72,10 +72,10 @@ class Transactions:
         self._accounts = accounts
         self._memtable = memtable
         self.holds = OpenHolds(state.holds)
-        self.unfinished = {_key_of(each): each for each in state.transactions}
+        self.unfinished = {_key_of(begun): begun for begun in state.transactions}
         """The begun transactions without an outcome, oldest first; read-only for callers."""
         self.requests: defaultdict[IdempotencyKey, WaitingRequests] = defaultdict(WaitingRequests)
-        """The requests that await their outcomes."""
+        """The requests that await the outcomes of the begun transactions."""
 
     @property
     def appliers(self) -> dict[type, Applier]:
@@ -103,7 +103,8 @@ class Transactions:
         self, event: TransactionCompleted, sequence: int, request_number: int, context: Context
     ) -> Result:
         lines, hold = self._post_entries(event, sequence)
-        outcome = self._started(event, hold.hold_id if hold else "", sequence, context)
+        hold_id = hold.hold_id if hold else ""
+        outcome = self._started(event, hold_id, sequence, context)
         refunded = self._index_refund(event, sequence)
         row = PostingsRow(
             sequence, context.at_ms, event.transaction_id, lines, hold, outcome, refunded
@@ -116,7 +117,7 @@ class Transactions:
     ) -> Result:
         started = self._started(event, event.hold_id, sequence, context)
         outcome = replace(started, rejection=event.reason, rejected_index=event.transfer_index)
-        if event.payer_ids:
+        if event.payer_ids:  # a rejection that consumes no idempotency key has no row
             row = PostingsRow(sequence, context.at_ms, event.transaction_id, outcome=outcome)
             self._add(row, context)
         return _result(outcome, sequence, context.at_ms, request_number)
@@ -136,7 +137,8 @@ class Transactions:
     ) -> None:
         if event.sides in _WITH_DEBITS:
             self._note_step(event, Step.TRY_DEBIT)
-        if lines := self._post_held(event, sequence, _reservation_kind(event)):
+        lines = self._post_held(event, sequence, _reservation_kind(event))
+        if lines:
             self._add(PostingsRow(sequence, context.at_ms, event.transaction_id, lines), context)
 
     def _share_posted(
@@ -154,7 +156,8 @@ class Transactions:
         self, event: ShareReleased, sequence: int, _number: int, context: Context
     ) -> None:
         self._note_step(event, Step.CANCEL_DEBIT)
-        if lines := self._post_held(event, sequence, _reservation_kind(event)):
+        lines = self._post_held(event, sequence, _reservation_kind(event))
+        if lines:
             self._add(PostingsRow(sequence, context.at_ms, event.transaction_id, lines), context)
 
     def _transaction_finished(
@@ -171,9 +174,10 @@ class Transactions:
         )
         row = PostingsRow(sequence, context.at_ms, event.transaction_id, outcome=outcome)
         self._add(row, context)
-        if requests := self.requests.pop(key, None):
-            result = partial(_result, outcome, sequence, context.at_ms)
-            requests.resolve(sequence, result, context.results)
+        requests = self.requests.pop(key, None)  # requests don't survive in a snapshot
+        if requests is not None:
+            original_result = partial(_result, outcome, sequence, context.at_ms)
+            requests.resolve(sequence, original_result, context.results)
 
     def _started(
         self,
@@ -187,8 +191,15 @@ class Transactions:
         terms = event.terms
         if isinstance(terms, Refund):
             terms = terms.uncited()
-        head = (event.transaction_id, event.transfers, hold_id)
-        return TransactionState(*head, sequence, context.at_ms, balance_minor, terms=terms)
+        return TransactionState(
+            event.transaction_id,
+            event.transfers,
+            hold_id,
+            sequence,
+            context.at_ms,
+            balance_minor,
+            terms=terms,
+        )
 
     def _index_refund(
         self, event: TransactionCompleted | SharePosted, sequence: int
@@ -198,10 +209,12 @@ class Transactions:
         if not isinstance(refund, Refund):
             return ()
         totals: dict[Pair, int] = {}
-        for each, before_minor in zip(event.transfers, refund.refunded_minor, strict=True):
-            if each.from_account_id in self._accounts.numbers:
-                pair = each.to_account_id, each.from_account_id
-                totals[pair] = totals.get(pair, before_minor) + each.amount_minor
+        for leg, before_minor in zip(event.transfers, refund.refunded_minor, strict=True):
+            if (
+                leg.from_account_id in self._accounts.numbers
+            ):  # the leg's debit is in this partition
+                pair = leg.to_account_id, leg.from_account_id  # the original's payer and payee
+                totals[pair] = totals.get(pair, before_minor) + leg.amount_minor
         original = refund.from_account_id, refund.transaction_id
         for pair in totals:
             self._memtable.pending.sequence_by_key[refunded_key(original, pair)] = sequence
@@ -212,7 +225,8 @@ class Transactions:
     ) -> None:
         """Record the progress of a transaction, if this partition drives it."""
         key = (event.from_account_id, event.transaction_id)
-        if (begun := self.unfinished.get(key)) is not None:
+        begun = self.unfinished.get(key)
+        if begun is not None:
             self.unfinished[key] = replace(begun, last_step=step)
 
     # --- holds, one event each ---
@@ -220,28 +234,33 @@ class Transactions:
     def _hold_placed(
         self, event: HoldPlaced, sequence: int, request_number: int, context: Context
     ) -> Result:
-        hold = replace(_requested(event, sequence, context.at_ms), is_binding=event.is_binding)
+        hold = _requested(event, sequence, context.at_ms)
+        hold = replace(hold, is_binding=event.is_binding)
         if event.replaced is None:
             self.holds.add(hold)
             lines = self._post_held(event, sequence, Kind.HOLD, hold.memo)
             self._add(PostingsRow(sequence, context.at_ms, "", lines, hold), context)
         else:
-            self._replace(event, replace(hold, replaces=event.replaced.hold_id), context)
+            hold = replace(hold, replaces=event.replaced.hold_id)
+            self._replace_hold(event, hold, context)
         result = self._hold_result(event, None, sequence, request_number, context)
         return replace(result, is_binding=event.is_binding)
 
-    def _replace(self, event: HoldPlaced, new: Hold, context: Context) -> None:
+    def _replace_hold(self, event: HoldPlaced, new: Hold, context: Context) -> None:
         """Void a hold and place another, with a line for each even if their amounts are equal."""
-        old = replace(self.holds.pop(new.account_id, new.replaces), status=HoldStatus.VOIDED)
+        old = self.holds.pop(new.account_id, new.replaces)
+        old = replace(old, status=HoldStatus.VOIDED)
         self.holds.add(new)
-        accounts, pending = self._accounts, self._memtable.pending
+        accounts = self._accounts
         accounts.post(transaction_postings(event))
         account = accounts.numbers[new.account_id]
-        posted, held = accounts.posted_minor[account], accounts.held_minor[account]
+        posted = accounts.posted_minor[account]
+        held = accounts.held_minor[account]
         lines = [
             Line(account, _RELEASE, Kind.VOID, old.amount_minor, posted, held, "", old.memo, None),
             Line(account, _HOLD, Kind.HOLD, new.amount_minor, posted, held, "", new.memo, None),
         ]
+        pending = self._memtable.pending
         pending.sequences_of[HOLDS + account].append(new.sequence)
         pending.sequence_by_key[hold_key(old.account_id, old.hold_id)] = new.sequence
         self._add(PostingsRow(new.sequence, new.at_ms, "", lines, new, replaced=old), context)
@@ -279,7 +298,9 @@ class Transactions:
     def _release(
         self, event: HoldEvent, status: HoldStatus, kind: Kind, sequence: int, context: Context
     ) -> None:
-        hold = replace(self.holds.pop(event.account_id, event.hold_id), status=status)
+        """Close an open hold without moving money."""
+        hold = self.holds.pop(event.account_id, event.hold_id)
+        hold = replace(hold, status=status)
         lines = self._post_held(event, sequence, kind, hold.memo)
         self._add(PostingsRow(sequence, context.at_ms, "", lines, hold), context)
 
@@ -303,36 +324,54 @@ class Transactions:
 
         If there are any, the caller must add a row with a line for each of these accounts.
         """
-        accounts, postings = self._accounts, transaction_postings(event)
+        accounts = self._accounts
+        postings = transaction_postings(event)
         accounts.post(postings)
-        held: dict[int, int] = {}
+        held_changes: dict[int, int] = {}
         for posting in postings:
             if posting.held_minor:
-                account = accounts.numbers[posting.account_id or ""]
-                held[account] = held.get(account, 0) + posting.held_minor
-        for account in held:
+                account = accounts.numbers[posting.account_id or ""]  # IN_TRANSIT holds nothing
+                held_changes[account] = held_changes.get(account, 0) + posting.held_minor
+        for account in held_changes:
             self._memtable.pending.sequences_of[HOLDS + account].append(sequence)
-        return held
+        return held_changes
 
     def _post_held(
         self, event: TransactionEvent | HoldEvent, sequence: int, kind: Kind, memo: str = ""
     ) -> Sequence[Line]:
         """Post an event that moves no money, and return its lines."""
-        accounts, lines = self._accounts, []
-        for account, held_minor in self._post(event, sequence).items():
-            direction = _HOLD if held_minor > 0 else _RELEASE
-            after = (accounts.posted_minor[account], accounts.held_minor[account])
-            lines.append(Line(account, direction, kind, abs(held_minor), *after, "", memo, None))
+        accounts = self._accounts
+        held_changes = self._post(event, sequence)
+        lines = []
+        for account, change_minor in held_changes.items():
+            direction = _HOLD if change_minor > 0 else _RELEASE
+            lines.append(
+                Line(
+                    account,
+                    direction,
+                    kind,
+                    abs(change_minor),
+                    accounts.posted_minor[account],
+                    accounts.held_minor[account],
+                    "",  # no counterparty
+                    memo,
+                    None,  # no terms
+                )
+            )
         return lines
 
     def _post_entries(
         self, event: TransactionCompleted | SharePosted, sequence: int
     ) -> tuple[Sequence[Line], Hold | None]:
         """Post an event that moves money. Return its lines, and the hold that it captured."""
-        accounts, entries = self._accounts, transaction_entries(event)
+        accounts = self._accounts
+        entries = transaction_entries(event)
         numbers = [accounts.numbers[entry.account_id] for entry in entries]
+        # Each line shows its account's balance after that line, so keep the balances from before
+        # the event, and add the entries to them one by one below.
         balances = {account: accounts.posted_minor[account] for account in numbers}
         self._post(event, sequence)
+
         hold = None
         if event.capture is not None:
             hold = replace(
@@ -340,6 +379,7 @@ class Transactions:
                 status=HoldStatus.CAPTURED,
                 captured_minor=event.capture.captured_minor,
             )
+
         terms = entry_terms(event.terms)
         lines = []
         for account, entry in zip(numbers, entries, strict=True):
@@ -363,11 +403,12 @@ class Transactions:
 
     def _add(self, row: PostingsRow, context: Context) -> None:
         """Add a row, index the outcome or the hold that it ends, and report its changes."""
-        pending, hold = self._memtable.pending, row.hold
+        pending = self._memtable.pending
         pending.rows.append(row)
         if row.outcome is not None:
             pending.sequence_by_key[_key_of(row.outcome)] = row.sequence
             pending.sequences_of[OUTCOMES].append(row.sequence)
+        hold = row.hold
         if hold is not None and hold.status is not HoldStatus.OPEN:
             pending.sequence_by_key[hold_key(hold.account_id, hold.hold_id)] = row.sequence
         if context.changes is not None:
@@ -383,18 +424,30 @@ def _key_of(transaction: TransactionState) -> IdempotencyKey:
 
 
 def _reservation_kind(event: TransactionBegun | ShareReserved | ShareReleased) -> Kind:
-    """Show a transaction of one transfer as a transfer. Its debit is reserved when it begins."""
+    """Return the kind of the lines that reserve or release a transaction's funds.
+
+    A transaction of one transfer is shown as a transfer. Its only debit is reserved when it begins,
+    so a `ShareReserved` with lines always belongs to a larger transaction.
+    """
     is_single = not isinstance(event, ShareReserved) and len(event.transfers) == 1
     return Kind.TRANSFER if is_single else _TRANSACTION
 
 
 def _requested(event: HoldPlaced | HoldRejected, sequence: int, at_ms: int) -> Hold:
-    content = (event.amount_minor, event.expires_at_ms, event.memo)
-    return Hold(event.account_id, event.hold_id, sequence, at_ms, *content)
+    """Return the hold that a request asked for, as an open one."""
+    return Hold(
+        event.account_id,
+        event.hold_id,
+        sequence,
+        at_ms,
+        event.amount_minor,
+        event.expires_at_ms,
+        event.memo,
+    )
 
 
 def _result(outcome: TransactionState, sequence: int, at_ms: int, request_number: int) -> Result:
-    is_up_to = type(outcome.terms) is UpTo and outcome.rejection is None
+    is_completed_up_to = type(outcome.terms) is UpTo and outcome.rejection is None
     return Result(
         request_number=request_number,
         rejection=outcome.rejection,
@@ -405,5 +458,5 @@ def _result(outcome: TransactionState, sequence: int, at_ms: int, request_number
         coordination=outcome.coordination,
         sequences=outcome.sequences,
         transfer_index=outcome.rejected_index,
-        paid_minor=outcome.transfers[0].amount_minor if is_up_to else 0,
+        paid_minor=outcome.transfers[0].amount_minor if is_completed_up_to else 0,
     )
