@@ -1,11 +1,13 @@
 """Serves account queries: current and point-in-time state, statements, listings and totals.
 
-Current state comes straight from the in-memory projection. The history is read in lookups.
+Current state comes straight from the in-memory projection. The history is read in lookups, which
+run later and perhaps in a thread, while the projection advances. So a lookup is given `tip`, the
+sequence of the newest event when its query was served, and ignores later rows.
 """
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice, repeat
 from typing import Final
 
@@ -36,7 +38,7 @@ from contracts.totals import encode_totals
 from reader.core.changes import entries_of
 from reader.core.directory import Account
 from reader.core.projection import Projection
-from reader.core.rows import HOLDS, EntryRow, size_in_rows
+from reader.core.rows import HOLDS, NO_ACCOUNT, EntryRow, size_in_rows
 from reader.queries.history import History
 from reader.queries.lookups import FILTERED_ROWS_MAX, LOOKUP_ROWS_MAX, Lookup, Scan
 
@@ -44,7 +46,10 @@ _REWIND_SEARCHES: Final = 2
 """Searches for an account's past state: its balance and its holds."""
 
 _MISSING_HEADROOM_MINOR: Final = 2**62
-"""See `FundsResponse`."""
+"""The headroom of an account that is missing or not visible: see `FundsResponse`."""
+
+_FUNDS_TYPE: Final = np.dtype("<i8")
+"""How a `FundsResponse` encodes amounts."""
 
 
 class AccountQueryHandler:
@@ -67,14 +72,17 @@ class AccountQueryHandler:
         """Respond to a query whose required sequence has been reached."""
         if isinstance(query, StatementQuery):
             return self._statement(query)
-        tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
-        is_open = query.at_ms is not None and query.at_ms >= at_ms
-        if is_open and not (isinstance(query, EntriesQuery) and query.is_future):
-            return NotFound(self._partition, tip, Missing.LATER_EVENT)
+        tip = self._projection.cursor.tip.sequence
+        if query.at_ms is not None and query.at_ms >= self._projection.at_ms:
+            # The timestamp is not closed: no event is later, so more may still precede it.
+            accepts_open_timestamp = isinstance(query, EntriesQuery) and query.is_future
+            if not accepts_open_timestamp:
+                return NotFound(self._partition, tip, Missing.LATER_EVENT)
         if isinstance(query, TotalsQuery):
             return self._totals(query.at_ms, tip)
         if isinstance(query, AccountsQuery):
-            if query.at_ms is None and (query.at_sequence is None or query.at_sequence >= tip):
+            is_past_sequence = query.at_sequence is not None and query.at_sequence < tip
+            if query.at_ms is None and not is_past_sequence:
                 return self._list(query)
             return Scan(lambda: self._list_at(query))
         return self._one_account(query, tip)
@@ -84,16 +92,16 @@ class AccountQueryHandler:
         if account is None:
             return NotFound(self._partition, tip, Missing.ACCOUNT)
         if isinstance(query, EntriesQuery):
-            searches = tip.bit_length() if query.order == "asc" else 1  # see `entries_after`
-            rows = FILTERED_ROWS_MAX if query.is_filtered else query.limit
-            rows += searches * self._history.search_rows
-            return Lookup(lambda: self._entries_as_of(account, query, tip), rows)
-        if query.at_ms is None and (query.at_sequence is None or query.at_sequence >= tip):
+            # In ascending order, `History.entries_after` searches windows that double in size.
+            searches = tip.bit_length() if query.order == "asc" else 1
+            page_rows = FILTERED_ROWS_MAX if query.is_filtered else query.limit
+            cost_rows = page_rows + searches * self._history.search_rows
+            return Lookup(lambda: self._entries_as_of(account, query, tip), cost_rows)
+        is_past_sequence = query.at_sequence is not None and query.at_sequence < tip
+        if query.at_ms is None and not is_past_sequence:
             return self._at_tip(account, query)
-        return Lookup(
-            lambda: self._account_as_of(account, query, tip),
-            _REWIND_SEARCHES * self._history.search_rows,
-        )
+        cost_rows = _REWIND_SEARCHES * self._history.search_rows
+        return Lookup(lambda: self._account_as_of(account, query, tip), cost_rows)
 
     def _statement(self, query: StatementQuery) -> Response | Lookup:
         """Return as many of the first entries in a range as fit in a page, in whole events."""
@@ -103,7 +111,8 @@ class AccountQueryHandler:
 
         def lookup() -> Response:
             entries: list[Entry] = []
-            after, until = max(query.after_sequence, 0), query.min_sequence
+            after = max(query.after_sequence, 0)
+            until = query.min_sequence
             for row in self._history.entries_after(account.number, after, until, PAGE_ENTRIES_MAX):
                 added = entries_of(account.number, row, self._accounts.account_ids)
                 if len(entries) + len(added) > PAGE_ENTRIES_MAX:
@@ -113,30 +122,79 @@ class AccountQueryHandler:
 
         return Lookup(lookup, PAGE_ENTRIES_MAX + self._history.search_rows)
 
+    def _at_tip(self, account: Account, query: AccountQuery | AccountsQuery) -> AccountResponse:
+        """Return an account's current state.
+
+        The response to a query for a sequence must be repeatable, so it omits what was spent.
+        """
+        projection = self._projection
+        response = self._account_response(account, projection.cursor.tip.sequence, projection.at_ms)
+        if account.settings.limits.spending is None or query.at_sequence is not None:
+            return response
+        account_id = self._accounts.account_ids[account.number]
+        window = self._accounts.spending.windows[account_id]
+        spent_minor = window.spent_at(projection.at_ms)
+        return replace(response, spent_minor=spent_minor, spent_until_ms=window.ends_ms)
+
+    def _totals(self, at_ms: int, tip: int) -> TotalsResponse | Lookup:
+        fork = self._projection.lineage.fork
+        if fork is not None and at_ms < fork.tip.at_ms:
+            return TotalsResponse({})  # the parent responds for the inherited past
+        currencies = [*self._accounts.currencies]
+
+        def lookup() -> TotalsResponse:
+            totals = self._history.totals_at(at_ms, tip, len(currencies))
+            encoded = map(encode_totals, totals)
+            # The newest currencies may not have been in use at that time, and then have no totals.
+            return TotalsResponse(dict(zip(currencies, encoded, strict=False)))
+
+        searches = 1 + len(currencies)
+        return Lookup(lookup, searches * self._history.search_rows)
+
+    # --- funds ---
+
     def funds(self, query: FundsQuery) -> FundsResponse:
-        """Return what many accounts can pay and receive now."""
-        accounts, ids = self._accounts, query.account_ids.split(" ")
-        numbers = np.fromiter(map(accounts.numbers.get, ids, repeat(-1)), np.int64, len(ids))
-        found = np.flatnonzero(numbers >= 0)
-        if query.owner is not None:
-            owners = map(accounts.current_owner, numbers[found].tolist())
-            found = found[np.fromiter(map(query.owner.__eq__, owners), np.bool_, len(found))]
-        available, is_visible = np.zeros(len(ids), "<i8"), np.zeros(len(ids), np.bool_)
-        headroom = np.full(len(ids), _MISSING_HEADROOM_MINOR, "<i8")
-        available[found], headroom[found] = accounts.funds_and_headroom(numbers[found])
-        allowance, is_visible[found] = np.full(len(ids), AMOUNT_MINOR_MAX, "<i8"), True
+        """Return what many accounts can pay and receive now, as columns in the order of the ids."""
+        accounts = self._accounts
+        ids = query.account_ids.split(" ")
+        count = len(ids)
+        # This is `accounts.numbers.get(account_id, NO_ACCOUNT)` for each id, without a Python loop.
+        numbers = np.fromiter(map(accounts.numbers.get, ids, repeat(NO_ACCOUNT)), np.int64, count)
+        visible = self._visible_indexes(numbers, query.owner)
+        is_visible = np.zeros(count, np.bool_)
+        is_visible[visible] = True
+
+        # Start with the values for a missing account, and fill in those of the visible ones.
+        available = np.zeros(count, _FUNDS_TYPE)
+        headroom = np.full(count, _MISSING_HEADROOM_MINOR, _FUNDS_TYPE)
+        allowance = np.full(count, AMOUNT_MINOR_MAX, _FUNDS_TYPE)
+        available[visible], headroom[visible] = accounts.funds_and_headroom(numbers[visible])
+
         if accounts.current_limits:
             self._apply_limits(numbers, headroom, allowance)
+            # Any caller may learn what a maximum balance leaves (see `FundsResponse`), but not what
+            # a spending limit leaves.
             allowance[~is_visible] = AMOUNT_MINOR_MAX
         return FundsResponse(
             available.tobytes(), headroom.tobytes(), allowance.tobytes(), is_visible.tobytes()
         )
 
+    def _visible_indexes(self, numbers: Numbers, owner: str | None) -> Numbers:
+        """Return the indexes in `numbers` of the accounts that exist, and have `owner` if given."""
+        existing = np.flatnonzero(numbers != NO_ACCOUNT)
+        if owner is None:
+            return existing
+        owners = map(self._accounts.current_owner, numbers[existing].tolist())
+        is_owned = np.fromiter(map(owner.__eq__, owners), np.bool_, len(existing))
+        return existing[is_owned]
+
     def _apply_limits(self, numbers: Numbers, headroom: Numbers, allowance: Numbers) -> None:
-        """Lower the headroom and the allowance of those accounts that have limits."""
-        accounts, at_ms = self._accounts, self._projection.at_ms
+        """Lower, in place, the headroom and the allowance of those accounts that have limits."""
+        accounts = self._accounts
+        at_ms = self._projection.at_ms
         for index, number in enumerate(numbers.tolist()):
-            if (limits := accounts.current_limits.get(number)) is None:
+            limits = accounts.current_limits.get(number)
+            if limits is None:
                 continue
             if limits.max_balance_minor is not None:
                 used_minor = accounts.posted_minor[number] + accounts.incoming_minor[number]
@@ -146,82 +204,74 @@ class AccountQueryHandler:
             if left_minor is not None:
                 allowance[index] = max(left_minor, 0)
 
-    def _list(self, query: AccountsQuery) -> AccountsResponse:
-        limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
-        ids = islice(self._directory.ids_after(query.after_account_id, query.owner), limit)
-        accounts = ((each, self._directory.account(each)) for each in ids)
-        return AccountsResponse(
-            {each: self._at_tip(account, query) for each, account in accounts if account}
-        )
+    # --- listings ---
 
-    def _at_tip(self, account: Account, query: AccountQuery | AccountsQuery) -> AccountResponse:
-        """Return an account's current state. A query for a sequence is repeatable: no `spent`."""
-        projection = self._projection
-        response = self._account_response(account, projection.cursor.tip.sequence, projection.at_ms)
-        if account.settings.limits.spending is None or query.at_sequence is not None:
-            return response
-        window = self._accounts.spending.windows[self._accounts.account_ids[account.number]]
-        spent_minor = window.spent_at(projection.at_ms)
-        return replace(response, spent_minor=spent_minor, spent_until_ms=window.ends_ms)
+    def _list(self, query: AccountsQuery) -> AccountsResponse:
+        """List accounts in their current state."""
+        ids = self._directory.ids_after(query.after_account_id, query.owner)
+        page: dict[str, AccountResponse] = {}
+        for account_id in islice(ids, _page_size(query)):
+            account = self._directory.account(account_id)
+            if account is not None:
+                page[account_id] = self._at_tip(account, query)
+        return AccountsResponse(page)
 
     async def _list_at(self, query: AccountsQuery) -> AccountsResponse | Lookup:
         """List the accounts that were open at a closed timestamp or sequence, as they were then."""
-        limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
-        at_ms, at_sequence = query.at_ms, query.at_sequence or 0
-        opened_count = (
-            bisect_right(self._accounts.opened_sequence, at_sequence)
-            if at_ms is None
-            else bisect_right(self._accounts.opened_at_ms, at_ms)
-        )
-        ids: list[str] = []
-        after, numbers = query.after_account_id, self._accounts.numbers
-        while len(ids) < min(limit, opened_count):
-            candidates = [*islice(self._directory.ids_after(after, query.owner), PAGE_ENTRIES_MAX)]
-            if not candidates:
-                break
-            ids += (each for each in candidates if numbers[each] < opened_count)
-            after = candidates[-1]
-            await asyncio.sleep(0)  # noqa: TID251  # yields: it may skip a million newer accounts
-        accounts = [(each, now) for each in ids[:limit] if (now := self._directory.account(each))]
-        tip, rows = (
-            self._projection.cursor.tip.sequence,
-            _REWIND_SEARCHES * self._history.search_rows,
-        )
-        count = max(LOOKUP_ROWS_MAX // rows, 1)
+        current_accounts = []
+        for account_id in await self._ids_open_at(query):
+            account = self._directory.account(account_id)
+            if account is not None:
+                current_accounts.append((account_id, account))
+        tip = self._projection.cursor.tip.sequence
 
-        def rewound(page: dict[str, AccountResponse]) -> AccountsResponse | Lookup:
+        # Rewinding a whole page may cost too much for one lookup. So each lookup rewinds some of
+        # the accounts, and returns the lookup that continues with the others.
+        rows_per_account = _REWIND_SEARCHES * self._history.search_rows
+        accounts_per_lookup = max(LOOKUP_ROWS_MAX // rows_per_account, 1)
+
+        def continue_after(page: dict[str, AccountResponse]) -> AccountsResponse | Lookup:
             """Return the page if it is complete, or else the lookup that extends it."""
-            part = accounts[len(page) : len(page) + count]
+            next_accounts = current_accounts[len(page) : len(page) + accounts_per_lookup]
+            if not next_accounts:
+                return AccountsResponse(page)
 
             def lookup() -> AccountsResponse | Lookup:
-                sequence = at_sequence if at_ms is None else self._history.sequence_at(at_ms, tip)
-                then_ms = self._history.time_of(sequence)
-                added = {
-                    each: self._account_response(
-                        self._rewind(now, sequence, tip), sequence, then_ms
-                    )
-                    for each, now in part
-                }
-                return rewound(page | added)
+                added = self._accounts_as_of(next_accounts, query, tip)
+                return continue_after(page | added)  # a new dict, because a lookup may run twice
 
-            return Lookup(lookup, rows * len(part)) if part else AccountsResponse(page)
+            return Lookup(lookup, rows_per_account * len(next_accounts))
 
-        return rewound({})
+        return continue_after({})
 
-    def _totals(self, at_ms: int, tip: int) -> TotalsResponse | Lookup:
-        if (fork := self._projection.lineage.fork) and at_ms < fork.tip.at_ms:
-            return TotalsResponse({})  # the parent responds for the inherited past
-        currencies = [*self._accounts.currencies]
+    async def _ids_open_at(self, query: AccountsQuery) -> list[str]:
+        """Return a page of ids of the accounts that were open at the query's time or sequence."""
+        # Accounts are numbered in the order of their opening, so those that were open at that
+        # point have the numbers below `opened_count`.
+        if query.at_ms is None:
+            opened_count = bisect_right(self._accounts.opened_sequence, query.at_sequence or 0)
+        else:
+            opened_count = bisect_right(self._accounts.opened_at_ms, query.at_ms)
 
-        def lookup() -> TotalsResponse:
-            totals = self._history.totals_at(at_ms, tip, len(currencies))
-            return TotalsResponse(dict(zip(currencies, map(encode_totals, totals), strict=False)))
-
-        return Lookup(lookup, self._history.search_rows * (1 + len(currencies)))
+        limit = _page_size(query)
+        numbers = self._accounts.numbers
+        ids: list[str] = []
+        after_id = query.after_account_id
+        while len(ids) < min(limit, opened_count):
+            later_ids = self._directory.ids_after(after_id, query.owner)
+            candidates = list(islice(later_ids, PAGE_ENTRIES_MAX))
+            if not candidates:
+                break
+            ids += (candidate for candidate in candidates if numbers[candidate] < opened_count)
+            after_id = candidates[-1]
+            # The scan may have to skip a million newer accounts, so let other tasks run.
+            await asyncio.sleep(0)  # noqa: TID251
+        return ids[:limit]
 
     # --- in lookups, which may run in a thread ---
 
     def _account_as_of(self, account: Account, query: AccountQuery, tip: int) -> Response:
+        """Return an account as of the query's timestamp or sequence, whichever is earlier."""
         sequence = tip
         if query.at_ms is not None:
             sequence = self._history.sequence_at(query.at_ms, tip)
@@ -229,18 +279,36 @@ class AccountQueryHandler:
             sequence = min(sequence, query.at_sequence)
         if sequence < account.opened_sequence:
             return NotFound(self._partition, max(sequence, 0), Missing.TIMESTAMP)
-        then = self._rewind(account, sequence, tip)
-        return self._account_response(then, sequence, self._history.time_of(sequence))
+        rewound = self._rewind(account, sequence, tip)
+        return self._account_response(rewound, sequence, self._history.time_of(sequence))
+
+    def _accounts_as_of(
+        self, accounts: Sequence[tuple[str, Account]], query: AccountsQuery, tip: int
+    ) -> dict[str, AccountResponse]:
+        """Return accounts by id as of the query's timestamp, or else as of its sequence."""
+        if query.at_ms is None:
+            sequence = query.at_sequence or 0
+        else:
+            sequence = self._history.sequence_at(query.at_ms, tip)
+        at_ms = self._history.time_of(sequence)
+        responses = {}
+        for account_id, account in accounts:
+            rewound = self._rewind(account, sequence, tip)
+            responses[account_id] = self._account_response(rewound, sequence, at_ms)
+        return responses
 
     def _rewind(self, account: Account, sequence: int, tip: int) -> Account:
         """Return an account as of a sequence, given its state at the tip.
 
         Only what has changed since is looked up, so a recent sequence needs no old segments.
         """
-        history, number = self._history, account.number
+        history = self._history
+        number = account.number
         if account.settings.sequence > sequence:
             settings = history.settings_at(number, sequence)
-            account = replace(account, settings=settings or self._accounts.opening_settings(number))
+            if settings is None:
+                settings = self._accounts.opening_settings(number)
+            account = replace(account, settings=settings)
             if number in self._directory.memos:
                 account = replace(account, memo=history.memo_at(number, sequence))
         if history.has_changed(number, sequence, tip):
@@ -269,13 +337,16 @@ class AccountQueryHandler:
     def _entries_as_of(self, account: Account, query: EntriesQuery, tip: int) -> Response:
         """Return a page of the statement as of the query's timestamp, or else as of the tip."""
         sequence = tip if query.at_ms is None else self._history.sequence_at(query.at_ms, tip)
-        limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
+        limit = _page_size(query)
+        # An entry beyond the limit shows that another page follows.
         entries, cursor = self._entries(account.number, query, sequence, limit + 1)
-        page, rest = entries[:limit], entries[limit:]
-        if rest:
+        page = entries[:limit]
+        surplus = entries[limit:]
+        if surplus:
+            # One event can have several entries, so the page may end in the middle of an event.
             last = page[-1]
-            remaining = sum(entry.sequence == last.sequence for entry in rest)
-            cursor = EventCursor(last.sequence, last.at_ms, remaining)
+            rest_of_event = [entry for entry in surplus if entry.sequence == last.sequence]
+            cursor = EventCursor(last.sequence, last.at_ms, remaining=len(rest_of_event))
         return EntriesResponse(self._partition, sequence, account.currency, page, cursor)
 
     def _entries(
@@ -285,41 +356,69 @@ class AccountQueryHandler:
 
         If a filter reaches FILTERED_ROWS_MAX first, also return the last event that it examined.
         """
+        ids = self._accounts.account_ids
+        from_ms = query.from_ms or 0
+        is_filtered = query.is_filtered
+        is_descending = query.order == "desc"
+        rows_max = FILTERED_ROWS_MAX if is_filtered else count
+        # The event in the middle of which the previous page ended, if it did.
+        resumed_sequence = query.before_sequence if query.remaining > 0 else None
+
         entries: list[Entry] = []
-        ids, from_ms = self._accounts.account_ids, query.from_ms or 0
-        is_filtered, is_descending, examined = query.is_filtered, query.order == "desc", 0
-        resumed = query.before_sequence if query.remaining > 0 else None
-        for row in self._rows(account, query, tip, FILTERED_ROWS_MAX if is_filtered else count):
+        examined_rows = 0
+        for row in self._rows(account, query, tip, rows_max):
             if row.at_ms < from_ms:
                 break
-            added = entries_of(account, row, ids)
+            row_entries = entries_of(account, row, ids)
             if is_filtered:
-                added = [entry for entry in added if _matches(entry, query)]
-                examined += size_in_rows(row)
+                row_entries = [entry for entry in row_entries if _matches(entry, query)]
+                examined_rows += size_in_rows(row)
             if is_descending:
-                added.reverse()
-            if row.sequence == resumed:
-                del added[: -query.remaining]
-            entries += added
+                row_entries.reverse()
+            if row.sequence == resumed_sequence:
+                row_entries = row_entries[-query.remaining :]
+            entries += row_entries
             if len(entries) >= count:
                 break
-            if examined >= FILTERED_ROWS_MAX:
+            if examined_rows >= FILTERED_ROWS_MAX:
                 return entries, EventCursor(row.sequence, row.at_ms)
         return entries, None
 
     def _rows(self, account: int, query: EntriesQuery, tip: int, count: int) -> Iterator[EntryRow]:
-        """Yield up to `count` rows of an account in the query's order, from its cursor on."""
-        cursor, is_mid_event = query.before_sequence, query.remaining > 0
+        """Yield up to `count` rows of an account in the query's order, from its cursor on.
+
+        The cursor's own row is included only if the previous page ended in the middle of it.
+        """
+        cursor = query.before_sequence
+        is_mid_event = query.remaining > 0
         if query.order == "desc":
-            before = tip + 1 if cursor is None or cursor > tip else cursor + is_mid_event
+            if cursor is None or cursor > tip:
+                before = tip + 1
+            elif is_mid_event:
+                before = cursor + 1
+            else:
+                before = cursor
             return self._history.entries_before(account, before, count)
-        after = 0 if cursor is None else max(cursor - is_mid_event, 0)
+
+        if cursor is None:
+            after = 0
+        elif is_mid_event:
+            after = max(cursor - 1, 0)
+        else:
+            after = max(cursor, 0)
         if query.from_ms is not None:
-            after = max(after, self._history.sequence_at(query.from_ms - 1, tip))
+            last_excluded = self._history.sequence_at(query.from_ms - 1, tip)
+            after = max(after, last_excluded)
         return self._history.entries_after(account, after, tip, count)
 
 
+def _page_size(query: AccountsQuery | EntriesQuery) -> int:
+    """Return the query's limit, clamped to what a page can hold."""
+    return min(max(query.limit, 1), PAGE_ENTRIES_MAX)
+
+
 def _matches(entry: Entry, query: EntriesQuery) -> bool:
+    """Return whether an entry passes the query's filters. A filter that is None passes all."""
     direction = "debit" if entry.amount_minor < 0 else "credit"
     is_with_counterparty = query.counterparty_id in {None, entry.counterparty_id}
     return is_with_counterparty and query.direction in {None, direction}

@@ -2,6 +2,10 @@
 
 Each lookup searches the memtable first and the segments second. Rows only ever move in that
 direction, so a lookup from any thread misses none.
+
+Most lookups take two steps: they ask the index for the sequences under a row key (see
+`reader.core.rows`), and then read the rows with those sequences. An `account` is an account's
+number, which is also the row key of its statement.
 """
 
 from bisect import bisect_left
@@ -49,6 +53,7 @@ from reader.core.rows import (
 )
 
 _SEARCH_ROWS_MIN: Final = 8
+"""The fixed part of a search's cost, as a number of rows read."""
 
 _FIRST_STRIDE: Final = 256
 """Events after a debit among which its settlement is looked for first."""
@@ -74,7 +79,7 @@ class History:
         A search may visit every part, and small batches can leave over a thousand in the memtable.
         """
         rows = _SEARCH_ROWS_MIN + self._memtable.part_count
-        with suppress(CorruptFileError):  # the search reports it
+        with suppress(CorruptFileError):  # the search itself will report the damage
             rows += len(self._files.segments)
         return rows
 
@@ -90,45 +95,53 @@ class History:
 
         Rows are only read when they are needed, so a caller may stop early.
         """
-        found = self._search(account, sequence, limit)
-        return chain.from_iterable(rows_in(*each, entry_row_of) for each in found)
+        hits = self._search(account, sequence, limit)
+        return chain.from_iterable(
+            rows_in(part, sequences, entry_row_of) for part, sequences in hits
+        )
 
     def entries_after(self, account: int, after: int, until: int, limit: int) -> Iterator[EntryRow]:
-        """Yield the first `limit` of those rows in (after, until], oldest first.
+        """Yield the first `limit` rows of an account's statement in (after, until], oldest first.
 
-        The index is read newest first, so this advances in windows that it widens while they fit.
+        The index yields the newest sequences of a range, not the oldest. So this advances through
+        windows that are small enough to be read whole.
         """
-        found: list[int] = []
+        ascending: list[int] = []
         stride = limit
-        while after < until and len(found) < limit:
+        while after < until and len(ascending) < limit:
             end = min(after + stride, until)
-            window = self._sequences(account, end + 1, limit + 1, after)
-            if len(window) > limit:
+            window = self._sequences(account, before=end + 1, count=limit + 1, after=after)
+            if len(window) > limit:  # its oldest rows may be cut off, so try again with half
                 stride = (end - after) // 2
             else:
-                found += reversed(window)
-                after, stride = end, 2 * stride
-        return self._rows(found[:limit], entry_row_of)
+                ascending += reversed(window)
+                after = end
+                stride *= 2
+        return self._rows(ascending[:limit], entry_row_of)
 
     def posted_at(self, account: int, sequence: int) -> int:
         """Return an account's posted balance after a sequence, in minor units."""
-        newest = self._sequences(account, sequence + 1, 1)
-        return self._entry(newest[0]).balance_of(account) if newest else 0
+        newest = self._newest(account, sequence)
+        if newest is None:
+            return 0
+        return self._entry(newest).balance_of(account)
 
     def held_at(self, account: int, sequence: int) -> int:
         """Return the amount on hold after a sequence, in minor units."""
-        newest = self._sequences(HOLDS + account, sequence + 1, 1)
-        if not newest:
+        newest = self._newest(HOLDS + account, sequence)
+        if newest is None:
             return 0
-        row = self._row(newest[0])
-        assert isinstance(row, StepRow | PostingsRow)
-        return (row if isinstance(row, StepRow) else row.last_line(account)).held_minor
+        row = self._row(newest)
+        if isinstance(row, StepRow):
+            return row.held_minor
+        assert isinstance(row, PostingsRow)
+        return row.last_line(account).held_minor
 
     def _settings_row(self, account: int, sequence: int) -> SettingsRow | None:
-        newest = self._sequences(SETTINGS + account, sequence + 1, 1)
-        if not newest:
+        newest = self._newest(SETTINGS + account, sequence)
+        if newest is None:
             return None
-        row = self._row(newest[0])
+        row = self._row(newest)
         assert isinstance(row, SettingsRow)
         return row
 
@@ -152,45 +165,45 @@ class History:
 
     def was_owner(self, owner: str, account: int, opening: AccountSettings, sequence: int) -> bool:
         """Return whether a client owned an account at a sequence, given its opening settings."""
-        # A rejection may be older than the account, and then it had no owner.
         settings = self.settings_at(account, sequence) or opening
+        # The sequence may be that of a rejection from before the account existed or had an owner.
         return settings.owner == owner and sequence > opening.sequence
 
     def owners(self, account: int, tip: int, limit: int) -> set[str]:
         """Return the owners in an account's newest `limit` changes of settings."""
-        rows = self._rows(self._sequences(SETTINGS + account, tip + 1, limit)[::-1], row_of)
+        newest_first = self._sequences(SETTINGS + account, before=tip + 1, count=limit)
+        rows = self._rows(newest_first[::-1], row_of)
         return {row.owner for row in rows if isinstance(row, SettingsRow)}
 
     def has_changed(self, key: int, after: int, tip: int) -> bool:
         """Return whether there is a row under a key in (after, tip]. It reads only newer parts."""
-        return after < tip and bool(self._sequences(key, tip + 1, 1, after))
+        return after < tip and self._newest(key, tip, after) is not None
 
     def changes(self, account: int, after: int, tip: int, limit: int) -> list[EntryRow] | None:
         """Return the rows in (after, tip] that changed an account's balance or holds.
 
         They are ordered oldest first. Return None if there are more than `limit`.
         """
-        found = {
-            sequence
-            for key in (account, HOLDS + account)
-            for sequence in self._sequences(key, tip + 1, limit + 1, after)
-        }
-        if len(found) > limit:
+        sequences: set[int] = set()  # one row may be under both keys
+        for key in (account, HOLDS + account):
+            sequences.update(self._sequences(key, before=tip + 1, count=limit + 1, after=after))
+        if len(sequences) > limit:
             return None
-        return [*self._rows(sorted(found), entry_row_of)]
+        return [*self._rows(sorted(sequences), entry_row_of)]
 
     def held_changes_before(
         self, account: int, sequence: int, limit: int
     ) -> Iterator[StepRow | PostingsRow]:
         """Yield up to `limit` rows that changed an account's amount on hold, newest first."""
-        found = self._search(HOLDS + account, sequence, limit)
-        rows = chain.from_iterable(rows_in(*each, row_of) for each in found)
+        hits = self._search(HOLDS + account, sequence, limit)
+        rows = chain.from_iterable(rows_in(part, sequences, row_of) for part, sequences in hits)
         return cast("Iterator[StepRow | PostingsRow]", rows)
 
     def ended_hold(self, account_id: str, hold_id: str) -> PostingsRow | None:
         """Return the row that closed or rejected a hold, if there is one."""
         key = hold_key(account_id, hold_id)
-        if (sequence := self._find_keys([key]).get(key)) is None:
+        sequence = self._find_keys([key]).get(key)
+        if sequence is None:
             return None
         row = self._row(sequence)
         assert isinstance(row, PostingsRow)
@@ -200,20 +213,24 @@ class History:
 
     def outcome(self, key: IdempotencyKey) -> OutcomeRow | None:
         """Return the outcome of the transfer with this idempotency key, if it has one."""
-        return next(iter(self.outcomes([key])), None)
+        rows = self.outcomes([key])
+        return rows[0] if rows else None
 
     def outcomes(self, keys: Sequence[IdempotencyKey]) -> list[OutcomeRow]:
         """Return the outcomes for these idempotency keys, in order, skipping keys without one."""
-        found = self._find_keys(keys)
-        return [self._outcome(found[key]) for key in keys if key in found]
+        sequence_by_key = self._find_keys(keys)
+        return [self._outcome(sequence_by_key[key]) for key in keys if key in sequence_by_key]
 
     def refunded(
         self, original: IdempotencyKey, pairs: Sequence[Pair]
     ) -> tuple[tuple[Pair, int], ...]:
         """Return each pair of a payment's accounts with what its payee has refunded so far."""
-        found = self._find_keys([refunded_key(original, pair) for pair in pairs])
+        sequence_by_key = self._find_keys([refunded_key(original, pair) for pair in pairs])
+        sequences = sorted(set(sequence_by_key.values()))
+        # A refund's row has the new totals of all its pairs. The rows come oldest first, so the
+        # newest total of each pair wins.
         totals: dict[Pair, int] = {}
-        for row in self._rows(sorted({*found.values()}), row_of):  # a later total replaces one
+        for row in self._rows(sequences, row_of):
             assert isinstance(row, PostingsRow)
             totals.update(row.refunded)
         return tuple((pair, totals.get(pair, 0)) for pair in pairs)
@@ -227,16 +244,24 @@ class History:
 
     def credit_steps(self, key: IdempotencyKey) -> list[StepRow]:
         """Return the payee's steps of a transfer, oldest first."""
-        found = self._find_keys([credit_key(*key, step) for step in CREDIT_STEPS])
-        return [self._step(sequence) for sequence in sorted(found.values())]
+        sequence_by_key = self._find_keys([credit_key(*key, step) for step in CREDIT_STEPS])
+        return [self._step(sequence) for sequence in sorted(sequence_by_key.values())]
 
     def outcomes_between(
         self, after: int, before: int, limit: int, skipped: Numbers
     ) -> list[OutcomeRow]:
-        """Return the newest outcomes in (after, before), newest first, except for `skipped`."""
-        found = np.array(self._sequences(OUTCOMES, before, limit + len(skipped), after), np.int64)
-        wanted = found[~np.isin(found, skipped)][:limit].tolist()
-        return cast("list[OutcomeRow]", [*self._rows(wanted[::-1], row_of)][::-1])
+        """Return the newest `limit` outcomes in (after, before), newest first.
+
+        Leave out those whose sequences are in `skipped`.
+        """
+        count = limit + len(skipped)  # enough even if all the skipped ones are among them
+        candidates = np.array(self._sequences(OUTCOMES, before, count, after), np.int64)
+        is_skipped = np.isin(candidates, skipped)
+        wanted = candidates[~is_skipped]
+        newest_first = wanted[:limit].tolist()
+        rows = list(self._rows(newest_first[::-1], row_of))  # `_rows` takes ascending sequences
+        rows.reverse()
+        return cast("list[OutcomeRow]", rows)
 
     def transfer_at(self, sequence: int) -> TransferRow:
         """Return the row of a debit into an outbox, or of a return."""
@@ -249,15 +274,19 @@ class History:
 
         This is an exponential search (Bentley and Yao, 1976), as the settlement is usually near.
         """
-        low, high, stride = debit.sequence, tip, _FIRST_STRIDE  # it is in (low, high]
+        # The settlement's sequence is always in (low, high].
+        low = debit.sequence
+        high = tip
+        stride = _FIRST_STRIDE
         while low < high:
             middle = min(low + stride, (low + high + 1) // 2)
-            newest = self._sequences(SETTLEMENTS + debit.receiver, middle + 1, 1, low)
-            row = self._row(newest[0]) if newest else None
+            newest = self._newest(SETTLEMENTS + debit.receiver, middle, after=low)
+            row = None if newest is None else self._row(newest)
             assert row is None or isinstance(row, SettlementRow)
-            if row is None or row.last_debit < debit.sequence:
-                low, stride = middle, 2 * stride
-            elif row.first_debit > debit.sequence:
+            if row is None or row.last_debit < debit.sequence:  # still unsettled at `middle`
+                low = middle
+                stride *= 2
+            elif row.first_debit > debit.sequence:  # settled before this row
                 high = row.sequence - 1
             else:
                 return row
@@ -271,79 +300,99 @@ class History:
 
     def sequence_at(self, at_ms: int, tip: int) -> int:
         """Return the last sequence at or before a time, 0 if there is none."""
-        later = tip + 1
+        first_later = tip + 1  # the oldest event after `at_ms` that has been found so far
         for part in self.parts():
-            first = part.first_after(at_ms)
-            if first is not None:
-                later = min(first, later)
-            if first != part.first_sequence:
-                break  # older parts have earlier times only
-        return later - 1
+            first_in_part = part.first_after(at_ms)
+            if first_in_part is not None:
+                first_later = min(first_in_part, first_later)
+            if first_in_part != part.first_sequence:
+                break  # this part begins by `at_ms`, so the older parts have no later event
+        return first_later - 1
 
     def totals_at(self, at_ms: int, tip: int, currency_count: int) -> list[Totals]:
         """Return the totals at a closed timestamp, for the currencies that were in use by then."""
+        # The totals with which a timestamp ends are recorded when the next one begins, and only
+        # for the currencies whose totals have changed.
         next_sequence = self.sequence_at(at_ms, tip) + 1
         assert next_sequence <= tip, "a later event has recorded the totals"
         totals: list[Totals] = []
-        for number in range(currency_count):
-            newest = self._sequences(TOTALS + number, next_sequence + 1, 1)
-            if not newest:
+        for currency in range(currency_count):
+            newest = self._newest(TOTALS + currency, next_sequence)
+            if newest is None:
                 break  # currencies are numbered in order of first use
-            totals.append(decode_totals(self._timestamp_row(newest[0]).totals[number]))
+            row = self._timestamp_row(newest)
+            totals.append(decode_totals(row.totals[currency]))
         return totals
 
     # --- internals ---
 
     def _timestamp_row(self, sequence: int) -> TimestampRow:
         """Return the row that precedes the first event of a timestamp, given that event."""
+        # `_row` would return the event's own row, which has the same sequence. So search by time.
         before_ms = self.time_of(sequence) - 1
         for part in self.parts():
+            # The columns of a batch have no timestamp rows.
             if part.first_sequence <= sequence and isinstance(part, EventRows | Segment):
-                found = part.row_after(before_ms)
-                row = found if found is None or isinstance(found, Row) else row_of(found)
+                row = part.row_after(before_ms)
+                if row is not None and not isinstance(row, Row):  # a segment's rows are encoded
+                    row = row_of(row)
                 if isinstance(row, TimestampRow) and row.sequence == sequence:
                     return row
         raise CorruptFileError(f"the timestamp row of sequence {sequence} is missing")
 
+    def _newest(self, key: int, until: int, after: int = 0) -> int | None:
+        """Return the newest sequence under `key` in (after, until], None if there is none."""
+        for _part, sequences in self._search(key, until + 1, 1, after):
+            return sequences[0]
+        return None
+
     def _sequences(self, key: int, before: int, count: int, after: int = 0) -> list[int]:
         """Return up to `count` sequences under `key` in (after, before), newest first."""
-        return [each for _, found in self._search(key, before, count, after) for each in found]
+        hits = self._search(key, before, count, after)
+        return [sequence for _part, sequences in hits for sequence in sequences]
 
     def _search(
         self, key: int, before: int, count: int, after: int = 0
     ) -> Iterator[tuple[Part, list[int]]]:
         """Yield the same as `_sequences` part by part, each part with its sequences."""
         for part in self.parts():
-            first = part.first_sequence
-            if first >= before:
+            first_sequence = part.first_sequence
+            if first_sequence >= before:
                 continue
-            if found := part.sequences(key, after, before, count):
-                yield part, found
-                count -= len(found)
-                before = found[-1]  # these rows may have moved to the next part
-            if not count or first <= after + 1:
+            sequences = part.sequences(key, after, before, count)
+            if sequences:
+                yield part, sequences
+                count -= len(sequences)
+                # After a flush, the same rows may come again in a segment, so continue below them.
+                before = sequences[-1]
+            if not count or first_sequence <= after + 1:  # enough, or older parts are out of range
                 break
 
     def _rows(self, sequences: list[int], decode: Callable[[StoredRow], _R]) -> Iterator[_R]:
         """Yield the rows with these ascending sequences, which come from an index."""
-        found: list[Iterable[_R]] = []
+        # The parts come newest first, so each takes its sequences from the end of the list.
+        rows_by_part: list[Iterable[_R]] = []
         parts = self.parts()
-        while sequences:
-            if (part := next(parts, None)) is None:
-                raise CorruptFileError(f"no row with the sequence {sequences[-1]} is known")
-            at = bisect_left(sequences, part.first_sequence)
-            if at < len(sequences):
-                found.append(rows_in(part, sequences[at:], decode))
-                sequences = sequences[:at]
-        return chain.from_iterable(reversed(found))
+        missing = sequences
+        while missing:
+            part = next(parts, None)
+            if part is None:
+                raise CorruptFileError(f"no row with the sequence {missing[-1]} is known")
+            older_count = bisect_left(missing, part.first_sequence)
+            if older_count < len(missing):
+                rows_by_part.append(rows_in(part, missing[older_count:], decode))
+                missing = missing[:older_count]
+        return chain.from_iterable(reversed(rows_by_part))
 
     def _row(self, sequence: int) -> AnyRow:
         """Return the newest row up to a sequence."""
         for part in self._memtable.parts:
-            if (row := part.until(sequence)) is not None:
+            row = part.until(sequence)
+            if row is not None:
                 return row
         for segment in reversed(self._files.segments):
-            if (stored := segment.until(sequence)) is not None:
+            stored = segment.until(sequence)
+            if stored is not None:
                 return row_of(stored)
         raise CorruptFileError(f"no row up to sequence {sequence} is known")
 
@@ -365,13 +414,15 @@ class History:
     def _find_keys(self, keys: Sequence[IdempotencyKey]) -> dict[IdempotencyKey, int]:
         """Return the sequences of those keys that have been used; the newest, if several."""
         wanted = self._by_fingerprint(keys)
-        found: dict[IdempotencyKey, int] = {}
+        sequence_by_key: dict[IdempotencyKey, int] = {}
         for part in self._memtable.parts:
-            found = part.find_keys(wanted) | found
-        others = [fingerprint for fingerprint, key in wanted.items() if key not in found]
-        for fingerprint, record in self._files.find(others).items():
-            found[wanted[fingerprint]] = int.from_bytes(record[KEY_BYTES:], "big")
-        return found
+            # The right operand wins, and it comes from the newer parts.
+            sequence_by_key = part.find_keys(wanted) | sequence_by_key
+        missing = [fingerprint for fingerprint, key in wanted.items() if key not in sequence_by_key]
+        for fingerprint, record in self._files.find(missing).items():
+            key = wanted[fingerprint]
+            sequence_by_key[key] = int.from_bytes(record[KEY_BYTES:], "big")  # see `records_of`
+        return sequence_by_key
 
     def _by_fingerprint(self, keys: Sequence[IdempotencyKey]) -> dict[bytes, IdempotencyKey]:
         sums = self._memtable.fingerprints.of_keys(keys)
@@ -396,15 +447,17 @@ def store(
     Rows of single events are slow to process, so `pause` is called between slices of them.
     """
     rows: list[Rows] = []
-    entries = [NO_KEYS]
+    entries = [NO_KEYS]  # blocks of index entries, each of shape (2, n): row keys, then sequences
     for part in parts:
         if isinstance(part, EventRows):
             rows.append(part.stored_rows(pause))
-            entries += part.index(), part.search_index(pause)
+            entries.append(part.index())
+            entries.append(part.search_index(pause))
         else:
-            rows += part.stored_rows()
-            entries += part.index(), part.search_index()
+            rows.extend(part.stored_rows())
+            entries.append(part.index())
+            entries.append(part.search_index())
     index = np.concatenate(entries, axis=1)
-    del entries  # as large as the index
+    del entries  # free the blocks, which take as much memory as the index
     records = np.concatenate([NO_RECORDS, *(part.records() for part in parts)])
     files.store(records, chunks, rows, index)
