@@ -46,10 +46,19 @@ class _TermIndex(NamedTuple):
 class EventRows:
     """Rows of single events, with the lookup interface of `infra.storage.segments.Segment`."""
 
-    __slots__ = ("_fingerprints", "_sequences", "_terms", "rows", "sequence_by_key", "sequences_of")
+    __slots__ = (
+        "_fingerprints",
+        "_sequences",
+        "_slice_rows",
+        "_terms",
+        "rows",
+        "sequence_by_key",
+        "sequences_of",
+    )
 
-    def __init__(self, fingerprints: KeyFingerprints) -> None:
+    def __init__(self, fingerprints: KeyFingerprints, slice_rows: int) -> None:
         self._fingerprints = fingerprints
+        self._slice_rows = slice_rows
         self.rows: list[AnyRow] = []
         """In the order of their sequences. A `TimestampRow` may share one with the next row."""
         self._sequences = array("q")
@@ -134,7 +143,7 @@ class EventRows:
 
     def stored_rows(self, pause: Callable[[], object]) -> Rows:
         """Return the rows to store. Iterating over them calls `pause` every few milliseconds."""
-        return chain.from_iterable(_slices(self.rows, pause))
+        return chain.from_iterable(_slices(self.rows, self._slice_rows, pause))
 
     def records(self) -> Records:
         """Return the on-disk records that map idempotency keys to sequences."""
@@ -149,7 +158,7 @@ class EventRows:
     def search_index(self, pause: Callable[[], object]) -> Numbers:
         """Return the search terms' index entries in the same shape, pausing between slices."""
         outcomes = self.sequences_of.get(OUTCOMES, [])
-        entries_by_slice = map(self._terms_of, _slices(outcomes, pause))
+        entries_by_slice = map(self._terms_of, _slices(outcomes, self._slice_rows, pause))
         return np.concatenate([NO_KEYS, *entries_by_slice], axis=1)
 
 
@@ -167,12 +176,12 @@ def _flattened(sequences_of: Mapping[int, Sequence[int]]) -> Numbers:
     return np.stack([keys, sequences])
 
 
-def _slices(items: Sequence[_T], pause: Callable[[], object]) -> Iterator[Sequence[_T]]:
+def _slices(items: Sequence[_T], size: int, pause: Callable[[], object]) -> Iterator[Sequence[_T]]:
     """Yield the items in slices, and call `pause` between one slice and the next."""
-    for start in range(0, len(items), _SLICE_ROWS):
+    for start in range(0, len(items), size):
         if start:
             pause()
-        yield items[start : start + _SLICE_ROWS]
+        yield items[start : start + size]
 
 
 AnyRows = EventRows | ColumnarRows
@@ -181,9 +190,11 @@ AnyRows = EventRows | ColumnarRows
 class Memtable:
     """The unflushed rows of one partition."""
 
-    def __init__(self) -> None:
+    def __init__(self, slice_rows: int = _SLICE_ROWS) -> None:
+        """A flush pauses after every `slice_rows` rows of single events."""
+        self._slice_rows = slice_rows
         self.fingerprints = KeyFingerprints()
-        self.pending = EventRows(self.fingerprints)
+        self.pending = EventRows(self.fingerprints, self._slice_rows)
         """The mutable part, which receives the rows of single events."""
         self.writing: Sequence[AnyRows] = ()
         """Parts that are being flushed."""
@@ -237,4 +248,4 @@ class Memtable:
         """Seal the mutable part and start a new one."""
         if self.pending.rows:
             self._closed = [*self._closed, self.pending]
-            self.pending = EventRows(self.fingerprints)
+            self.pending = EventRows(self.fingerprints, self._slice_rows)

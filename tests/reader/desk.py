@@ -22,11 +22,18 @@ class Desk:
     With `expands`, columnar frames are applied as frames of single events.
     """
 
-    def __init__(self, folder: Path, partition: int = 0, *, expands: bool = False) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        partition: int = 0,
+        *,
+        expands: bool = False,
+        memtable: Memtable | None = None,
+    ) -> None:
         self._partition = partition
         self._expands = expands
         self.files, self.state = opened(folder, partition)
-        self.memtable = Memtable()
+        self.memtable = memtable or Memtable()
         self.history = History(self.memtable, self.files)
         self.projection = Projection(self.state, self.memtable)
         self.batch_results: dict[tuple[str, int], BatchResult] = {}

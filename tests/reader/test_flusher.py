@@ -20,6 +20,7 @@ from contracts.messages.events import (
 from contracts.rejections import KEY_NOT_CONSUMED
 from infra.storage import partition_store
 from reader.core.lineage import Cursor
+from reader.core.memtable import Memtable
 from reader.core.row_sizes import EVENT_BYTES
 from reader.core.rows import State, TimestampRow
 from reader.service.flusher import Flusher
@@ -104,15 +105,15 @@ def test_a_full_disk_leaves_the_files_as_they_were(
 
 @pytest.mark.parametrize("reason", ["the process stops", "new rows pile up"])
 async def test_a_throttled_flush_hurries_and_stores_the_same_files(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reason: str
+    tmp_path: Path, reason: str
 ) -> None:
-    writer, desk = busy_writer(100, per_frame=2), Desk(tmp_path / "throttled")
+    writer = busy_writer(100, per_frame=2)
+    desk = Desk(tmp_path / "throttled", memtable=Memtable(slice_rows=7))
     half = len(writer.frames) // 2
     whole = Desk(tmp_path / "whole")
     whole.take_all(writer.frames[:half])
     due_events = whole.memtable.new_bytes // EVENT_BYTES
     whole.store_pending()
-    monkeypatch.setattr("reader.core.memtable._SLICE_ROWS", 7)
     flusher = Flusher(
         0, desk.projection, desk.files, asyncio.Lock(), due_events=due_events, pause_s=2 * HANG_S
     )
