@@ -132,27 +132,39 @@ async def submit(
     result = await app.gateway.submit(command, wait_ms=wait_ms, timing=timing)
     if result is None:
         return _pending(app, command, is_transfer=is_transfer)
-    body = None
-    if result.rejection is None:
-        try:
-            body = _body(app, command, result, is_transfer=is_transfer)
-            body = body or await _queried_body(app, command, result)
-        except Problem:  # the command succeeded, so a 503 would be wrong
-            return _pending(app, command, is_transfer=is_transfer)
-    headers = _headers(result, timing if preferences.is_timed else None, is_transfer=is_transfer)
+    shown_timing = timing if preferences.is_timed else None
     if result.rejection is not None:
-        kind = BY_REJECTION[result.rejection]
-        detail = _DETAILS.get(type(command), {}).get(kind, "")
-        leg = None
-        if isinstance(command, Transaction) and not is_transfer:
-            leg = result.transfer_index or 0  # none is recorded for a forbidden first payer
-            detail = TRANSACTION_DETAILS.get(kind, "")
-        problem = Problem(kind, detail, leg=leg, headers=headers)
-        if isinstance(command, PlaceHold) and result.rejection in _WRONG_ACCOUNT:
-            raise problem
-        return problem_response(problem)
+        headers = _headers(result, shown_timing, is_transfer=is_transfer)
+        return _rejected(command, result, headers, is_transfer=is_transfer)
+
+    try:
+        body = _body(app, command, result, is_transfer=is_transfer)
+        if body is None:
+            body = await _queried_body(app, command, result)
+    except Problem:  # the command succeeded, so a 503 would be wrong
+        return _pending(app, command, is_transfer=is_transfer)
+    headers = _headers(result, shown_timing, is_transfer=is_transfer)
     headers.append(("Location", _location(command)))
-    return json_response(200 if isinstance(command, _UPDATES) else 201, body, headers)
+    status = 200 if isinstance(command, _UPDATES) else 201
+    return json_response(status, body, headers)
+
+
+def _rejected(
+    command: ClientCommand, result: Result, headers: list[tuple[str, str]], *, is_transfer: bool
+) -> WholeResponse:
+    """Return the response to a rejection. Raise Problem if a hold does not match its account."""
+    assert result.rejection is not None
+    kind = BY_REJECTION[result.rejection]
+    if isinstance(command, Transaction) and not is_transfer:
+        leg = result.transfer_index or 0  # none is recorded for a forbidden first payer
+        detail = TRANSACTION_DETAILS.get(kind, "")
+    else:
+        leg = None
+        detail = _DETAILS.get(type(command), {}).get(kind, "")
+    problem = Problem(kind, detail, leg=leg, headers=headers)
+    if isinstance(command, PlaceHold) and result.rejection in _WRONG_ACCOUNT:
+        raise problem
+    return problem_response(problem)
 
 
 def _headers(result: Result, timing: Timing | None, *, is_transfer: bool) -> list[tuple[str, str]]:
@@ -225,7 +237,8 @@ def _body(
 
 async def _queried_body(app: App, command: ClientCommand, result: Result) -> Mapping[str, object]:
     """Return the response body for a successful command whose result is not enough."""
-    if isinstance(command, Transfer):  # without an outbox, only the payee's partition knows it
+    if isinstance(command, Transfer):
+        # Without an outbox, only the payee's partition knows the sequence of the credit.
         names = (command.to_account_id, command.from_account_id, command.transaction_id)
         steps = await credit_steps(app, CreditStepsQuery(*names, is_paid=True))
         partition = app.gateway.slots.partition_of(command.from_account_id)
