@@ -32,7 +32,7 @@ _WORD_TYPE: Final = np.dtype("<u4")
 _FACTOR_TYPE: Final = np.dtype("<u8")
 _HALF_BITS: Final = np.uint64(32)
 _FINGERPRINT_BYTES: Final = _SUMS * _WORD_BYTES
-_FINGERPRINT_TYPE: Final = np.dtype((np.void, _FINGERPRINT_BYTES))
+_FINGERPRINT_TYPE: Final = f"V{_FINGERPRINT_BYTES}"
 """Raw bytes. Unlike NumPy's strings, they keep their trailing zeros."""
 
 _WORDS_MAX: Final = ID_LENGTH_MAX // _WORD_BYTES + 1

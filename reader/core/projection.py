@@ -183,10 +183,9 @@ class Projection:
         totals = self.accounts.totals()
         changed_totals = {}
         if totals != self.recorded_totals:
-            # A currency that has come into use since has no recorded totals.
-            for currency, (current, recorded) in enumerate(
-                zip_longest(totals, self.recorded_totals)
-            ):
+            # A currency that is new since the previous timestamp has no recorded totals.
+            pairs = zip_longest(totals, self.recorded_totals)
+            for currency, (current, recorded) in enumerate(pairs):
                 if current != recorded:
                     changed_totals[currency] = encode_totals(current)
             self.recorded_totals = totals
@@ -200,7 +199,7 @@ class Projection:
     def _transfer_completed(
         self, event: TransferCompleted, sequence: int, request_number: int, context: Context
     ) -> Result:
-        # The hot path: every transfer pays for every line here.
+        # This is the hot path: every line here adds to the cost of every transfer.
         accounts = self.accounts
         at_ms = context.at_ms
         transaction_id = event.transaction_id

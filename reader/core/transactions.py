@@ -210,9 +210,8 @@ class Transactions:
             return ()
         totals: dict[Pair, int] = {}
         for leg, before_minor in zip(event.transfers, refund.refunded_minor, strict=True):
-            if (
-                leg.from_account_id in self._accounts.numbers
-            ):  # the leg's debit is in this partition
+            is_debited_here = leg.from_account_id in self._accounts.numbers
+            if is_debited_here:
                 pair = leg.to_account_id, leg.from_account_id  # the original's payer and payee
                 totals[pair] = totals.get(pair, before_minor) + leg.amount_minor
         original = refund.from_account_id, refund.transaction_id
