@@ -6,11 +6,14 @@ the journal obeys the money rules is the question of `ewallet.audit.verifier`.
 A writer's snapshot is compared in full, with its idempotency records. Of a reader's, which moves no
 money, the balances and overdrafts are compared. If the history has a base, the replay starts from
 its writers' snapshots.
+
+The replay does not keep the idempotency records. It keeps a checksum of them, which does not depend
+on their order, and compares that with the checksum of a snapshot's sorted runs.
 """
 
 import secrets
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
@@ -21,6 +24,7 @@ from typing import Final
 import numpy as np
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
+from numpy.typing import NDArray
 
 from contracts.accounts import Accounts
 from contracts.chain import Tip, split_in
@@ -32,11 +36,11 @@ from ewallet.backup.history import Frame, History
 from ewallet.backup.snapshots import roles_of
 from infra.backup.base import Base, journal_base
 from infra.backup.locations import Location
-from infra.backup.snapshot_store import Role, SnapshotStore
+from infra.backup.snapshot_store import Manifest, Role, SnapshotStore
 from infra.storage import sorted_runs
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import read_chunks, read_snapshot
-from infra.storage.sorted_runs import Records, Run
+from infra.storage.sorted_runs import KEY_BYTES, Records, Run
 from reader.core.snapshot import state_in
 from writer.core.accounts.idempotency import RECORD_BYTES, may_be_totals
 from writer.core.machine import Machine
@@ -44,19 +48,31 @@ from writer.core.snapshot import dump_state, load_state
 
 _RULE: Final = "snapshot"
 _FLUSH_EVENTS: Final = 100_000
+"""After this many events, the replay folds its new idempotency records into the checksum."""
+
+_WORD_BYTES: Final = 8
+_CHECKSUM_MODULUS: Final = 2**64
 _SEED: Final = secrets.randbits(64)
 """Keys the checksum of records, so that nobody can prepare a collision."""
+_MIX_ROUNDS: Final = 2
 _MULTIPLIER: Final = np.uint64(0x9E37_79B9_7F4A_7C15)
+"""2**64 divided by the golden ratio, as in Fibonacci hashing."""
+_HALF_WORD_BITS: Final = np.uint64(32)
+
+_Words = NDArray[np.uint64]
 
 
 class _Stored(Struct, frozen=True):
     """What is compared of one snapshot."""
 
     name: str
+    """How findings refer to the snapshot."""
     role: Role
     tip: Tip
     digest: bytes
+    """Of a writer's whole state, or of a reader's balances and overdrafts."""
     runs: Sequence[Run] = ()
+    """A writer's idempotency records."""
 
 
 class _Replayed:
@@ -66,26 +82,32 @@ class _Replayed:
         """`runs` have the records of a machine that was loaded from a snapshot."""
         self._machine = machine
         self._checksum = 0
+        """Of all records that were flushed, except those in `_totals`."""
         self._totals: dict[bytes, bytes] = {}
-        """Refunded totals, whose superseded records a store may or may not have."""
-        self._new_events = 0
-        for records in (part for run in runs for part in run.parts()):
-            is_total = may_be_totals(records)
-            self._checksum += _checksum(_words(records[~is_total]))
-            self._totals |= sorted_runs.find(runs, [*sorted_runs.by_fingerprint(records[is_total])])
+        """Fingerprint → newest record, for refunded totals and records that look like them.
+
+        A store may or may not still have a total's superseded records, so no checksum covers them.
+        """
+        self._unflushed_events = 0
+        for records in _records_in(runs):
+            may_be_total = may_be_totals(records)
+            self._checksum += _checksum(_words(records[~may_be_total]))
+            fingerprints = list(sorted_runs.by_fingerprint(records[may_be_total]))
+            self._totals |= sorted_runs.find(runs, fingerprints)
 
     def apply(self, frame: Frame) -> None:
         self._machine.apply(frame.content, frame.tip)
-        self._new_events += frame.content.count
-        if self._new_events >= _FLUSH_EVENTS:
+        self._unflushed_events += frame.content.count
+        if self._unflushed_events >= _FLUSH_EVENTS:
             self._flush()
 
     def fork(self, fresh: Machine) -> "_Replayed":
+        """Return a copy of this state, loaded into a fork's new machine."""
         self._flush()
-        load_state(fresh, dump_state(self._machine, 0))
+        load_state(fresh, dump_state(self._machine, stream_sequence=0))
         fork = _Replayed(fresh)
         fork._checksum = self._checksum
-        fork._totals = {**self._totals}
+        fork._totals = dict(self._totals)
         return fork
 
     def difference(self, stored: _Stored) -> str:
@@ -93,33 +115,42 @@ class _Replayed:
         if stored.tip != self._machine.tip:
             return "another position"
         if stored.role == "reader":
-            accounts = _balances_digest(self._machine.partition.accounts)
-            return "" if stored.digest == accounts else "other accounts"
-        if stored.digest != _digest(dump_state(self._machine, 0)):
+            digest = _balances_digest(self._machine.partition.accounts)
+            return "" if stored.digest == digest else "other accounts"
+        if stored.digest != _state_digest(self._machine):
             return "another state"
-        with suppress(CorruptFileError):  # the writer detects that itself, and rebuilds its files
+        with suppress(CorruptFileError):  # a writer detects corrupt runs itself, and rebuilds them
             if not self._has_records_of(stored.runs):
                 return "other idempotency records"
         return ""
 
     def _has_records_of(self, runs: Sequence[Run]) -> bool:
+        """Return whether a snapshot's runs have the same idempotency records as the replay."""
         self._flush()
-        totals = np.frombuffer(b"".join(self._totals), np.uint64)[::2]
-        checksum = 0
-        for records in (part for run in runs for part in run.parts()):
+
+        # Compare all records but the totals by their checksum. A record begins with its
+        # fingerprint, so the first word tells whether it belongs to a total.
+        first_words_of_totals = _first_words(self._totals)
+        stored_checksum = 0
+        for records in _records_in(runs):
             words = _words(records)
-            checksum += _checksum(words[~np.isin(words[:, 0], totals)])
-        if (checksum - self._checksum) % 2**64:
+            is_total = np.isin(words[:, 0], first_words_of_totals)
+            stored_checksum += _checksum(words[~is_total])
+        if stored_checksum % _CHECKSUM_MODULUS != self._checksum % _CHECKSUM_MODULUS:
             return False
-        return sorted_runs.find(runs, [*self._totals]) == self._totals
+
+        # Compare the totals by their newest records.
+        return sorted_runs.find(runs, list(self._totals)) == self._totals
 
     def _flush(self) -> None:
+        """Take the new records out of the machine's memory, into `_checksum` and `_totals`."""
         outcomes = self._machine.rules.outcomes
-        records, totals = np.split(outcomes.begin_flush(), [len(outcomes.flushing)])
-        self._checksum += _checksum(_words(records))
-        self._totals |= sorted_runs.by_fingerprint(totals)
+        records = outcomes.begin_flush()
+        totals_start = len(outcomes.flushing)  # the totals follow the memtable's records
+        self._checksum += _checksum(_words(records[:totals_start]))
+        self._totals |= sorted_runs.by_fingerprint(records[totals_start:])
         outcomes.finish_flush()
-        self._new_events = 0
+        self._unflushed_events = 0
 
 
 class SnapshotAudit:
@@ -132,11 +163,16 @@ class SnapshotAudit:
     def __init__(self, first_slots: SlotMap, partition_count: int) -> None:
         self.findings: list[Finding] = []
         self.compared = 0
+        """The number of snapshots that were compared with the replay."""
         self._partitions = all_partitions(partition_count)
-        self._fresh = partial(Machine, slots=first_slots)
+        self._new_machine = partial(Machine, slots=first_slots)
         self._replayed: dict[int, _Replayed] = {}
+        """By partition."""
         self._due: defaultdict[bytes, list[_Stored]] = defaultdict(list)
-        """By the hash of their frame, which a fork shares with its parent."""
+        """The snapshots still to compare, by the hash of the frame after which they were taken.
+
+        The key is not a partition, because a fork shares its inherited frames with its parent.
+        """
 
     def add_data_folder(self, data_dir: Path) -> None:
         """Take the snapshots of the writers and readers that use a data folder."""
@@ -160,15 +196,24 @@ class SnapshotAudit:
         store = SnapshotStore(location, secret, on_rejected=reject)
         for partition, journal in journals.items():
             for role in roles_of(partition):
-                oldest = journal_base(base, partition).snapshot(role)
-                usable = store.manifests(journal, role, base=oldest)
-                manifests = [each for each in usable if each != oldest]  # `start` reads that one
-                for newest in manifests[:1]:
-                    needed = newest.files if role == "writer" else newest.files[-1:]
-                    with TemporaryDirectory() as folder:  # open files outlive it
-                        if store.download(replace(newest, files=needed), Path(folder)):
-                            self._add(f"{location}/{newest.name}", Path(folder), partition, role)
-                store.scrub(manifests)
+                at_base = journal_base(base, partition).snapshot(role)
+                usable = store.manifests(journal, role, base=at_base)
+                # The base's own snapshot is left out here, because `start` reads it.
+                newest_first = [manifest for manifest in usable if manifest != at_base]
+                if newest_first:
+                    newest = newest_first[0]
+                    self._download(store, newest, f"{location}/{newest.name}", partition, role)
+                store.scrub(newest_first)
+
+    def _download(
+        self, store: SnapshotStore, manifest: Manifest, name: str, partition: int, role: Role
+    ) -> None:
+        """Take a snapshot from a backup, unless its files are damaged."""
+        if role == "reader":  # only the last file is compared, which is the snapshot itself
+            manifest = replace(manifest, files=manifest.files[-1:])
+        with TemporaryDirectory() as folder:  # open files outlive the folder
+            if store.download(manifest, Path(folder)):
+                self._add(name, Path(folder), partition, role)
 
     async def start(self, history: History, base: BaseState) -> None:
         """Begin the replay at a history's base, and authenticate its readers' files.
@@ -185,12 +230,13 @@ class SnapshotAudit:
             self._compare(partition, base.tips[partition])
 
     def _add(self, name: str, folder: Path, partition: int, role: Role) -> None:
+        """Read the snapshot in a folder, and keep it until the replay reaches its frame."""
         with suppress(Exception):  # as in `infra.storage.snapshotter.restored`
             if role == "writer":
                 files, chunks = read_snapshot(folder)
-                machine = self._fresh(partition)
+                machine = self._new_machine(partition)
                 tip = load_state(machine, chunks).tip
-                stored = _Stored(name, role, tip, _digest(dump_state(machine, 0)), files.runs)
+                stored = _Stored(name, role, tip, _state_digest(machine), files.runs)
             else:
                 state = state_in(read_chunks(folder))
                 accounts = Accounts(checks_limits=False)
@@ -203,8 +249,9 @@ class SnapshotAudit:
         if not self._due:
             return
         try:
-            replayed = self._replayed.get(frame.partition) or self._begin(frame)
-            replayed.apply(frame)
+            if frame.partition not in self._replayed:
+                self._replayed[frame.partition] = self._state_before_first(frame)
+            self._replayed[frame.partition].apply(frame)
             self._compare(frame.partition, frame.tip)
         except Exception as error:  # noqa: BLE001  # the core assumes that frames obey the rules
             self._report(frame.partition, frame.tip, f"a writer can't replay this frame: {error!r}")
@@ -216,12 +263,12 @@ class SnapshotAudit:
             if difference := self._replayed[partition].difference(stored):
                 self._report(partition, tip, f"{stored.name} has {difference} than a replay gives")
 
-    def _begin(self, frame: Frame) -> _Replayed:
-        machine = self._fresh(frame.partition)
-        split = split_in(frame.content)
-        replayed = self._replayed[split.parent].fork(machine) if split else _Replayed(machine)
-        self._replayed[frame.partition] = replayed
-        return replayed
+    def _state_before_first(self, frame: Frame) -> _Replayed:
+        """Return the state before a journal's first frame: its parent's for a fork, else empty."""
+        machine = self._new_machine(frame.partition)
+        if split := split_in(frame.content):
+            return self._replayed[split.parent].fork(machine)
+        return _Replayed(machine)
 
     def _report(self, partition: int, tip: Tip, detail: str) -> None:
         self.findings.append(Finding(partition, tip.sequence, _RULE, detail))
@@ -234,22 +281,69 @@ def _digest(chunks: Iterable[bytes]) -> bytes:
     return digest.digest()
 
 
+def _state_digest(machine: Machine) -> bytes:
+    """Return a digest of a writer's state that ignores where its stream has stored the frames."""
+    return _digest(dump_state(machine, stream_sequence=0))
+
+
 def _balances_digest(accounts: Accounts) -> bytes:
-    columns = accounts.posted_minor, accounts.held_minor, accounts.current_overdraft_minor
-    return _digest([msgpack.encode(accounts.account_ids), *map(bytes, columns)])
+    return _digest(
+        [
+            msgpack.encode(accounts.account_ids),
+            bytes(accounts.posted_minor),
+            bytes(accounts.held_minor),
+            bytes(accounts.current_overdraft_minor),
+        ]
+    )
 
 
-def _words(records: Records) -> sorted_runs.Keys:
-    """Return the records as rows of 64-bit words."""
-    return np.pad(records, ((0, 0), (0, -RECORD_BYTES % 8))).view(np.uint64)
+# --- the checksum of idempotency records ---
 
 
-def _checksum(words: sorted_runs.Keys) -> int:
-    """Return the sum of the rows' hashes, which does not depend on their order."""
+def _records_in(runs: Iterable[Run]) -> Iterator[Records]:
+    """Yield all records of some runs, a bounded number at a time."""
+    for run in runs:
+        yield from run.parts()
+
+
+def _words(records: Records) -> _Words:
+    """Return each record as a row of 64-bit words, with zeros to fill the last word.
+
+    >>> records = np.zeros((3, RECORD_BYTES), np.uint8)
+    >>> records[:, 0] = [7, 3, 5]
+    >>> _words(records).tolist()
+    [[7, 0, 0, 0], [3, 0, 0, 0], [5, 0, 0, 0]]
+    """
+    no_more_rows = (0, 0)
+    more_bytes_at_end = (0, -RECORD_BYTES % _WORD_BYTES)
+    return np.pad(records, (no_more_rows, more_bytes_at_end)).view(np.uint64)
+
+
+def _first_words(fingerprints: Iterable[bytes]) -> _Words:
+    """Return the first 64-bit word of each fingerprint.
+
+    >>> _first_words(number.to_bytes(KEY_BYTES, "little") for number in [7, 3, 5]).tolist()
+    [7, 3, 5]
+    """
+    words = np.frombuffer(b"".join(fingerprints), np.uint64)
+    words_per_fingerprint = KEY_BYTES // _WORD_BYTES
+    return words[::words_per_fingerprint]
+
+
+def _checksum(words: _Words) -> int:
+    """Return the sum of the rows' hashes modulo 2**64, which does not depend on their order.
+
+    >>> rows = np.array([[1, 2], [3, 4], [5, 6]], np.uint64)
+    >>> _checksum(rows) == _checksum(rows[::-1])
+    True
+    >>> _checksum(rows) == _checksum(rows[:2])
+    False
+    """
+    # All rows are hashed at once: each pass mixes one more word of every row into that row's hash.
     hashes = np.full(len(words), _SEED, np.uint64)
     for column in words.T:
         hashes ^= column
-        for _ in range(2):
+        for _ in range(_MIX_ROUNDS):
             hashes *= _MULTIPLIER
-            hashes ^= hashes >> np.uint64(32)
+            hashes ^= hashes >> _HALF_WORD_BITS
     return int(hashes.sum())
