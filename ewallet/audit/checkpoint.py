@@ -47,22 +47,28 @@ def format_checkpoint(tips: Mapping[int, Tip], comment: str) -> str:
 
 def parse_checkpoint(text: str) -> Checkpoint:
     """Read what `format_checkpoint` wrote. Raise InvalidCheckpointError."""
-    lines = [line for line in map(str.strip, text.splitlines()) if line[:1] not in {"", "#"}]
-    if lines[:1] != [_TITLE]:
+    stripped = (line.strip() for line in text.splitlines())
+    lines = [line for line in stripped if line and not line.startswith("#")]
+    if not lines or lines[0] != _TITLE:
         raise InvalidCheckpointError(f'its first line is not "{_TITLE}"')
-    found = {}
-    for line in lines[1:]:
-        if (match := _LINE.fullmatch(line)) is None:
+    journal_lines = lines[1:]
+    checkpoint = {}
+    for line in journal_lines:
+        match = _LINE.fullmatch(line)
+        if match is None:
             raise InvalidCheckpointError(f"{line!r} is not a partition, a sequence and a hash")
-        found[parse_partition_name(match[1])] = Commitment(int(match[2]), bytes.fromhex(match[3]))
-    if len(found) < 2 or [*found] != all_partitions(len(lines) - 2):  # noqa: PLR2004
+        name, sequence, hash_hex = match.groups()
+        checkpoint[parse_partition_name(name)] = Commitment(int(sequence), bytes.fromhex(hash_hex))
+    partition_count = len(journal_lines) - 1  # one journal is the coordinator's
+    if partition_count < 1 or list(checkpoint) != all_partitions(partition_count):
         raise InvalidCheckpointError("it does not have one line for each journal")
-    return found
+    return checkpoint
 
 
 def is_before_base(checkpoint: Checkpoint, slots: SlotMap, tips: Mapping[int, Tip]) -> bool:
     """Return whether a checkpoint ends before a base that has this slot map and these tips."""
-    if len(checkpoint) - 1 in slots.former_counts:
+    partition_count = len(checkpoint) - 1  # one journal is the coordinator's
+    if partition_count in slots.former_counts:
         return True
     shared = checkpoint.keys() & tips.keys()
     return any(checkpoint[each].sequence < tips[each].sequence for each in shared)
@@ -102,7 +108,8 @@ class Extension:
                 f"this history never had the checkpoint's number of partitions,"
                 f" {self._partition_count}: it is older than a split, or is another wallet's"
             )
-            return [Finding(min(tips.keys() ^ self._checkpoint.keys()), 0, "checkpoint", detail)]
+            in_only_one = tips.keys() ^ self._checkpoint.keys()
+            return [Finding(min(in_only_one), 0, "checkpoint", detail)]
         return [
             _finding(partition, committed.sequence, tips[partition].sequence)
             for partition, committed in self._checkpoint.items()

@@ -57,7 +57,9 @@ class Context(Struct, gc=False):
         """Check that a caller may begin a debit of an account now."""
         self.check_owner(account_id, caller)
         status = self.books.statuses[self.books.number_of(account_id)]
-        if status != AccountStatus.OPEN and not (passes_freeze and status == AccountStatus.FROZEN):
+        if passes_freeze and status == AccountStatus.FROZEN:
+            return
+        if status != AccountStatus.OPEN:
             raise ViolationError("account", f"{account_id} pays although it is frozen or closed")
 
     def check_shortfall(self, account_id: str, amount_minor: int) -> None:

@@ -53,17 +53,24 @@ async def compare_with_readers(
     broker: Broker, verified: Verification, progress: Progress = no_progress
 ) -> list[Finding]:
     """Return the first difference in each partition. Raise FatalError if no reader responds."""
-    findings, done = [], 0
-    total = sum(len(books.numbers) for books in verified.books)
+    findings = []
+    compared_count = 0
+    account_count = sum(len(books.numbers) for books in verified.books)
     for books in verified.books:
-        sequence, expected = verified.tips[books.partition].sequence, books.accounts()
-        served = _served(broker, books, sequence)
-        while (pair := (await anext(served, None), next(expected, None))) != (None, None):
-            if pair[0] != pair[1]:
-                findings.append(Finding(books.partition, sequence, "reader", _difference(*pair)))
+        sequence = verified.tips[books.partition].sequence
+        served_accounts = _served(broker, books, sequence)
+        expected_accounts = books.accounts()
+        while True:
+            served = await anext(served_accounts, None)
+            expected = next(expected_accounts, None)
+            if served is None and expected is None:
                 break
-            done += 1
-            progress(done / total)
+            if served != expected:
+                detail = _difference(served, expected)
+                findings.append(Finding(books.partition, sequence, "reader", detail))
+                break
+            compared_count += 1
+            progress(compared_count / account_count)
     return findings
 
 
@@ -75,7 +82,8 @@ def _difference(served: Account | None, expected: Account | None) -> str:
             if theirs != ours
         )
         return f"a reader serves {served.account_id} with {differences}"
-    first = min(each for each in (served, expected) if each)
+    # Both sides are ordered by id, so the other side lacks the account with the smaller id.
+    first = min(account for account in (served, expected) if account is not None)
     if first is served:
         return f"a reader serves {first.account_id}, which the journal never opened"
     return f"a reader does not list {first.account_id}"
@@ -93,9 +101,17 @@ async def _served(broker: Broker, books: Books, sequence: int) -> AsyncIterator[
             at_sequence=sequence,
         )
         page = await _request(broker, books.partition, query, AccountsResponse)
-        for account_id, each in page.accounts.items():
-            amounts = each.posted_minor, each.held_minor, each.overdraft_limit_minor
-            yield Account(account_id, each.currency, *amounts, each.owner, each.status, each.limits)
+        for account_id, account in page.accounts.items():
+            yield Account(
+                account_id,
+                account.currency,
+                account.posted_minor,
+                account.held_minor,
+                account.overdraft_limit_minor,
+                account.owner,
+                account.status,
+                account.limits,
+            )
             after = account_id
         if len(page.accounts) < PAGE_ENTRIES_MAX:
             return
@@ -116,23 +132,20 @@ async def compare_totals(
         await close_timestamp(broker, books.partition, tip.at_ms + 1)
     deadline = asyncio.get_running_loop().time() + close_timeout_s
     for books in verified.books:
-        partition, tip = books.partition, verified.tips[books.partition]
+        partition = books.partition
+        tip = verified.tips[partition]
         served = await _totals_at(broker, partition, tip, deadline)
         if served is None:
             skipped.append(partition)
             continue
         expected = totals_of([books])
-        findings += (
-            Finding(
-                partition,
-                tip.sequence,
-                "reader",
-                f"a reader serves {currency} with the totals (positive, negative, in transit)"
-                f" {served.get(currency)} instead of {expected.get(currency)}",
-            )
-            for currency in sorted(served | expected)
-            if served.get(currency) != expected.get(currency)
-        )
+        for currency in sorted(served | expected):
+            if served.get(currency) != expected.get(currency):
+                detail = (
+                    f"a reader serves {currency} with the totals (positive, negative, in transit)"
+                    f" {served.get(currency)} instead of {expected.get(currency)}"
+                )
+                findings.append(Finding(partition, tip.sequence, "reader", detail))
     return findings, skipped
 
 
@@ -166,7 +179,8 @@ async def _request(
     with suppress(TimeoutError):
         async with asyncio.timeout(_TIMEOUT_S):
             while True:
-                if isinstance(response := await _query(broker, partition, query), kind):
+                response = await _query(broker, partition, query)
+                if isinstance(response, kind):
                     return response
                 is_open = isinstance(response, NotFound) and response.missing is _NOT_CLOSED
                 if is_open and asyncio.get_running_loop().time() >= deadline:
@@ -190,7 +204,8 @@ async def _query(broker: Broker, partition: int, query: Query) -> Response:
                 await broker.publish(query_subject(partition), data)
             with suppress(TimeoutError):
                 async with asyncio.timeout(_RESEND_S):
-                    _, response = RESPONSE_FRAME.decode(await frames.get()).responses[0]
+                    frame = RESPONSE_FRAME.decode(await frames.get())
+                    _, response = frame.responses[0]
                     return decode_response(response)
     finally:
         await subscription.end()

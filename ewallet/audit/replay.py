@@ -25,7 +25,8 @@ class Replay:
         """Book the next of `History.frames`. Raise FindingError if that is impossible."""
         if partition == COORDINATOR:
             return
-        if (split := split_in(frame)) and partition == 0:  # the last frame of a split
+        split = split_in(frame)
+        if split and partition == 0:  # the last frame of a split
             try:
                 parts = split_books(self.books, SlotMap.of(split.partition_counts))
             except ViolationError as violation:

@@ -18,7 +18,7 @@ from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, contextmanager
 from functools import cached_property
-from itertools import chain, repeat
+from itertools import repeat
 from tempfile import TemporaryFile
 from typing import IO, NamedTuple, TypeVar
 
@@ -154,6 +154,15 @@ class _Wait(NamedTuple):
     """What to report if the cause never comes."""
 
 
+class _Suspended(NamedTuple):
+    """The check of a partition's frames, as a generator that yields whenever an event waits."""
+
+    partition: int
+    check: Iterator[_Wait]
+    wait: _Wait
+    """What the generator yielded last."""
+
+
 class _Backlog:
     """A queue of frames for each partition, all in one file."""
 
@@ -201,25 +210,31 @@ class _Verifier:
         self._split_times: list[int] = []
         self._rules = Rules(base.slots, refunds)
         base.start(self._rules, self._books)
-        self._keys, self._refunds, self._backlog = keys, refunds, backlog
+        self._keys = keys
+        self._refunds = refunds
+        self._backlog = backlog
         self._read_again: set[int] = set()
         """The journals whose tips the second pass has reached."""
-        self._extension = (
-            None if checkpoint is None else Extension(checkpoint, base.slots, base.tips)
-        )
-        self._privileges, self._since_checkpoint = Privileges(), Privileges()
+        self._extension: Extension | None = None
+        if checkpoint is not None:
+            self._extension = Extension(checkpoint, base.slots, base.tips)
+        self._privileges = Privileges()
+        self._since_checkpoint = Privileges()
         self._formats = defaultdict(int, dict.fromkeys(base.tips, JOURNAL_FORMAT_AT_BASE))
         """The highest format that each journal has recorded. No later epoch takes that back."""
-        self._waiting: dict[int, tuple[_Wait, Iterator[_Wait]]] = {}
-        """By partition, the event that waits, and the suspended check of its frames."""
+        self._waiting: dict[int, _Suspended] = {}
+        """The partitions whose next event lacks its cause."""
         self._findings: list[Finding] = []
 
     def add(self, frame: Frame) -> None:
-        partition, split = frame.partition, split_in(frame.content)
+        """Take the next frame of the first pass."""
+        partition = frame.partition
+        split = split_in(frame.content)
         if split and split.partition_counts != self._slots.partition_counts:  # its first frame
             self._slots = SlotMap.of(split.partition_counts)
             self._split_times.append(frame.tip.at_ms)
-            self._findings = self._findings or self._without_cause() or self._split(frame)
+            if not self._findings:
+                self._findings = self._without_cause() if self._waiting else self._split(frame)
         self._tips[partition] = frame.tip
         if self._extension is not None:
             self._extension.advance(partition, frame.tip, self._slots)
@@ -230,25 +245,25 @@ class _Verifier:
         if partition in self._waiting:
             self._backlog.push(partition, frame.data)
             return
-        frames = chain([frame.content], self._backlog.drain(partition))
         try:
-            self._run(partition, (w for each in frames for w in self._check(partition, each)))
+            self._run(partition, self._check_with_backlog(partition, frame.content))
         except FindingError as error:
             self._findings.append(error.finding)
 
     def _split(self, frame: Frame) -> list[Finding]:
         """Split all partitions at once, now that nothing waits. Return a finding if that fails."""
-        place, slots = (frame.partition, frame.tip.sequence), self._slots
-        if not max(tip.at_ms for tip in self._tips.values()) < frame.tip.at_ms <= TIMESTAMP_MS_MAX:
+        latest_ms = max(tip.at_ms for tip in self._tips.values())
+        if not latest_ms < frame.tip.at_ms <= TIMESTAMP_MS_MAX:
             detail = "the split is not dated after all earlier events, at a valid time"
-            return [Finding(*place, "clock", detail)]
+            return [Finding(frame.partition, frame.tip.sequence, "clock", detail)]
         try:
-            after = self._rules.split(self._books.values(), slots)
+            after = self._rules.split(self._books.values(), self._slots)
         except ViolationError as violation:
-            return [violation.at(*place).finding]
+            return [violation.at(frame.partition, frame.tip.sequence).finding]
         self._books |= {books.partition: books for books in after}
-        parent_count, partitions = slots.former_counts[-1], range(slots.partition_count)
-        self._formats |= {each: self._formats[each % parent_count] for each in partitions}
+        parent_count = self._slots.former_counts[-1]
+        for fork in range(parent_count, self._slots.partition_count):
+            self._formats[fork] = self._formats[fork % parent_count]
         return []
 
     @property
@@ -258,9 +273,10 @@ class _Verifier:
 
     def add_again(self, frame: Frame) -> None:
         """Take a frame of the second pass. A running wallet has more of them by now."""
-        partition, tip = frame.partition, self._tips[frame.partition]
+        partition = frame.partition
+        tip = self._tips[partition]
         if partition in self._with_originals and frame.tip.sequence <= tip.sequence:
-            split_count = sum(at_ms <= frame.tip.at_ms for at_ms in self._split_times)
+            split_count = sum(1 for at_ms in self._split_times if at_ms <= frame.tip.at_ms)
             partition_count = self._partition_counts[split_count]
             self._refunds.find_originals(partition, partition_count, frame.content)
             if frame.tip == tip:
@@ -279,15 +295,35 @@ class _Verifier:
 
     def _run(self, partition: int, check: Iterator[_Wait]) -> None:
         """Check as far as possible, and then resume the partitions that wait for what moved."""
-        ready: list[tuple[int, _Wait | None, Iterator[_Wait]]] = [(partition, None, check)]
+        ready = self._advance(partition, check, previous=None)
         while ready:
-            partition, before, check = ready.pop()
-            wait = next(check, None)
-            if wait is None or before is None or wait.finding.sequence != before.finding.sequence:
-                woken = [each for each, (w, _) in self._waiting.items() if w.awaited == partition]
-                ready += [(each, *self._waiting.pop(each)) for each in woken]
-            if wait is not None:
-                self._waiting[partition] = wait, check
+            suspended = ready.pop()
+            ready += self._advance(suspended.partition, suspended.check, suspended.wait)
+
+    def _advance(
+        self, partition: int, check: Iterator[_Wait], previous: _Wait | None
+    ) -> list[_Suspended]:
+        """Run a check until it ends or has to wait. Return the checks that this has woken."""
+        wait = next(check, None)
+        is_stuck = (
+            wait is not None
+            and previous is not None
+            and wait.finding.sequence == previous.finding.sequence
+        )
+        woken: list[_Suspended] = []
+        if not is_stuck:
+            woken = [other for other in self._waiting.values() if other.wait.awaited == partition]
+            for other in woken:
+                del self._waiting[other.partition]
+        if wait is not None:
+            self._waiting[partition] = _Suspended(partition, check, wait)
+        return woken
+
+    def _check_with_backlog(self, partition: int, frame: JournalFrame) -> Iterator[_Wait]:
+        """Check a frame, and then the frames that have queued up behind it while it waited."""
+        yield from self._check(partition, frame)
+        for queued in self._backlog.drain(partition):
+            yield from self._check(partition, queued)
 
     def _check(self, partition: int, frame: JournalFrame) -> Iterator[_Wait]:
         """Check a frame, and yield whenever its next event has to wait. Raise FindingError."""
@@ -301,22 +337,31 @@ class _Verifier:
                 return
             if partition == COORDINATOR:
                 raise ViolationError("encoding", "the coordinator's journal has a batch")  # noqa: TRY301
-            for at.sequence, part in batches.parts_of(frame):
+            for sequence, part in batches.parts_of(frame):
+                at.sequence = sequence
                 at.caller = part.transfers.caller if isinstance(part, DecidedBatch) else None
                 batch = batches.read_batch(books, part)
-                if not (yield from _when_caused(self._rules.take_batch, at, part, batch)):
+                is_taken = yield from _when_caused(self._rules.take_batch, at, part, batch)
+                if not is_taken:
                     yield from self._check_events(at, batches.events_in(part), repeat(at.caller))
         except ViolationError as violation:
             raise violation.at(partition, at.sequence) from None
 
     def _context(self, books: Books, frame: JournalFrame) -> Context:
-        partition, sequence, times = books.partition, frame.first_sequence, frame.times
+        partition = books.partition
         first = frame.events[0] if isinstance(frame, EventFrame) else None
         if isinstance(first, EpochOpened | FormatRaised):
             self._formats[partition] = max(self._formats[partition], first.journal_format)
-        privileges = self._privileges_of(partition, frame)
-        journal_format = self._formats[partition]
-        return Context(books, self._keys, privileges, sequence, times[0], times[-1], journal_format)
+        times = frame.times
+        return Context(
+            books=books,
+            keys=self._keys,
+            privileges=self._privileges_of(partition, frame),
+            sequence=frame.first_sequence,
+            at_ms=times[0],
+            frame_ms=times[-1],
+            journal_format=self._formats[partition],
+        )
 
     def _privileges_of(self, partition: int, frame: JournalFrame) -> tuple[Privileges, ...]:
         if self._extension and self._extension.precedes(partition, frame.first_sequence):
@@ -334,9 +379,10 @@ class _Verifier:
     def end(self) -> Verification:
         books = [each for each in self._books.values() if each.partition != COORDINATOR]
         totals = totals_of(books)
-        findings = self._findings or self._without_cause() or self._unbalanced(totals)
-        findings = findings or self._without_original()
-        reused = self._keys.reused() or self._base.reused(self._keys)
+        findings = self._first_findings(totals)
+        reused = self._keys.reused()
+        if reused is None:
+            reused = self._base.reused(self._keys)
         if reused is not None and not any(each.rule == reused.rule for each in findings):
             findings.append(reused)
         result = Verification(findings, self._tips, books, totals, self._privileges)
@@ -346,11 +392,23 @@ class _Verifier:
             result.since_checkpoint = self._since_checkpoint
         return result
 
+    def _first_findings(self, totals: dict[str, Totals]) -> list[Finding]:
+        """Return the findings of the first of the final checks that has any."""
+        if self._findings:
+            return self._findings
+        if self._waiting:
+            return self._without_cause()
+        if unbalanced := self._unbalanced(totals):
+            return unbalanced
+        return self._without_original()
+
     def _without_cause(self) -> list[Finding]:
         """Return the events that still wait, except those that only wait for one of the others."""
-        waits = [wait for _, (wait, _) in sorted(self._waiting.items())]
-        first = [wait for wait in waits if wait.awaited not in self._waiting]
-        return [wait.finding for wait in first or waits]
+        waits = [self._waiting[partition].wait for partition in sorted(self._waiting)]
+        roots = [wait for wait in waits if wait.awaited not in self._waiting]
+        if not roots:  # the events wait for each other, in a cycle
+            roots = waits
+        return [wait.finding for wait in roots]
 
     def _without_original(self) -> list[Finding]:
         if self._read_again != self._with_originals:
@@ -361,11 +419,13 @@ class _Verifier:
     def _unbalanced(self, totals: dict[str, Totals]) -> list[Finding]:
         """Compare the balances with the transfers in flight, not with the clearing accounts."""
         in_transit = self._rules.in_transit_minor()
-        return [
-            Finding(None, None, "zero-sum", f"{currency} sums to {sum_minor} minor units")
-            for currency, (positive, negative, _) in totals.items()
-            if (sum_minor := positive + negative + in_transit[currency])
-        ]
+        findings = []
+        for currency, (positive, negative, _) in totals.items():
+            sum_minor = positive + negative + in_transit[currency]
+            if sum_minor != 0:
+                detail = f"{currency} sums to {sum_minor} minor units"
+                findings.append(Finding(None, None, "zero-sum", detail))
+        return findings
 
 
 def _when_caused(

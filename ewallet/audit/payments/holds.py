@@ -1,6 +1,5 @@
 """Checks that each hold is authorised, and ends once: captured, voided, replaced or expired."""
 
-from math import inf
 from typing import Final, NamedTuple
 
 from contracts.messages.commands import Caller
@@ -18,6 +17,8 @@ from ewallet.audit.context import Context, check_amount
 from ewallet.audit.findings import ViolationError
 from ewallet.audit.keys import HOLD_SUFFIX
 
+_NEVER: Final = 0
+"""The expiry time of a hold that does not expire."""
 _BINDING_FORMAT: Final = 11
 """The journal format from which a hold records who placed it."""
 _LOWERING_FORMAT: Final = 11
@@ -79,14 +80,16 @@ class Holds:
         old = self._open.get((event.account_id, event.replaced.hold_id))
         if old is None or event.amount_minor >= old.amount_minor:
             return False
-        return (event.expires_at_ms or inf) <= (old.expires_at_ms or inf)
+        if old.expires_at_ms == _NEVER:
+            return True
+        return event.expires_at_ms != _NEVER and event.expires_at_ms <= old.expires_at_ms
 
     def reject(self, at: Context, event: HoldRejected) -> None:
         """Check a rejected hold."""
         if event.reason is Rejection.INSUFFICIENT_FUNDS:
-            freed_minor = (
-                self.amount_minor(event.account_id, event.replaces) if event.replaces else 0
-            )
+            freed_minor = 0
+            if event.replaces:
+                freed_minor = self.amount_minor(event.account_id, event.replaces)
             at.check_shortfall(event.account_id, event.amount_minor - freed_minor)
         if event.reason not in HOLD_ID_NOT_CONSUMED:
             _consume(at, event)
