@@ -4,18 +4,18 @@
                         └─▶ idempotency records ─▶ keys and refunded totals from before the base
 
 The snapshots were built by the live wallet, and are taken on trust. This module only translates
-them into the state that the rules would have had, so the rules need to know nothing of a base. It
-is the one module that fills in their private state. What happened before the base counts as having
-happened at time 0, so no event is dated before such a cause.
-"""
+them into the state that the rules would have had, so no check needs to know of a base. What
+happened before the base counts as having happened at time 0, so no event precedes such a cause.
 
-# ruff: noqa: SLF001
+Two sets of types meet here. A `Partition`, and all that is reached through it, is the writer's
+state, which is only read. `Books`, `Rules` and the types of `payments/` are the auditor's.
+"""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 from msgspec import DecodeError
@@ -25,13 +25,8 @@ from contracts.coordination import Coordination, Sides, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.batches import Texts
 from contracts.messages.commands import Refund
-from contracts.messages.events import (
-    AccountOpened,
-    SharePosted,
-    ShareReleased,
-    TransactionBegun,
-)
-from contracts.money import asset_currency, currency_code
+from contracts.messages.events import SharePosted, ShareReleased, TransactionBegun
+from contracts.money import asset_currency
 from contracts.partitions import COORDINATOR, partition_title
 from contracts.postings import OpenBranch
 from contracts.protocols import ABORTING_STEPS
@@ -39,20 +34,21 @@ from contracts.protocols.lifecycle import BranchState, Phase
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
 from contracts.spending import Spending
-from ewallet.audit.books import Books
+from ewallet.audit.books import Account, Books
 from ewallet.audit.findings import Finding
 from ewallet.audit.keys import HOLD_SUFFIX, ConsumedKeys
-from ewallet.audit.payments import branches, limits, shares
+from ewallet.audit.payments import branches, shares
 from ewallet.audit.payments.content import content_of
-from ewallet.audit.payments.outboxes import Debit
-from ewallet.audit.payments.refunds import Pair, legs_of
+from ewallet.audit.payments.limits import AccountLimits, Window, window_number
+from ewallet.audit.payments.outboxes import Debit, Outbox, RejectedCredit
+from ewallet.audit.payments.refunds import Pair, RefundTotals, legs_of
 from ewallet.audit.rules import Rules
 from ewallet.backup.history import DamagedHistoryError, History
 from infra.runtime.process import FatalError
 from infra.storage import sorted_runs
 from infra.storage.partition_store import read_snapshot
 from infra.storage.sorted_runs import Run
-from writer.core.accounts.idempotency import IdempotencyStore
+from writer.core.accounts.idempotency import IdempotencyStore, Tombstone
 from writer.core.coordination.branches import PayerBranch
 from writer.core.coordination.coordinator import CoordinatedTransfer, Coordinator
 from writer.core.machine import Machine
@@ -63,6 +59,17 @@ from writer.core.transactions.driver import Driven
 JOURNAL_FORMAT_AT_BASE: Final = 11
 """Snapshots don't record the format of their epoch. No release that makes a base writes less."""
 
+_BEFORE_BASE_MS: Final = 0
+"""The time of everything that happened before the base."""
+
+
+class _Steps(NamedTuple):
+    """The steps of a transfer's two branches, each in order."""
+
+    payer: tuple[Step, ...]
+    payee: tuple[Step, ...]
+
+
 _PAYER_STEPS: Final = {
     BranchState.STARTED: (),
     BranchState.DEBITED: (Step.DEBIT,),
@@ -72,17 +79,17 @@ _PAYER_STEPS: Final = {
 }
 """The steps that lead to each state of an unfinished payer's branch."""
 _COMPLETING_STEPS: Final = {
-    Coordination.ORCHESTRATION: ((Step.DEBIT, Step.COMPLETE), (Step.CREDIT,)),
-    Coordination.TCC: (
-        (Step.TRY_DEBIT, Step.CONFIRM_DEBIT, Step.COMPLETE),
-        (Step.TRY_CREDIT, Step.CONFIRM_CREDIT),
+    Coordination.ORCHESTRATION: _Steps(payer=(Step.DEBIT, Step.COMPLETE), payee=(Step.CREDIT,)),
+    Coordination.TCC: _Steps(
+        payer=(Step.TRY_DEBIT, Step.CONFIRM_DEBIT, Step.COMPLETE),
+        payee=(Step.TRY_CREDIT, Step.CONFIRM_CREDIT),
     ),
-    Coordination.TWO_PHASE_COMMIT: (
-        (Step.PREPARE_DEBIT, Step.COMMIT_DEBIT),
-        (Step.PREPARE_CREDIT, Step.COMMIT_CREDIT),
+    Coordination.TWO_PHASE_COMMIT: _Steps(
+        payer=(Step.PREPARE_DEBIT, Step.COMMIT_DEBIT),
+        payee=(Step.PREPARE_CREDIT, Step.COMMIT_CREDIT),
     ),
 }
-"""The steps of the payer's branch and of the payee's, in a transfer that completes."""
+"""The steps of a transfer that completes."""
 
 
 class Snapshot:
@@ -92,6 +99,7 @@ class Snapshot:
         self.machine = machine
         """The rules start from this state. `ewallet.audit.snapshots` then replays it further."""
         self.runs = runs
+        """The files with the idempotency records from before the base."""
         self.outcomes = IdempotencyStore()
         """Has only the records that `fetch` has read last."""
         self.outcomes.load_state(machine.rules.outcomes.dump_state())
@@ -104,8 +112,9 @@ class Snapshot:
 
     def fetch(self, fingerprint: bytes) -> IdempotencyStore:
         """Return a store in which one fingerprint can be looked up."""
-        stored = {fingerprint: b""} | sorted_runs.find(self.runs, [fingerprint])
-        self.outcomes.prefetch([fingerprint], stored)
+        records = sorted_runs.find(self.runs, [fingerprint])
+        records.setdefault(fingerprint, b"")  # an empty record tells the store that there is none
+        self.outcomes.prefetch([fingerprint], records)
         return self.outcomes
 
 
@@ -116,14 +125,15 @@ class BaseState:
         """`snapshots` omits the journals that are empty at the base."""
         self.slots = slots
         self.snapshots = snapshots
-        self.tips = {partition: each.machine.tip for partition, each in snapshots.items()}
+        self.tips = {number: snapshot.machine.tip for number, snapshot in snapshots.items()}
         self._partitions = {
-            partition: each.machine.partition
-            for partition, each in snapshots.items()
-            if partition != COORDINATOR
+            number: snapshot.machine.partition
+            for number, snapshot in snapshots.items()
+            if number != COORDINATOR
         }
+        """By number, the writers' state of the partitions that have accounts."""
         self._refunding_minor = Counter[Pair]()
-        """The refunds whose debits are reserved."""
+        """The refunds whose debits are reserved at the base. `start` counts them."""
 
     def books(self) -> dict[int, Books]:
         """Return the books of the partitions that have a snapshot."""
@@ -132,18 +142,18 @@ class BaseState:
     def start(self, rules: Rules, all_books: dict[int, Books]) -> None:
         """Put new rules into the state that they would have at the base, given its `books`."""
         for number, partition in self._partitions.items():
-            _start_currencies(rules, partition)
+            rules.add_currencies(partition.assets, _currencies_of(partition))
             for hold in partition.layer.holds.open.values():
-                rules._holds.add(hold.placed)
-            self._start_outboxes(rules, partition)
+                rules.holds.add(hold.placed)
+            for receiver in range(self.slots.partition_count):
+                rules.outboxes.add(number, receiver, self._outbox(partition, receiver))
             for driven in partition.transactions.driven.values():
-                self._start_transaction(rules, number, driven)
+                rules.transactions.add(self._transaction(number, driven))
         for transfer in self._coordinated_transfers():
-            key = transfer.content.from_account_id, transfer.content.transaction_id
-            rules._branches._transfers[key] = transfer
+            rules.branches.add(transfer)
         for number, partition in self._partitions.items():
             if partition.accounts.current_limits:
-                rules._limits[number] = _limits_of(rules, all_books[number], partition)
+                _start_limits(rules.limits_for(all_books[number]), partition)
 
     # --- idempotency records ---
 
@@ -152,35 +162,44 @@ class BaseState:
         if not self._partitions:
             return None
         for chunk in keys.chunks():
-            partition = chunk.partition.item()
-            snapshot = self.snapshots.get(partition % self.slots.partition_count)
-            if snapshot is None or not len(chunk.names):  # a batch may have only duplicates
+            if len(chunk.names) == 0:  # as from a batch that has only duplicates
+                continue
+            # A partition that a later split has created has its ancestor's records.
+            snapshot = self.snapshots.get(chunk.partition % self.slots.partition_count)
+            if snapshot is None:
                 continue
             fingerprints = _fingerprints_of(snapshot.outcomes, chunk.account_ids, chunk.names)
             used = snapshot.in_flight.intersection(fingerprints)
             used.update(sorted_runs.find(snapshot.runs, fingerprints))
             if used:
-                row = next(row for row, each in enumerate(fingerprints) if each in used)
-                account_id = chunk.account_ids[row].decode()
-                name = chunk.names[row].decode()
+                first_row = [fingerprint in used for fingerprint in fingerprints].index(True)
+                account_id = chunk.account_ids[first_row].decode()
+                name = chunk.names[first_row].decode()
+                sequence = int(chunk.sequences[first_row])
                 detail = f"{account_id} already used the id {name} before the base"
-                return Finding(partition, int(chunk.sequences[row]), "idempotency", detail)
+                return Finding(chunk.partition, sequence, "idempotency", detail)
         return None
 
-    def refund_totals(self, pair: Pair) -> tuple[int, int]:
-        """See `LostPayments`."""
-        snapshot = self.snapshots.get(self.slots.partition_of(pair[2]))
+    def refund_totals(self, pair: Pair) -> RefundTotals:
+        """Return what was refunded and what was in flight at the base."""
+        snapshot = self.snapshots.get(self.slots.partition_of(pair.payer))
         if snapshot is None:
-            return 0, 0
-        fingerprint = snapshot.outcomes.refund_fingerprint(pair[:2], pair[2:])
-        return snapshot.fetch(fingerprint).total(fingerprint), self._refunding_minor[pair]
+            return RefundTotals(refunded_minor=0, in_flight_minor=0)
+        original_key = pair.original_payer, pair.original_id
+        fingerprint = snapshot.outcomes.refund_fingerprint(original_key, (pair.payer, pair.payee))
+        refunded_minor = snapshot.fetch(fingerprint).total(fingerprint)
+        return RefundTotals(refunded_minor, in_flight_minor=self._refunding_minor[pair])
 
     def may_have_paid(self, key: IdempotencyKey) -> bool:
-        """See `LostPayments`. A record has only a fingerprint of the accounts and amounts."""
-        snapshot = self.snapshots.get(self.slots.partition_of(key[0]))
+        """Return whether a payment was completed or in flight at the base.
+
+        What it paid is unknown, because a record has only a fingerprint of accounts and amounts.
+        """
+        payer_id, transaction_id = key
+        snapshot = self.snapshots.get(self.slots.partition_of(payer_id))
         if snapshot is None:
             return False
-        fingerprint = snapshot.outcomes.fingerprint(*key)
+        fingerprint = snapshot.outcomes.fingerprint(payer_id, transaction_id)
         if fingerprint in snapshot.in_flight:
             return True
         record = snapshot.fetch(fingerprint).get(fingerprint)
@@ -189,57 +208,76 @@ class BaseState:
     def _outcomes_for(self, partition: int, key: IdempotencyKey) -> IdempotencyStore | None:
         """Return a store in which a key can be looked up, or None if the journal is empty."""
         snapshot = self.snapshots.get(partition)
-        return None if snapshot is None else snapshot.fetch(snapshot.outcomes.fingerprint(*key))
+        if snapshot is None:
+            return None
+        return snapshot.fetch(snapshot.outcomes.fingerprint(*key))
 
     # --- outboxes ---
 
-    def _start_outboxes(self, rules: Rules, sender: Partition) -> None:
-        for receiver in range(self.slots.partition_count):
-            outbox = rules._outboxes._outboxes[sender.number, receiver]
-            reasons: dict[int, Rejection] = {}
-            if receiver in self._partitions:
-                inboxes = self._partitions[receiver].inboxes
-                outbox.received = inboxes.next_offset(sender.number)
-                reasons = inboxes.rejections(sender.number)
-            outbox.sent = sender.outboxes.next_offset(receiver)
-            outbox.settled = outbox.sent
-            for offset, sequence, sent in sender.outboxes.unsettled(receiver):
-                outbox.settled = min(outbox.settled, offset)
-                debit = Debit(content_of(sent), sequence)
-                if offset >= outbox.received:
-                    outbox.uncredited.append(debit)
-                elif offset in reasons:
-                    outbox.rejected[offset] = debit, reasons[offset]
-            outbox.debit_times.extend(outbox.sent, 0)
-            outbox.credit_times.extend(outbox.received, 0)
+    def _outbox(self, sender: Partition, receiver: int) -> Outbox:
+        """Return an outbox, from what its sender and its receiver know of it."""
+        outbox = Outbox()
+        outbox.sent = sender.outboxes.next_offset(receiver)
+        reasons_by_offset: dict[int, Rejection] = {}
+        if receiver in self._partitions:
+            inboxes = self._partitions[receiver].inboxes
+            outbox.received = inboxes.next_offset(sender.number)
+            reasons_by_offset = inboxes.rejections(sender.number)
+
+        # An unsettled transfer has not arrived yet, or was rejected, or was credited. The rules
+        # need nothing more of a credited one.
+        outbox.settled = outbox.sent
+        for offset, sequence, transfer in sender.outboxes.unsettled(receiver):
+            outbox.settled = min(outbox.settled, offset)
+            debit = Debit(content_of(transfer), sequence)
+            if offset >= outbox.received:
+                outbox.uncredited.append(debit)
+            elif offset in reasons_by_offset:
+                outbox.rejected[offset] = RejectedCredit(debit, reasons_by_offset[offset])
+
+        outbox.debit_times.extend(outbox.sent, _BEFORE_BASE_MS)
+        outbox.credit_times.extend(outbox.received, _BEFORE_BASE_MS)
+        return outbox
 
     # --- transactions ---
 
-    def _start_transaction(self, rules: Rules, driver: int, driven: Driven) -> None:
+    def _transaction(self, driver: int, driven: Driven) -> shares.Transaction:
+        """Return a transaction in flight. Each share is reserved, has ended, or is untouched."""
         begun = driven.begun
         key = begun.from_account_id, begun.transaction_id
-        by_partition = rules._transactions._shares_of(begun)
-        for number, share in by_partition.items():
+        shares_by_partition = shares.shares_of(begun, self.slots)
+        for number, share in shares_by_partition.items():
             partition = self._partitions.get(number)
-            if partition and (reserved := partition.transactions.shares.reserved.get(key)):
+            if partition is None:  # its journal is empty
+                continue
+            if reserved := partition.transactions.shares.reserved.get(key):
                 share.unreserved_sides &= ~reserved.sides
                 share.held_minor = shares.held_by_account(reserved.reservations)
-                if isinstance(begun.terms, Refund) and reserved.sides & Sides.DEBITS:
-                    for _, pair, amount_minor in legs_of(begun, begun.terms, share.payers):
-                        self._refunding_minor[pair] += amount_minor
+                if reserved.sides & Sides.DEBITS:
+                    self._count_refunding(begun, share.payers)
             elif number == driver:
-                if driven.is_decided:
-                    _end_share(share, begun, driven.failure.reason if driven.failure else None)
-            elif outcomes := self._outcomes_for(number, key):
-                tombstone = outcomes.find_tombstone(key)
-                if tombstone:
-                    _end_share(share, begun, tombstone.reason)
-        rules._transactions._transactions[key] = shares.Transaction(begun, 0, driver, by_partition)
+                if driven.is_decided:  # the driver's share ends with the decision
+                    reason = driven.failure.reason if driven.failure else None
+                    _end_share(share, begun, reason)
+            elif tombstone := self._tombstone(number, key):
+                _end_share(share, begun, tombstone.reason)
+        return shares.Transaction(begun, _BEFORE_BASE_MS, driver, shares_by_partition)
+
+    def _tombstone(self, partition: int, key: IdempotencyKey) -> Tombstone | None:
+        """Return the record that an ended share leaves in a partition that isn't its driver."""
+        outcomes = self._outcomes_for(partition, key)
+        return None if outcomes is None else outcomes.find_tombstone(key)
+
+    def _count_refunding(self, begun: TransactionBegun, payers: set[str]) -> None:
+        """If a transaction is a refund, count the reserved debits of some payers as in flight."""
+        if isinstance(begun.terms, Refund):
+            for leg in legs_of(begun, begun.terms, payers):
+                self._refunding_minor[leg.pair] += leg.amount_minor
 
     # --- orchestration, TCC and 2PC ---
 
     def _coordinated_transfers(self) -> Iterator[branches.Transfer]:
-        """Yield the coordinated transfers in flight.
+        """Yield the transfers that the coordinator or a payer's branch has not finished.
 
         Payees' branches need no search: while one is open, the coordinator has its transfer.
         """
@@ -250,49 +288,61 @@ class BaseState:
         unfinished: dict[IdempotencyKey, PayerBranch | CoordinatedTransfer] = {**running}
         for partition in self._partitions.values():
             unfinished |= partition.branches.payers
-        for key, each in unfinished.items():
-            transfer = branches.Transfer(content_of(each), each.coordination, started_ms=0)
+
+        for key, stored in unfinished.items():
+            transfer = branches.Transfer(content_of(stored), stored.coordination, _BEFORE_BASE_MS)
             self._start_payee(transfer, key)
             self._start_payer(transfer, key)
-            transfer.steps_ms = dict.fromkeys((*transfer.payer_steps, *transfer.payee_steps), 0)
+            taken_steps = transfer.payer_steps + transfer.payee_steps
+            transfer.steps_ms = dict.fromkeys(taken_steps, _BEFORE_BASE_MS)
             if key in running:
                 transfer.phase = running[key].phase
-                requested = _requested_steps(each.coordination, running[key].phase)
-                transfer.requested_ms = dict.fromkeys(requested, 0)
+                requested_steps = _requested_steps(stored.coordination, transfer.phase)
+                transfer.requested_ms = dict.fromkeys(requested_steps, _BEFORE_BASE_MS)
             yield transfer
 
     def _start_payee(self, transfer: branches.Transfer, key: IdempotencyKey) -> None:
+        """Infer the steps of the payee's branch, which is open, has ended, or has not begun."""
         number = self.slots.partition_of(transfer.content.to_account_id)
         outcomes = self._outcomes_for(number, key)
         if outcomes is None:
             return
-        _, steps = _COMPLETING_STEPS[transfer.coordination]
+        all_steps = _COMPLETING_STEPS[transfer.coordination].payee
+        only_first_step = all_steps[:1]
         if key in self._partitions[number].branches.payees:
-            transfer.payee_steps = steps[:1]
+            transfer.payee_steps = only_first_step
         elif record := outcomes.find(*key):
             transfer.is_payee_done = True
             transfer.is_paid = record.reason is None
-            transfer.payee_steps = steps if transfer.is_paid else steps[:1]
+            transfer.payee_steps = all_steps if transfer.is_paid else only_first_step
 
     def _start_payer(self, transfer: branches.Transfer, key: IdempotencyKey) -> None:
-        number = self.slots.partition_of(key[0])
+        """Infer the steps of the payer's branch, which is open or has ended."""
+        payer_id, transaction_id = key
+        number = self.slots.partition_of(payer_id)
         if branch := self._partitions[number].branches.payers.get(key):
             transfer.payer_steps = _PAYER_STEPS[branch.state]
             return
+
+        # The branch has ended, so only its idempotency record is left.
         outcomes = self._outcomes_for(number, key)
-        record = outcomes.find(*key) if outcomes else None
+        record = outcomes.find(payer_id, transaction_id) if outcomes else None
         if record is None:
-            raise _damaged(number, f"the base lacks the payer's branch of {key[1]} from {key[0]}")
-        steps, _ = _COMPLETING_STEPS[transfer.coordination]
+            evidence = f"the base lacks the payer's branch of {transaction_id} from {payer_id}"
+            raise _damaged(number, evidence)
+        all_steps = _COMPLETING_STEPS[transfer.coordination].payer
         transfer.is_payer_done = True
         if record.reason is None:
-            transfer.payer_steps = steps
+            transfer.payer_steps = all_steps
         elif record.reason is Rejection.HOLD_EXPIRED:
             transfer.payer_steps = Step.TRY_DEBIT, Step.EXPIRE_DEBIT
-        else:  # whether it took its first step before it failed no longer matters
-            transfer.payer_steps = steps[:1]
+        else:  # whether the branch took its first step before it failed no longer matters
+            transfer.payer_steps = all_steps[:1]
         if transfer.coordination is Coordination.ORCHESTRATION:
             transfer.is_payee_done = True  # a rejected debit never reaches the payee
+
+
+# --- loading ---
 
 
 async def load_base(history: History) -> BaseState:
@@ -303,7 +353,7 @@ async def load_base(history: History) -> BaseState:
     slots = await history.first_slots()
     snapshots = {}
     for partition, tip in history.first_tips.items():
-        with TemporaryDirectory() as root:  # open files outlive it
+        with TemporaryDirectory() as root:  # open files outlive the folder
             folder = Path(root) / "writer"
             await history.fetch_base(partition, "writer", folder)
             snapshots[partition] = _loaded(folder, partition, slots, tip)
@@ -330,121 +380,155 @@ def _damaged(partition: int, evidence: str) -> DamagedHistoryError:
     return DamagedHistoryError(None, None, evidence, f"{evidence}. Use another backup.")
 
 
+# --- translating the writer's state ---
+
+
 def _books_of(partition: Partition) -> Books:
-    books = Books(partition.number)
+    """Return a partition's accounts and unfinished branches as the auditor's books."""
     accounts = partition.accounts
+    # `len(accounts)` also counts the accounts that have left in a split, unlike `accounts.numbers`.
+    books = Books(partition.number, opened_count=len(accounts))
     books.currencies = {currency: number for number, currency in enumerate(accounts.currencies)}
     books.in_transit_minor.update(accounts.in_transit_minor)
     for account_id, journal_number in accounts.numbers.items():
         settings = accounts.settings(journal_number)
-        currency = accounts.currency(journal_number)
-        limit_minor = settings.overdraft_limit_minor
-        books._opened_count = journal_number  # accounts that left in a split leave gaps
-        books.apply(
-            AccountOpened(account_id, currency, limit_minor, settings.owner, settings.limits)
+        account = Account(
+            account_id=account_id,
+            currency=accounts.currency(journal_number),
+            posted_minor=accounts.posted_minor[journal_number],
+            held_minor=accounts.held_minor[journal_number],
+            overdraft_limit_minor=settings.overdraft_limit_minor,
+            owner=settings.owner,
+            status=settings.status,
+            limits=settings.limits,
         )
-        books.posted_minor[-1] = accounts.posted_minor[journal_number]
-        books.held_minor[-1] = accounts.held_minor[journal_number]
-        books.statuses[-1] = settings.status
-    books._opened_count = len(accounts)
-    for key, branch in (partition.branches.payers | partition.branches.payees).items():
-        books._branches[key] = OpenBranch(branch.amount_minor, branch.currency, branch.state)
+        books.add_account(account, journal_number)
+
+    open_branches = partition.branches.payers | partition.branches.payees
+    for key, branch in open_branches.items():
+        books.branches[key] = OpenBranch(branch.amount_minor, branch.currency, branch.state)
     for payer in partition.branches.payers.values():
         if payer.state is BranchState.LOCKED:
             books.prepared_minor[books.numbers[payer.from_account_id]] = payer.amount_minor
     return books
 
 
-def _start_currencies(rules: Rules, partition: Partition) -> None:
-    rules._assets.update(partition.assets)
-    defined = (asset_currency(code, asset.decimals) for code, asset in partition.assets.items())
-    for currency in (*defined, *partition.accounts.currencies):
-        rules._currencies.setdefault(currency_code(currency), currency)
+def _currencies_of(partition: Partition) -> Iterator[str]:
+    """Yield the currencies of a partition's assets, and then those of its accounts."""
+    for code, asset in partition.assets.items():
+        yield asset_currency(code, asset.decimals)
+    yield from partition.accounts.currencies
 
 
 def _fingerprints_of(outcomes: IdempotencyStore, account_ids: Texts, names: Texts) -> list[bytes]:
     """Return the fingerprints that a writer gives to the keys of a chunk of `ConsumedKeys`."""
     assert outcomes.fingerprints is not None  # noqa: S101 - a journal begins with an epoch
+    # Treat all keys as those of payments, and then correct the rows of holds one by one.
     fingerprints: list[bytes] = outcomes.fingerprints.of_keys(account_ids, names).tolist()
-    for row in np.flatnonzero(np.char.endswith(names, HOLD_SUFFIX.encode())).tolist():
+    is_hold = np.char.endswith(names, HOLD_SUFFIX.encode())
+    for row in np.flatnonzero(is_hold).tolist():
         hold_id = names[row].decode().removesuffix(HOLD_SUFFIX)
         fingerprints[row] = outcomes.hold_fingerprint(account_ids[row].decode(), hold_id)
     return fingerprints
 
 
 def _end_share(share: shares.Share, begun: TransactionBegun, reason: Rejection | None) -> None:
-    """Note that a share was posted, or was released for a reason. Nothing else of it is needed."""
-    head = begun.transaction_id, begun.transfers
+    """Note that a share was posted, or was released for a reason.
+
+    The event that ended the share is lost. The rules read only the kind and the reason of its
+    stand-in.
+    """
     if reason is None:
         share.unreserved_sides = Sides.NONE
-        share.end = SharePosted(*head, reservations=())
+        share.end = SharePosted(begun.transaction_id, begun.transfers, reservations=())
     else:
-        share.end = ShareReleased(*head, reason, transfer_index=0, payer_ids=(), reservations=())
+        share.end = ShareReleased(
+            begun.transaction_id,
+            begun.transfers,
+            reason,
+            transfer_index=0,
+            payer_ids=(),
+            reservations=(),
+        )
 
 
 def _requested_steps(coordination: Coordination, phase: Phase) -> set[Step]:
-    """Return the steps that a branch may still take. A first step may arrive after a timeout."""
+    """Return the steps that a branch may still take, given the coordinator's phase."""
     steps = set(phase.awaited)
-    if steps <= ABORTING_STEPS:
-        steps.update(each[0] for each in _COMPLETING_STEPS[coordination])
+    if steps.issubset(ABORTING_STEPS):
+        # A first step may still arrive after the coordinator has timed out.
+        completing = _COMPLETING_STEPS[coordination]
+        steps.add(completing.payer[0])
+        steps.add(completing.payee[0])
     return steps
 
 
 # --- maximum balances and spending limits ---
 
 
-def _limits_of(rules: Rules, books: Books, partition: Partition) -> limits.AccountLimits:
-    """Return a partition's limits, with what its holds and its payments in flight have counted."""
-    found = limits.AccountLimits(books, rules._transactions)
+def _start_limits(limits: AccountLimits, partition: Partition) -> None:
+    """Add a partition's limits, with what its holds and its payments in flight have counted."""
     accounts = partition.accounts
-    spending = accounts.spending
-    for number, each in accounts.current_limits.items():
-        found.change(accounts.account_ids[number], each)
-    for limited in found._accounts.values():
-        limited.window = _window_of(spending, limited.account_id)
+    for number, current in accounts.current_limits.items():
+        account_id = accounts.account_ids[number]
+        limits.change(account_id, current)
+        if window := _window_of(accounts.spending, account_id):
+            limits.set_window(account_id, window)
+    _count_holds(limits, partition)
+    _count_outboxes(limits, partition)
+    _count_branches(limits, partition)
+    _count_shares(limits, partition)
+
+
+def _window_of(spending: Spending, account_id: str) -> Window | None:
+    """Return the latest window in which an account has spent, or None if there is none."""
+    stored = spending.windows.get(account_id)
+    if stored is None or stored.ends_ms == 0:
+        return None
+    last_ms = stored.ends_ms - 1
+    number = window_number(stored.limit.per, last_ms)
+    return Window(number, stored.first_sequence, stored.spent_minor)
+
+
+def _count_holds(limits: AccountLimits, partition: Partition) -> None:
+    spending = partition.accounts.spending
     for account_id, hold_id in partition.layer.holds.open:
-        if (account := found._find(account_id)) and account.window:
+        if window := limits.window_of(account_id):
             last_ms = spending.windows[account_id].ends_ms - 1
             counted_minor = spending.counted_minor(account_id, hold_id, last_ms)
-            found._holds[account_id, hold_id] = [(account.window, counted_minor)]
+            limits.add_hold(account_id, hold_id, window, counted_minor)
+
+
+def _count_outboxes(limits: AccountLimits, partition: Partition) -> None:
     for receiver in range(partition.slots.partition_count):
         for offset, _, sent in partition.outboxes.unsettled(receiver):
-            if account := found._find(sent.from_account_id):
-                found._send(account, receiver, offset, sent.amount_minor)
-    _count_branches(found, partition)
-    _count_shares(found, partition)
-    return found
+            limits.keep_room_in_outbox(sent.from_account_id, sent.amount_minor, receiver, offset)
 
 
-def _window_of(spending: Spending, account_id: str) -> limits._Window | None:
-    window = spending.windows.get(account_id)
-    if window is None or not window.ends_ms:
-        return None
-    number = limits.window_number(window.limit.per, window.ends_ms - 1)
-    return limits._Window(number, window.first_sequence, window.spent_minor)
-
-
-def _count_branches(found: limits.AccountLimits, partition: Partition) -> None:
+def _count_branches(limits: AccountLimits, partition: Partition) -> None:
     for key, payee in partition.branches.payees.items():
-        found._reserve(payee.to_account_id, payee.amount_minor, key)
+        limits.reserve_room(payee.to_account_id, payee.amount_minor, key)
     for key, payer in partition.branches.payers.items():
-        _count_debit(found, partition.accounts.spending, key, payer.from_account_id)
+        _count_debit(limits, partition.accounts.spending, key, payer.from_account_id)
         if payer.state is BranchState.DEBITED:
-            found._keep_room(payer.from_account_id, payer.amount_minor, key)
+            limits.keep_room(payer.from_account_id, payer.amount_minor, key)
 
 
-def _count_shares(found: limits.AccountLimits, partition: Partition) -> None:
+def _count_shares(limits: AccountLimits, partition: Partition) -> None:
     for key, share in partition.transactions.shares.reserved.items():
-        for each in share.reservations:
-            found._reserve(each.account_id, each.incoming_minor - each.passing_minor, key)
-            if each.held_minor:  # a payee may use the same id for a payment of its own
-                _count_debit(found, partition.accounts.spending, key, each.account_id)
+        for reservation in share.reservations:
+            kept_minor = reservation.incoming_minor - reservation.passing_minor
+            limits.reserve_room(reservation.account_id, kept_minor, key)
+            # Only payers are looked up, as a payee may use the same id for a payment of its own.
+            if reservation.held_minor:
+                _count_debit(limits, partition.accounts.spending, key, reservation.account_id)
 
 
 def _count_debit(
-    found: limits.AccountLimits, spending: Spending, key: IdempotencyKey, payer_id: str
+    limits: AccountLimits, spending: Spending, key: IdempotencyKey, payer_id: str
 ) -> None:
     """Note what a payer's window gets back if a payment fails."""
-    if (account := found._find(payer_id)) and account.window:
-        counted = account.window, spending.returnable_minor(payer_id, key[1])
-        found._payments.setdefault(key, limits._Pending()).debits.append(counted)
+    _, transaction_id = key
+    if window := limits.window_of(payer_id):
+        returnable_minor = spending.returnable_minor(payer_id, transaction_id)
+        limits.give_back_on_failure(window, returnable_minor, key)

@@ -42,11 +42,13 @@ from contracts.postings import (
 )
 from contracts.slot_map import SlotMap
 from ewallet.audit.findings import ViolationError
+from ewallet.audit.keys import words_of
 from ewallet.audit.privileges import Excess
 
-_ID: Final = np.dtype(f"S{ID_LENGTH_MAX}")
+NO_NUMBER: Final = -1
+"""What a batch stores as the number of an account that its partition doesn't have."""
 
-_SelfContained = TransactionEvent | HoldEvent
+_PADDED_ID: Final = np.dtype(f"S{ID_LENGTH_MAX}")
 
 
 class Account(NamedTuple):
@@ -63,35 +65,49 @@ class Account(NamedTuple):
 
 
 class Books:
-    """One partition's accounts. Methods raise ViolationError for what can't be booked."""
+    """One partition's accounts. Methods raise ViolationError for what can't be booked.
 
-    def __init__(self, partition: int) -> None:
+    Accounts are numbered from 0 in the order in which they were opened, and each column has one
+    row per number. The journal numbers them likewise, but accounts that leave in a split leave gaps
+    in the *journal numbers*, and none in the books.
+
+    The columns are `array`s, which can grow, and which `np.frombuffer` can view without a copy.
+    """
+
+    def __init__(self, partition: int, opened_count: int = 0) -> None:
+        """`opened_count` is for books that begin at a split or a base, and not with the journal."""
         self.partition = partition
         self.numbers: dict[str, int] = {}
+        """Account id → number."""
+        self.currencies: dict[str, int] = {}
+        """Currency → its value in `currency_numbers`, which is also its position in this dict."""
+
         self.posted_minor = array("q")
         self.held_minor = array("q")
         self.limit_minor = array("q")
+        """The overdraft limits."""
         self.statuses = array("B")
         self.owners: list[str] = []
+        self.currency_numbers = array("I")
+        self._padded_ids = bytearray()
+        """The account ids, each padded with zeros to ID_LENGTH_MAX bytes."""
+        self._journal_numbers = array("i")
+        """In ascending order."""
+
         self.limits: dict[int, Limits] = {}
         """By account number. Accounts that were opened without limits may be missing."""
-        self.currency_numbers = array("I")
-        self.currencies: dict[str, int] = {}
-        """Currency → its value in `currency_numbers`."""
-        self.in_transit_minor = Counter[str]()
-        """By currency, the balance of the clearing account."""
         self.prepared_minor: dict[int, int] = {}
         """By account number, the debit for which a payer has voted in a two-phase commit."""
-        self._ids = bytearray()
-        self._journal_numbers = array("i")
-        """The numbers by which the journal knows the accounts. Those that left leave gaps."""
-        self._opened_count = 0
-        """Of the whole journal, with its inherited past."""
-        self._branches: dict[IdempotencyKey, OpenBranch] = {}
+        self.in_transit_minor = Counter[str]()
+        """By currency, the balance of the clearing account."""
+        self.branches: dict[IdempotencyKey, OpenBranch] = {}
+        """The unfinished branches of coordinated transfers, on which their postings depend."""
+        self._opened_count = opened_count
+        """The accounts that the journal and its inherited past have opened, even if they left."""
 
     def accounts(self) -> Iterator[Account]:
         """Yield all accounts, ordered by id."""
-        currencies = [*self.currencies]
+        currencies = list(self.currencies)
         for account_id in sorted(self.numbers):
             number = self.numbers[account_id]
             yield Account(
@@ -115,14 +131,18 @@ class Books:
 
     def currency(self, number: int) -> str:
         """Return the currency of an account."""
-        return [*self.currencies][self.currency_numbers[number]]
+        currencies = list(self.currencies)
+        return currencies[self.currency_numbers[number]]
 
     def sums(self) -> Iterator[tuple[str, int, int]]:
         """Yield each currency with the sums of its positive and of its negative balances."""
-        posted, currency_numbers = np.array(self.posted_minor), np.array(self.currency_numbers)
-        for currency, number in self.currencies.items():
-            balances = posted[currency_numbers == number]
-            yield currency, total_minor(balances[balances > 0]), total_minor(balances[balances < 0])
+        posted_minor = np.array(self.posted_minor)
+        currency_numbers = np.array(self.currency_numbers)
+        for currency, currency_number in self.currencies.items():
+            balances = posted_minor[currency_numbers == currency_number]
+            positive_minor = total_minor(balances[balances > 0])
+            negative_minor = total_minor(balances[balances < 0])
+            yield currency, positive_minor, negative_minor
 
     def number_of(self, account_id: str) -> int:
         """Return the number of an account that must exist."""
@@ -148,12 +168,10 @@ class Books:
             postings = self._postings_of(event)
             self._post(postings)
             if type(event) is AccountOpened:
-                self._open(event)
+                self._open(event, journal_number=self._opened_count)
+                self._opened_count += 1
             elif type(event) is AccountChanged:
-                number = self.number_of(event.account_id)
-                self.limit_minor[number] = event.overdraft_limit_minor
-                self.owners[number], self.statuses[number] = event.owner, event.status
-                self.limits[number] = event.limits
+                self._change(event)
         except OverflowError:
             raise ViolationError("limit", "a balance or limit does not fit in 64 bits") from None
         return postings
@@ -165,18 +183,22 @@ class Books:
             return outbox_postings(event)
         if isinstance(event, BranchEvent):
             return self._branch_postings(event)
-        return transaction_postings(event) if isinstance(event, _SelfContained) else ()
+        if isinstance(event, (TransactionEvent, HoldEvent)):
+            return transaction_postings(event)
+        return ()
 
     def _branch_postings(self, event: BranchEvent) -> Postings:
+        """Return the postings of a branch's step, and advance the branch."""
         key = event.from_account_id, event.transaction_id
-        branch = self._branches.pop(key, None)
+        before = self.branches.pop(key, None)
         try:
-            postings, after = branch_postings(event, branch), branch_after(event, branch)
+            postings = branch_postings(event, before)
+            after = branch_after(event, before)
         except KeyError:
-            detail = f"the branch of {key[1]} at {account_of(event)} can't take this step now"
-            raise ViolationError("protocol", detail) from None
+            branch = f"the branch of {event.transaction_id} at {account_of(event)}"
+            raise ViolationError("protocol", f"{branch} can't take this step now") from None
         if after is not None:
-            self._branches[key] = after
+            self.branches[key] = after
         return postings
 
     def _post(self, postings: Postings) -> None:
@@ -191,25 +213,51 @@ class Books:
             self.posted_minor[number] += posting.posted_minor
             self.held_minor[number] += posting.held_minor
 
-    def _open(self, opened: AccountOpened) -> None:
+    def _open(self, opened: AccountOpened, journal_number: int) -> None:
+        """Append a row for a new account to every column."""
         account_id = opened.account_id
         if account_id in self.numbers:
             raise ViolationError("account", f"{account_id} is opened twice")
+        number = len(self.numbers)
         self.limit_minor.append(opened.overdraft_limit_minor)
         if opened.limits != NO_LIMITS:
-            self.limits[len(self.numbers)] = opened.limits
-        self.numbers[account_id] = len(self.numbers)
+            self.limits[number] = opened.limits
+        self.numbers[account_id] = number
         self.posted_minor.append(0)
         self.held_minor.append(0)
         self.statuses.append(AccountStatus.OPEN)
         self.owners.append(opened.owner)
         currency_number = self.currencies.setdefault(opened.currency, len(self.currencies))
         self.currency_numbers.append(currency_number)
-        # Only proxies check the characters of an id. No batch can name an invalid one.
-        name = account_id.encode() if has_id_characters(account_id) else b""
-        self._ids += name.ljust(_ID.itemsize, b"\0")
-        self._journal_numbers.append(self._opened_count)
-        self._opened_count += 1
+        # Only proxies check the characters of an id, so a journal may open an invalid one. No batch
+        # can name such an account, so its row stays blank.
+        encoded_id = account_id.encode() if has_id_characters(account_id) else b""
+        self._padded_ids += encoded_id.ljust(ID_LENGTH_MAX, b"\0")
+        self._journal_numbers.append(journal_number)
+
+    def _change(self, changed: AccountChanged) -> None:
+        number = self.number_of(changed.account_id)
+        self.limit_minor[number] = changed.overdraft_limit_minor
+        self.owners[number] = changed.owner
+        self.statuses[number] = changed.status
+        self.limits[number] = changed.limits
+
+    # --- bases ---
+
+    def add_account(self, account: Account, journal_number: int) -> None:
+        """Add an account as a base has it, without a posting. Journal numbers must ascend."""
+        opened = AccountOpened(
+            account.account_id,
+            account.currency,
+            account.overdraft_limit_minor,
+            account.owner,
+            account.limits,
+        )
+        self._open(opened, journal_number)
+        number = self.numbers[account.account_id]
+        self.posted_minor[number] = account.posted_minor
+        self.held_minor[number] = account.held_minor
+        self.statuses[number] = account.status
 
     # --- splits ---
 
@@ -218,33 +266,35 @@ class Books:
 
         Raise ViolationError if an account is in neither.
         """
-        homes: dict[int, list[str]] = {
-            partition: []
-            for partition in range(self.partition, slots.partition_count, slots.former_counts[-1])
-        }
+        former_count = slots.former_counts[-1]
+        parent_and_forks = range(self.partition, slots.partition_count, former_count)
+        ids_by_partition: dict[int, list[str]] = {partition: [] for partition in parent_and_forks}
         for account_id in self.numbers:
-            if (partition := slots.partition_of(account_id)) not in homes:
+            partition = slots.partition_of(account_id)
+            if partition not in ids_by_partition:
                 raise ViolationError("account", f"{account_id} belongs to another partition")
-            homes[partition].append(account_id)
-        return [self._part(*each) for each in homes.items()]
+            ids_by_partition[partition].append(account_id)
+        return [self._part(partition, ids) for partition, ids in ids_by_partition.items()]
 
     def _part(self, partition: int, account_ids: list[str]) -> "Books":
-        """Return books with only some accounts, which are in the order of their numbers."""
-        part, currencies = Books(partition), [*self.currencies]
-        part.currencies, part._opened_count = {**self.currencies}, self._opened_count
-        for account_id in account_ids:
+        """Return books with only some accounts, which must be in the order of their numbers."""
+        part = Books(partition, self._opened_count)
+        part.currencies = dict(self.currencies)
+        currencies = list(self.currencies)
+        for new_number, account_id in enumerate(account_ids):
             number = self.numbers[account_id]
-            if number in self.limits:
-                part.limits[len(part.numbers)] = self.limits[number]
-            part.numbers[account_id] = len(part.numbers)
+            part.numbers[account_id] = new_number
             part.posted_minor.append(self.posted_minor[number])
             part.held_minor.append(self.held_minor[number])
             part.limit_minor.append(self.limit_minor[number])
             part.statuses.append(self.statuses[number])
             part.owners.append(self.owners[number])
             part.currency_numbers.append(self.currency_numbers[number])
-            part._ids += self._ids[number * _ID.itemsize : (number + 1) * _ID.itemsize]
+            id_start = number * ID_LENGTH_MAX
+            part._padded_ids += self._padded_ids[id_start : id_start + ID_LENGTH_MAX]
             part._journal_numbers.append(self._journal_numbers[number])
+            if number in self.limits:
+                part.limits[new_number] = self.limits[number]
             # The clearing account is the other side of all that a partition's accounts have.
             currency = currencies[self.currency_numbers[number]]
             part.in_transit_minor[currency] -= self.posted_minor[number]
@@ -253,32 +303,60 @@ class Books:
     # --- batches ---
 
     def numbers_in(self, ids: Texts, outcomes: Outcomes) -> Numbers:
-        """Return the numbers of a batch's accounts, after checking those that it stores."""
-        numbers = numbers_of(outcomes)
-        known = np.flatnonzero(numbers >= 0)
-        if len(self.numbers) < self._opened_count:
-            numbers[known] = self._renumbered(numbers[known])
-        if len(numbers) == len(ids) and numbers.max() < len(self.numbers):
-            found = np.frombuffer(self._ids, _ID).take(numbers[known]).view(np.uint32)
-            found = found.reshape(len(known), _ID.itemsize // 4)
-            width = ids.itemsize // 4
-            expected = ids.take(known).view(np.uint32).reshape(len(known), width)
-            if (found[:, :width] == expected).all() and not found[:, width : width + 1].any():
-                return numbers
-        raise ViolationError("encoding", "a batch's account numbers don't belong to its ids")
+        """Return the number of each account of a batch; a negative one if the batch stores none.
 
-    def _renumbered(self, stored: Numbers) -> Numbers:
-        """Return the numbers in these books for those in the journal."""
-        present = np.frombuffer(self._journal_numbers, np.int32)
-        numbers = np.searchsorted(present, stored.astype(np.int32))
-        if (numbers == len(present)).any() or (present[numbers] != stored).any():
+        A batch stores journal numbers next to its `ids`. Check that the two name the same accounts.
+        """
+        numbers = numbers_of(outcomes)
+        known_rows = np.flatnonzero(numbers >= 0)
+        have_accounts_left = len(self.numbers) < self._opened_count
+        if have_accounts_left:
+            numbers[known_rows] = self._from_journal_numbers(numbers[known_rows])
+
+        mismatch = "a batch's account numbers don't belong to its ids"
+        if len(numbers) != len(ids) or numbers.max() >= len(self.numbers):
+            raise ViolationError("encoding", mismatch)
+        booked_ids = np.frombuffer(self._padded_ids, _PADDED_ID).take(numbers[known_rows])
+        if not _are_same_ids(booked_ids, ids.take(known_rows)):
+            raise ViolationError("encoding", mismatch)
+        return numbers
+
+    def _from_journal_numbers(self, wanted: Numbers) -> Numbers:
+        """Return the numbers that accounts have in these books, given their journal numbers."""
+        journal_numbers = np.frombuffer(self._journal_numbers, np.int32)
+        # A binary search returns the row of a value, or else the row at which it would be inserted.
+        numbers = np.searchsorted(journal_numbers, wanted.astype(np.int32))
+        is_past_end = numbers == len(journal_numbers)
+        if is_past_end.any() or (journal_numbers[numbers] != wanted).any():
             detail = "a batch has the number of an account that has left, or was never opened"
             raise ViolationError("account", detail)
         return numbers
 
 
+def _are_same_ids(wide: Texts, narrow: Texts) -> bool:
+    """Return whether two columns have the same ids, if the first is padded at least as wide.
+
+    >>> wide = np.array([b"ann", b"bob", b"carol"], "S12")
+    >>> _are_same_ids(wide, np.array([b"ann", b"bob", b"carol"], "S8"))
+    True
+    >>> _are_same_ids(wide, np.array([b"ann", b"bob", b"caro"], "S4"))
+    False
+    """
+    wide_words = words_of(wide)
+    narrow_words = words_of(narrow)
+    width = narrow_words.shape[1]
+    begin_alike = (wide_words[:, :width] == narrow_words).all()
+    # An id has no zero bytes, so an id that is longer than `width` words shows in the next word.
+    is_any_longer = wide_words[:, width : width + 1].any()
+    return bool(begin_alike and not is_any_longer)
+
+
 def split_books(all_books: Iterable[Books], slots: SlotMap) -> list[Books]:
     """Return the books of all partitions, in order, after the split that led to `slots`."""
-    parents = (each for each in all_books if each.partition < slots.former_counts[-1])
-    parts = (part for parent in parents for part in parent.split(slots))
+    former_count = slots.former_counts[-1]
+    parts: list[Books] = []
+    for books in all_books:
+        is_parent = books.partition < former_count
+        if is_parent:
+            parts += books.split(slots)
     return sorted(parts, key=lambda part: part.partition)

@@ -73,11 +73,13 @@ class Transfer(Struct):
     coordination: Coordination
     started_ms: int
     steps_ms: dict[Step, int] = field(default_factory=dict)
+    """When a branch took each step."""
     payer_steps: _Steps = ()
     payee_steps: _Steps = ()
     is_payer_done: bool = False
     is_payee_done: bool = False
     is_paid: bool = False
+    """Whether the payee was credited."""
     phase: Phase | None = None
     """The coordinator's progress; None until it has begun."""
     requested_ms: dict[Step, int] = field(default_factory=dict)
@@ -87,13 +89,19 @@ class Transfer(Struct):
     def is_in_flight(self) -> bool:
         """Whether anyone awaits a step. A payee that has never heard of the transfer doesn't."""
         is_payee_open = bool(self.payee_steps) and not self.is_payee_done
-        return not self.is_payer_done or is_payee_open or bool(self.phase and self.phase.awaited)
+        return not self.is_payer_done or is_payee_open or self.is_awaited
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether the coordinator awaits the response to a step."""
+        return self.phase is not None and bool(self.phase.awaited)
 
     @property
     def is_debited(self) -> bool:
         """Whether the amount has left the payer, who has not learned the outcome."""
-        has_paid = self.payer_steps[-1:] in {(Step.DEBIT,), (Step.CONFIRM_DEBIT,)}
-        return has_paid and not self.is_payer_done
+        if self.is_payer_done or not self.payer_steps:
+            return False
+        return self.payer_steps[-1] in {Step.DEBIT, Step.CONFIRM_DEBIT}
 
     @property
     def is_prepared(self) -> bool:
@@ -111,76 +119,95 @@ class Branches:
     def in_transit_minor(self) -> Counter[str]:
         """Return, by currency, what was debited minus what was credited."""
         sums = Counter[str]()
-        for each in self._transfers.values():
-            units = 0 if each.is_payer_done else each.is_debited - each.is_paid
-            sums[each.content.currency] += units * each.content.amount_minor
+        for transfer in self._transfers.values():
+            content = transfer.content
+            if transfer.is_payer_done:
+                continue
+            if transfer.is_debited:
+                sums[content.currency] += content.amount_minor
+            if transfer.is_paid:
+                sums[content.currency] -= content.amount_minor
         return sums
 
     def in_flight_count(self) -> int:
         """Return the number of transfers that a branch or the coordinator has yet to finish."""
-        return sum(each.is_in_flight for each in self._transfers.values())
+        return sum(1 for transfer in self._transfers.values() if transfer.is_in_flight)
 
     def start(self, at: Context, event: TransferStarted) -> None:
         """Begin a transfer."""
-        key, content = (event.from_account_id, event.transaction_id), content_of(event)
+        key = event.from_account_id, event.transaction_id
+        content = content_of(event)
         if key in self._transfers:
             raise ViolationError("idempotency", f"{describe(content)} has already started")
         if event.coordination not in _PAYER_PATHS:
             raise ViolationError("protocol", f"{describe(content)} has no coordinated protocol")
-        self._transfers[key] = Transfer(content, event.coordination, at.frame_ms)
+        self.add(Transfer(content, event.coordination, at.frame_ms))
+
+    def add(self, transfer: Transfer) -> None:
+        """Add a transfer in flight without any check."""
+        key = transfer.content.from_account_id, transfer.content.transaction_id
+        self._transfers[key] = transfer
 
     def step(self, at: Context, event: _StepEvent) -> Transfer:
         """Advance a partition's branch, and return its transfer."""
-        key = event.from_account_id, event.transaction_id
-        transfer = self._transfers.get(key)
+        transfer = self._transfers.get((event.from_account_id, event.transaction_id))
         rule = "credit" if event.step in PAYING else "protocol"
         if transfer is None:
-            detail = f"{event.step.name} of {key[1]} from {key[0]} has no debit in flight"
-            raise MissingCauseError(self._slots.partition_of(key[0]), rule, detail)
+            detail = f"{_name_of(event)} has no debit in flight"
+            raise MissingCauseError(self._slots.partition_of(event.from_account_id), rule, detail)
         if not isinstance(event, TransferFinished) and content_of(event) != transfer.content:
             raise ViolationError(
                 rule,
                 f"{event.step.name} of {describe(content_of(event))} differs from the transfer"
                 f" that started, {describe(transfer.content)}",
             )
-        own, other = map(self._slots.partition_of, transfer.content[:2])
-        advance = _advance_payer
+        payers_partition = self._slots.partition_of(transfer.content.from_account_id)
+        payees_partition = self._slots.partition_of(transfer.content.to_account_id)
         if event.step in CREDIT_STEPS:
-            own, other, advance = other, own, _advance_payee
-        steps = (*transfer.payer_steps, *transfer.payee_steps)
+            own, other = payees_partition, payers_partition
+            advance = _advance_payee
+        else:
+            own, other = payers_partition, payees_partition
+            advance = _advance_payer
+
+        # Wait for the step's causes, in the other branch and in the coordinator.
+        earlier_steps = transfer.payer_steps + transfer.payee_steps
         if _is_early(transfer, event):
-            raise MissingCauseError(other, rule, _impossible(event, transfer.content, steps))
-        is_requested = event.step is not Step.EXPIRE_DEBIT
-        if is_requested and event.step not in transfer.requested_ms:
-            detail = f"the coordinator did not request {event.step.name} of {key[1]} from {key[0]}"
+            detail = _impossible(event, transfer.content, earlier_steps)
+            raise MissingCauseError(other, rule, detail)
+        needs_request = event.step is not Step.EXPIRE_DEBIT
+        if needs_request and event.step not in transfer.requested_ms:
+            detail = f"the coordinator did not request {_name_of(event)}"
             raise MissingCauseError(COORDINATOR, rule, detail)
+
         if own != at.partition or not advance(transfer, event):
-            raise ViolationError(rule, _impossible(event, transfer.content, steps))
-        if is_requested:
+            raise ViolationError(rule, _impossible(event, transfer.content, earlier_steps))
+        if needs_request:
             at.check_after(transfer.requested_ms[event.step], COORDINATOR)
         transfer.steps_ms[event.step] = at.frame_ms
         self._forget_if_done(transfer)
         return transfer
 
     def _forget_if_done(self, transfer: Transfer) -> None:
-        is_awaited = transfer.phase is not None and transfer.phase.awaited
-        if transfer.is_payer_done and transfer.is_payee_done and not is_awaited:
+        if transfer.is_payer_done and transfer.is_payee_done and not transfer.is_awaited:
             del self._transfers[transfer.content.from_account_id, transfer.content.transaction_id]
 
     # --- the coordinator's journal ---
 
     def coordinate(self, at: Context, event: CoordinationBegun) -> None:
         """Match the beginning of a coordination with the start of its transfer."""
-        content, partition = content_of(event), self._slots.partition_of(event.from_account_id)
+        content = content_of(event)
+        partition = self._slots.partition_of(event.from_account_id)
         transfer = self._transfers.get((event.from_account_id, event.transaction_id))
         detail = f"the coordinator begins {describe(content)}, which its payer did not ask for"
         if transfer is None:
             raise MissingCauseError(partition, "protocol", detail)
-        is_same = (content, event.coordination) == (transfer.content, transfer.coordination)
+        is_same = content == transfer.content and event.coordination == transfer.coordination
         if not is_same or transfer.phase is not None:
             raise ViolationError("protocol", detail)
         at.check_after(transfer.started_ms, partition)
-        self._enter(at, transfer, PROTOCOLS[event.coordination].first_phase(*content[:2]))
+        protocol = PROTOCOLS[event.coordination]
+        self._enter(at, transfer, protocol.first_phase(event.from_account_id, event.to_account_id))
 
     def record(self, at: Context, event: StepResponseRecorded | CoordinationTimedOut) -> None:
         """Check a timeout, or match a response with what the branch did."""
@@ -190,9 +217,12 @@ class Branches:
         if transfer is None or phase is None:
             raise ViolationError("protocol", f"the coordinator does not await this for {name}")
         if isinstance(event, StepResponseRecorded):
-            payer, payee = transfer.content[:2]
-            partition = self._slots.partition_of(payee if event.step in CREDIT_STEPS else payer)
-            if (cause := _reported_by(transfer, event)) is None:
+            if event.step in CREDIT_STEPS:
+                partition = self._slots.partition_of(transfer.content.to_account_id)
+            else:
+                partition = self._slots.partition_of(transfer.content.from_account_id)
+            cause = _reported_by(transfer, event)
+            if cause is None:
                 outcome = "taken" if event.reason is None else "rejected"
                 detail = f"{event.step.name} of {name} is recorded as {outcome}, but was not"
                 raise MissingCauseError(partition, "protocol", detail)
@@ -210,7 +240,8 @@ def _phase_after(
     transfer: Transfer, event: StepResponseRecorded | CoordinationTimedOut
 ) -> Phase | None:
     """Return the coordinator's next phase, or None if it can't have recorded this event."""
-    protocol, phase = PROTOCOLS[transfer.coordination], transfer.phase
+    protocol = PROTOCOLS[transfer.coordination]
+    phase = transfer.phase
     if phase is None or not phase.awaited:
         return None
     if isinstance(event, CoordinationTimedOut):
@@ -220,14 +251,26 @@ def _phase_after(
 
 def _reported_by(transfer: Transfer, response: StepResponseRecorded) -> Step | None:
     """Return the branch's step that justifies a response, or None if it has taken none."""
-    steps, is_done = transfer.payer_steps, transfer.is_payer_done
-    if response.step in CREDIT_STEPS:
-        steps, is_done = transfer.payee_steps, transfer.is_payee_done
+    is_payees = response.step in CREDIT_STEPS
+    steps = transfer.payee_steps if is_payees else transfer.payer_steps
+    is_done = transfer.is_payee_done if is_payees else transfer.is_payer_done
     has_failed = is_done and not transfer.is_paid
+
+    # A rejection or an abort is justified by whichever step ended the branch in failure: a branch
+    # that has already failed needs no further step to abort.
     if response.reason is not None or response.step in ABORTING_STEPS:
-        return steps[-1] if has_failed and steps else None  # a failed branch needs no step to abort
+        if has_failed and steps:
+            return steps[-1]
+        return None
+
     was_rejected = has_failed and steps == (response.step,)
-    return response.step if response.step in steps and not was_rejected else None
+    if response.step in steps and not was_rejected:
+        return response.step
+    return None
+
+
+def _name_of(event: _StepEvent) -> str:
+    return f"{event.step.name} of {event.transaction_id} from {event.from_account_id}"
 
 
 def _impossible(event: _StepEvent, content: Content, steps: _Steps) -> str:
@@ -239,35 +282,48 @@ def _is_early(transfer: Transfer, event: _StepEvent) -> bool:
     """Return whether a step needs one that the other branch may still take."""
     if event.step in PAYING and isinstance(event, StepTaken):
         return not (transfer.is_payer_done or transfer.is_debited or transfer.is_prepared)
-    return (event.step in _COMPLETING or event.step is Step.REFUND) and not transfer.is_payee_done
+    needs_payees_outcome = event.step in _COMPLETING or event.step is Step.REFUND
+    return needs_payees_outcome and not transfer.is_payee_done
 
 
 def _advance_payee(transfer: Transfer, event: _StepEvent) -> bool:
     """Record a step of the payee's branch, and return whether it is allowed."""
     paths = _PAYEE_PATHS[transfer.coordination]
-    steps = transfer.payee_steps = (*transfer.payee_steps, event.step)
+    transfer.payee_steps += (event.step,)
+    steps = transfer.payee_steps
     if transfer.is_payee_done or isinstance(event, TransferFinished) or not _begins(steps, paths):
         return False
     if isinstance(event, StepRejected):
         transfer.is_payee_done = True
         return event.step in FIRST_CREDITS
-    transfer.is_payee_done, transfer.is_paid = steps in paths, event.step in PAYING
-    return not transfer.is_paid or transfer.is_debited or transfer.is_prepared
+    transfer.is_payee_done = steps in paths
+    transfer.is_paid = event.step in PAYING
+    if transfer.is_paid:
+        return transfer.is_debited or transfer.is_prepared
+    return True
 
 
 def _advance_payer(transfer: Transfer, event: _StepEvent) -> bool:
     """Record a step of the payer's branch, and return whether it is allowed."""
     paths = _PAYER_PATHS[transfer.coordination]
-    steps = transfer.payer_steps = (*transfer.payer_steps, event.step)
+    transfer.payer_steps += (event.step,)
+    steps = transfer.payer_steps
     if transfer.is_payer_done or isinstance(event, StepRejected) or not _begins(steps, paths):
         return False
     if isinstance(event, StepTaken):
-        return steps not in paths
+        return steps not in paths  # the last step of a path must be a TransferFinished
+
+    # The transfer finishes. Its step and its reason must both agree with what the payee got.
     transfer.is_payer_done = True
-    transfer.is_payee_done |= event.step is Step.DEBIT  # the payee never hears of it
-    agrees = (event.step in _COMPLETING) == transfer.is_paid == (event.reason is None)
-    return agrees and (steps in paths or event.step in FIRST_DEBITS)
+    if event.step is Step.DEBIT:
+        transfer.is_payee_done = True  # a rejected debit never reaches the payee
+    step_completes = event.step in _COMPLETING
+    has_succeeded = event.reason is None
+    if step_completes != transfer.is_paid or has_succeeded != transfer.is_paid:
+        return False
+    return steps in paths or event.step in FIRST_DEBITS
 
 
 def _begins(steps: _Steps, paths: set[_Steps]) -> bool:
+    """Return whether some path begins with these steps."""
     return any(path[: len(steps)] == steps for path in paths)

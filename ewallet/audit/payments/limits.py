@@ -2,6 +2,11 @@
 
 A limit may be set below what an account has or has spent, so exceeding one is no finding in itself:
 only accepting more is. A payment that is in flight when a limit is set does not count against it.
+
+    spending limit    A debit or a hold counts in the *window*, the UTC day or month, in which it is
+                      accepted. If it fails or is released, that same window gets the amount back.
+    maximum balance   A credit needs *room*. Room is taken by the posted balance, by credits that
+                      are reserved, and by debits that may still be returned.
 """
 
 from collections import Counter, OrderedDict, defaultdict
@@ -28,13 +33,16 @@ _DAY_MS: Final = 86_400_000
 _KEEPS_ROOM_FORMAT: Final = 10
 """The journal format from which a posted debit keeps its room until it is settled."""
 
+_Transaction = events.TransactionCompleted | events.TransactionBegun
 
-class _Window(Struct):
+
+class Window(Struct):
     """What an account has spent in one UTC day or month."""
 
     number: int
     """Of days or months since 1970."""
     first_sequence: int
+    """Debits from this sequence on were counted in this window."""
     spent_minor: int = 0
 
 
@@ -43,23 +51,42 @@ class _Account(Struct):
 
     account_id: str
     limits: Limits
-    window: _Window | None = None
+    window: Window | None = None
+    """The latest window of its spending limit, if one was opened."""
     reserved_minor: int = 0
     """Credits that were accepted, and are neither posted nor released."""
     unsettled_minor: int = 0
     """Debits that were posted, and may still be returned."""
 
 
+class _Spent(Struct, frozen=True):
+    """An amount that a window has counted, and may get back."""
+
+    window: Window | None
+    """None if the account had no spending limit."""
+    amount_minor: int
+
+    def give_back(self, amount_minor: int) -> None:
+        """Let the window stop counting some or all of the amount."""
+        if self.window is not None:
+            self.window.spent_minor -= amount_minor
+
+
+class _Room(Struct, frozen=True):
+    """An amount that takes up room below an account's maximum balance."""
+
+    account: _Account
+    amount_minor: int
+
+
 class _Pending(Struct):
-    """What an unfinished payment has counted."""
+    """What an unfinished payment has counted, to be undone when it ends."""
 
-    debits: list[tuple[_Window, int]] = []
-    credits: list[tuple[_Account, int]] = []
-    unsettled: list[tuple[_Account, int]] = []
-
-
-_Parts = list[tuple[_Window | None, int]]
-"""The amounts by which a hold grew, oldest first, each with the window that counted it."""
+    spent: list[_Spent] = []
+    reserved: list[_Room] = []
+    """Added to `_Account.reserved_minor`."""
+    unsettled: list[_Room] = []
+    """Added to `_Account.unsettled_minor`."""
 
 
 class AccountLimits:
@@ -69,25 +96,34 @@ class AccountLimits:
         self._books = books
         self._transactions = transactions
         self._accounts: dict[int, _Account] = {}
-        """By number."""
+        """By number, only the accounts that have a limit."""
         self._payments: dict[IdempotencyKey, _Pending] = {}
-        self._holds: dict[tuple[str, str], _Parts] = {}
-        self._sent = defaultdict[int, OrderedDict[int, tuple[_Account, int]]](OrderedDict)
-        """The unsettled debits in outboxes, by receiver and offset."""
+        """The unfinished transactions and coordinated transfers that have counted something."""
+        self._holds: dict[tuple[str, str], list[_Spent]] = {}
+        """By account id and hold id, a hold's *parts*: the amounts by which it grew, oldest first.
+
+        A hold that replaces another takes over its parts, so they can be in different windows.
+        """
+        self._sent: defaultdict[int, OrderedDict[int, _Room]] = defaultdict(OrderedDict)
+        """The unsettled debits in outboxes, by receiver and then by offset, ascending."""
 
     def inherited_by(self, books: Books, transactions: Transactions) -> "AccountLimits":
         """Return the limits of the accounts in some books after a split, with what they spent."""
-        part, numbers = AccountLimits(books, transactions), books.numbers
-        kept = (each for each in self._accounts.values() if each.account_id in numbers)
-        part._accounts = {numbers[each.account_id]: each for each in kept}
-        part._holds = {key: parts for key, parts in self._holds.items() if key[0] in numbers}
-        return part
+        inherited = AccountLimits(books, transactions)
+        for account in self._accounts.values():
+            if account.account_id in books.numbers:
+                inherited._accounts[books.numbers[account.account_id]] = account
+        for (account_id, hold_id), parts in self._holds.items():
+            if account_id in books.numbers:
+                inherited._holds[account_id, hold_id] = parts
+        return inherited
 
     def change(self, account_id: str, limits: Limits) -> None:
         """Set an open account's limits. What is spent is kept if the period stays the same."""
         number = self._books.numbers[account_id]
         account = self._accounts.setdefault(number, _Account(account_id, limits))
-        old, new = account.limits.spending, limits.spending
+        old = account.limits.spending
+        new = limits.spending
         if old is None or new is None or old.per is not new.per:
             account.window = None
         account.limits = limits
@@ -99,145 +135,163 @@ class AccountLimits:
         match event:
             case events.TransferCompleted():
                 self._debit(at, event.from_account_id, event.amount_minor)
-                self._credit(at, event.to_account_id, event.amount_minor)
+                self._check_credit(at, event.to_account_id, event.amount_minor)
             case events.CreditApplied():
-                self._credit(at, event.to_account_id, event.amount_minor)
+                self._check_credit(at, event.to_account_id, event.amount_minor)
             case events.TransferSent() | events.TransferReturned() | events.OutboxSettled():
                 self._take_outbox(at, event)
             case events.StepTaken() | events.TransferFinished():
-                self._step(at, event)
+                self._take_step(at, event)
             case events.HoldPlaced():
-                self._place(at, event)
+                self._place_hold(at, event)
             case events.HoldVoided() | events.HoldExpired():
-                self._release(event.account_id, event.hold_id, event.amount_minor)
+                self._end_hold(event.account_id, event.hold_id, event.amount_minor)
             case _:
                 self._take_transaction(at, event)
+
+    # --- transfers through an outbox ---
 
     def _take_outbox(
         self,
         at: Context,
         event: events.TransferSent | events.TransferReturned | events.OutboxSettled,
     ) -> None:
+        match event:
+            case events.TransferSent():
+                payer_id = event.from_account_id
+                self._debit(at, payer_id, event.amount_minor)
+                self.keep_room_in_outbox(payer_id, event.amount_minor, event.receiver, event.offset)
+            case events.TransferReturned():
+                self._take_return(event)
+            case events.OutboxSettled():
+                self._settle(event)
+
+    def _take_return(self, event: events.TransferReturned) -> None:
+        """Give back a returned debit's allowance. Its settlement follows, and frees its room."""
+        window = self.window_of(event.from_account_id)
+        if window is not None and window.first_sequence <= event.debit_sequence:
+            window.spent_minor -= event.amount_minor
+
+    def _settle(self, event: events.OutboxSettled) -> None:
+        """Free the room of the debits that can no longer be returned."""
         sent = self._sent[event.receiver]
-        if isinstance(event, events.OutboxSettled):
-            while sent and next(iter(sent)) < event.end_offset:
-                _, (payer, amount_minor) = sent.popitem(last=False)
-                payer.unsettled_minor -= amount_minor
-            return
-        account = self._find(event.from_account_id)
-        if account is None:
-            return
-        if isinstance(event, events.TransferSent):
-            self._debit(at, event.from_account_id, event.amount_minor)
-            self._send(account, event.receiver, event.offset, event.amount_minor)
-        elif account.window and account.window.first_sequence <= event.debit_sequence:
-            account.window.spent_minor -= event.amount_minor  # its settlement follows at once
+        while sent:
+            oldest_offset = next(iter(sent))
+            if oldest_offset >= event.end_offset:
+                break
+            room = sent.pop(oldest_offset)
+            room.account.unsettled_minor -= room.amount_minor
 
-    def _send(self, account: _Account, receiver: int, offset: int, amount_minor: int) -> None:
-        account.unsettled_minor += amount_minor
-        self._sent[receiver][offset] = account, amount_minor
+    # --- coordinated transfers and transactions ---
 
-    def _step(self, at: Context, event: events.StepTaken | events.TransferFinished) -> None:
+    def _take_step(self, at: Context, event: events.StepTaken | events.TransferFinished) -> None:
         key = event.from_account_id, event.transaction_id
         if isinstance(event, events.TransferFinished):
-            self._end(key, has_failed=event.reason is not None)
+            self._end_payment(key, has_failed=event.reason is not None)
         elif event.step in FIRST_DEBITS:
             self._debit(at, event.from_account_id, event.amount_minor, key)
-            if event.step is Step.DEBIT:
-                self._keep_room(event.from_account_id, event.amount_minor, key)
+            if event.step is Step.DEBIT:  # the other first debits post nothing yet
+                self.keep_room(event.from_account_id, event.amount_minor, key)
         elif event.step in FIRST_CREDITS:
-            self._credit(at, event.to_account_id, event.amount_minor)
+            self._check_credit(at, event.to_account_id, event.amount_minor)
             if event.step not in PAYING:
-                self._reserve(event.to_account_id, event.amount_minor, key)
-        elif event.step in CREDIT_STEPS:
-            self._end(key, has_failed=event.step not in PAYING)
+                self.reserve_room(event.to_account_id, event.amount_minor, key)
+        elif event.step in CREDIT_STEPS:  # the reserved credit is posted or released
+            self._end_payment(key, has_failed=event.step not in PAYING)
 
     def _take_transaction(self, at: Context, event: events.Event) -> None:
         match event:
             case events.TransactionCompleted():
-                self._accept(at, event, Sides.BOTH, None)
-                self._capture(event)
+                self._accept(at, event, Sides.BOTH, key=None)
+                self._capture_hold(event)
             case events.TransactionBegun() | events.ShareReserved():
                 key = event.from_account_id, event.transaction_id
                 self._accept(at, self._transactions.begun(key), event.sides, key)
             case events.SharePosted():
-                self._end((event.from_account_id, event.transaction_id), has_failed=False)
-                self._capture(event)
+                self._end_payment((event.from_account_id, event.transaction_id), has_failed=False)
+                self._capture_hold(event)
             case events.ShareReleased():
-                self._end((event.from_account_id, event.transaction_id), has_failed=True)
+                self._end_payment((event.from_account_id, event.transaction_id), has_failed=True)
             case _:
                 pass
 
     def _accept(
-        self,
-        at: Context,
-        transaction: events.TransactionCompleted | events.TransactionBegun,
-        sides: Sides,
-        key: IdempotencyKey | None,
+        self, at: Context, transaction: _Transaction, sides: Sides, key: IdempotencyKey | None
     ) -> None:
         """Check the net changes on some sides of a share. With a `key`, they are only reserved."""
-        changes = Counter[str]()
-        for each in transaction.transfers:
-            changes[each.from_account_id] -= each.amount_minor
-            changes[each.to_account_id] += each.amount_minor
-        for account_id, change_minor in changes.items():
+        net_minor = Counter[str]()
+        for transfer in transaction.transfers:
+            net_minor[transfer.from_account_id] -= transfer.amount_minor
+            net_minor[transfer.to_account_id] += transfer.amount_minor
+        for account_id, change_minor in net_minor.items():
             if change_minor > 0 and sides & Sides.CREDITS:
                 restored_minor = _restored_minor(transaction, account_id)
-                self._credit(at, account_id, change_minor - restored_minor)
+                self._check_credit(at, account_id, change_minor - restored_minor)
                 if key is not None:
-                    self._reserve(account_id, change_minor, key)
+                    self.reserve_room(account_id, change_minor, key)
             elif change_minor < 0 and sides & Sides.DEBITS and self._find(account_id):
                 exempted_minor = self._transactions.exempted_minor(transaction, account_id)
                 spent_minor = max(-change_minor - exempted_minor, 0)
-                self._debit(
-                    at, account_id, spent_minor, key, may_exceed=is_forced(transaction.terms)
-                )
+                may_exceed = is_forced(transaction.terms)
+                self._debit(at, account_id, spent_minor, key, may_exceed=may_exceed)
 
-    def _end(self, key: IdempotencyKey, *, has_failed: bool) -> None:
-        if (pending := self._payments.pop(key, None)) is None:
+    def _end_payment(self, key: IdempotencyKey, *, has_failed: bool) -> None:
+        """Free a payment's room. If it has failed, give back its allowance too."""
+        pending = self._payments.pop(key, None)
+        if pending is None:
             return
-        for account, amount_minor in pending.credits:
-            account.reserved_minor -= amount_minor
-        for account, amount_minor in pending.unsettled:
-            account.unsettled_minor -= amount_minor
-        for window, amount_minor in pending.debits if has_failed else ():
-            window.spent_minor -= amount_minor
+        for room in pending.reserved:
+            room.account.reserved_minor -= room.amount_minor
+        for room in pending.unsettled:
+            room.account.unsettled_minor -= room.amount_minor
+        if has_failed:
+            for spent in pending.spent:
+                spent.give_back(spent.amount_minor)
 
     # --- holds ---
 
-    def _place(self, at: Context, event: events.HoldPlaced) -> None:
-        """Check a hold. It needs only the allowance that the one it replaces does not pass on."""
+    def _place_hold(self, at: Context, event: events.HoldPlaced) -> None:
+        """Check a hold. It needs only the allowance that a hold it replaces does not pass on."""
         account = self._find(event.account_id)
-        window = _window_at(account, at) if account else None
-        parts: _Parts = []
-        increase_minor = event.amount_minor
-        if old := event.replaced:
-            parts = self._holds.pop((event.account_id, old.hold_id), [])
+        window = _advance_window(account, at) if account else None
+
+        # Take over the parts of the hold that is replaced.
+        parts: list[_Spent] = []
+        passed_on_minor = 0
+        if event.replaced is not None:
+            parts = self._holds.pop((event.account_id, event.replaced.hold_id), [])
             if isinstance(event, events.HoldReplaced):
-                increase_minor -= old.amount_minor
+                passed_on_minor = event.replaced.amount_minor
             else:  # as in format 9: what other windows have counted is counted again
-                parts = [part for part in parts if part[0] is window]
-                increase_minor -= sum(amount_minor for _, amount_minor in parts)
+                parts = [part for part in parts if part.window is window]
+                passed_on_minor = sum(part.amount_minor for part in parts)
+
+        # Count an increase as a new part, or give a decrease back.
+        increase_minor = event.amount_minor - passed_on_minor
         if increase_minor > 0:
             self._debit(at, event.account_id, increase_minor)
-            parts.append((window, increase_minor))
+            parts.append(_Spent(window, increase_minor))
         else:
             _release_parts(parts, -increase_minor)
         if window is not None:
             self._holds[event.account_id, event.hold_id] = parts
 
-    def _capture(self, event: events.TransactionCompleted | events.SharePosted) -> None:
-        if (capture := event.capture) is not None:
-            rest_minor = capture.held_minor - capture.captured_minor
-            self._release(event.from_account_id, capture.hold_id, rest_minor)
+    def _capture_hold(self, event: events.TransactionCompleted | events.SharePosted) -> None:
+        capture = event.capture
+        if capture is not None:
+            unspent_minor = capture.held_minor - capture.captured_minor
+            self._end_hold(event.from_account_id, capture.hold_id, unspent_minor)
 
-    def _release(self, account_id: str, hold_id: str, unspent_minor: int) -> None:
-        _release_parts(self._holds.pop((account_id, hold_id), []), unspent_minor)
+    def _end_hold(self, account_id: str, hold_id: str, unspent_minor: int) -> None:
+        parts = self._holds.pop((account_id, hold_id), [])
+        _release_parts(parts, unspent_minor)
 
-    # --- the two limits ---
+    # --- the spending limit ---
 
-    def _find(self, account_id: str) -> _Account | None:
-        return self._accounts.get(self._books.numbers.get(account_id, -1))
+    def window_of(self, account_id: str) -> Window | None:
+        """Return the latest window of an account's spending limit, if it has one."""
+        account = self._find(account_id)
+        return account.window if account else None
 
     def _debit(
         self,
@@ -250,107 +304,176 @@ class AccountLimits:
     ) -> None:
         """Check and count a debit. With a `key`, it stops counting if that payment fails."""
         account = self._find(account_id)
-        if account is None or (window := _window_at(account, at)) is None:
+        if account is None:
             return
-        excess_minor = _overspent_minor(account, at, amount_minor)
-        if excess_minor and not may_exceed:
+        window = _advance_window(account, at)
+        if window is None:
+            return
+        excess_minor = _overspent_minor(account, amount_minor)
+        if excess_minor > 0 and not may_exceed:
             detail = f"{account_id} passes its spending limit by {excess_minor} minor units"
             raise ViolationError("limit", detail)
         window.spent_minor += amount_minor
         if key is not None:
-            self._payments.setdefault(key, _Pending()).debits.append((window, amount_minor))
+            self.give_back_on_failure(window, amount_minor, key)
 
-    def _credit(self, at: Context, account_id: str, amount_minor: int) -> None:
+    def give_back_on_failure(self, window: Window, amount_minor: int, key: IdempotencyKey) -> None:
+        """Note that a window gets back an amount that it has counted, if a payment fails."""
+        self._pending(key).spent.append(_Spent(window, amount_minor))
+
+    # --- the maximum balance ---
+
+    def _check_credit(self, at: Context, account_id: str, amount_minor: int) -> None:
         account = self._find(account_id)
-        if account and (excess_minor := self._overfilled_minor(account, at, amount_minor)):
+        if account is None:
+            return
+        excess_minor = self._overfilled_minor(account, at, amount_minor)
+        if excess_minor > 0:
             detail = f"{account_id} passes its maximum balance by {excess_minor} minor units"
             raise ViolationError("limit", detail)
-
-    def _reserve(self, account_id: str, amount_minor: int, key: IdempotencyKey) -> None:
-        if account := self._find(account_id):
-            account.reserved_minor += amount_minor
-            self._payments.setdefault(key, _Pending()).credits.append((account, amount_minor))
-
-    def _keep_room(self, account_id: str, amount_minor: int, key: IdempotencyKey) -> None:
-        if account := self._find(account_id):
-            account.unsettled_minor += amount_minor
-            self._payments.setdefault(key, _Pending()).unsettled.append((account, amount_minor))
 
     def _overfilled_minor(self, account: _Account, at: Context, amount_minor: int) -> int:
         """Return by how much a credit would pass the maximum balance; 0 if it wouldn't."""
         max_minor = account.limits.max_balance_minor
         if max_minor is None or amount_minor <= 0:
             return 0
-        posted_minor = self._books.posted_minor[self._books.numbers[account.account_id]]
+        number = self._books.numbers[account.account_id]
+        taken_minor = self._books.posted_minor[number] + account.reserved_minor
         if at.journal_format >= _KEEPS_ROOM_FORMAT:
-            posted_minor += account.unsettled_minor
-        return max(posted_minor + account.reserved_minor + amount_minor - max_minor, 0)
+            taken_minor += account.unsettled_minor
+        return max(taken_minor + amount_minor - max_minor, 0)
+
+    def reserve_room(self, payee_id: str, amount_minor: int, key: IdempotencyKey) -> None:
+        """Set room aside for an accepted credit, until its payment ends."""
+        if account := self._find(payee_id):
+            account.reserved_minor += amount_minor
+            self._pending(key).reserved.append(_Room(account, amount_minor))
+
+    def keep_room(self, payer_id: str, amount_minor: int, key: IdempotencyKey) -> None:
+        """Keep room for the return of a posted debit, until its payment ends."""
+        if account := self._find(payer_id):
+            account.unsettled_minor += amount_minor
+            self._pending(key).unsettled.append(_Room(account, amount_minor))
+
+    def keep_room_in_outbox(
+        self, payer_id: str, amount_minor: int, receiver: int, offset: int
+    ) -> None:
+        """Keep room for the return of a debit in an outbox, until its offset is settled."""
+        if account := self._find(payer_id):
+            self._add_sent(account, amount_minor, receiver, offset)
+
+    def _add_sent(self, account: _Account, amount_minor: int, receiver: int, offset: int) -> None:
+        account.unsettled_minor += amount_minor
+        self._sent[receiver][offset] = _Room(account, amount_minor)
 
     # --- batches ---
 
-    def allow(self, at: Context, changes: Changes) -> bool:
-        """Return whether a batch's sums are within all limits, whatever its order."""
-        return not any(
-            _overspent_minor(account, at, paid) or self._overfilled_minor(account, at, received)
-            for account, paid, received in self._limited(changes)
-        )
+    def allow_batch(self, at: Context, changes: Changes) -> bool:
+        """Return whether a batch's sums are within all limits, whatever its order.
 
-    def count(self, at: Context, changes: Changes) -> None:
+        This counts nothing, but it does open the windows of the batch's time.
+        """
+        for account, paid_minor, received_minor in self._with_limits(changes):
+            _advance_window(account, at)
+            if _overspent_minor(account, paid_minor) > 0:
+                return False
+            if self._overfilled_minor(account, at, received_minor) > 0:
+                return False
+        return True
+
+    def count_batch(self, at: Context, changes: Changes) -> None:
         """Count the debits of a batch that is allowed."""
-        for account, paid_minor, _ in self._limited(changes):
-            if window := _window_at(account, at):
+        for account, paid_minor, _ in self._with_limits(changes):
+            if window := _advance_window(account, at):
                 window.spent_minor += paid_minor
 
-    def send(self, batch: Batch, ranges: Iterable[SentRange]) -> None:
+    def keep_room_for_batch(self, batch: Batch, ranges: Iterable[SentRange]) -> None:
         """Keep room for the debits that an allowed batch puts into outboxes."""
-        for receiver, first_offset, rows in ranges:
-            payers = batch.numbers[batch.columns.payers[rows]].tolist()
-            debits = zip(payers, batch.columns.amounts_minor[rows].tolist(), strict=True)
-            for offset, (number, amount_minor) in enumerate(debits, first_offset):
+        for sent in ranges:
+            payer_indexes = batch.columns.payers[sent.rows]
+            payer_numbers = batch.numbers[payer_indexes].tolist()
+            amounts_minor = batch.columns.amounts_minor[sent.rows].tolist()
+            debits = zip(payer_numbers, amounts_minor, strict=True)
+            for offset, (number, amount_minor) in enumerate(debits, sent.first_offset):
                 if account := self._accounts.get(number):
-                    self._send(account, receiver, offset, amount_minor)
+                    self._add_sent(account, amount_minor, sent.receiver, offset)
 
-    def _limited(self, changes: Changes) -> Iterator[tuple[_Account, int, int]]:
-        columns = changes.numbers, changes.paid_minor, changes.received_minor
-        for number, paid, received in zip(*(each.tolist() for each in columns), strict=True):
+    def _with_limits(self, changes: Changes) -> Iterator[tuple[_Account, int, int]]:
+        """Yield each account of a batch that has a limit, with what it paid and received."""
+        rows = zip(
+            changes.numbers.tolist(),
+            changes.paid_minor.tolist(),
+            changes.received_minor.tolist(),
+            strict=True,
+        )
+        for number, paid_minor, received_minor in rows:
             if account := self._accounts.get(number):
-                yield account, paid, received
+                yield account, paid_minor, received_minor
+
+    # --- bases ---
+
+    def set_window(self, account_id: str, window: Window) -> None:
+        """Set an account's latest window as a base has it."""
+        if account := self._find(account_id):
+            account.window = window
+
+    def add_hold(self, account_id: str, hold_id: str, window: Window, counted_minor: int) -> None:
+        """Add an open hold as a base has it, with the amount that a window has already counted."""
+        self._holds[account_id, hold_id] = [_Spent(window, counted_minor)]
+
+    # --- lookups ---
+
+    def _find(self, account_id: str) -> _Account | None:
+        """Return an account if it is in this partition and has a limit."""
+        number = self._books.numbers.get(account_id)
+        return None if number is None else self._accounts.get(number)
+
+    def _pending(self, key: IdempotencyKey) -> _Pending:
+        return self._payments.setdefault(key, _Pending())
 
 
-def _restored_minor(
-    transaction: events.TransactionCompleted | events.TransactionBegun, account_id: str
-) -> int:
-    """Return how much of an account's credits needs no room, because it is refunded."""
+def _restored_minor(transaction: _Transaction, account_id: str) -> int:
+    """Return how much of a payee's credits needs no room, because it is refunded."""
     terms = transaction.terms
     if not isinstance(terms, Refund):
         return 0
-    amounts = {
-        index: each.amount_minor
-        for index, each in enumerate(transaction.transfers)
-        if each.to_account_id == account_id
-    }
-    received_minor = terms.received_minor[max(amounts)] if isinstance(terms, CountedRefund) else 0
-    return max(sum(amounts.values()) - received_minor, 0)
+    transfers = transaction.transfers
+    indexes = [index for index, leg in enumerate(transfers) if leg.to_account_id == account_id]
+    refunded_minor = sum(transfers[index].amount_minor for index in indexes)
+    received_minor = 0
+    if isinstance(terms, CountedRefund):
+        # Each transfer to the account cites all that the account received in the original.
+        received_minor = terms.received_minor[indexes[-1]]
+    return max(refunded_minor - received_minor, 0)
 
 
-def _release_parts(parts: _Parts, released_minor: int) -> None:
-    """Take an amount off a hold, the newest part first."""
+def _release_parts(parts: list[_Spent], released_minor: int) -> None:
+    """Take an amount off a hold's parts, the newest first, and give it back to their windows."""
     while parts and released_minor > 0:
-        window, amount_minor = parts.pop()
-        if window is not None:
-            window.spent_minor -= min(amount_minor, released_minor)
-        if amount_minor > released_minor:
-            parts.append((window, amount_minor - released_minor))
-        released_minor -= amount_minor
+        part = parts.pop()
+        taken_minor = min(part.amount_minor, released_minor)
+        part.give_back(taken_minor)
+        released_minor -= taken_minor
+        if taken_minor < part.amount_minor:
+            parts.append(_Spent(part.window, part.amount_minor - taken_minor))
 
 
-def _window_at(account: _Account, at: Context) -> _Window | None:
+def _overspent_minor(account: _Account, amount_minor: int) -> int:
+    """Return by how much a debit would pass the spending limit in the latest window, or 0."""
+    limit = account.limits.spending
+    if limit is None or account.window is None or amount_minor <= 0:
+        return 0
+    return max(account.window.spent_minor + amount_minor - limit.amount_minor, 0)
+
+
+def _advance_window(account: _Account, at: Context) -> Window | None:
     """Return the window of an event, opening it if necessary; None without a spending limit."""
-    if (limit := account.limits.spending) is None:
+    limit = account.limits.spending
+    if limit is None:
         return None
     number = window_number(limit.per, at.at_ms)
     if account.window is None or account.window.number < number:
-        account.window = _Window(number, at.sequence)
+        account.window = Window(number, first_sequence=at.sequence)
     return account.window
 
 
@@ -362,12 +485,11 @@ def window_number(period: Period, at_ms: int) -> int:
 
 @lru_cache(maxsize=4)
 def _month_of(day: int) -> int:
-    return int(np.datetime64(day, "D").astype("datetime64[M]").astype(np.int64))
+    """Return the month of a day, both counted from 0 at the start of 1970.
 
-
-def _overspent_minor(account: _Account, at: Context, amount_minor: int) -> int:
-    """Return by how much a debit would pass the spending limit; 0 if it wouldn't."""
-    limit, window = account.limits.spending, _window_at(account, at)
-    if limit is None or window is None or amount_minor <= 0:
-        return 0
-    return max(window.spent_minor + amount_minor - limit.amount_minor, 0)
+    >>> [_month_of(day) for day in (30, 31, 365)]
+    [0, 1, 12]
+    """
+    date = np.datetime64(day, "D")
+    month = date.astype("datetime64[M]")
+    return int(month.astype(np.int64))

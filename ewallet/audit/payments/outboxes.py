@@ -8,9 +8,10 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 import numpy as np
+from msgspec import Struct
 
 from contracts.arrays import Numbers
-from contracts.messages.batches import Columns, ReceivedRange, TransferBatch, commands_of
+from contracts.messages.batches import COMPLETED, Columns, ReceivedRange, TransferBatch, commands_of
 from contracts.messages.events import (
     CreditApplied,
     CreditRejected,
@@ -29,83 +30,139 @@ class Debit(NamedTuple):
 
     content: Content
     sequence: int
+    """Of the debit, in the sender's journal."""
 
 
 class Debits(NamedTuple):
-    """The rows of a batch that went into one outbox."""
+    """The transfers of a batch that went into one outbox, at consecutive offsets."""
 
     transfers: TransferBatch
+    """The whole batch, which may also have transfers that went elsewhere."""
     columns: Columns
+    """Of the whole batch."""
     rows: Numbers
+    """The rows of the batch that went into this outbox, in ascending order."""
     first_sequence: int
-    """Of the batch."""
+    """Of the batch's row 0, in the sender's journal."""
 
     def singly(self) -> list[Debit]:
         """Return the transfers one by one."""
         rows = self.rows.tolist()
-        transfers = zip(commands_of(self.transfers, self.columns, rows), rows, strict=True)
-        return [Debit(content_of(each), self.first_sequence + row) for each, row in transfers]
+        commands = commands_of(self.transfers, self.columns, rows)
+        return [
+            Debit(content_of(command), self.first_sequence + row)
+            for command, row in zip(commands, rows, strict=True)
+        ]
 
-    def equal(self, transfers: TransferBatch, columns: Columns) -> bool:
-        """Return whether a batch has exactly these transfers."""
-        sent, rows, memos = self.columns, self.rows, self.transfers.memos
-        pairs = (
-            (sent.amounts_minor[rows], columns.amounts_minor),
-            (sent.transaction_ids[rows], columns.transaction_ids),
-            (sent.account_ids[sent.payers[rows]], columns.account_ids[columns.payers]),
-            (sent.account_ids[sent.payees[rows]], columns.account_ids[columns.payees]),
-        )
-        chosen = tuple(map(memos.__getitem__, rows.tolist())) if memos else ()
+    def match(self, transfers: TransferBatch, received: Columns) -> bool:
+        """Return whether a received batch has exactly these transfers, in the same order."""
+        sent = self.columns
+        # Each batch has its own list of accounts, so compare their ids and not their indexes.
+        payer_ids = sent.account_ids[sent.payers[self.rows]]
+        payee_ids = sent.account_ids[sent.payees[self.rows]]
         return (
             transfers.currency == self.transfers.currency
-            and transfers.memos == chosen
-            and all(np.array_equal(*pair) for pair in pairs)
+            and transfers.memos == self._memos()
+            and np.array_equal(received.amounts_minor, sent.amounts_minor[self.rows])
+            and np.array_equal(received.transaction_ids, sent.transaction_ids[self.rows])
+            and np.array_equal(received.account_ids[received.payers], payer_ids)
+            and np.array_equal(received.account_ids[received.payees], payee_ids)
         )
+
+    def _memos(self) -> tuple[str, ...]:
+        """Return the memo of each transfer, or nothing if the whole batch has no memos."""
+        memos = self.transfers.memos
+        if not memos:
+            return ()
+        return tuple(map(memos.__getitem__, self.rows.tolist()))
+
+
+class RejectedCredit(NamedTuple):
+    """A transfer that the payee's partition has rejected, and that its sender must return."""
+
+    debit: Debit
+    reason: Rejection
+
+
+class _Run(Struct, gc=False):
+    """Consecutive offsets that share a time."""
+
+    end_offset: int
+    at_ms: int
 
 
 class _Times:
-    """The times of an outbox's debits, or of its credits, as (end offset, Unix ms) of each run."""
+    """The time of each debit of an outbox, or of each credit, run-length encoded."""
 
     def __init__(self) -> None:
-        self._runs: deque[tuple[int, int]] = deque()
+        self._runs: deque[_Run] = deque()
 
     def extend(self, end_offset: int, at_ms: int) -> None:
-        if self._runs and self._runs[-1][1] == at_ms:
-            self._runs.pop()
-        self._runs.append((end_offset, at_ms))
+        """Record the time of all new offsets below `end_offset`."""
+        if self._runs and self._runs[-1].at_ms == at_ms:
+            self._runs[-1].end_offset = end_offset
+        else:
+            self._runs.append(_Run(end_offset, at_ms))
 
     def skip_to(self, offset: int) -> int:
         """Return the time of an offset, and forget the earlier ones."""
-        while self._runs[0][0] <= offset:
+        while self._runs[0].end_offset <= offset:
             self._runs.popleft()
-        return self._runs[0][1]
+        return self._runs[0].at_ms
 
 
-class _Outbox:
-    """The transfers from one partition to another. The counters are end offsets."""
+class Outbox:
+    """The transfers from one partition to another. Each is sent, then received, then settled."""
 
     def __init__(self) -> None:
-        self.sent = self.received = self.settled = 0
-        self.debit_times, self.credit_times = _Times(), _Times()
+        self.sent = 0
+        """The offset of the sender's next debit."""
+        self.received = 0
+        """The offset of the receiver's next credit, which it may apply or reject."""
+        self.settled = 0
+        """The first offset that the sender has not settled."""
+        self.debit_times = _Times()
+        self.credit_times = _Times()
         self.uncredited: deque[Debit | Debits] = deque()
-        self.rejected: dict[int, tuple[Debit, Rejection]] = {}
+        """The transfers from offset `received` up to `sent`."""
+        self.rejected: dict[int, RejectedCredit] = {}
         """By offset, ascending: the transfers whose return is due."""
 
     def unpaid(self) -> Iterator[tuple[str, int]]:
         """Yield the currencies and amounts that neither a payee nor a payer has."""
-        for entry in (*self.uncredited, *(debit for debit, _ in self.rejected.values())):
+        for entry in self.uncredited:
             if isinstance(entry, Debit):
                 yield entry.content.currency, entry.content.amount_minor
             else:
                 yield entry.transfers.currency, total_minor(entry.columns.amounts_minor[entry.rows])
+        for rejected in self.rejected.values():
+            yield rejected.debit.content.currency, rejected.debit.content.amount_minor
+
+    def pop_debit(self) -> Debit:
+        """Remove and return the oldest uncredited transfer. A batch is broken up for that."""
+        entry = self.uncredited.popleft()
+        if isinstance(entry, Debit):
+            return entry
+        oldest, *later = entry.singly()
+        self.uncredited.extendleft(reversed(later))
+        return oldest
+
+    def owes_return_below(self, end_offset: int) -> bool:
+        """Return whether a rejected transfer below an offset has not been returned yet."""
+        oldest_offset = next(iter(self.rejected), None)
+        return oldest_offset is not None and oldest_offset < end_offset
 
 
 class Outboxes:
     """The outboxes of all partitions. Methods that take an event raise ViolationError."""
 
     def __init__(self) -> None:
-        self._outboxes: defaultdict[tuple[int, int], _Outbox] = defaultdict(_Outbox)
+        self._outboxes: defaultdict[tuple[int, int], Outbox] = defaultdict(Outbox)
         """By sender and receiver."""
+
+    def add(self, sender: int, receiver: int, outbox: Outbox) -> None:
+        """Add an outbox as a base has it, without any check."""
+        self._outboxes[sender, receiver] = outbox
 
     def in_transit_minor(self) -> Counter[str]:
         """Return, by currency, what was debited and neither credited nor returned."""
@@ -117,7 +174,7 @@ class Outboxes:
 
     def in_flight_count(self) -> int:
         """Return the number of transfers that their senders have not settled."""
-        return sum(each.sent - each.settled for each in self._outboxes.values())
+        return sum(outbox.sent - outbox.settled for outbox in self._outboxes.values())
 
     def next_offset(self, sender: int, receiver: int) -> int:
         """Return the offset that the next debit must have."""
@@ -134,7 +191,8 @@ class Outboxes:
 
     def receive(self, at: Context, credit: CreditApplied | CreditRejected) -> None:
         """Match a credit with the next debit."""
-        outbox, content = self._outboxes[credit.sender, at.partition], content_of(credit)
+        outbox = self._outboxes[credit.sender, at.partition]
+        content = content_of(credit)
         if credit.offset != outbox.received:
             raise ViolationError(
                 "credit",
@@ -144,10 +202,7 @@ class Outboxes:
         if not outbox.uncredited:
             detail = f"the credit of {describe(content)} has no debit in partition {credit.sender}"
             raise MissingCauseError(credit.sender, "credit", detail)
-        debit = outbox.uncredited.popleft()
-        if isinstance(debit, Debits):
-            debit, *others = debit.singly()
-            outbox.uncredited.extendleft(reversed(others))
+        debit = outbox.pop_debit()
         if content != debit.content:
             raise ViolationError(
                 "credit",
@@ -156,7 +211,7 @@ class Outboxes:
             )
         at.check_after(outbox.debit_times.skip_to(credit.offset), credit.sender)
         if isinstance(credit, CreditRejected):
-            outbox.rejected[credit.offset] = debit, credit.reason
+            outbox.rejected[credit.offset] = RejectedCredit(debit, credit.reason)
         outbox.received += 1
         outbox.credit_times.extend(outbox.received, at.frame_ms)
 
@@ -167,42 +222,47 @@ class Outboxes:
             detail = f"the credits from here on have no debits in partition {received.sender}"
             raise MissingCauseError(received.sender, "credit", detail)
         debits = outbox.uncredited[0]
-        if not (
-            isinstance(debits, Debits)
-            and received.first_offset == outbox.received
-            and debits.equal(received.transfers, columns)
-        ):
+        if not isinstance(debits, Debits) or received.first_offset != outbox.received:
+            return False
+        if not debits.match(received.transfers, columns):
             return False
         at.check_after(outbox.debit_times.skip_to(outbox.received), received.sender)
-        codes = np.frombuffer(received.outcomes.codes, np.uint8)
-        if len(failed := np.flatnonzero(codes)):
-            rejected = debits._replace(rows=debits.rows[failed]).singly()
-            for index, debit in zip(failed.tolist(), rejected, strict=True):
-                outbox.rejected[outbox.received + index] = debit, Rejection(codes[index])
+
+        # Keep the rejected transfers one by one, to match each with its return.
+        codes = np.frombuffer(received.outcomes.codes, np.uint8)  # empty if all were credited
+        rejected_indexes = np.flatnonzero(codes != COMPLETED)
+        if len(rejected_indexes) > 0:
+            rejected = debits._replace(rows=debits.rows[rejected_indexes])
+            for index, debit in zip(rejected_indexes.tolist(), rejected.singly(), strict=True):
+                offset = received.first_offset + index
+                outbox.rejected[offset] = RejectedCredit(debit, Rejection(codes[index]))
+
         outbox.uncredited.popleft()
         outbox.received += len(debits.rows)
         outbox.credit_times.extend(outbox.received, at.frame_ms)
         return True
 
     def take_back(self, at: Context, event: TransferReturned) -> None:
-        """Match a return with a rejected credit. Its rule keeps the name that it had in 1.0."""
-        outbox, content = self._outboxes[at.partition, event.receiver], content_of(event)
+        """Match a return with a rejected credit. The rule is named "refund", as it was in 1.0."""
+        outbox = self._outboxes[at.partition, event.receiver]
+        content = content_of(event)
         detail = f"the return of {describe(content)} matches no rejected credit"
         if event.offset >= outbox.received:
             raise MissingCauseError(event.receiver, "refund", detail)
-        expected = Debit(content, event.debit_sequence), event.reason
+        expected = RejectedCredit(Debit(content, event.debit_sequence), event.reason)
         if outbox.rejected.pop(event.offset, None) != expected:
             raise ViolationError("refund", detail)
         at.check_after(outbox.credit_times.skip_to(event.offset), event.receiver)
 
     def settle(self, at: Context, settled: OutboxSettled) -> None:
         """Check that each transfer of a range was credited or returned."""
-        outbox, end = self._outboxes[at.partition, settled.receiver], settled.end_offset
+        outbox = self._outboxes[at.partition, settled.receiver]
+        end = settled.end_offset
         what = f"the transfers to partition {settled.receiver} are settled up to offset {end}"
         if end > outbox.received:
             detail = f"{what}, but only {outbox.received} arrived there"
             raise MissingCauseError(settled.receiver, "outbox", detail)
-        if end <= outbox.settled or next(iter(outbox.rejected), end) < end:
+        if end <= outbox.settled or outbox.owes_return_below(end):
             raise ViolationError("outbox", f"{what} twice, or without a return that is due")
         at.check_after(outbox.credit_times.skip_to(end - 1), settled.receiver)
         outbox.settled = end

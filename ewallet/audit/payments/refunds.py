@@ -10,13 +10,14 @@ event may be in the past that the journal has inherited.
 """
 
 import sqlite3
-from collections import Counter
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from functools import cached_property
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import numpy as np
 
+from contracts.arrays import Mask
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages import events
@@ -26,7 +27,7 @@ from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, Re
 from ewallet.audit import batches
 from ewallet.audit.context import Context
 from ewallet.audit.findings import Finding, ViolationError
-from ewallet.audit.keys import ConsumedKeys, Words, texts_of
+from ewallet.audit.keys import ConsumedKeys, Fingerprints, texts_of
 from ewallet.audit.payments.branches import PAYING
 
 _RULE: Final = "refund"
@@ -43,20 +44,78 @@ CREATE TABLE citations (
 );
 CREATE INDEX by_pair ON citations (original_payer, original_id, payer, payee);
 """
-"""`payer` and `payee` are the refund's. Amounts are in minor units."""
+"""A row of `totals` is a `Pair` and its `RefundTotals`. A row of `citations` is a `_Citation`."""
 _OF_PAIR: Final = "original_payer = ? AND original_id = ? AND payer = ? AND payee = ?"
 
-Pair = tuple[str, str, str, str]
-"""The original's key, and the refund's payer and payee."""
-_Payment = tuple[int, IdempotencyKey, dict[tuple[str, str], int]]
-"""The sequence of a credit, its payment's key, and what that paid by payer and payee."""
+
+class Pair(NamedTuple):
+    """Two accounts between which one original is refunded. It paid from `payee` to `payer`."""
+
+    original_payer: str
+    """The original's first payer."""
+    original_id: str
+    payer: str
+    """Of the refund."""
+    payee: str
+
+
+class RefundTotals(NamedTuple):
+    """What the refunds of a pair add up to."""
+
+    refunded_minor: int
+    in_flight_minor: int
+    """Reserved, and neither posted nor released."""
+
+
+class Leg(NamedTuple):
+    """One transfer of a refund."""
+
+    transfer_index: int
+    pair: Pair
+    amount_minor: int
+
+
+class _Citation(NamedTuple):
+    """What one leg of a refund says of its original, and what is true. Amounts are in minor units.
+
+    The true amounts are 0 until the second pass finds the original. Only a `CountedRefund` cites
+    an exempt part and a received amount. Other refunds have NULL, for which no comparison is true.
+    """
+
+    original_payer: str
+    original_id: str
+    payer: str
+    payee: str
+    journal: int
+    """The partition in which the refund begins."""
+    sequence: int
+    cited: int
+    paid: int
+    """What the original paid from `payee` to `payer`."""
+    cited_exempt: int | None
+    exempt: int
+    """The part of `paid` that `payer` may return without spending."""
+    cited_received: int | None
+    received: int
+    """All that `payee` received in the original."""
+
+
+class _Payment(NamedTuple):
+    """A credited payment, which a refund may cite as its original."""
+
+    sequence: int
+    """Of the event that credits it."""
+    first_payer: str
+    transaction_id: str
+    paid_minor: dict[tuple[str, str], int]
+    """By payer and payee."""
 
 
 class LostPayments(Protocol):
     """What is known of the payments before a history's base."""
 
-    def refund_totals(self, pair: Pair) -> tuple[int, int]:
-        """Return what was refunded and what was in flight at the base, in minor units."""
+    def refund_totals(self, pair: Pair) -> RefundTotals:
+        """Return what was refunded and what was in flight at the base."""
 
     def may_have_paid(self, key: IdempotencyKey) -> bool:
         """Return whether a payment was completed or in flight at the base."""
@@ -79,33 +138,47 @@ class Refunds:
     # --- the first pass ---
 
     def cite(self, at: Context, transaction: OfTransaction, refund: Refund) -> None:
-        """Note what a new refund says of its original. One that cites a 0 can only be rejected."""
+        """Note what a new refund says of its original."""
         transfers = transaction.transfers
-        uncited = (None,) * len(transfers)  # NULL, for which no comparison is true
-        columns = (
-            refund.paid_minor,
-            refund.exempt_minor if isinstance(refund, CountedRefund) else uncited,
-            refund.received_minor if isinstance(refund, CountedRefund) else uncited,
-        )
-        if any(len(column) != len(transfers) for column in columns):
+        exempt_minor: Sequence[int | None] = [None] * len(transfers)
+        received_minor: Sequence[int | None] = [None] * len(transfers)
+        if isinstance(refund, CountedRefund):
+            exempt_minor = refund.exempt_minor
+            received_minor = refund.received_minor
+        cited_columns = refund.paid_minor, exempt_minor, received_minor
+        if any(len(column) != len(transfers) for column in cited_columns):
             raise ViolationError(_RULE, "a refund does not cite an amount for each transfer")
-        if all(refund.paid_minor):
-            self.journals.add(at.partition)
-            self._database.executemany(
-                "INSERT INTO citations VALUES (?, ?, ?, ?, ?, ?, ?, 0, ?, 0, ?, 0)",
-                [
-                    (*_pair(refund, each), at.partition, at.sequence, *cited)
-                    for each, *cited in zip(transfers, *columns, strict=True)
-                ],
+        if 0 in refund.paid_minor:
+            return  # such a refund can only be rejected, so its original doesn't matter
+
+        self.journals.add(at.partition)
+        citations = [
+            _Citation(
+                *_pair(refund, transfer),
+                journal=at.partition,
+                sequence=at.sequence,
+                cited=refund.paid_minor[index],
+                paid=0,
+                cited_exempt=exempt_minor[index],
+                exempt=0,
+                cited_received=received_minor[index],
+                received=0,
             )
+            for index, transfer in enumerate(transfers)
+        ]
+        insert = "INSERT INTO citations VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+        self._database.executemany(insert, citations)
 
     def exempted_minor(self, transaction: OfTransaction, refund: CountedRefund, payer: str) -> int:
         """Return the exempt parts that other refunds have left a payer, right after `reserve`."""
-        unused: dict[Pair, int] = {}
-        for index, pair, amount_minor in legs_of(transaction, refund, {payer}):
-            unused.setdefault(pair, refund.exempt_minor[index] - sum(self._totals(pair)))
-            unused[pair] += amount_minor  # the totals include this refund
-        return sum(max(each, 0) for each in unused.values())
+        unused_minor: dict[Pair, int] = {}
+        for leg in legs_of(transaction, refund, {payer}):
+            if leg.pair not in unused_minor:
+                totals = self._totals(leg.pair)
+                used_minor = totals.refunded_minor + totals.in_flight_minor
+                unused_minor[leg.pair] = refund.exempt_minor[leg.transfer_index] - used_minor
+            unused_minor[leg.pair] += leg.amount_minor  # the totals already include this refund
+        return sum(max(amount_minor, 0) for amount_minor in unused_minor.values())
 
     def reserve(self, transaction: OfTransaction, refund: Refund, payers: set[str]) -> None:
         """Check the debits of some payers, and count them as in flight."""
@@ -113,11 +186,12 @@ class Refunds:
         for index, pair, amount_minor in legs_of(transaction, refund, payers):
             refunded_minor, in_flight_minor = self._totals(pair)
             in_flight_minor += amount_minor
-            if (excess_minor := refunded_minor + in_flight_minor - refund.paid_minor[index]) > 0:
+            excess_minor = refunded_minor + in_flight_minor - refund.paid_minor[index]
+            if excess_minor > 0:
                 raise ViolationError(
                     _RULE,
-                    f"the refunds of {pair[1]} of {pair[0]} return {excess_minor} minor units more"
-                    f" than {pair[3]} paid to {pair[2]}",
+                    f"the refunds of {pair.original_id} of {pair.original_payer} return"
+                    f" {excess_minor} minor units more than {pair.payee} paid to {pair.payer}",
                 )
             self._store(pair, refunded_minor, in_flight_minor)
 
@@ -127,25 +201,31 @@ class Refunds:
         """Post or release the debits that were reserved."""
         if is_posted:
             self._check_totals(transaction, refund, payers)
-        for _, pair, amount_minor in legs_of(transaction, refund, payers):
-            refunded_minor, in_flight_minor = self._totals(pair)
-            refunded_minor += amount_minor if is_posted else 0
-            self._store(pair, refunded_minor, in_flight_minor - amount_minor)
+        for leg in legs_of(transaction, refund, payers):
+            refunded_minor, in_flight_minor = self._totals(leg.pair)
+            in_flight_minor -= leg.amount_minor
+            if is_posted:
+                refunded_minor += leg.amount_minor
+            self._store(leg.pair, refunded_minor, in_flight_minor)
 
     def _check_totals(self, transaction: OfTransaction, refund: Refund, payers: set[str]) -> None:
         """Check what an event says was refunded before it: a writer relies on that in a replay."""
         for index, pair, _ in legs_of(transaction, refund, payers):
-            refunded_minor, _ = self._totals(pair)
-            if refund.refunded_minor[index : index + 1] != (refunded_minor,):
+            refunded_minor = self._totals(pair).refunded_minor
+            is_recorded = index < len(refund.refunded_minor)
+            if not is_recorded or refund.refunded_minor[index] != refunded_minor:
                 raise ViolationError(
                     _RULE,
-                    f"the event does not record that {pair[2]} has refunded {refunded_minor} minor"
-                    f" units of {pair[1]} of {pair[0]} to {pair[3]}",
+                    f"the event does not record that {pair.payer} has refunded {refunded_minor}"
+                    f" minor units of {pair.original_id} of {pair.original_payer} to {pair.payee}",
                 )
 
-    def _totals(self, pair: Pair) -> tuple[int, int]:
+    def _totals(self, pair: Pair) -> RefundTotals:
         query = f"SELECT refunded, in_flight FROM totals WHERE {_OF_PAIR}"  # noqa: S608
-        return self._database.execute(query, pair).fetchone() or self._lost.refund_totals(pair)
+        row = self._database.execute(query, pair).fetchone()
+        if row is None:
+            return self._lost.refund_totals(pair)
+        return RefundTotals(*row)
 
     def _store(self, pair: Pair, refunded_minor: int, in_flight_minor: int) -> None:
         row = (*pair, refunded_minor, in_flight_minor)
@@ -158,17 +238,22 @@ class Refunds:
 
         `partition_count` is that of the frame's time. It tells which later forks inherit the frame.
         """
-        journals = partition_count, partition
-        payments = _credited(frame) if isinstance(frame, EventFrame) else self._maybe_cited(frame)
-        self._database.executemany(
+        if isinstance(frame, EventFrame):
+            payments = _payments_in_events(frame)
+        else:
+            payments = self._payments_maybe_cited(frame)
+        # An original counts only for the refunds that begin after it, in its own journal or in a
+        # fork of that. A fork's number modulo `partition_count` is its ancestor's.
+        update = (
             f"UPDATE citations SET paid = ?, exempt = ?, received = ? WHERE {_OF_PAIR}"  # noqa: S608
-            " AND journal % ? = ? AND sequence > ?",
-            (
-                (*_citable(sums, payer, payee), *key, payee, payer, *journals, sequence)
-                for sequence, key, sums in payments
-                for payer, payee in sums
-            ),
+            " AND journal % ? = ? AND sequence > ?"
         )
+        parameters = (
+            (*amounts, *pair, partition_count, partition, payment.sequence)
+            for payment in payments
+            for pair, amounts in _citable(payment)
+        )
+        self._database.executemany(update, parameters)
 
     def unsupported(self) -> Finding | None:
         """Return a refund whose citations allow more than its original does, if there is one."""
@@ -177,89 +262,119 @@ class Refunds:
             " WHERE paid < cited OR exempt < cited_exempt OR received > cited_received"
             " ORDER BY rowid"
         )
-        for *row, cited_exempt, exempt, cited_received, received in self._database.execute(query):
-            first_payer, original_id, payer, payee, partition, sequence, cited, paid = row
-            if not paid and self._lost.may_have_paid((first_payer, original_id)):
-                continue
-            if paid < cited:
-                missing = "no such payment had completed, or it is a refund"
-                fact = f"it paid {paid}" if paid else missing
-                detail = (
-                    f"a refund says that {original_id} of {first_payer} paid {cited} minor units"
-                    f" from {payee} to {payer}, but {fact}"
-                )
-            elif exempt < cited_exempt:
-                detail = (
-                    f"a refund says that {payer} may return {cited_exempt} minor units of"
-                    f" {original_id} of {first_payer} to {payee} without spending, not {exempt}"
-                )
-            else:
-                detail = (
-                    f"a refund says that {payee} received {cited_received} minor units in"
-                    f" {original_id} of {first_payer}, not {received}"
-                )
-            return Finding(partition, sequence, _RULE, detail)
+        for row in self._database.execute(query):
+            citation = _Citation(*row)
+            original_key = citation.original_payer, citation.original_id
+            if citation.paid == 0 and self._lost.may_have_paid(original_key):
+                continue  # the original may precede the base, where its amounts can't be checked
+            return Finding(citation.journal, citation.sequence, _RULE, _misstatement(citation))
         return None
 
-    def _maybe_cited(self, frame: DecidedBatch | ReceivedBatch) -> Iterator[_Payment]:
+    def _payments_maybe_cited(self, frame: DecidedBatch | ReceivedBatch) -> Iterator[_Payment]:
         """Yield the credited transfers of a batch whose keys have a cited key's fingerprint."""
-        cited = self._cited
-        for sequence, part in batches.parts_of(frame):
+        for first_sequence, part in batches.parts_of(frame):
             ids, payers, payees, amounts_minor, transaction_ids = columns_of(part.transfers)
             fingerprints = self._keys.fingerprints(ids.take(payers), transaction_ids)
-            is_cited = cited.take(np.searchsorted(cited, fingerprints), mode="clip") == fingerprints
-            is_cited &= codes_of(part.transfers, part.outcomes) == COMPLETED
-            for row in np.flatnonzero(is_cited).tolist():
-                payer, payee = ids[payers[row]].decode(), ids[payees[row]].decode()
-                key = payer, transaction_ids[row].decode()
-                yield sequence + row, key, {(payer, payee): int(amounts_minor[row])}
+            may_be_cited = _is_in_sorted(fingerprints, self._cited_fingerprints)
+            is_credited = codes_of(part.transfers, part.outcomes) == COMPLETED
+            for row in np.flatnonzero(may_be_cited & is_credited).tolist():
+                payer = ids[payers[row]].decode()
+                payee = ids[payees[row]].decode()
+                transaction_id = transaction_ids[row].decode()
+                paid_minor = {(payer, payee): int(amounts_minor[row])}
+                yield _Payment(first_sequence + row, payer, transaction_id, paid_minor)
 
     @cached_property
-    def _cited(self) -> Words:
-        """The sorted fingerprints of the originals' keys."""
+    def _cited_fingerprints(self) -> Fingerprints:
+        """The sorted fingerprints of the originals' keys, once the first pass has ended."""
         rows = self._database.execute("SELECT DISTINCT original_payer, original_id FROM citations")
         chunks = []
         while keys := rows.fetchmany(_CHUNK_KEYS):
-            chunks.append(self._keys.fingerprints(*map(texts_of, zip(*keys, strict=True))))
+            payers, transaction_ids = zip(*keys, strict=True)
+            chunks.append(self._keys.fingerprints(texts_of(payers), texts_of(transaction_ids)))
         return np.sort(np.concatenate(chunks))
 
 
-def _citable(sums: dict[tuple[str, str], int], payer: str, payee: str) -> tuple[int, ...]:
-    """Return what a payment paid between two accounts, its exempt part, and what the payer got."""
-    paid_minor = sums[payer, payee]
-    kept_minor = paid_minor - sum(sums[pair] for pair in sums if pair[0] == payee)
-    received_minor = sum(sums[pair] for pair in sums if pair[1] == payer)
-    amounts = paid_minor, max(kept_minor, 0), received_minor
-    return tuple(min(each, AMOUNT_MINOR_MAX) for each in amounts)
+def legs_of(transaction: OfTransaction, refund: Refund, payers: set[str]) -> Iterator[Leg]:
+    """Yield the transfers of a refund that debit some payers."""
+    for index, transfer in enumerate(transaction.transfers):
+        if transfer.from_account_id in payers:
+            yield Leg(index, _pair(refund, transfer), transfer.amount_minor)
 
 
 def _pair(refund: Refund, transfer: LinkedTransfer) -> Pair:
-    original = refund.from_account_id, refund.transaction_id
-    return (*original, transfer.from_account_id, transfer.to_account_id)
+    return Pair(
+        original_payer=refund.from_account_id,
+        original_id=refund.transaction_id,
+        payer=transfer.from_account_id,
+        payee=transfer.to_account_id,
+    )
 
 
-def legs_of(
-    transaction: OfTransaction, refund: Refund, payers: set[str]
-) -> Iterator[tuple[int, Pair, int]]:
-    """Yield the index, pair and amount of each transfer of some payers."""
-    for index, each in enumerate(transaction.transfers):
-        if each.from_account_id in payers:
-            yield index, _pair(refund, each), each.amount_minor
-
-
-def _credited(frame: EventFrame) -> Iterator[_Payment]:
+def _payments_in_events(frame: EventFrame) -> Iterator[_Payment]:
     """Yield the payments that a frame credits for good, except refunds."""
     for sequence, event in enumerate(frame.events, frame.first_sequence):
-        sums = Counter[tuple[str, str]]()
-        if isinstance(event, events.TransferCompleted | events.CreditApplied) or (
-            isinstance(event, events.StepTaken) and event.step in PAYING
-        ):
-            sums[event.from_account_id, event.to_account_id] = event.amount_minor
-        elif isinstance(event, events.TransactionCompleted | events.SharePosted) and not (
-            isinstance(event.terms, Refund)
-        ):
-            for each in event.transfers:
-                sums[each.from_account_id, each.to_account_id] += each.amount_minor
-        else:
-            continue
-        yield sequence, (event.from_account_id, event.transaction_id), sums
+        paid_minor: dict[tuple[str, str], int] = defaultdict(int)
+        match event:
+            case events.TransferCompleted() | events.CreditApplied():
+                paid_minor[event.from_account_id, event.to_account_id] = event.amount_minor
+            case events.StepTaken() if event.step in PAYING:
+                paid_minor[event.from_account_id, event.to_account_id] = event.amount_minor
+            case events.TransactionCompleted() | events.SharePosted():
+                if isinstance(event.terms, Refund):
+                    continue
+                for leg in event.transfers:
+                    paid_minor[leg.from_account_id, leg.to_account_id] += leg.amount_minor
+            case _:
+                continue
+        yield _Payment(sequence, event.from_account_id, event.transaction_id, paid_minor)
+
+
+def _citable(payment: _Payment) -> Iterator[tuple[Pair, list[int]]]:
+    """Yield each pair that may refund a payment, with its `paid`, `exempt` and `received`."""
+    debited_minor: dict[str, int] = defaultdict(int)
+    credited_minor: dict[str, int] = defaultdict(int)
+    for (payer, payee), paid_minor in payment.paid_minor.items():
+        debited_minor[payer] += paid_minor
+        credited_minor[payee] += paid_minor
+    for (payer, payee), paid_minor in payment.paid_minor.items():
+        # A refund goes in the opposite direction.
+        pair = Pair(payment.first_payer, payment.transaction_id, payer=payee, payee=payer)
+        exempt_minor = max(paid_minor - debited_minor[payee], 0)
+        amounts = paid_minor, exempt_minor, credited_minor[payer]
+        yield pair, [min(amount_minor, AMOUNT_MINOR_MAX) for amount_minor in amounts]
+
+
+def _misstatement(citation: _Citation) -> str:
+    """Return the first amount that a citation gets wrong, as the detail of a finding."""
+    original = f"{citation.original_id} of {citation.original_payer}"
+    if citation.paid < citation.cited:
+        fact = f"it paid {citation.paid}"
+        if citation.paid == 0:
+            fact = "no such payment had completed, or it is a refund"
+        return (
+            f"a refund says that {original} paid {citation.cited} minor units"
+            f" from {citation.payee} to {citation.payer}, but {fact}"
+        )
+    if citation.cited_exempt is not None and citation.exempt < citation.cited_exempt:
+        return (
+            f"a refund says that {citation.payer} may return {citation.cited_exempt} minor units of"
+            f" {original} to {citation.payee} without spending, not {citation.exempt}"
+        )
+    return (
+        f"a refund says that {citation.payee} received {citation.cited_received} minor units in"
+        f" {original}, not {citation.received}"
+    )
+
+
+def _is_in_sorted(values: Fingerprints, ordered: Fingerprints) -> Mask:
+    """Return which values occur in a sorted column, which must not be empty.
+
+    >>> _is_in_sorted(np.array([7, 4, 9]), ordered=np.array([3, 7])).tolist()
+    [True, False, False]
+    """
+    # A binary search returns the row of a value, or else the row at which it would be inserted.
+    # That may be past the end, in which case "clip" takes the last row.
+    rows = np.searchsorted(ordered, values)
+    is_present: Mask = ordered.take(rows, mode="clip") == values
+    return is_present

@@ -7,9 +7,7 @@ from typing import Final
 from msgspec import Struct, field
 
 from contracts.coordination import Sides
-from contracts.messages.commands import (
-    OfTransaction,
-)
+from contracts.messages.commands import OfTransaction
 from contracts.messages.events import (
     Reservation,
     SharePosted,
@@ -19,6 +17,7 @@ from contracts.messages.events import (
     TransactionFinished,
 )
 from contracts.rejections import Rejection
+from contracts.slot_map import SlotMap
 from ewallet.audit.context import Context
 from ewallet.audit.findings import MissingCauseError, ViolationError
 
@@ -53,6 +52,23 @@ class Transaction(Struct):
     def driver_share(self) -> Share:
         """The share whose end is the decision: posted for a commit, released for an abort."""
         return self.shares[self.driver]
+
+
+def shares_of(begun: TransactionBegun, slots: SlotMap) -> dict[int, Share]:
+    """Return a transaction's shares by partition, with nothing reserved yet."""
+    shares: dict[int, Share] = {}
+    for transfer in begun.transfers:
+        payer = transfer.from_account_id
+        debited = shares.setdefault(slots.partition_of(payer), Share())
+        debited.accounts.add(payer)
+        debited.payers.add(payer)
+        debited.unreserved_sides |= Sides.DEBITS
+
+        payee = transfer.to_account_id
+        credited = shares.setdefault(slots.partition_of(payee), Share())
+        credited.accounts.add(payee)
+        credited.unreserved_sides |= Sides.CREDITS
+    return shares
 
 
 def check_all_reserved(at: Context, transaction: Transaction, event: SharePosted) -> None:

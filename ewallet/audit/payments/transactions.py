@@ -39,7 +39,6 @@ from ewallet.audit.payments.refunds import Refunds
 from ewallet.audit.payments.shares import (
     RULE,
     LaterEvent,
-    Share,
     Transaction,
     check_aborted,
     check_all_reserved,
@@ -48,6 +47,7 @@ from ewallet.audit.payments.shares import (
     held_by_account,
     name_of,
     reason_of,
+    shares_of,
 )
 from ewallet.audit.privileges import ForcedDebit
 
@@ -70,10 +70,10 @@ class Transactions:
                 if isinstance(share.end, SharePosted):
                     posted_accounts |= share.accounts
             for transfer in transaction.begun.transfers:
-                is_debited = transfer.from_account_id in posted_accounts
-                is_credited = transfer.to_account_id in posted_accounts
-                sums[transfer.currency] += transfer.amount_minor if is_debited else 0
-                sums[transfer.currency] -= transfer.amount_minor if is_credited else 0
+                if transfer.from_account_id in posted_accounts:
+                    sums[transfer.currency] += transfer.amount_minor
+                if transfer.to_account_id in posted_accounts:
+                    sums[transfer.currency] -= transfer.amount_minor
         return sums
 
     def in_flight_count(self) -> int:
@@ -159,26 +159,15 @@ class Transactions:
         at.consume(event.from_account_id, event.transaction_id)
         if event.terms is not None:
             self._check_terms(at, event)
-        transaction = Transaction(
-            begun=event, begun_ms=at.frame_ms, driver=at.partition, shares=self._shares_of(event)
-        )
-        self._transactions[key] = transaction
+        shares = shares_of(event, self._slots)
+        transaction = Transaction(event, begun_ms=at.frame_ms, driver=at.partition, shares=shares)
+        self.add(transaction)
         self._reserve(at, transaction, event)
 
-    def _shares_of(self, event: TransactionBegun) -> dict[int, Share]:
-        shares: dict[int, Share] = {}
-        for transfer in event.transfers:
-            payer = transfer.from_account_id
-            debited = shares.setdefault(self._slots.partition_of(payer), Share())
-            debited.accounts.add(payer)
-            debited.payers.add(payer)
-            debited.unreserved_sides |= Sides.DEBITS
-
-            payee = transfer.to_account_id
-            credited = shares.setdefault(self._slots.partition_of(payee), Share())
-            credited.accounts.add(payee)
-            credited.unreserved_sides |= Sides.CREDITS
-        return shares
+    def add(self, transaction: Transaction) -> None:
+        """Add a transaction in flight without any check."""
+        key = transaction.begun.from_account_id, transaction.begun.transaction_id
+        self._transactions[key] = transaction
 
     def reserve(self, at: Context, event: ShareReserved) -> None:
         """Check a reservation."""
