@@ -2,13 +2,14 @@
 
     read funds ──▶ plan a wave ──▶ send it ──▶ record outcomes ──▶ plan the next wave …
 
-A batch that fits one frame needs no plan, because its writer keeps the order.
+A batch that fits one frame needs no plan, because its writer keeps the order. A transfer is
+identified by its row: its index in the request.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -52,6 +53,9 @@ _LOOKUP_KEYS_MAX: Final = 16 * OUTCOMES_QUERY_KEYS_MAX
 _CHEAP_REPLAYS_MIN: Final = 256
 """A wave with this many replays is cheaper than looking up their keys."""
 
+_WIRE_INT64: Final = np.dtype("<i8")
+"""The amounts in a `FundsResponse` are little-endian."""
+
 
 class BatchSender:
     """Sends the batches of one proxy process."""
@@ -89,6 +93,15 @@ class BatchSender:
                 limit.reschedule(0)
 
 
+class _Sending(NamedTuple):
+    """A wave that is being sent."""
+
+    rows: Numbers
+    """The transfers that fit its frames. Chained transfers that don't fit are left unsent."""
+    tasks: list[asyncio.Task[None]]
+    """One per lane. Each ends when all of the lane's transfers have outcomes."""
+
+
 class _Submission:
     """The progress of one batch request."""
 
@@ -110,42 +123,59 @@ class _Submission:
         self.outcomes: Final = BatchOutcomes(len(transfers), self._changed.set)
         self._tasks = asyncio.TaskGroup()
         self._running = set[asyncio.Task[None]]()
+        """The sends and reads that have not ended."""
         self._reads: dict[int, asyncio.Task[None]] = {}
         """The latest read of each partition."""
         self._has_failed_read = False
-        self._is_visible = np.full(len(transfers.account_ids), transfers.owner is None)
-        """Accounts that the caller is known to be allowed to read."""
+        """Whether a read has failed since reads were last started."""
+        may_read_all = transfers.owner is None
+        self._is_visible = np.full(len(transfers.account_ids), may_read_all)
+        """For each account, whether the caller is known to be allowed to read it."""
         self._is_looked_up = np.zeros(len(transfers), np.bool_)
+        """For each transfer, whether `_skip_decided` has looked up its idempotency key."""
 
     async def run(self) -> None:
         """Send all transfers. Return when each has an outcome, or cannot be sent for now."""
-        count = len(self._transfers)
-        sent = np.empty(0, np.int64)
-        async with self._tasks:
-            is_admission_limited = bool(self._delivery.admission)
-            if self._lanes.fit_one_frame and not is_admission_limited:
-                rows = np.arange(count)
-                sent, _ = self._send(Wave(rows, is_chained=rows > 0))
-            if len(sent) < count:
+        async with self._tasks:  # leaving this block waits for the sends
+            sent_rows = self._send_without_plan()
+            if len(sent_rows) < len(self._transfers):
                 planner = Planner(self._transfers, self._lanes)
-                planner.is_sent[sent] = True
+                planner.is_sent[sent_rows] = True
                 await self._send_waves(planner)
                 for read in self._reads.values():
                     read.cancel()
 
+    def _send_without_plan(self) -> Numbers:
+        """Send the batch as one frame, if that keeps its order. Return the rows that were sent.
+
+        If the frame would have too many bytes, only the first rows are sent.
+        """
+        is_admission_limited = bool(self._delivery.admission)
+        if is_admission_limited or not self._lanes.fit_one_frame:
+            return np.empty(0, np.int64)
+        rows = np.arange(len(self._transfers))
+        # Nothing is known about conflicts, so every transfer is chained to those before it.
+        return self._send(Wave(rows, is_chained=rows > 0)).rows
+
     async def _send_waves(self, planner: Planner) -> None:
+        """Plan and send waves until all transfers are sent, or the rest can't be released."""
         horizon = len(self._transfers)
         wave_count = 0
         await self._read(planner, may_look_up=False)
         while not planner.is_sent.all():
             await self._update(planner, wave_count)
             self._changed.clear()
-            sent, sending = self._send(self._next_wave(planner, horizon))
-            planner.is_sent[sent] = True
+
+            wave = self._next_wave(planner, horizon)
+            sending = self._send(wave)
+            planner.is_sent[sending.rows] = True
             wave_count += 1
-            horizon = max(_HORIZON_MIN, 2 * len(sent))
-            if sending:
-                await asyncio.wait(sending, timeout=_WAVE_WAIT_S)
+            # Planning takes time for each transfer that it considers, so look only a little further
+            # ahead than this wave reached.
+            horizon = max(_HORIZON_MIN, 2 * len(sending.rows))
+
+            if sending.tasks:
+                await asyncio.wait(sending.tasks, timeout=_WAVE_WAIT_S)
             elif self._running:
                 await self._wait_for_progress()
             else:
@@ -153,12 +183,13 @@ class _Submission:
 
     async def _update(self, planner: Planner, wave_count: int) -> None:
         """Record new outcomes, and read the funds again if the planner's bounds may be too low."""
-        # Replays make the bounds too low. So does a spending window that ended while its journal
-        # was idle, which is worth a read after 1, 2, 4, … waves.
+        # The planner counts a replay's debit but not its credit, which makes its bounds too low.
         replay_count = self._record(planner)
+        # A read can also show too little allowance, if a spending limit's period ended while the
+        # journal was idle. That is worth another read after 1, 2, 4, … waves.
         is_power_of_two = wave_count.bit_count() == 1
         may_have_new_allowance = is_power_of_two and planner.lacks_allowance()
-        if replay_count or may_have_new_allowance or self._has_failed_read:
+        if replay_count > 0 or may_have_new_allowance or self._has_failed_read:
             has_few_replays = 0 < replay_count < _CHEAP_REPLAYS_MIN
             await self._read(planner, may_look_up=has_few_replays)
             self._record(planner)
@@ -167,7 +198,8 @@ class _Submission:
         """Plan a wave of the next `horizon` pending transfers, or of all if those must wait."""
         admission = self._delivery.admission
         if admission:
-            # These stay pending and keep their locks, so their dependants stay pending too.
+            # Transfers that are not admitted count as sent, but never get an outcome. They keep
+            # their locks, so the transfers that depend on them stay pending too.
             planner.is_sent[self._lanes.not_admitted(admission)] = True
         wave = planner.next_wave(horizon)
         count = len(self._transfers)
@@ -190,16 +222,16 @@ class _Submission:
         planner.record(rows, self.outcomes)
         return int(np.count_nonzero(self.outcomes.replayed[rows]))
 
-    def _send(self, wave: Wave) -> tuple[Numbers, list[asyncio.Task[None]]]:
-        """Start to send a wave. Return the transfers that fit, and the tasks that send them."""
+    def _send(self, wave: Wave) -> _Sending:
+        """Start to send a wave, with one task per lane."""
         lanes = list(self._lanes.split(wave.rows, wave.is_chained))
         if not lanes:
-            return np.empty(0, np.int64), []
+            return _Sending(rows=np.empty(0, np.int64), tasks=[])
         tasks = [
             self._start(self._delivery.send(lane, self.outcomes, self._timing)) for lane in lanes
         ]
-        sent = np.concatenate([lane.rows for lane in lanes])
-        return sent, tasks
+        rows = np.concatenate([lane.rows for lane in lanes])
+        return _Sending(rows, tasks)
 
     def _start(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         task = self._tasks.create_task(work)
@@ -217,6 +249,7 @@ class _Submission:
         """Read the funds that unsent transfers depend on, in each partition independently.
 
         With `may_look_up`, first find out which of these transfers an earlier request has decided.
+        A read that takes longer than _READ_WAIT_S goes on in the background.
         """
         self._has_failed_read = False
         accounts = self._accounts_to_read(planner)
@@ -234,7 +267,7 @@ class _Submission:
             await asyncio.wait(started, timeout=_READ_WAIT_S)
 
     def _accounts_to_read(self, planner: Planner) -> Numbers:
-        """Return the contended accounts of the unsent transfers."""
+        """Return the contended accounts of the unsent transfers, as indexes into `account_ids`."""
         transfers = self._transfers
         is_unsent = ~planner.is_sent
         is_involved = np.zeros(len(transfers.account_ids), np.bool_)
@@ -248,13 +281,14 @@ class _Submission:
         try:
             if may_look_up:
                 await self._skip_decided(planner, partition)
-            for at in range(0, len(accounts), FUNDS_QUERY_ACCOUNTS_MAX):
-                chunk = accounts[at : at + FUNDS_QUERY_ACCOUNTS_MAX]
+            for start in range(0, len(accounts), FUNDS_QUERY_ACCOUNTS_MAX):
+                chunk = accounts[start : start + FUNDS_QUERY_ACCOUNTS_MAX]
                 await self._read_funds(planner, partition, chunk)
         except Problem:
             self._has_failed_read = True
 
     async def _read_funds(self, planner: Planner, partition: int, accounts: Numbers) -> None:
+        """Query some accounts, and pass on their funds and which of them the caller owns."""
         account_ids = " ".join(self._transfers.account_ids[accounts].tolist())
         read = planner.begin_read(accounts)
         response = await self._query(partition, FundsQuery(account_ids, self._transfers.owner))
@@ -264,9 +298,9 @@ class _Submission:
         self._is_visible[accounts] |= np.frombuffer(response.is_visible, np.bool_)
         self._lanes.note_owned(self._is_visible)
         funds = Funds(
-            available_minor=np.frombuffer(response.available_minor, "<i8"),
-            headroom_minor=np.frombuffer(response.headroom_minor, "<i8"),
-            allowance_minor=np.frombuffer(response.allowance_minor, "<i8"),
+            available_minor=np.frombuffer(response.available_minor, _WIRE_INT64),
+            headroom_minor=np.frombuffer(response.headroom_minor, _WIRE_INT64),
+            allowance_minor=np.frombuffer(response.allowance_minor, _WIRE_INT64),
         )
         planner.end_read(read, funds)
 
@@ -275,25 +309,30 @@ class _Submission:
 
         Without this, a retry of a long chain would spend its time on replaying the same waves.
         """
-        transfers = self._transfers
         while True:
-            is_visible_here = self._is_visible & (self._lanes.partitions == partition)
-            is_unknown = ~planner.is_sent & ~self._is_looked_up
-            rows = np.flatnonzero(is_visible_here[transfers.payers] & is_unknown)[:_LOOKUP_KEYS_MAX]
+            rows = self._rows_to_look_up(planner, partition)
             self._is_looked_up[rows] = True
-            keys = transfers.keys_of(rows)
-            used = await self._used_keys(partition, keys)
-            is_decided = np.array([key in used for key in keys], np.bool_)
+            keys = self._transfers.keys_of(rows)
+            used_keys = await self._used_keys(partition, keys)
+            is_decided = np.array([key in used_keys for key in keys], np.bool_)
             planner.record_decided(rows[is_decided])
-            if not used:
+            if not used_keys:
                 return
             self._changed.set()
+
+    def _rows_to_look_up(self, planner: Planner, partition: int) -> Numbers:
+        """Return a partition's next unsent transfers whose payers the caller may read."""
+        is_eligible_account = self._is_visible & (self._lanes.partitions == partition)
+        has_eligible_payer = is_eligible_account[self._transfers.payers]
+        is_unknown = ~planner.is_sent & ~self._is_looked_up
+        rows = np.flatnonzero(has_eligible_payer & is_unknown)
+        return rows[:_LOOKUP_KEYS_MAX]
 
     async def _used_keys(self, partition: int, keys: list[IdempotencyKey]) -> set[IdempotencyKey]:
         """Return those of a partition's idempotency keys that have an outcome."""
         queries = [
-            OutcomesQuery(keys[at : at + OUTCOMES_QUERY_KEYS_MAX])
-            for at in range(0, len(keys), OUTCOMES_QUERY_KEYS_MAX)
+            OutcomesQuery(keys[start : start + OUTCOMES_QUERY_KEYS_MAX])
+            for start in range(0, len(keys), OUTCOMES_QUERY_KEYS_MAX)
         ]
         responses = await asyncio.gather(*(self._query(partition, query) for query in queries))
         return {

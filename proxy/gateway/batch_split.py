@@ -1,7 +1,13 @@
 """Split a batch into lanes and frames for the writers, and collect its outcomes. Pure.
 
-A lane holds the transfers that can share a frame. A batch frame stores its transfers as columns.
-They have one currency, and their payers are in one partition.
+A lane holds the transfers that can share a frame. There are two kinds of frames:
+
+- A batch frame stores its transfers as columns. They have one currency, and their payers are in one
+  partition.
+- A command frame has an individual command for each transfer. It carries the transfers that need
+  the coordinator, and those of a lane that is too short for a batch frame.
+
+A transfer is identified by its row: its index in the request.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -13,7 +19,7 @@ from typing import Final, NamedTuple
 import numpy as np
 from msgspec.msgpack import Encoder
 
-from contracts.arrays import Mask, Numbers
+from contracts.arrays import Mask, Numbers, distinct, run_starts
 from contracts.coordination import COORDINATED, Coordination
 from contracts.limits import (
     BATCH_FRAME_BYTES_MAX,
@@ -25,6 +31,7 @@ from contracts.messages.batches import (
     DEFERRED,
     DUPLICATE,
     SENT,
+    Texts,
     TransferBatch,
     indexes_in,
 )
@@ -38,7 +45,7 @@ from proxy.responses.outcomes import PENDING, Codes, code_of
 
 Frame = TransferBatch | CommandFrame
 Part = tuple[Numbers, Frame]
-"""The request indexes of some transfers, and the frame that carries them."""
+"""The rows of some transfers, and the frame that carries them."""
 
 BATCH_FRAME_TRANSFERS_MIN: Final = 32
 """Fewer transfers are cheaper to send as individual commands."""
@@ -52,28 +59,38 @@ _FILL_FACTOR: Final = 0.95
 """Leaves slack in a frame whose size is estimated, because transfers differ in size."""
 _ENCODER: Final = Encoder()
 
-_CODES: Final = bytes((COMPLETED, SENT, DEFERRED, *BY_REJECTION))
+_WIRE_UINT32: Final = np.dtype("<u4")
+_WIRE_INT64: Final = np.dtype("<i8")
+"""The numeric columns of a batch frame are little-endian."""
+
+_RESULT_CODES: Final = bytes((COMPLETED, SENT, DEFERRED, *BY_REJECTION))
+"""The outcome codes that a `BatchResult` may contain."""
 
 
 class Lane(NamedTuple):
-    """Transfers of one lane that are sent together."""
+    """The transfers of one lane that a wave sends."""
 
     partition: int
     """The payers' partition."""
     remote_partition: int | None
-    """The payees' partition, if these are cross-partition transfers as individual commands."""
+    """The payees' partition if the transfers need the coordinator, and otherwise None."""
     rows: Numbers
     parts: Iterable[Part]
     """The frames for `rows`, built on demand."""
     frame_of: Callable[[Numbers], Frame]
-    """Builds the frame for some of the transfers of one part."""
+    """Builds the frame that resends some rows of one part."""
+
+    @property
+    def is_coordinated(self) -> bool:
+        """Whether these are cross-partition transfers that need the coordinator."""
+        return self.remote_partition is not None
 
 
 class Lanes:
     """The lanes of one batch: one per partition of the payer and currency.
 
-    Only the default protocol has a columnar form. The cross-partition transfers of the others are
-    individual commands, with one lane per route.
+    Only the default protocol has a columnar form. The cross-partition transfers of the others need
+    the coordinator. They are individual commands, with one lane per route.
     """
 
     def __init__(self, transfers: Transfers, slots: SlotMap, sender_id: str) -> None:
@@ -81,29 +98,39 @@ class Lanes:
         self._sender_id = sender_id
         self._partition_count = slots.partition_count
         self.partitions = np.zeros(len(transfers.account_ids), np.int64)
-        """The partition of each account."""
+        """The partition of each account. All other columns have one entry per transfer."""
         if slots.partition_count > 1:
             self.partitions = slots.partitions_of(transfers.account_ids.astype(np.bytes_))
-        self._payers = self.partitions[transfers.payers]
-        self._payees = self.partitions[transfers.payees]
-        self.is_local: Final[Mask] = self._payers == self._payees
-        """For each transfer, whether its payer and payee are in one partition."""
-        self._is_individual = ~self.is_local & (transfers.coordination in COORDINATED)
-        self.is_ordered: Mask = ~self._is_individual
-        """For each transfer, whether a writer keeps its order within a frame."""
+
+        self._payer_partitions = self.partitions[transfers.payers]
+        self._payee_partitions = self.partitions[transfers.payees]
+        self.is_local: Final[Mask] = self._payer_partitions == self._payee_partitions
+        """Whether the payer and the payee are in one partition."""
+        self._is_coordinated: Mask = np.zeros(len(transfers), np.bool_)
+        """Whether the transfer needs the coordinator."""
+        if transfers.coordination in COORDINATED:
+            self._is_coordinated = ~self.is_local
+
+        self.is_ordered: Mask = ~self._is_coordinated
+        """Whether a writer keeps the transfer's order within a frame."""
         if transfers.coordination is Coordination.TWO_PHASE_COMMIT and not self.is_local.all():
             self.is_ordered[:] = False  # transfers that wait for a lock are overtaken
-        payee_or_currency = np.where(
-            self._is_individual, self._payees, slots.partition_count + transfers.currencies
-        )
-        self.keys: Numbers = _composite_keys(self._payers, payee_or_currency)
-        """For each transfer, an opaque key that it shares with the others of its lane."""
+
+        # Within the payer's partition, lanes differ by the payee's partition or by currency.
+        # Currencies are numbered after the partitions, so that the two kinds never share a key.
+        currency_keys = slots.partition_count + transfers.currencies
+        payee_or_currency = np.where(self._is_coordinated, self._payee_partitions, currency_keys)
+        self.keys: Numbers = _composite_keys(self._payer_partitions, payee_or_currency)
+        """An opaque number that the transfer shares with the others of its lane."""
+
+        # `note_owned` derives `keys` and `is_ordered` from their values for a caller who owns every
+        # payer. Until funds have been read, no account is known to be the caller's.
         self._keys_if_owned = self.keys
         self._is_ordered_if_owned = self.is_ordered
         self._splits_by_owner = (
             transfers.owner is not None
             and not self.is_local.all()
-            and bool((transfers.payers != transfers.payers[0]).any())
+            and not _are_all_equal(transfers.payers)
         )
         self.note_owned(np.zeros(len(transfers.account_ids), np.bool_))
 
@@ -114,90 +141,133 @@ class Lanes:
         that waits for a cross-partition transfer to settle can be overtaken.
         """
         if self._splits_by_owner:
-            may_be_forbidden = ~is_owned[self._transfers.payers]
-            self.keys = _composite_keys(self._keys_if_owned, may_be_forbidden)
-            self.is_ordered = self._is_ordered_if_owned & (self.is_local | ~may_be_forbidden)
+            is_permitted = is_owned[self._transfers.payers]
+            self.keys = _composite_keys(self._keys_if_owned, ~is_permitted)
+            self.is_ordered = self._is_ordered_if_owned & (self.is_local | is_permitted)
 
     @property
     def fit_one_frame(self) -> bool:
         """Whether one frame keeps the order of the whole batch, unless it has too many bytes."""
-        keys, transfers = self.keys, self._transfers
-        if len(keys) > BATCH_FRAME_TRANSFERS_MAX or (keys != keys[0]).any():
+        transfers = self._transfers
+        if len(transfers) > BATCH_FRAME_TRANSFERS_MAX:
             return False
-        # What an account sends to another partition uses its headroom until it has settled.
-        sends = np.zeros(len(transfers.account_ids), np.bool_)
-        sends[transfers.payers[~self.is_local]] = True
-        return bool(self.is_ordered.all() and not sends[transfers.payees].any())
+        if not _are_all_equal(self.keys) or not self.is_ordered.all():
+            return False
+        # What an account sends to another partition uses its headroom until it has settled, so the
+        # outcome of a credit to such an account can depend on timing.
+        pays_remotely = np.zeros(len(transfers.account_ids), np.bool_)  # one entry per account
+        pays_remotely[transfers.payers[~self.is_local]] = True
+        return not pays_remotely[transfers.payees].any()
 
     def not_admitted(self, admission: Admission) -> Mask:
-        """Return the transfers that admission control rejects."""
-        routes = self._payers * self._partition_count + self._payees
-        is_coordinated = self._transfers.coordination in COORDINATED
-        rejected = []
-        for route in np.flatnonzero(np.bincount(routes)).tolist():
+        """Return, for each transfer, whether admission control rejects it."""
+        # Number each pair of partitions, to check each route once instead of each transfer.
+        routes = self._payer_partitions * self._partition_count + self._payee_partitions
+        has_coordinated_protocol = self._transfers.coordination in COORDINATED
+        rejected_routes = []
+        for route in distinct(routes).tolist():
             payer, payee = divmod(route, self._partition_count)
-            needs_coordinator = is_coordinated and payer != payee
+            needs_coordinator = has_coordinated_protocol and payer != payee
             if admission.reason((payer, payee, needs_coordinator), self._transfers.caller):
-                rejected.append(route)
-        return np.isin(routes, rejected)
+                rejected_routes.append(route)
+        return np.isin(routes, rejected_routes)
 
     def split(self, rows: Numbers, is_chained: Mask) -> Iterator[Lane]:
-        """Split a wave into lanes. Omit chained transfers that don't fit their first frame."""
-        for _, indexes in group_by(self.keys[rows], np.arange(len(rows))):
-            yield self._lane(rows[indexes], is_chained[indexes])
+        """Split a `Wave` into lanes. Omit chained transfers that don't fit their first frame."""
+        for _, positions in group_by(self.keys[rows], np.arange(len(rows))):
+            yield self._lane(rows[positions], is_chained[positions])
 
     def _lane(self, rows: Numbers, is_chained: Mask) -> Lane:
-        is_individual = self._is_individual[rows[0]]
-        # An individual command that waits for a settlement can be overtaken.
-        needs_batch = is_chained.any() and not self.is_local[rows].all()
-        is_batch = not is_individual and (needs_batch or len(rows) >= BATCH_FRAME_TRANSFERS_MIN)
-        parts_of = batch_frames_of if is_batch else command_frames_of
-        frame_of = batch_frame_of if is_batch else command_frame_of
-        transfers, sender_id = self._transfers, self._sender_id
-        parts: Iterator[Part] = parts_of(transfers, rows, sender_id)
-        if is_chained.any():
-            first = next(parts)
-            count = len(first[0])
-            rest = rows[count:][~is_chained[count:]]
-            rows = np.concatenate([first[0], rest])
-            parts = chain([first], parts_of(transfers, rest, sender_id))
+        """Return the lane for transfers that have the same key."""
+        transfers = self._transfers
+        has_chain = bool(is_chained.any())
+        uses_batch_frames = self._uses_batch_frames(rows, has_chain=has_chain)
+        parts_of = batch_frames_of if uses_batch_frames else command_frames_of
+        frame_of = batch_frame_of if uses_batch_frames else command_frame_of
+        parts: Iterator[Part] = parts_of(transfers, rows, self._sender_id)
+
+        # A chained transfer must share a frame with all earlier ones, so only the first frame can
+        # carry it. Those beyond the first frame are left for a later wave.
+        if has_chain:
+            first_rows, first_frame = next(parts)
+            later_rows = rows[len(first_rows) :]
+            is_later_chained = is_chained[len(first_rows) :]
+            unchained_rows = later_rows[~is_later_chained]
+            later_parts = parts_of(transfers, unchained_rows, self._sender_id)
+            parts = chain([(first_rows, first_frame)], later_parts)
+            rows = np.concatenate([first_rows, unchained_rows])
+
+        any_row = rows[0]
+        remote_partition = None
+        if self._is_coordinated[any_row]:
+            remote_partition = int(self._payee_partitions[any_row])
         return Lane(
-            partition=int(self._payers[rows[0]]),
-            remote_partition=int(self._payees[rows[0]]) if is_individual else None,
+            partition=int(self._payer_partitions[any_row]),
+            remote_partition=remote_partition,
             rows=rows,
             parts=parts,
-            frame_of=partial(frame_of, transfers, sender_id=sender_id),
+            frame_of=partial(frame_of, transfers, sender_id=self._sender_id),
         )
+
+    def _uses_batch_frames(self, rows: Numbers, *, has_chain: bool) -> bool:
+        """Return whether a lane's transfers go in batch frames, and not in command frames."""
+        if self._is_coordinated[rows[0]]:
+            return False
+        if len(rows) >= BATCH_FRAME_TRANSFERS_MIN:
+            return True
+        # An individual command that waits for a settlement can be overtaken, which breaks a chain.
+        return has_chain and not self.is_local[rows].all()
+
+
+def _are_all_equal(values: Numbers) -> bool:
+    return bool((values == values[0]).all())
 
 
 def _composite_keys(first: Numbers, second: Numbers | Mask) -> Numbers:
-    """Return keys that compare like the pairs (first, second). No value is negative."""
-    return first * (int(second.max(initial=0)) + 1) + second
+    """Return keys that compare like the pairs (first, second). No value is negative.
+
+    >>> _composite_keys(np.array([0, 1, 1]), np.array([9, 0, 9])).tolist()
+    [9, 10, 19]
+    """
+    radix = int(second.max(initial=0)) + 1
+    return first * radix + second
 
 
 def group_by(keys: Numbers, values: Numbers) -> Iterator[tuple[int, Numbers]]:
-    """Yield each distinct key with its values, in their original order. Keys are not negative."""
-    if not len(keys):
+    """Yield each distinct key with its values, in their original order. Keys are not negative.
+
+    >>> groups = group_by(np.array([7, 3, 7]), np.array([10, 20, 30]))
+    >>> [(key, values.tolist()) for key, values in groups]
+    [(3, [20]), (7, [10, 30])]
+    """
+    if len(keys) == 0:
         return
-    if keys.min() == (largest := int(keys.max())):
+    largest = int(keys.max())
+    if keys.min() == largest:
         yield largest, values
         return
-    # NumPy uses a radix sort for types of up to 16 bits.
-    order = np.argsort(keys.astype(np.min_scalar_type(largest)), kind="stable")
-    for indexes in np.split(order, np.flatnonzero(np.diff(keys[order])) + 1):
-        yield int(keys[indexes[0]]), values[indexes]
+    # Sort the keys in the narrowest type, because NumPy uses a radix sort for up to 16 bits.
+    narrow_keys = keys.astype(np.min_scalar_type(largest))
+    order = np.argsort(narrow_keys, kind="stable")
+    later_starts = run_starts(keys[order])[1:]
+    for positions in np.split(order, later_starts):
+        key = int(keys[positions[0]])
+        yield key, values[positions]
 
 
-def command_frames_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> Iterator[Part]:
-    """Yield frames of individual commands, each with the indexes of its transfers."""
-    for start in range(0, len(indexes), COMMAND_FRAME_TRANSFERS_MAX):
-        chunk = indexes[start : start + COMMAND_FRAME_TRANSFERS_MAX]
+# --- frames ---
+
+
+def command_frames_of(transfers: Transfers, rows: Numbers, sender_id: str) -> Iterator[Part]:
+    """Yield frames of individual commands, each with the rows of its transfers."""
+    for start in range(0, len(rows), COMMAND_FRAME_TRANSFERS_MAX):
+        chunk = rows[start : start + COMMAND_FRAME_TRANSFERS_MAX]
         yield chunk, command_frame_of(transfers, chunk, sender_id)
 
 
-def command_frame_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> CommandFrame:
+def command_frame_of(transfers: Transfers, rows: Numbers, sender_id: str) -> CommandFrame:
     """Build a frame of individual commands. Its first number is assigned when sent."""
-    return CommandFrame(sender_id, 0, [*map(transfers.command, indexes.tolist())])
+    return CommandFrame(sender_id, 0, [transfers.command(row) for row in rows.tolist()])
 
 
 def encoded(frame: Frame) -> bytes:
@@ -208,62 +278,88 @@ def encoded(frame: Frame) -> bytes:
 
 
 def batch_frames_of(
-    transfers: Transfers, indexes: Numbers, sender_id: str
+    transfers: Transfers, rows: Numbers, sender_id: str
 ) -> Iterator[tuple[Numbers, TransferBatch]]:
-    """Yield batch frames, each with the indexes of its transfers.
+    """Yield batch frames, each with the rows of its transfers.
 
     Transfers are spread evenly over as few frames as possible, because single requests wait for the
     longest one. If a frame exceeds the byte limit, the length is reduced in proportion.
     """
     length_max = BATCH_FRAME_TRANSFERS_MAX
-    while len(indexes):
-        length = ceil(len(indexes) / ceil(len(indexes) / length_max))
-        frame = batch_frame_of(transfers, indexes[:length], sender_id)
-        if (size := len(_ENCODER.encode(frame))) > _FRAME_BYTES_MAX:
-            length_max = int(_FILL_FACTOR * length * _FRAME_BYTES_MAX / size)
+    remaining = rows
+    while len(remaining) > 0:
+        frame_count = ceil(len(remaining) / length_max)
+        length = ceil(len(remaining) / frame_count)
+        frame = batch_frame_of(transfers, remaining[:length], sender_id)
+        frame_bytes = len(_ENCODER.encode(frame))
+        if frame_bytes > _FRAME_BYTES_MAX:
+            length_max = int(_FILL_FACTOR * length * _FRAME_BYTES_MAX / frame_bytes)
             continue
-        yield indexes[:length], frame
-        indexes = indexes[length:]
+        yield remaining[:length], frame
+        remaining = remaining[length:]
 
 
-def batch_frame_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> TransferBatch:
+def batch_frame_of(transfers: Transfers, rows: Numbers, sender_id: str) -> TransferBatch:
     """Build a batch frame of the given transfers. Its first number is assigned when sent."""
-    accounts = np.concatenate([transfers.payers[indexes], transfers.payees[indexes]])
+    # A frame lists only the accounts that it involves, and refers to them by their place there.
+    payers = transfers.payers[rows]
+    payees = transfers.payees[rows]
     is_involved = np.zeros(len(transfers.account_ids), np.bool_)
-    is_involved[accounts] = True
-    accounts = (np.cumsum(is_involved) - 1)[accounts].astype("<u4")
-    ids = transfers.transaction_ids.take(indexes)
-    memos = [] if transfers.memos is None else transfers.memos[indexes].tolist()
+    is_involved[payers] = True
+    is_involved[payees] = True
+    places = _places_among_selected(is_involved)
+    account_ids = transfers.account_ids[is_involved].tolist()
+
+    currency = transfers.currencies[rows[0]]
+    transaction_ids, id_ends = _joined(transfers.transaction_ids.take(rows))
+    memos = [] if transfers.memos is None else transfers.memos[rows].tolist()
     return TransferBatch(
         sender_id=sender_id,
         first_number=0,
         caller=transfers.caller,
-        currency=transfers.currency_codes[transfers.currencies[indexes[0]]],
-        account_ids=" ".join(transfers.account_ids[is_involved].tolist()),
-        payers=accounts[: len(indexes)].tobytes(),
-        payees=accounts[len(indexes) :].tobytes(),
-        amounts_minor=transfers.amounts_minor[indexes].astype("<i8").tobytes(),
-        transaction_ids=ids.tobytes().replace(b"\0", b"").decode(),
-        id_ends=np.cumsum(np.strings.str_len(ids)).astype("<u4").tobytes(),
+        currency=transfers.currency_codes[currency],
+        account_ids=" ".join(account_ids),
+        payers=places[payers].astype(_WIRE_UINT32).tobytes(),
+        payees=places[payees].astype(_WIRE_UINT32).tobytes(),
+        amounts_minor=transfers.amounts_minor[rows].astype(_WIRE_INT64).tobytes(),
+        transaction_ids=transaction_ids,
+        id_ends=id_ends.astype(_WIRE_UINT32).tobytes(),
         memos=tuple(memos) if any(memos) else (),
     )
 
 
-def _is_well_formed(result: BatchResult, count: int) -> bool:
-    """Return whether a result can belong to a frame of `count` transfers."""
-    if result.stored:
-        stored = indexes_in(result.stored)
-        if (stored >= count).any():
-            return False
-        count = len(stored)
-    lengths = {len(result.codes), len(result.replayed)}
-    return lengths <= {0, count} and not result.codes.translate(None, _CODES)
+def _places_among_selected(is_selected: Mask) -> Numbers:
+    """Return the index that each selected entry has once the others are removed.
+
+    The values for the other entries mean nothing.
+
+    >>> _places_among_selected(np.array([True, False, True])).tolist()
+    [0, 0, 1]
+    """
+    return np.cumsum(is_selected) - 1
+
+
+def _joined(texts: Texts) -> tuple[str, Numbers]:
+    """Return the texts as one string, and the offset at which each of them ends.
+
+    >>> joined, ends = _joined(np.array([b"a", b"bcd", b"ef"]))
+    >>> joined, ends.tolist()
+    ('abcdef', [1, 4, 6])
+    """
+    # NumPy pads each text with zero bytes to the width of the array.
+    unpadded = texts.tobytes().replace(b"\0", b"")
+    ends = np.cumsum(np.strings.str_len(texts))
+    return unpadded.decode(), ends
+
+
+# --- outcomes ---
 
 
 class BatchOutcomes:
-    """The outcomes of a batch that are known so far."""
+    """The outcomes of a batch that are known so far. Each column has one entry per transfer."""
 
     def __init__(self, count: int, on_change: Callable[[], None] = lambda: None) -> None:
+        """`on_change` is called whenever a result has brought new outcomes."""
         self._on_change = on_change
         self.codes: Codes = np.full(count, PENDING, np.uint8)
         """DUPLICATE marks a transfer whose original outcome must be fetched from a reader."""
@@ -272,40 +368,59 @@ class BatchOutcomes:
         self.replayed = np.zeros(count, np.bool_)
         """Whether each transfer had already been decided."""
 
-    def pending(self, indexes: Numbers) -> Numbers:
-        """Return those of the indexes whose transfers have no outcome."""
-        found: Numbers = indexes[self.codes[indexes] == PENDING]
-        return found
+    def pending(self, rows: Numbers) -> Numbers:
+        """Return those of the rows whose transfers have no outcome."""
+        pending_rows: Numbers = rows[self.codes[rows] == PENDING]
+        return pending_rows
 
-    def record_batch(self, indexes: Numbers, result: BatchResult) -> Numbers:
-        """Record a result of a batch frame, and return the transfers that must be resent.
+    def record_batch(self, rows: Numbers, result: BatchResult) -> Numbers:
+        """Record a result of the batch frame that carried `rows`, and return the rows to resend.
 
         Known outcomes are not overwritten, and SENT transfers stay pending until a later result.
         A malformed result, such as one forged by another proxy, is ignored.
         """
-        if not _is_well_formed(result, len(indexes)):
-            return indexes[:0]
-        stored = indexes_in(result.stored) if result.stored else slice(None)
-        codes, replayed = (
-            np.full(len(indexes), DEFERRED, np.uint8),
-            np.zeros(len(indexes), np.bool_),
-        )
-        codes[stored] = np.frombuffer(result.codes, np.uint8) if result.codes else COMPLETED
-        is_pending = self.codes[indexes] == PENDING
-        is_new = is_pending & (codes != SENT) & (codes != DEFERRED)
-        if len(new := indexes[is_new]):
-            self.codes[new] = codes[is_new]
-            if result.replayed:
-                replayed[stored] = np.frombuffer(result.replayed, np.uint8)
-                self.replayed[new] = replayed[is_new]
-            self._on_change()
-        deferred: Numbers = indexes[is_pending & (codes == DEFERRED)]
-        return deferred
+        if not _is_well_formed(result, len(rows)):
+            return np.empty(0, np.int64)
 
-    def record(self, index: int, result: Result) -> None:
-        """Record the outcome of one transfer, unless it is already known."""
-        if self.codes[index] == PENDING:
-            self.codes[index] = DUPLICATE if result.duplicate else code_of(result)
-            self.sequences[index] = result.sequence
-            self.replayed[index] = result.duplicate
+        # A result describes only the transfers that the writer stored. It deferred the others.
+        # Empty fields are shorthand: all transfers were stored, all completed, none is a replay.
+        stored = indexes_in(result.stored) if result.stored else slice(None)
+        codes = np.full(len(rows), DEFERRED, np.uint8)
+        codes[stored] = np.frombuffer(result.codes, np.uint8) if result.codes else COMPLETED
+
+        was_pending = self.codes[rows] == PENDING
+        is_deferred = codes == DEFERRED
+        is_new = was_pending & ~is_deferred & (codes != SENT)
+        new_rows = rows[is_new]
+        if len(new_rows) > 0:
+            self.codes[new_rows] = codes[is_new]
+            if result.replayed:
+                is_replay = np.zeros(len(rows), np.bool_)
+                is_replay[stored] = np.frombuffer(result.replayed, np.uint8)
+                self.replayed[new_rows] = is_replay[is_new]
             self._on_change()
+        deferred_rows: Numbers = rows[was_pending & is_deferred]
+        return deferred_rows
+
+    def record(self, row: int, result: Result) -> None:
+        """Record the outcome of one transfer, unless it is already known."""
+        if self.codes[row] == PENDING:
+            self.codes[row] = DUPLICATE if result.duplicate else code_of(result)
+            self.sequences[row] = result.sequence
+            self.replayed[row] = result.duplicate
+            self._on_change()
+
+
+def _is_well_formed(result: BatchResult, count: int) -> bool:
+    """Return whether a result can belong to a frame of `count` transfers."""
+    stored_count = count
+    if result.stored:
+        stored = indexes_in(result.stored)
+        if (stored >= count).any():
+            return False
+        stored_count = len(stored)
+    for column in (result.codes, result.replayed):
+        if column and len(column) != stored_count:
+            return False
+    unknown_codes = result.codes.translate(None, delete=_RESULT_CODES)
+    return not unknown_codes
