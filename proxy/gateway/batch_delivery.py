@@ -3,21 +3,25 @@
 Backpressure keeps batches from starving single requests. Concurrent batches share the in-flight
 capacity in FIFO order. A batch frame keeps its capacity until the writer has taken it, even if its
 request ends first. Otherwise requests with a short wait could fill the queue that all share.
+
+A part is the transfers of one frame, and a copy is one sending of some or all of them. Each copy
+gets new request numbers, so a result identifies the copy that it belongs to. A transfer is
+identified by its row: its index in the request.
 """
 
 import asyncio
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 from msgspec import Struct
 from msgspec.structs import replace
 
 from contracts.arrays import Numbers
-from contracts.limits import BATCH_FRAME_TRANSFERS_MAX, RESEND_AFTER_MS
+from contracts.limits import RESEND_AFTER_MS
 from contracts.messages.results import BatchResult, Result
 from contracts.rejections import PROVISIONAL
 from proxy.gateway.admission import Admission
@@ -31,20 +35,19 @@ from proxy.gateway.batch_split import (
 from proxy.gateway.commands import Commands
 from proxy.responses.timing import RoundTrip, Timing
 
-_BATCHED_IN_FLIGHT_MAX: Final = 2 * BATCH_FRAME_TRANSFERS_MAX
-"""Transfers that may be in flight to one partition's writer. A full frame takes it 20 ms, during
-which single requests wait.
-"""
-
-_INDIVIDUAL_IN_FLIGHT_MAX: Final = 2 * COMMAND_FRAME_TRANSFERS_MAX
-"""Transfers that may be in flight from one partition to another as individual commands. The limit
+_COORDINATED_IN_FLIGHT_MAX: Final = 2 * COMMAND_FRAME_TRANSFERS_MAX
+"""Transfers that may be in flight from one partition to another through the coordinator. The limit
 is per route, so that a partition without a leader can't use up the capacity of others (a bulkhead).
 """
 
 _RESEND_AFTER_S: Final = RESEND_AFTER_MS / 1_000
 _RESEND_AFTER_S_MAX: Final = 5 * _RESEND_AFTER_S
+_TIMEOUT_DECAY: Final = 0.95
+"""Each result shortens the timeout to no less than this fraction."""
+
 _DEFERRED_BACKOFF_S: Final = 0.05
 """First delay before deferred transfers are resent. It doubles while nothing is decided."""
+
 _WINDOW_MIN: Final = 16
 _WINDOW_PER_OUTCOME: Final = 8
 """A resend of deferred transfers carries only a window of the first ones: this many for each new
@@ -64,8 +67,42 @@ class ResendTimeout:
 
     def observe(self, latency_s: float) -> None:
         """Adapt to the time that a frame took to get a result."""
-        wanted_s = max(2 * latency_s, 0.95 * self.seconds, _RESEND_AFTER_S)
+        wanted_s = max(2 * latency_s, _TIMEOUT_DECAY * self.seconds, _RESEND_AFTER_S)
         self.seconds = min(wanted_s, _RESEND_AFTER_S_MAX)
+
+
+class _Pace:
+    """When one part is resent, and how much of it. There are two independent controls.
+
+    If results don't arrive, all pending transfers are resent after a timeout. Transfers that the
+    writer deferred are resent sooner, after a backoff, but only a window of them.
+    """
+
+    def __init__(self, transfer_count: int) -> None:
+        self.timeouts_started = 0
+        self.overdue_at_s = 0.0
+        """When the current timeout ends, on the event loop's clock; 0 if none is running."""
+        self._backoff_s = _DEFERRED_BACKOFF_S
+        self._window = 2 * transfer_count  # halved before its first use
+
+    def start_timeout(self, now_s: float, timeout_s: float) -> None:
+        """Start the next timeout. They grow linearly, because resends slow down a busy writer."""
+        self.timeouts_started += 1
+        self.overdue_at_s = now_s + self.timeouts_started * timeout_s
+
+    def end_timeout(self) -> None:
+        """Make the next copy count as a resend after a timeout."""
+        self.overdue_at_s = 0.0
+
+    def next_backoff_s(self, *, has_progress: bool) -> float:
+        """Return the delay before deferred transfers are resent."""
+        self._backoff_s = _DEFERRED_BACKOFF_S if has_progress else 2 * self._backoff_s
+        return min(self._backoff_s, _RESEND_AFTER_S)
+
+    def next_window(self, new_outcome_count: int) -> int:
+        """Return how many deferred transfers the next copy may carry."""
+        self._window = max(self._window // 2, _WINDOW_PER_OUTCOME * new_outcome_count, _WINDOW_MIN)
+        return self._window
 
 
 class _WeightedSemaphore:
@@ -95,22 +132,23 @@ class _Part(Struct):
     """The transfers of one frame, until all of them have outcomes."""
 
     rows: Numbers
-    """Their indexes in the request."""
     outcomes: BatchOutcomes
     """Outcomes of the whole request."""
     semaphore: _WeightedSemaphore | None
     """Where the part holds capacity; None once the writer has taken it."""
     has_result: asyncio.Event
     round_trip: RoundTrip | None
-    """Its timestamps, if the request is traced."""
+    """The part's timestamps, if the request is traced."""
     held_back: Numbers
-    """The deferred transfers that the newest copy left out, because they are beyond its window."""
-    numbers: list[int] = []
-    """The first request number of each copy that was sent."""
+    """The deferred rows that the newest copy left out, because they are beyond its window."""
+    first_numbers: list[int] = []
+    """The first request number of each copy that was sent, oldest first."""
     deferred: Numbers | None = None
-    """The transfers of the newest copy that the writer did not decide, and those held back."""
-    abandoned_until: asyncio.TimerHandle | None = None
-    """If its request ended before any result, when it counts as lost."""
+    """The rows that the writer deferred in the newest copy, followed by those held back. None until
+    that copy has a result, and if there are no such rows.
+    """
+    abandon_timer: asyncio.TimerHandle | None = None
+    """Set if the request ended before any result. When it fires, the frame counts as lost."""
 
     def release(self) -> None:
         """Give back the part's capacity, unless that has been done."""
@@ -127,7 +165,7 @@ class _Part(Struct):
                     await self.has_result.wait()
 
     def pending(self) -> Numbers:
-        """Return the transfers without an outcome."""
+        """Return the rows that have no outcome."""
         return self.outcomes.pending(self.rows)
 
     def needs_action(self) -> bool:
@@ -140,20 +178,32 @@ class _Part(Struct):
         return self._are_only_pending(self.deferred)
 
     def _are_only_pending(self, rows: Numbers) -> bool:
+        """Return whether every transfer of the part has an outcome, except for some of `rows`."""
         return len(self.pending()) == len(self.outcomes.pending(rows))
+
+
+class _Copy(NamedTuple):
+    """One sending of a part's transfers, which have consecutive request numbers in it."""
+
+    part: _Part
+    rows: Numbers
+    sent_at_s: float
 
 
 class Delivery:
     """Delivers the batch transfers of one proxy process."""
 
-    def __init__(self, commands: Commands) -> None:
+    def __init__(self, commands: Commands, batched_in_flight_max: int) -> None:
+        """See `GatewayLimits.batched_in_flight_max`."""
         self._commands = commands
+        self._batched_in_flight_max = batched_in_flight_max
         self.sender_id: Final = commands.proxy_id
         self._loop = asyncio.get_running_loop()
         self._semaphores: dict[tuple[int, int | None], _WeightedSemaphore] = {}
+        """The in-flight capacity, by `Lane.partition` and `Lane.remote_partition`."""
         self._timeout = ResendTimeout()
-        self._copies: dict[int, tuple[_Part, Numbers, float]] = {}
-        """The part, transfers and send time of each frame, by its first request number."""
+        self._copies: dict[int, _Copy] = {}
+        """The copies whose results are awaited, by their first request number."""
         self._first_numbers: list[int] = []
         """The keys of `_copies`, ascending."""
 
@@ -162,87 +212,33 @@ class Delivery:
         """The routes that admit no transfers at present."""
         return self._commands.admission
 
-    def receive(self, results: Iterable[Result | BatchResult]) -> None:
-        """Record results: one or more per batch frame, or one per transfer for a command frame.
-
-        A writer splits a batch frame that has a provisional rejection, which then also yields one
-        result per transfer.
-        """
-        timed: dict[RoundTrip, tuple[_Part, int]] = {}
-        for result in results:
-            if isinstance(result, BatchResult):
-                if (part := self._receive_batch(result)) and part.round_trip:
-                    timed[part.round_trip] = part, result.first_number
-            elif (part := self._receive_single(result)) and part.round_trip:
-                timed[part.round_trip] = part, result.request_number
-        for round_trip, (part, number) in timed.items():
-            if not round_trip.result_us and not len(part.pending()):
-                round_trip.result_received(number, self._commands.stage_times)
-
-    def _receive_single(self, result: Result) -> _Part | None:
-        at = bisect_right(self._first_numbers, result.request_number)
-        if not at:
-            return None
-        first = self._first_numbers[at - 1]
-        part, rows, _ = self._copies[first]
-        if result.request_number - first >= len(rows):
-            return None
-        if part.abandoned_until is not None:
-            self._forget(part)
-            return None
-        if result.rejection in PROVISIONAL and first != part.numbers[-1]:
-            return None  # the newer copy may succeed
-        part.outcomes.record(int(rows[result.request_number - first]), result)
-        part.has_result.set()
-        return part
-
-    def _receive_batch(self, result: BatchResult) -> _Part | None:
-        if result.first_number not in self._copies:
-            return None
-        part, rows, sent_at_s = self._copies[result.first_number]
-        self._timeout.observe(self._loop.time() - sent_at_s)
-        if part.abandoned_until is not None:
-            self._forget(part)
-            return None
-        deferred = part.outcomes.record_batch(rows, result)
-        deferred = np.concatenate([deferred, part.held_back])
-        if len(deferred) and result.first_number == part.numbers[-1]:
-            part.deferred = deferred
-        part.release()  # transfers in the outbox wait for another partition, not for this writer
-        part.has_result.set()
-        return part
+    # --- sending ---
 
     async def send(self, lane: Lane, outcomes: BatchOutcomes, timing: Timing | None) -> None:
         """Send a lane's frames, each as soon as there is capacity, and await their outcomes."""
-        route = lane.partition, lane.remote_partition
-        if route not in self._semaphores:
-            is_remote = lane.remote_partition is not None
-            size = _INDIVIDUAL_IN_FLIGHT_MAX if is_remote else _BATCHED_IN_FLIGHT_MAX
-            self._semaphores[route] = _WeightedSemaphore(size)
-        semaphore = self._semaphores[route]
+        semaphore = self._semaphore_of(lane)
         async with asyncio.TaskGroup() as tasks:
             for rows, frame in lane.parts:
                 await semaphore.acquire(len(rows))
-                round_trip = timing.begin(lane.partition, len(rows)) if timing else None
-                part = _Part(rows, outcomes, semaphore, asyncio.Event(), round_trip, rows[:0])
+                part = _Part(
+                    rows=rows,
+                    outcomes=outcomes,
+                    semaphore=semaphore,
+                    has_result=asyncio.Event(),
+                    round_trip=timing.begin(lane.partition, len(rows)) if timing else None,
+                    held_back=np.empty(0, np.int64),
+                )
                 task = tasks.create_task(self._deliver(lane, part, frame))
                 task.add_done_callback(partial(self._end, lane, part))
 
-    def _end(self, lane: Lane, part: _Part, _task: object) -> None:
-        """Forget a part whose delivery has ended, unless its batch frame may still be queued."""
-        is_sent = lane.remote_partition is None and bool(part.numbers)
-        if is_sent and part.semaphore is not None and len(part.pending()) == len(part.rows):
-            part.abandoned_until = self._loop.call_later(_RESEND_AFTER_S_MAX, self._forget, part)
-        else:
-            self._forget(part)
-
-    def _forget(self, part: _Part) -> None:
-        part.release()
-        if part.abandoned_until is not None:
-            part.abandoned_until.cancel()
-        for first in part.numbers:
-            del self._copies[first]
-            del self._first_numbers[bisect_right(self._first_numbers, first) - 1]
+    def _semaphore_of(self, lane: Lane) -> _WeightedSemaphore:
+        route = (lane.partition, lane.remote_partition)
+        if route not in self._semaphores:
+            if lane.is_coordinated:
+                self._semaphores[route] = _WeightedSemaphore(_COORDINATED_IN_FLIGHT_MAX)
+            else:
+                self._semaphores[route] = _WeightedSemaphore(self._batched_in_flight_max)
+        return self._semaphores[route]
 
     async def _deliver(self, lane: Lane, part: _Part, frame: Frame) -> None:
         """Send a frame, and resend its transfers until all of their outcomes are known.
@@ -251,50 +247,161 @@ class Delivery:
         or debited, or that follow all of its own, so it preserves the order that the first frame
         guaranteed. After a timeout it has all pending transfers, so none is held back for long.
         """
-        rows, timeouts, backoff_s = part.rows, 0, _DEFERRED_BACKOFF_S
-        pending_count, overdue_at_s, window = len(rows), 0.0, 2 * len(rows)
+        rows = part.rows
+        pace = _Pace(len(rows))
+        pending_before = len(rows)
         while True:
-            is_overdue = self._loop.time() >= overdue_at_s
-            await self._send_copy(lane, part, rows, frame, is_resend=is_overdue and timeouts > 0)
+            # Send a copy. A copy of deferred transfers doesn't restart a timeout that is running.
+            is_overdue = self._loop.time() >= pace.overdue_at_s
+            is_resend = is_overdue and pace.timeouts_started > 0
+            await self._send_copy(lane, part, rows, frame, is_resend=is_resend)
             if is_overdue:
-                # Linear backoff: resends would slow down a writer that is already busy.
-                timeouts += 1
-                overdue_at_s = self._loop.time() + timeouts * self._timeout.seconds
-            await part.wait(overdue_at_s, part.needs_action)
-            if part.deferred is not None:
-                has_progress = len(part.pending()) < pending_count
-                backoff_s = _DEFERRED_BACKOFF_S if has_progress else 2 * backoff_s
-                await self._back_off(part, min(backoff_s, _RESEND_AFTER_S), pending_count)
-            rows, part.held_back = part.pending(), rows[:0]
-            progress, pending_count = pending_count - len(rows), len(rows)
-            if not pending_count:
-                return
-            if lane.remote_partition is None and pending_count < len(part.rows):
-                part.release()  # the writer has taken it; the rest may need another partition
-            if part.deferred is None:
-                overdue_at_s = 0.0
-            elif self._loop.time() < overdue_at_s:
-                window = max(window // 2, _WINDOW_PER_OUTCOME * progress, _WINDOW_MIN)
-                if len(deferred := part.outcomes.pending(part.deferred)):
-                    rows, part.held_back = deferred[:window], deferred[window:]
-            frame = lane.frame_of(rows)
+                pace.start_timeout(self._loop.time(), self._timeout.seconds)
 
-    async def _back_off(self, part: _Part, backoff_s: float, pending_before: int) -> None:
-        """Wait before deferred transfers are resent, unless all that they can wait for is over."""
-        await part.wait(
-            self._loop.time() + backoff_s,
-            lambda: len(part.pending()) < pending_before and part.is_stalled(),
-        )
+            # Wait until the copy's transfers have outcomes, some are deferred, or the timeout ends.
+            await part.wait(pace.overdue_at_s, part.needs_action)
+            if part.deferred is not None:
+                await self._back_off(part, pace, pending_before)
+
+            pending = part.pending()
+            part.held_back = np.empty(0, np.int64)
+            if len(pending) == 0:
+                return
+            if not lane.is_coordinated and len(pending) < len(part.rows):
+                part.release()  # the writer has taken the frame; the rest may need other partitions
+
+            # Build the next copy.
+            rows = self._rows_to_resend(part, pace, pending, pending_before - len(pending))
+            frame = lane.frame_of(rows)
+            pending_before = len(pending)
 
     async def _send_copy(
         self, lane: Lane, part: _Part, rows: Numbers, frame: Frame, *, is_resend: bool
     ) -> None:
-        first = self._commands.reserve_numbers(len(rows))
-        part.numbers.append(first)
+        """Give a frame new request numbers, and send it."""
+        first_number = self._commands.reserve_numbers(len(rows))
+        part.first_numbers.append(first_number)
         part.deferred = None
-        self._copies[first] = part, rows, self._loop.time()
-        self._first_numbers.append(first)
-        data = encoded(replace(frame, first_number=first))
+        self._copies[first_number] = _Copy(part, rows, self._loop.time())
+        self._first_numbers.append(first_number)
+        data = encoded(replace(frame, first_number=first_number))
         if part.round_trip:
-            part.round_trip.sent(first)
+            part.round_trip.sent(first_number)
         await self._commands.send_batch(lane.partition, data, is_resend=is_resend)
+
+    async def _back_off(self, part: _Part, pace: _Pace, pending_before: int) -> None:
+        """Wait before deferred transfers are resent.
+
+        The wait ends early once there is a new outcome and no further result is due, because the
+        deferred transfers then have nothing left in this part to wait for.
+        """
+
+        def has_progress() -> bool:
+            return len(part.pending()) < pending_before
+
+        backoff_s = pace.next_backoff_s(has_progress=has_progress())
+        await part.wait(self._loop.time() + backoff_s, lambda: has_progress() and part.is_stalled())
+
+    def _rows_to_resend(
+        self, part: _Part, pace: _Pace, pending: Numbers, new_outcome_count: int
+    ) -> Numbers:
+        """Choose the rows of the next copy: a window of the deferred ones, or else all pending.
+
+        The deferred rows beyond the window are noted in `part.held_back`.
+        """
+        if part.deferred is None:  # the timeout has ended, or only held-back rows are pending
+            pace.end_timeout()
+            return pending
+        if self._loop.time() >= pace.overdue_at_s:
+            return pending
+        window = pace.next_window(new_outcome_count)
+        deferred = part.outcomes.pending(part.deferred)
+        if len(deferred) == 0:
+            return pending
+        part.held_back = deferred[window:]
+        return deferred[:window]
+
+    def _end(self, lane: Lane, part: _Part, _task: object) -> None:
+        """Forget a part whose delivery has ended, unless its frame may still be in the queue."""
+        was_sent = bool(part.first_numbers)
+        holds_batch_capacity = not lane.is_coordinated and part.semaphore is not None
+        if was_sent and holds_batch_capacity and len(part.pending()) == len(part.rows):
+            # The part keeps its capacity until a result shows that the writer has taken the frame.
+            part.abandon_timer = self._loop.call_later(_RESEND_AFTER_S_MAX, self._forget, part)
+        else:
+            self._forget(part)
+
+    def _forget(self, part: _Part) -> None:
+        """Give back a part's capacity, and ignore any further results of its copies."""
+        part.release()
+        if part.abandon_timer is not None:
+            part.abandon_timer.cancel()
+        for first_number in part.first_numbers:
+            del self._copies[first_number]
+            del self._first_numbers[bisect_left(self._first_numbers, first_number)]
+
+    # --- receiving ---
+
+    def receive(self, results: Iterable[Result | BatchResult]) -> None:
+        """Record results: one or more per batch frame, or one per transfer for a command frame.
+
+        A writer splits a batch frame that has a provisional rejection, which then also yields one
+        result per transfer.
+        """
+        traced: dict[RoundTrip, tuple[_Part, int]] = {}
+        for result in results:
+            if isinstance(result, BatchResult):
+                part = self._receive_batch(result)
+                request_number = result.first_number
+            else:
+                part = self._receive_single(result)
+                request_number = result.request_number
+            if part is not None and part.round_trip:
+                traced[part.round_trip] = (part, request_number)
+
+        # The round trip of a traced part ends with the result that brings its last outcome.
+        for round_trip, (part, request_number) in traced.items():
+            if not round_trip.result_us and len(part.pending()) == 0:
+                round_trip.result_received(request_number, self._commands.stage_times)
+
+    def _receive_batch(self, result: BatchResult) -> _Part | None:
+        """Record a result of a batch frame. Return its part, or None if the result is ignored."""
+        copy = self._copies.get(result.first_number)
+        if copy is None:
+            return None
+        part = copy.part
+        self._timeout.observe(self._loop.time() - copy.sent_at_s)
+        if part.abandon_timer is not None:
+            self._forget(part)
+            return None
+
+        deferred_in_copy = part.outcomes.record_batch(copy.rows, result)
+        deferred = np.concatenate([deferred_in_copy, part.held_back])
+        is_newest_copy = result.first_number == part.first_numbers[-1]
+        if is_newest_copy and len(deferred) > 0:
+            part.deferred = deferred
+        part.release()  # transfers in the outbox wait for another partition, not for this writer
+        part.has_result.set()
+        return part
+
+    def _receive_single(self, result: Result) -> _Part | None:
+        """Record the result of one transfer. Return its part, or None if the result is ignored."""
+        # The result can only belong to the last copy that starts at or before its request number.
+        earlier_count = bisect_right(self._first_numbers, result.request_number)
+        if earlier_count == 0:
+            return None
+        first_number = self._first_numbers[earlier_count - 1]
+        copy = self._copies[first_number]
+        position = result.request_number - first_number
+        if position >= len(copy.rows):
+            return None
+
+        part = copy.part
+        if part.abandon_timer is not None:
+            self._forget(part)
+            return None
+        if result.rejection in PROVISIONAL and first_number != part.first_numbers[-1]:
+            return None  # a newer copy may still succeed
+        part.outcomes.record(int(copy.rows[position]), result)
+        part.has_result.set()
+        return part

@@ -8,7 +8,6 @@ from contextlib import suppress
 from typing import Final
 
 from contracts.histogram import Histogram
-from contracts.limits import QUEUE_OUTAGE_MS_MAX
 from contracts.messages.commands import Command
 from contracts.messages.frames import COMMAND_FRAME, RESULT_FRAME, FrameDecodeError
 from contracts.messages.results import BatchResult, Result
@@ -19,6 +18,7 @@ from infra.runtime.waits import yield_for_group_commit
 from infra.runtime.wall_clock import unix_us
 from proxy.gateway.admission import Admission
 from proxy.gateway.held import Held, HeldRequests, route_of
+from proxy.gateway.limits import GatewayLimits
 from proxy.problems import OVERLOADED, UNAVAILABLE, Problem
 from proxy.responses.timing import RecentStageTimes, Timing
 
@@ -38,15 +38,23 @@ Waiter = asyncio.Future[Result | None]
 class Commands:
     """Sends the commands of one proxy process: the I/O shell around `HeldRequests`."""
 
-    def __init__(self, broker: Broker, proxy_id: str, slots: SlotMap, pushes: Histogram) -> None:
+    def __init__(
+        self,
+        broker: Broker,
+        proxy_id: str,
+        slots: SlotMap,
+        pushes: Histogram,
+        limits: GatewayLimits,
+    ) -> None:
         """`pushes` gets the time that each frame of results took from its reader."""
         self._pushes = pushes
         self._broker = broker
         self.proxy_id: Final = proxy_id
         self._slots = slots
+        self._queue_outage_ms_max = limits.queue_outage_ms_max
         self._loop = asyncio.get_running_loop()
         self._held: HeldRequests[Waiter] = HeldRequests(
-            proxy_id, slots.partition_count, _FRAMES_IN_FLIGHT_MAX
+            proxy_id, slots.partition_count, _FRAMES_IN_FLIGHT_MAX, limits
         )
         self.admission = Admission()
         """Admission control, based on the writers' latest status reports."""
@@ -57,7 +65,9 @@ class Commands:
         """For each partition whose queue is not accepting commands, the time of the first failure.
         """
         self._work = [asyncio.Event() for _ in range(slots.partition_count)]
+        """For each partition, the event that wakes the task which sends its frames."""
         self._timer: asyncio.TimerHandle | None = None
+        """One timer for all deadlines of the held requests. It fires at `_timer_at_ms`."""
         self._timer_at_ms = 0
         self._is_stopping = False
 
@@ -78,13 +88,17 @@ class Commands:
         route = route_of(command, self._slots)
         if not self._held.has_capacity(route):
             raise Problem(OVERLOADED)
-        if self.admission and (reason := self.admission.command_reason(command, self._slots)):
-            raise Problem(UNAVAILABLE, reason)
+        if self.admission:  # false while every command is admitted
+            reason = self.admission.command_reason(command, self._slots)
+            if reason is not None:
+                raise Problem(UNAVAILABLE, reason)
+
         waiter: Waiter = self._loop.create_future()
         held = self._held.add(command, route, waiter, now_ms=self._now_ms(), wait_ms=wait_ms)
         if timing is not None:
             held.round_trip = timing.begin(held.partition)
-        self._wake_sender(route[0])
+        payer_partition, _, _ = route
+        self._wake_sender(payer_partition)
         self._schedule_timer(held.deadline_ms)
         return held
 
@@ -154,7 +168,8 @@ class Commands:
             await self._broker.connected()
             return
         now_ms = self._now_ms()
-        if now_ms - self._absent_since_ms.setdefault(partition, now_ms) >= QUEUE_OUTAGE_MS_MAX:
+        absent_since_ms = self._absent_since_ms.setdefault(partition, now_ms)
+        if now_ms - absent_since_ms >= self._queue_outage_ms_max:
             for held in self._held.reject_unsent(partition):
                 self._give_up(held)
         await asyncio.sleep(_RETRY_S)  # noqa: TID251  # poll: a new queue is not announced
@@ -162,6 +177,7 @@ class Commands:
     # --- settling ---
 
     def _receive_results(self, data: bytes) -> None:
+        """Wake the held requests that a frame of results settles, and pass the other results on."""
         try:
             frame = RESULT_FRAME.decode(data)
         except FrameDecodeError as error:
@@ -170,21 +186,24 @@ class Commands:
         if frame.pushed_at_us:
             self._pushes.observe(unix_us() - frame.pushed_at_us)
         self.stage_times.add(frame)
-        acknowledged = set[int]()
-        others: list[Result | BatchResult] = [*frame.batches]
+
+        acknowledged_partitions = set[int]()
+        unclaimed: list[Result | BatchResult] = [*frame.batches]
         for result in frame.results:
             held = self._held.resolve(result)
             if held is None:
-                others.append(result)
+                unclaimed.append(result)
                 continue
-            acknowledged.add(held.partition)
+            acknowledged_partitions.add(held.partition)
             if held.round_trip is not None:
                 held.round_trip.result_received(result.request_number, self.stage_times)
             if not held.waiter.done():
                 held.waiter.set_result(result if held.is_conclusive(result) else None)
-        if others and self.on_batch_results is not None:
-            self.on_batch_results(others)
-        for partition in acknowledged:
+
+        if unclaimed and self.on_batch_results is not None:
+            self.on_batch_results(unclaimed)
+        # A result acknowledges its frame, which may make room for the partition's next one.
+        for partition in acknowledged_partitions:
             self._wake_sender(partition)
 
     def _schedule_timer(self, deadline_ms: int) -> None:
@@ -196,6 +215,7 @@ class Commands:
             self._timer = self._loop.call_at(deadline_ms / 1_000, self._on_timer)
 
     def _on_timer(self) -> None:
+        """Time out the requests that are due, resend overdue ones, and set the next timer."""
         self._timer = None
         now_ms = self._now_ms() + 1  # a timer may fire a fraction of a millisecond early
         for held in self._held.give_up(now_ms):
@@ -212,6 +232,7 @@ class Commands:
             self._work[partition].set()
 
     def _give_up(self, held: Held[Waiter]) -> None:
+        """End a request: as unknown if its command was ever sent, and otherwise with an error."""
         if held.waiter.done():
             return
         if held.numbers:

@@ -70,9 +70,12 @@ from proxy.gateway.admission import Admission
 from proxy.gateway.assets import AssetCache
 from proxy.gateway.batch_delivery import Delivery
 from proxy.gateway.batch_sender import BatchSender
+from proxy.gateway.batch_split import BatchOutcomes
 from proxy.gateway.closed_timestamps import ClosedTimestamps, Cut
-from proxy.gateway.commands import Commands
+from proxy.gateway.commands import Commands, Waiter
 from proxy.gateway.feed import EventFeed
+from proxy.gateway.held import Held
+from proxy.gateway.limits import DEFAULT_LIMITS, GatewayLimits
 from proxy.gateway.openings import OpeningSender
 from proxy.gateway.outages import Roster, enrol, observe
 from proxy.gateway.readers import Readers
@@ -126,6 +129,8 @@ class Gateway:
         proxy_id: str,
         slots: SlotMap,
         cluster_version: ClusterVersion | None = None,
+        *,
+        limits: GatewayLimits = DEFAULT_LIMITS,
     ) -> None:
         self._broker = broker
         self.proxy_id: Final = proxy_id
@@ -137,7 +142,7 @@ class Gateway:
         self.monitor: Final = Monitor(["push"])
         self._loop = asyncio.get_running_loop()
         self._readers = Readers(broker, proxy_id)
-        self._commands = Commands(broker, proxy_id, slots, self.monitor.hops["push"])
+        self._commands = Commands(broker, proxy_id, slots, self.monitor.hops["push"], limits)
         self.assets: Final = AssetCache(self.query_partition, slots.partition_count)
         """Parses requests whose currency may be a custom asset."""
         self.currencies: Final = AccountCurrencies()
@@ -145,7 +150,7 @@ class Gateway:
         """Opens batches of accounts."""
         self.feed: Final = EventFeed(self._readers, slots.partition_counts)
         self.refunds: Final = Refunds(self.query_partition, slots)
-        delivery = Delivery(self._commands)
+        delivery = Delivery(self._commands, limits.batched_in_flight_max)
         self._commands.on_batch_results = delivery.receive
         self._batch_sender = BatchSender(delivery, slots, self.query_partition)
         self._closed_timestamps = ClosedTimestamps(
@@ -154,6 +159,7 @@ class Gateway:
         self._status_request: asyncio.Task[GatewayStatus] | None = None
         """The status request in progress."""
         self._roster: Roster = {}
+        """The writers and readers that have been seen, for the log of outages."""
 
     async def run(self) -> None:
         """Send commands and queries, and receive results and responses, until cancelled."""
@@ -176,55 +182,84 @@ class Gateway:
                 " with the same id after the operator has run `ewallet upgrade finalize`.",
             )
 
+    def stop_waiting(self) -> None:
+        """Time out all commands and queries in progress, and reject new commands."""
+        self._commands.stop_waiting()
+        self._batch_sender.stop_waiting()
+        self._readers.stop_waiting()
+
+    # --- commands ---
+
     async def submit(
         self, command: Command, *, wait_ms: int, timing: Timing | None = None
     ) -> Result | None:
         """Send a command and return its result, or None if it is not known within `wait_ms`.
 
-        A duplicate transfer or transaction returns its original outcome. A refund that doesn't
-        cite its original's amounts yet gets them here. `timing` records the timestamps of the
-        stages. Raise Problem if nothing was sent.
+        A duplicate transfer or transaction returns its original outcome. `timing` records the
+        timestamps of the stages. Raise Problem if nothing was sent.
         """
-        if not isinstance(command, PAYMENTS):
+        if not isinstance(command, PAYMENTS):  # only payments have metrics, and need a replay
             return await self._commands.enqueue(command, wait_ms, timing).waiter
+
         started_s = perf_counter()
-        terms = command.terms if type(command) is Transaction else None
         try:
-            if isinstance(terms, Refund) and not terms.paid_minor:
-                assert isinstance(command, Transaction)
-                until_s = self._loop.time() + wait_ms / 1_000
-                command = await self.refunds.cite(command, terms, until_s)
-                left_ms = int((until_s - self._loop.time()) * 1_000)
-                wait_ms = max(left_ms, min(wait_ms, WAIT_MS_MIN))
-            held = self._commands.enqueue(command, wait_ms, timing)
+            if isinstance(command, Transfer):
+                held = self._commands.enqueue(command, wait_ms, timing)
+            else:
+                held = await self._enqueue_transaction(command, wait_ms, timing)
             result = await held.waiter
         except Problem:
             self.metrics.failed += 1
             raise
+
+        if result is not None and result.duplicate:
+            result = await self._replay(command, result, until_s=held.deadline_ms / 1_000)
         if result is None:
             self.metrics.pending += 1
             return None
-        if result.duplicate:
-            duplicates = {(command.from_account_id, command.transaction_id): result.sequence}
-            found = await self._original_outcomes(duplicates, held.deadline_ms / 1_000)
-            if not found:
-                self.metrics.pending += 1
-                return None
-            (first,) = found.values()
-            result = replace(
-                result,
-                rejection=first.rejection,
-                balance_minor=first.balance_minor,
-                sequence=first.sequence,
-                at_ms=first.at_ms,
-                coordination=first.coordination,
-                to_sequence=first.to_sequence,
-                transfer_index=first.transaction.rejected_index if first.transaction else None,
-                sequences=first.sequences,
-                paid_minor=first.amount_minor if type(terms) is UpTo and not first.rejection else 0,
-            )
         self.metrics.record(perf_counter() - started_s, result.rejection)
         return result
+
+    async def _enqueue_transaction(
+        self, transaction: Transaction, wait_ms: int, timing: Timing | None
+    ) -> Held[Waiter]:
+        """Hold and send a transaction. A refund first gets the amounts that its original paid."""
+        terms = transaction.terms
+        if not isinstance(terms, Refund) or terms.paid_minor:
+            return self._commands.enqueue(transaction, wait_ms, timing)
+
+        until_s = self._loop.time() + wait_ms / 1_000
+        refund = await self.refunds.cite(transaction, terms, until_s)
+        # The lookup counts against the wait, but the command must still have time to be sent.
+        left_ms = int((until_s - self._loop.time()) * 1_000)
+        shortest_ms = min(wait_ms, WAIT_MS_MIN)
+        return self._commands.enqueue(refund, max(left_ms, shortest_ms), timing)
+
+    async def _replay(
+        self, payment: Transfer | Transaction, duplicate: Result, *, until_s: float
+    ) -> Result | None:
+        """Return the original outcome of a retried payment, or None if no reader has it in time.
+
+        The result for a duplicate carries only the sequence of that outcome.
+        """
+        key = (payment.from_account_id, payment.transaction_id)
+        originals = await self._original_outcomes({key: duplicate.sequence}, until_s)
+        if not originals:
+            return None
+        (original,) = originals.values()
+        is_up_to = isinstance(payment, Transaction) and isinstance(payment.terms, UpTo)
+        return replace(
+            duplicate,
+            rejection=original.rejection,
+            balance_minor=original.balance_minor,
+            sequence=original.sequence,
+            at_ms=original.at_ms,
+            coordination=original.coordination,
+            to_sequence=original.to_sequence,
+            transfer_index=original.transaction.rejected_index if original.transaction else None,
+            sequences=original.sequences,
+            paid_minor=original.amount_minor if is_up_to and not original.rejection else 0,
+        )
 
     async def submit_all(
         self, transfers: Transfers, *, wait_ms: int, timing: Timing | None = None
@@ -234,20 +269,34 @@ class Gateway:
         An outcome is PENDING if it is not known within `wait_ms`, or if the transfer could not be
         sent. The client should retry it.
         """
-        started_s, until_s = perf_counter(), self._loop.time() + wait_ms / 1_000
+        started_s = perf_counter()
+        until_s = self._loop.time() + wait_ms / 1_000
         outcomes = await self._batch_sender.submit(transfers, wait_ms, timing)
-        codes, duplicate = outcomes.codes, np.flatnonzero(outcomes.codes == DUPLICATE)
-        if len(duplicate):
-            keys = transfers.keys_of(duplicate)
-            sequences = outcomes.sequences[duplicate].tolist()
-            duplicates = dict(zip(keys, sequences, strict=True))
-            until_s = max(until_s, self._loop.time() + _REPLAY_LOOKUP_S)
-            found = await self._original_outcomes(duplicates, until_s)
-            codes[duplicate] = [
-                (found[key].rejection or COMPLETED) if key in found else PENDING for key in keys
-            ]
-        self.metrics.record_batch(perf_counter() - started_s, codes)
-        return OutcomeColumns(codes, outcomes.replayed & (codes != PENDING))
+        await self._replay_all(transfers, outcomes, until_s)
+        self.metrics.record_batch(perf_counter() - started_s, outcomes.codes)
+        has_outcome = outcomes.codes != PENDING
+        return OutcomeColumns(outcomes.codes, outcomes.replayed & has_outcome)
+
+    async def _replay_all(
+        self, transfers: Transfers, outcomes: BatchOutcomes, until_s: float
+    ) -> None:
+        """Replace each DUPLICATE code with the original outcome, or with PENDING if time is up."""
+        rows = np.flatnonzero(outcomes.codes == DUPLICATE)
+        if len(rows) == 0:
+            return
+        keys = transfers.keys_of(rows)
+        sequences = outcomes.sequences[rows].tolist()
+        duplicates = dict(zip(keys, sequences, strict=True))
+        until_s = max(until_s, self._loop.time() + _REPLAY_LOOKUP_S)
+        originals = await self._original_outcomes(duplicates, until_s)
+
+        codes: list[int] = []
+        for key in keys:
+            if key in originals:
+                codes.append(originals[key].rejection or COMPLETED)
+            else:
+                codes.append(PENDING)
+        outcomes.codes[rows] = codes
 
     async def _original_outcomes(
         self, duplicates: Mapping[IdempotencyKey, int], until_s: float
@@ -257,28 +306,18 @@ class Gateway:
         `duplicates` maps each key to a sequence at which readers know its outcome. `until_s` is a
         deadline on the event loop's clock.
         """
-        by_partition: dict[int, list[IdempotencyKey]] = defaultdict(list)
-        for key in duplicates:
-            by_partition[self.slots.partition_of(key[0])].append(key)
-        found: dict[IdempotencyKey, TransferResponse] = {}
+        originals: dict[IdempotencyKey, TransferResponse] = {}
         with suppress(TimeoutError, Problem):
             async with asyncio.timeout_at(until_s):
-                for partition, keys in by_partition.items():
-                    for at in range(0, len(keys), OUTCOMES_QUERY_KEYS_MAX):
-                        chunk = keys[at : at + OUTCOMES_QUERY_KEYS_MAX]
-                        query = OutcomesQuery(chunk, max(duplicates[key] for key in chunk))
-                        response = await self.query_partition(partition, query)
-                        # Otherwise the reader did not reach the sequence in time.
-                        if isinstance(response, TransfersResponse):
-                            for original in response.transfers:
-                                found[original.from_account_id, original.transaction_id] = original
-        return found
+                for partition, query in _outcomes_queries(duplicates, self.slots):
+                    response = await self.query_partition(partition, query)
+                    if not isinstance(response, TransfersResponse):
+                        continue  # the reader did not reach the sequence in time
+                    for original in response.transfers:
+                        originals[original.from_account_id, original.transaction_id] = original
+        return originals
 
-    def stop_waiting(self) -> None:
-        """Time out all commands and queries in progress, and reject new commands."""
-        self._commands.stop_waiting()
-        self._batch_sender.stop_waiting()
-        self._readers.stop_waiting()
+    # --- queries ---
 
     async def query(self, query: OneAccountQuery) -> Response:
         """Query a reader of the account's partition. Raise Problem if none responds in time.
@@ -291,7 +330,8 @@ class Gateway:
             assert isinstance(query, AccountQuery | EntriesQuery | TransferQuery)
             assert query.at_ms is not None
             sequence = await self._closed_timestamps.close(partition, query.at_ms)
-            # That sequence is newer than the first response, so it alone bounds the staleness.
+            # The closing event is newer than the first response, so a reader that has reached its
+            # sequence is fresh enough, and needs no linearizable read.
             query = replace(
                 query, min_sequence=max(sequence, query.min_sequence), consistency="stale"
             )
@@ -309,8 +349,11 @@ class Gateway:
             cut = await self._cut(query.at_ms, query.consistency)
             at_cut = replace(query, consistency="stale")  # the cut's sequences bound the staleness
             responses = await self._query_cut(cut, at_cut, AccountsResponse)
-        found = [account for response in responses for account in response.accounts.items()]
-        return dict(sorted(found, key=itemgetter(0))[: query.limit])
+        entries: list[tuple[str, AccountResponse]] = []
+        for response in responses:
+            entries += response.accounts.items()
+        entries.sort(key=itemgetter(0))  # by id
+        return dict(entries[: query.limit])
 
     async def defined_assets(self, query: AssetsQuery) -> Assets:
         """Return the definitions of all custom assets. Raise Problem if the query fails."""
@@ -322,13 +365,15 @@ class Gateway:
         Raise Problem if the timestamp is in the future or can't be closed, or if a query fails.
         """
         cut = await self._cut(at_ms, "linearizable")
-        parts: defaultdict[str, list[Totals]] = defaultdict(list)
+        by_currency: defaultdict[str, list[Totals]] = defaultdict(list)
         for response in await self._query_cut(cut, TotalsQuery(cut.at_ms), TotalsResponse):
             for currency, text in response.totals.items():
-                parts[currency].append(decode_totals(text))
-        return cut.at_ms, {currency: sum_totals(parts[currency]) for currency in sorted(parts)}
+                by_currency[currency].append(decode_totals(text))
+        sums = {currency: sum_totals(by_currency[currency]) for currency in sorted(by_currency)}
+        return cut.at_ms, sums
 
     async def _cut(self, at_ms: int | None, consistency: Consistency) -> Cut:
+        """Close a timestamp, by default the present one, in every partition."""
         clocks = await self.query_all_partitions(ClockQuery(consistency), ClockResponse)
         return await self._closed_timestamps.cut(clocks, at_ms)
 
@@ -345,35 +390,38 @@ class Gateway:
     async def transfers(self, query: TransfersQuery) -> tuple[list[TransferResponse], Rank | None]:
         """Return a page of transfers from all partitions, newest first, and the next `before`.
 
-        That is None on the last page. Only a search may have other short pages: it ends where the
-        first partition stopped early, because older matches may be missing from there on. Raise
-        Problem if a query fails.
+        `before` is None on the last page. Only a search may have other short pages: a partition may
+        stop searching early, and older matches may then be missing, so the page ends at the newest
+        such stop. Raise Problem if a query fails.
         """
-        found: list[TransferResponse] = []
+        newest: list[TransferResponse] = []
         stops: list[Rank] = []
         async with self._readers.merging(query):
             for partition in range(self.slots.partition_count):
                 page = await self._transfers_in(partition, query)
-                found += page.transfers
-                found.sort(key=attrgetter("rank"), reverse=True)
-                del found[query.limit :]
+                newest += page.transfers
+                newest.sort(key=attrgetter("rank"), reverse=True)
+                del newest[query.limit :]
                 if page.stopped_at:
                     stops.append(page.stopped_at)
-        if stop := max(stops, default=None):
-            found = [each for each in found if each.rank >= stop]
-        if len(found) == query.limit:
-            return found, found[-1].rank
-        return found, stop
+
+        newest_stop = max(stops, default=None)
+        if newest_stop is not None:
+            newest = [transfer for transfer in newest if transfer.rank >= newest_stop]
+        if len(newest) == query.limit:
+            return newest, newest[-1].rank
+        return newest, newest_stop
 
     async def _transfers_in(self, partition: int, query: TransfersQuery) -> TransfersResponse:
         """Return one partition's page, which takes several responses if it has large payments."""
-        page = await self._query_for(partition, query, TransfersResponse)
-        found = page.transfers
-        while page.stopped_at and not query.is_search:
-            rest = replace(query, limit=query.limit - len(found), before=page.stopped_at)
-            page = await self._query_for(partition, rest, TransfersResponse)
-            found += page.transfers
-        return TransfersResponse(found, page.stopped_at)
+        response = await self._query_for(partition, query, TransfersResponse)
+        transfers = response.transfers
+        while response.stopped_at and not query.is_search:
+            missing_count = query.limit - len(transfers)
+            continuation = replace(query, limit=missing_count, before=response.stopped_at)
+            response = await self._query_for(partition, continuation, TransfersResponse)
+            transfers += response.transfers
+        return TransfersResponse(transfers, response.stopped_at)
 
     async def query_all_partitions(self, query: Query, kind: type[_T]) -> list[_T]:
         """Query a reader of every partition. Raise Problem if a query fails.
@@ -385,6 +433,7 @@ class Gateway:
             return [await self._query_for(partition, query, kind) for partition in partitions]
 
     async def _query_for(self, partition: int, query: Query, kind: type[_T]) -> _T:
+        """Return a response of the expected kind. Raise Problem if something is not found."""
         response = await self.query_partition(partition, query)
         if isinstance(response, NotFound):
             raise Problem(BY_MISSING[response.missing])
@@ -395,6 +444,8 @@ class Gateway:
         """Query a reader of a partition. Raise Problem on timeout or overload."""
         return await self._readers.query(partition, query)
 
+    # --- status ---
+
     async def reaches_quorum(self) -> bool:
         """Return whether a writer reports within 4 s that NATS has just stored its lease.
 
@@ -403,7 +454,8 @@ class Gateway:
         with suppress(TimeoutError):
             async with asyncio.timeout(_QUORUM_WAIT_S):
                 while True:
-                    if any(each.has_quorum for each in (await self.status()).writers):
+                    status = await self.status()
+                    if any(writer.has_quorum for writer in status.writers):
                         return True
                     await asyncio.sleep(_QUORUM_RETRY_S)  # noqa: TID251  # poll: it isn't announced
         return False
@@ -419,31 +471,47 @@ class Gateway:
 
     async def request_status(self, request: bytes, wait_s: float) -> GatewayStatus:
         """Send a status request to every process, and return what arrives within `wait_s`."""
-        responses = await asyncio.gather(
-            *(
-                self._broker.request_all(status_subject(role), request, timeout_s=wait_s)
-                for role in ("writer", "reader", "proxy")
-            ),
-            return_exceptions=True,
-        )
-        reports = [report for role in responses if isinstance(role, list) for report in role]
-        return gateway_status(
-            _decodable(reports, self.slots.partition_count), is_connected=self._broker.is_connected
-        )
+        requests = [
+            self._broker.request_all(status_subject(role), request, timeout_s=wait_s)
+            for role in ("writer", "reader", "proxy")
+        ]
+        reports: list[bytes] = []
+        for reports_or_error in await asyncio.gather(*requests, return_exceptions=True):
+            if isinstance(reports_or_error, list):
+                reports += reports_or_error
+        statuses = _decodable(reports, self.slots.partition_count)
+        return gateway_status(statuses, is_connected=self._broker.is_connected)
 
     async def _collect_status(self) -> GatewayStatus:
+        """Request every status, and update admission control and the roster from the reports."""
         status = await self.request_status(b"", _STATUS_WAIT_S)
         self._commands.admission = Admission(status.writers, is_full=status.is_full)
         self._roster = enrol(self._roster, status, self._loop.time())
         return status
 
     async def _poll_status(self) -> None:
+        """Collect the status regularly, and log the processes that went missing or returned."""
         while True:
             status = await self.status()
             self._roster, lines = observe(self._roster, status, self._loop.time())
             for line in lines:
                 _log.log(line.level, "%s", line.message, extra={"fields": line.fields})
             await asyncio.sleep(_STATUS_EVERY_S)  # noqa: TID251  # poll: outages are not announced
+
+
+def _outcomes_queries(
+    duplicates: Mapping[IdempotencyKey, int], slots: SlotMap
+) -> Iterator[tuple[int, OutcomesQuery]]:
+    """Yield the queries for the original outcomes of duplicates, each with its partition."""
+    keys_by_partition: dict[int, list[IdempotencyKey]] = defaultdict(list)
+    for key in duplicates:
+        payer_id, _ = key
+        keys_by_partition[slots.partition_of(payer_id)].append(key)
+    for partition, keys in keys_by_partition.items():
+        for start in range(0, len(keys), OUTCOMES_QUERY_KEYS_MAX):
+            chunk = keys[start : start + OUTCOMES_QUERY_KEYS_MAX]
+            min_sequence = max(duplicates[key] for key in chunk)
+            yield partition, OutcomesQuery(chunk, min_sequence)
 
 
 def _decodable(reports: Iterable[bytes], partition_count: int) -> Iterator[ServiceStatus]:

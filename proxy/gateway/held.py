@@ -29,20 +29,17 @@ from typing import Final, Generic, TypeVar
 from msgspec import Struct
 
 from contracts.coordination import COORDINATED
-from contracts.limits import (
-    COMMAND_FRAME_COMMANDS_MAX,
-    FIRST_RESEND_AFTER_MS,
-    HELD_REQUESTS_MAX,
-    RESEND_AFTER_MS,
-)
+from contracts.limits import COMMAND_FRAME_COMMANDS_MAX
 from contracts.messages.commands import ChangeAccount, Command, Transaction, Transfer, weight_of
 from contracts.messages.frames import CommandFrame
 from contracts.messages.results import Result
 from contracts.rejections import PROVISIONAL
 from contracts.slot_map import SlotMap
+from proxy.gateway.limits import DEFAULT_LIMITS, GatewayLimits
 from proxy.responses.timing import RoundTrip
 
 W = TypeVar("W")
+"""The type of the waiter with which the table's user wakes a request."""
 
 Route = tuple[int, int, bool]
 """The payer's partition, the payee's partition, and whether a command needs the coordinator.
@@ -55,11 +52,12 @@ each set of partitions would let one outage take nearly all capacity.
 def route_of(command: Command, slots: SlotMap) -> Route:
     """Return the partitions that a command involves."""
     payer = slots.partition_of(command.routing_account_id)
-    if not isinstance(command, Transfer):
-        is_spread = isinstance(command, Transaction) and len(partitions_of(command, slots)) > 1
-        return payer, payer, is_spread
-    payee = slots.partition_of(command.to_account_id)
-    return payer, payee, payee != payer and command.coordination in COORDINATED
+    if isinstance(command, Transfer):
+        payee = slots.partition_of(command.to_account_id)
+        needs_coordinator = payee != payer and command.coordination in COORDINATED
+        return payer, payee, needs_coordinator
+    spans_partitions = isinstance(command, Transaction) and len(partitions_of(command, slots)) > 1
+    return payer, payer, spans_partitions
 
 
 def partitions_of(transaction: Transaction, slots: SlotMap) -> set[int]:
@@ -84,9 +82,9 @@ class Held(Struct, Generic[W], eq=False):
     wait_ms: int
     deadline_ms: int
     is_settled: bool = False
-    """Whether it was resolved or timed out. Later results are ignored."""
+    """Whether the request was resolved or timed out. Later results are ignored."""
     numbers: list[int] = []
-    """Its request number in each frame that carried it."""
+    """The request number of each copy of the command that was sent, oldest first."""
     rejected: tuple[int, ...] = ()
     """The numbers of the copies that were rejected provisionally."""
     round_trip: RoundTrip | None = None
@@ -95,7 +93,8 @@ class Held(Struct, Generic[W], eq=False):
     @property
     def partition(self) -> int:
         """The partition that receives the command."""
-        return self.route[0]
+        payer_partition, _, _ = self.route
+        return payer_partition
 
     def is_conclusive(self, result: Result) -> bool:
         """Return whether the result that settled this request holds for all of its copies.
@@ -115,10 +114,11 @@ class SentFrame(Struct, Generic[W], eq=False):
     partition: int
     held: list[Held[W]]
     acknowledged_at_ms: int
-    """When it counts as acknowledged even without a result. `tick` is due then."""
+    """When the frame counts as acknowledged even without a result. `tick` is due then."""
     late_at_ms: int
+    """When the frame is overdue, and its unsettled requests are requeued."""
     is_in_flight: bool = True
-    """Whether it is still unacknowledged."""
+    """Whether the frame is still unacknowledged."""
 
     @property
     def is_resend(self) -> bool:
@@ -134,20 +134,32 @@ class SentFrame(Struct, Generic[W], eq=False):
 class HeldRequests(Generic[W]):
     """The held requests of one proxy process."""
 
-    def __init__(self, proxy_id: str, partition_count: int, frames_in_flight_max: int) -> None:
+    def __init__(
+        self,
+        proxy_id: str,
+        partition_count: int,
+        frames_in_flight_max: int,
+        limits: GatewayLimits = DEFAULT_LIMITS,
+    ) -> None:
         self._proxy_id = proxy_id
         self._frames_in_flight_max = frames_in_flight_max
+        self._requests_max = limits.held_requests_max
+        self._first_resend_after_ms = limits.first_resend_after_ms
+        self._resend_after_ms = limits.resend_after_ms
+        self._has_one_route = partition_count == 1
         self._next_number = 1
         self._count = 0
-        self._by_route = defaultdict[Route, int](int)
+        self._count_by_route = defaultdict[Route, int](int)
         self._waiting: list[deque[Held[W]]] = [deque() for _ in range(partition_count)]
+        """For each partition, the requests to send. Some may have been settled in the meantime."""
         self._in_flight = [0] * partition_count
+        """For each partition, the number of unacknowledged frames."""
         self._sent: dict[int, tuple[Held[W], SentFrame[W]]] = {}
         """The request and frame of each sent command, by request number."""
         self._frames: deque[SentFrame[W]] = deque()
         """Frames not yet due for a resend, oldest first. Finished ones are dropped lazily."""
         self._by_wait_ms: defaultdict[int, dict[Held[W], None]] = defaultdict(dict)
-        """Requests grouped by timeout, so that each queue is in deadline order."""
+        """Requests grouped by timeout. Each group is an ordered set, and so in deadline order."""
 
     def __len__(self) -> int:
         return self._count
@@ -160,16 +172,19 @@ class HeldRequests(Generic[W]):
 
     def has_capacity(self, route: Route) -> bool:
         """Return whether another request on this route may be held."""
-        has_others = len(self._waiting) > 1
-        return self._count + has_others * self._by_route[route] < HELD_REQUESTS_MAX
+        free = self._requests_max - self._count
+        if self._has_one_route:
+            return free > 0
+        return self._count_by_route[route] < free  # the bulkhead
 
     def add(
         self, command: Command, route: Route, waiter: W, *, now_ms: int, wait_ms: int
     ) -> Held[W]:
         """Hold a request for up to `wait_ms`."""
         held = Held(command, route, waiter, wait_ms, now_ms + wait_ms)
-        self._waiting[route[0]].append(held)
-        self._by_route[route] += 1
+        payer_partition, _, _ = route
+        self._waiting[payer_partition].append(held)
+        self._count_by_route[route] += 1
         self._by_wait_ms[wait_ms][held] = None
         self._count += 1
         return held
@@ -183,22 +198,34 @@ class HeldRequests(Generic[W]):
         """Return the frame to send now; None if nothing waits or too many frames are in flight."""
         if not self.has_work(partition):
             return None
-        waiting, held = self._waiting[partition], list[Held[W]]()
+
+        # Take waiting requests, in order, for as long as they fit.
+        waiting = self._waiting[partition]
+        requests: list[Held[W]] = []
         capacity = COMMAND_FRAME_COMMANDS_MAX
-        while waiting and (weight := weight_of(waiting[0].command)) <= capacity:
+        while waiting:
+            weight = weight_of(waiting[0].command)
+            if weight > capacity:
+                break
             request = waiting.popleft()
             if not request.is_settled:
-                held.append(request)
+                requests.append(request)
                 capacity -= weight
-        if not held:
+        if not requests:
             return None
-        first = self.reserve_numbers(len(held))
-        frame = CommandFrame(self._proxy_id, first, [request.command for request in held])
-        is_resend = bool(held[0].numbers)  # requeued requests come first
-        late_at_ms = now_ms + (RESEND_AFTER_MS if is_resend else FIRST_RESEND_AFTER_MS)
+
+        # Build the frame.
+        first_number = self.reserve_numbers(len(requests))
+        commands = [request.command for request in requests]
+        frame = CommandFrame(self._proxy_id, first_number, commands)
+        is_resend = bool(requests[0].numbers)  # requeued requests come first
+        resend_after_ms = self._resend_after_ms if is_resend else self._first_resend_after_ms
+        late_at_ms = now_ms + resend_after_ms
         acknowledged_at_ms = now_ms + ACKNOWLEDGED_AFTER_MS
-        sent = SentFrame(frame, partition, held, acknowledged_at_ms, late_at_ms)
-        for number, request in enumerate(held, first):
+        sent = SentFrame(frame, partition, requests, acknowledged_at_ms, late_at_ms)
+
+        # Track the frame, so that results find their requests, and `tick` can resend them.
+        for number, request in enumerate(requests, first_number):
             request.numbers.append(number)
             self._sent[number] = request, sent
         self._in_flight[partition] += 1
@@ -214,7 +241,8 @@ class HeldRequests(Generic[W]):
         if sent in self._frames:
             self._frames.remove(sent)
             for request in sent.held:
-                self._sent.pop(request.numbers.pop(), None)
+                unsent_number = request.numbers.pop()
+                self._sent.pop(unsent_number, None)
             self._requeue(sent)
 
     def reject_unsent(self, partition: int) -> list[Held[W]]:
@@ -224,15 +252,21 @@ class HeldRequests(Generic[W]):
 
     def resolve(self, result: Result) -> Held[W] | None:
         """Settle and return the request that a result belongs to; None if it settles none."""
-        found = self._sent.get(result.request_number)
-        if found is None:
+        request_and_frame = self._sent.get(result.request_number)
+        if request_and_frame is None:
             return None
-        held, sent = found
+        held, sent = request_and_frame
         self._acknowledge(sent)
-        if result.rejection in PROVISIONAL:
-            held.rejected += (result.request_number,)
-            if result.request_number != held.numbers[-1]:
-                return None
+        if result.rejection not in PROVISIONAL:
+            self._settle(held)
+            return held
+        return self._resolve_provisional_rejection(held, result.request_number)
+
+    def _resolve_provisional_rejection(self, held: Held[W], request_number: int) -> Held[W] | None:
+        """Note that a copy was rejected. Settle and return the request if that is its newest."""
+        held.rejected += (request_number,)
+        if request_number != held.numbers[-1]:
+            return None  # a newer copy may still succeed
         self._settle(held)
         return held
 
@@ -256,17 +290,27 @@ class HeldRequests(Generic[W]):
 
     def next_deadline_ms(self) -> int | None:
         """Return when `give_up` or `tick` is next due; None if nothing is held."""
-        waits = self._by_wait_ms.values()
-        deadlines = [next(iter(same_wait)).deadline_ms for same_wait in waits if same_wait]
-        deadlines += [sent.acknowledged_at_ms for sent in self._frames if sent.is_in_flight][:1]
-        deadlines += [sent.late_at_ms for sent in self._frames][:1]
+        # `give_up` and `tick` work from oldest to newest, so only the oldest entries matter.
+        deadlines = []
+        for same_wait in self._by_wait_ms.values():
+            if same_wait:
+                oldest = next(iter(same_wait))
+                deadlines.append(oldest.deadline_ms)
+        for sent in self._frames:
+            if sent.is_in_flight:
+                deadlines.append(sent.acknowledged_at_ms)
+                break
+        if self._frames:
+            deadlines.append(self._frames[0].late_at_ms)
         return min(deadlines, default=None)
 
     def _drop_done(self) -> None:
+        """Stop tracking the oldest frames, up to the first one with an unsettled request."""
         while self._frames and self._frames[0].is_done:
             self._acknowledge(self._frames.popleft())
 
     def _requeue(self, sent: SentFrame[W]) -> None:
+        """Put a frame's unsettled requests back in front of the waiting ones, in their order."""
         self._acknowledge(sent)
         unsettled = [held for held in sent.held if not held.is_settled]
         self._waiting[sent.partition].extendleft(reversed(unsettled))
@@ -277,6 +321,7 @@ class HeldRequests(Generic[W]):
             self._in_flight[sent.partition] -= 1
 
     def _settle_all(self, ended: list[Held[W]]) -> list[Held[W]]:
+        """Settle requests, remove them from the waiting ones, and return them."""
         for held in ended:
             self._settle(held)
         for partition in {held.partition for held in ended}:
@@ -288,6 +333,6 @@ class HeldRequests(Generic[W]):
         held.is_settled = True
         del self._by_wait_ms[held.wait_ms][held]
         self._count -= 1
-        self._by_route[held.route] -= 1
+        self._count_by_route[held.route] -= 1
         for number in held.numbers:
             del self._sent[number]

@@ -21,6 +21,7 @@ from infra.backup.archive import Archive
 from infra.broker.nats.stream_leaders import StreamLeaderWatch
 from infra.runtime.settings import JournalSettings
 from proxy.gateway.gateway import Gateway
+from proxy.gateway.limits import DEFAULT_LIMITS, GatewayLimits
 from reader.bootstrap import serve_on
 from simulation.broker.broker import MemoryBroker, MemoryServer
 from writer.bootstrap import StatusServer, make_writers
@@ -66,8 +67,8 @@ class Services:
         return _START_MS + self._passed_ns() // 1_000_000
 
     @asynccontextmanager
-    async def gateway(self) -> AsyncIterator[Gateway]:
-        gateway = Gateway(self.proxy_connection, "proxy", self.slots)
+    async def gateway(self, limits: GatewayLimits = DEFAULT_LIMITS) -> AsyncIterator[Gateway]:
+        gateway = Gateway(self.proxy_connection, "proxy", self.slots, limits=limits)
         async with self.serving(gateway):
             yield gateway
 

@@ -21,6 +21,7 @@ from contracts.messages.commands import Caller, Limits, OpenAccount, Period, Spe
 from contracts.messages.queries import FundsQuery, FundsResponse
 from contracts.rejections import Rejection
 from contracts.subjects import queue_stream
+from proxy.gateway.limits import GatewayLimits
 from proxy.responses.outcomes import PENDING, code_of
 from tests.proxy.gateway.batch_lines import (
     EVERY_PROTOCOL,
@@ -221,14 +222,14 @@ async def test_a_payroll_does_not_crawl_after_an_outage_of_the_readers(tmp_path:
 
 
 async def test_commands_that_wait_for_a_leaderless_partition_do_not_block_other_batches(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path,
 ) -> None:
     """A small batch is sent as commands, and a writer splits one that has a locked account."""
-    monkeypatch.setattr("proxy.gateway.batch_delivery._BATCHED_IN_FLIGHT_MAX", 2)
+    limits = GatewayLimits(batched_in_flight_max=2)
     world = Services(tmp_path, 2)
     payer, near = islice(ids_in(0, world.slots), 2)
     down = next(ids_in(1, world.slots))
-    async with world.gateway() as gateway, world.reader(), world.writer(1):
+    async with world.gateway(limits) as gateway, world.reader(), world.writer(1):
         await open_with(gateway, {payer: 3, near: 0})
         before = len(world.server.streams[queue_stream(0)].messages)
         lines: list[Line] = [(payer, down, 1), (payer, near, 1), (down, "other", 1)]

@@ -24,6 +24,7 @@ from contracts.postings import PAYING_STEPS
 from contracts.rejections import Rejection
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from proxy.gateway.gateway import Gateway
+from proxy.gateway.limits import GatewayLimits
 from proxy.problems import OVERLOADED, Problem
 from tests.proxy.world import (
     DEADLINE_S,
@@ -162,11 +163,11 @@ async def test_a_partition_without_a_leader_gets_its_share_and_the_others_contin
 
 
 async def test_requests_that_wait_for_a_dead_partition_leave_capacity_for_all_others(
-    apart: Services, monkeypatch: pytest.MonkeyPatch
+    apart: Services,
 ) -> None:
-    monkeypatch.setattr("proxy.gateway.held.HELD_REQUESTS_MAX", 12)
+    limits = GatewayLimits(held_requests_max=12)
     dead = apart.slots.partition_of("b")
-    async with apart.gateway() as gateway, apart.reader():
+    async with apart.gateway(limits) as gateway, apart.reader():
         async with apart.writer():
             await submit(gateway, opening("a"), opening("b"))
         async with apart.writer(dead):

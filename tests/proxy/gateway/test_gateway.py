@@ -16,6 +16,7 @@ from contracts.subjects import (
     result_subject,
 )
 from proxy.gateway.gateway import Gateway
+from proxy.gateway.limits import GatewayLimits
 from proxy.problems import Problem
 from tests.proxy.world import (
     WAIT_MS,
@@ -165,12 +166,9 @@ async def notice_absence(world: Services, gateway: Gateway) -> None:
     assert await waiting is None
 
 
-async def test_commands_that_no_queue_took_are_rejected_and_not_unknown(
-    world: Services, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("proxy.gateway.held.FIRST_RESEND_AFTER_MS", 50)
-    monkeypatch.setattr("proxy.gateway.held.RESEND_AFTER_MS", 50)
-    async with world.gateway() as gateway:
+async def test_commands_that_no_queue_took_are_rejected_and_not_unknown(world: Services) -> None:
+    limits = GatewayLimits(first_resend_after_ms=50, resend_after_ms=50)
+    async with world.gateway(limits) as gateway:
         await notice_absence(world, gateway)
         with pytest.raises(Problem, match="nothing was sent"):
             await gateway.submit(opening("a"), wait_ms=50)
@@ -182,13 +180,9 @@ async def test_commands_that_no_queue_took_are_rejected_and_not_unknown(
     assert "a" not in names
 
 
-async def test_a_long_queue_outage_fails_fast(
-    world: Services, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("proxy.gateway.held.FIRST_RESEND_AFTER_MS", 50)
-    monkeypatch.setattr("proxy.gateway.held.RESEND_AFTER_MS", 50)
-    monkeypatch.setattr("proxy.gateway.commands.QUEUE_OUTAGE_MS_MAX", 200)
-    async with world.gateway() as gateway:
+async def test_a_long_queue_outage_fails_fast(world: Services) -> None:
+    limits = GatewayLimits(first_resend_after_ms=50, resend_after_ms=50, queue_outage_ms_max=200)
+    async with world.gateway(limits) as gateway:
         await notice_absence(world, gateway)
         async with asyncio.timeout(WAIT_MS / 2_000):
             with pytest.raises(Problem):

@@ -1,0 +1,33 @@
+"""The limits that a gateway is constructed with. They are not settings: only tests change them."""
+
+from typing import Final
+
+from msgspec import Struct
+
+from contracts.limits import (
+    BATCH_FRAME_TRANSFERS_MAX,
+    FIRST_RESEND_AFTER_MS,
+    HELD_REQUESTS_MAX,
+    QUEUE_OUTAGE_MS_MAX,
+    RESEND_AFTER_MS,
+)
+
+
+class GatewayLimits(Struct, frozen=True, kw_only=True):
+    """Capacities and intervals of one proxy process."""
+
+    held_requests_max: int = HELD_REQUESTS_MAX
+    """Requests that may be held at a time."""
+    first_resend_after_ms: int = FIRST_RESEND_AFTER_MS
+    """How long a held request waits for a result before its command is first resent."""
+    resend_after_ms: int = RESEND_AFTER_MS
+    """The interval between later resends of a held request's command."""
+    queue_outage_ms_max: int = QUEUE_OUTAGE_MS_MAX
+    """Once a queue has accepted no command for this long, unsent commands are rejected."""
+    batched_in_flight_max: int = 2 * BATCH_FRAME_TRANSFERS_MAX
+    """Transfers of batches that may be in flight to one partition's writer. A full frame takes the
+    writer 20 ms, during which single requests wait.
+    """
+
+
+DEFAULT_LIMITS: Final = GatewayLimits()
