@@ -25,7 +25,8 @@ class AccountCurrencies:
 
     def get(self, key: Key) -> str | None:
         """Return an account's currency, or None if it is not cached."""
-        if (currency := self._currencies.get(key)) is not None:
+        currency = self._currencies.get(key)
+        if currency is not None:
             self._currencies.move_to_end(key)
         return currency
 

@@ -31,30 +31,36 @@ class Admission:
 
     def __init__(self, writers: Sequence[WriterStatus] = (), *, is_full: bool = False) -> None:
         """`is_full` means that a writer or reader is nearly out of memory."""
-        self._is_full = is_full
-        available = {partition for writer in writers for partition in writer.standing_by}
-        available |= {led.partition for writer in writers for led in writer.partitions}
-        if any(writer.coordinators for writer in writers):
-            available.add(COORDINATOR)
-        self._quarantined = {
-            partition for writer in writers for partition in writer.quarantined
-        } - available
-        self._full = {
-            (led.partition, *destination)
-            for writer in writers
-            for led in writer.partitions
-            for destination in led.full
-        }
+        self._is_out_of_memory = is_full
+
+        quarantined = set[int]()
+        available = set[int]()
+        for writer in writers:
+            quarantined.update(writer.quarantined)
+            available.update(writer.standing_by)
+            available.update(led.partition for led in writer.partitions)
+            if writer.coordinators:
+                available.add(COORDINATOR)
+        self._quarantined = quarantined - available
+        """The quarantined partitions for which no writer is a leader or a standby."""
+
+        self._full_routes = set[tuple[Route, str | None]]()
+        """Each route at capacity, with the caller that has used up its quota, or None for all."""
+        for writer in writers:
+            for led in writer.partitions:
+                for destination in led.full:
+                    route = (led.partition, destination.payee_partition, destination.is_coordinated)
+                    self._full_routes.add((route, destination.caller_name))
 
     def __bool__(self) -> bool:
         """Return whether any command would be rejected."""
-        return bool(self._quarantined or self._full or self._is_full)
+        return bool(self._quarantined or self._full_routes or self._is_out_of_memory)
 
     def command_reason(self, command: Command, slots: SlotMap) -> str | None:
         """Return the error detail if a command must be rejected, else None."""
         if isinstance(command, Transaction):  # it needs neither an outbox nor the coordinator
             return self._quarantine_reason(partitions_of(command, slots))
-        if self._is_full and _takes_memory(command):
+        if self._is_out_of_memory and _takes_memory(command):
             return (
                 "The wallet has no memory for more accounts or holds, or their metadata. Nothing"
                 " was sent. An operator must give its writers and readers more memory."
@@ -71,8 +77,8 @@ class Admission:
                 "The coordinator is out of service until an operator has repaired it. Nothing was"
                 " sent. Send the transfer with Wallet-Coordination: choreography."
             )
-        name = "" if caller is None else caller.name
-        if (*route, None) in self._full or (*route, name) in self._full:
+        caller_name = "" if caller is None else caller.name
+        if (route, None) in self._full_routes or (route, caller_name) in self._full_routes:
             return (
                 f"Too many transfers from partition {payer} to partition {payee} are unfinished."
                 " Nothing was sent. Try again later."

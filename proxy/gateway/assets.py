@@ -5,6 +5,9 @@ Only requests need it: the currencies in responses carry their decimals (`contra
 A miss loads all definitions from partition 0 with a linearizable query that starts after the miss,
 so an asset is usable as soon as its definition has been acknowledged. Misses share queries, and
 unknown codes are not stored, so they can neither flood the readers nor grow the cache.
+
+If partition 0 doesn't respond in time, all partitions are queried for the assets in which they have
+accounts, so that assets which are in use keep working.
 """
 
 import asyncio
@@ -65,6 +68,7 @@ class _SharedLoad:
         self._pause_s = pause_s
         self._is_wanted = asyncio.Event()
         self._next: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        """The result of the next load, which has not started yet."""
 
     def request(self) -> asyncio.Future[bool]:
         """Return the result of a load that starts after this call. Don't cancel it."""
@@ -76,7 +80,8 @@ class _SharedLoad:
         while True:
             await self._is_wanted.wait()
             self._is_wanted.clear()
-            current, self._next = self._next, asyncio.get_running_loop().create_future()
+            current = self._next
+            self._next = asyncio.get_running_loop().create_future()
             current.set_result(await self._load())
             await asyncio.sleep(self._pause_s)  # noqa: TID251  # a rate limit
 
@@ -103,8 +108,10 @@ class AssetCache:
                 await asyncio.sleep(_REVALIDATE_S)  # noqa: TID251  # poll: a restore is not announced
                 if self._currencies == ISO_CURRENCIES:
                     continue
-                # A linearizable read every time would keep an idle cluster's journal growing.
-                if await self._read_definitions("stale") not in (None, self._currencies):
+                # A linearizable read every time would keep an idle cluster's journal growing, so
+                # load the definitions only if a stale read differs from the cache.
+                defined = await self._read_definitions("stale")
+                if defined is not None and defined != self._currencies:
                     self._definitions.request()
 
     async def parse(
@@ -131,19 +138,26 @@ class AssetCache:
                 return await parser(self._currencies.__getitem__)
             except _MissError as miss:
                 code = miss.code
-            if await self._load(code):
+            has_all_definitions = await self._load(code)
+            if has_all_definitions:
+                # A code that is still missing is not defined, and `get` returns None for it.
                 return await parser(self._currencies.get)
 
     async def _load(self, code: str) -> bool:
-        """Return True once all definitions are loaded, or False once this code is known without."""
+        """Wait until a missed code can be looked up. Raise Problem if that takes too long.
+
+        Return True if all definitions have been loaded. Return False if they haven't, but the code
+        is now in the cache, as when it was found among the assets in use.
+        """
         loaded = self._definitions.request()
         with suppress(TimeoutError):
             async with asyncio.timeout(SEQUENCE_WAIT_MS / 1_000):
                 await asyncio.wait([loaded], timeout=_FALLBACK_AFTER_S)
+                # Until a load of the definitions succeeds, also load the assets in use.
                 while not (loaded.done() and loaded.result()):
                     if code in self._currencies:
                         return False
-                    if loaded.done():
+                    if loaded.done():  # the load has failed
                         loaded = self._definitions.request()
                     loads = [loaded, self._in_use.request()]
                     await asyncio.wait(loads, return_when=asyncio.FIRST_COMPLETED)
@@ -158,6 +172,7 @@ class AssetCache:
         return currencies is not None
 
     async def _read_definitions(self, consistency: Consistency) -> _Currencies | None:
+        """Return the ISO currencies and all defined assets, or None if the query fails."""
         with suppress(Problem):
             response = await self._query(ASSET_PARTITION, AssetsQuery(consistency))
             if isinstance(response, AssetsResponse):

@@ -31,8 +31,9 @@ class Cut(NamedTuple):
 def present_ms(clocks: Sequence[ClockResponse]) -> int:
     """Return the wallet's present timestamp, given the clocks of all partitions.
 
-    It includes every event except those that only closed a timestamp. Otherwise each read of an
-    idle wallet would have to close the timestamp that the previous read created.
+    The state at that timestamp includes every event except those that only closed a timestamp.
+    Otherwise each read of an idle wallet would have to close the timestamp that the previous read
+    created.
     """
     closed_ms = min(clock.at_ms for clock in clocks) - 1
     return max(0, closed_ms, *(clock.active_ms for clock in clocks))
@@ -59,7 +60,9 @@ class ClosedTimestamps:
         Problem if the writer does not respond.
         """
         closed = await self._close_present(partition, at_ms)
-        if not 0 <= at_ms - closed.at_ms <= _AHEAD_MS_MAX:
+        is_closed = closed.at_ms > at_ms
+        is_far_ahead = at_ms - closed.at_ms > _AHEAD_MS_MAX
+        if is_closed or is_far_ahead:
             return closed.sequence
         await _wait_until_past(at_ms, closed.at_ms)
         return await self._advance(partition, at_ms)
@@ -73,26 +76,34 @@ class ClosedTimestamps:
         newest_ms = max(0, *(clock.at_ms for clock in clocks))
         if at_ms is None:
             at_ms = present_ms(clocks)
-        elif at_ms > newest_ms:  # idle journals are behind their writers' clocks
-            closed = await asyncio.gather(
-                *(self._close_present(partition, at_ms) for partition in range(len(clocks)))
-            )
-            clocks = [ClockResponse(each.sequence, each.at_ms, each.at_ms) for each in closed]
+        elif at_ms > newest_ms:
+            # An idle journal is behind its writer's clock, so this may not be a future time.
+            clocks = await self._writer_clocks(len(clocks), at_ms)
             newest_ms = max(clock.at_ms for clock in clocks)
             if at_ms - newest_ms > _AHEAD_MS_MAX:
                 raise Problem(TIMESTAMP_IN_FUTURE)
         await _wait_until_past(at_ms, newest_ms)
+
+        # A partition with a later event has closed the timestamp. The others need such an event.
         sequences = [clock.sequence for clock in clocks]
         lagging = [partition for partition, clock in enumerate(clocks) if clock.at_ms <= at_ms]
-        advanced = await asyncio.gather(*(self._advance(each, at_ms) for each in lagging))
+        advanced = await asyncio.gather(*(self._advance(partition, at_ms) for partition in lagging))
         for partition, sequence in zip(lagging, advanced, strict=True):
             sequences[partition] = sequence
         return Cut(at_ms, sequences)
 
+    async def _writer_clocks(self, partition_count: int, at_ms: int) -> list[ClockResponse]:
+        """Return every partition's clock after `_close_present` has brought it up to date."""
+        results = await asyncio.gather(
+            *(self._close_present(partition, at_ms) for partition in range(partition_count))
+        )
+        return [ClockResponse(result.sequence, result.at_ms, result.at_ms) for result in results]
+
     async def _close_present(self, partition: int, at_ms: int) -> Result:
         """Return an event that is later than `at_ms`, or else shows the writer's present time."""
         closed = await self._request_close(partition)
-        if closed.at_ms <= at_ms:  # that command may predate this query; the next one cannot
+        if closed.at_ms <= at_ms:
+            # The command may have been in flight before this query arrived. The next one wasn't.
             closed = await self._request_close(partition)
         return closed
 
@@ -115,7 +126,8 @@ class ClosedTimestamps:
         if sent is None or sent.done():
             account_id = self._slots.any_account_of(partition)
             command = CloseTimestamp(account_id, self._earliest_ms.get(partition, 0))
-            sent = self._sent[partition] = self._send(command)
+            sent = self._send(command)
+            self._sent[partition] = sent
         result = await asyncio.shield(sent)
         if result is None or result.rejection is not None:
             raise Problem(

@@ -3,8 +3,9 @@
 A request that finds no events waits for a reader to report a new one. All such requests of a proxy
 share one held query per partition, so idle consumers cost nearly nothing.
 
-A cursor has a position for each partition that the wallet had at its point in the history. It gains
-those of a split once it has read all that came before, so each account's events stay in order.
+A cursor has a position for each partition that the wallet had at the cursor's point in the history.
+The cursor gains positions for the new partitions of a split only after it has passed every event
+before that split, so each account's events stay in order.
 """
 
 import asyncio
@@ -57,23 +58,26 @@ class EventFeed:
     def __init__(self, readers: Readers, partition_counts: Sequence[int]) -> None:
         """See `SlotMap.partition_counts`."""
         self._readers = readers
-        self._counts = partition_counts
+        self._partition_counts = partition_counts
+        """The numbers of partitions that the wallet has had, from the first to the present."""
         self._partitions = range(partition_counts[-1])
         self._tips: dict[tuple[int, int], asyncio.Task[int | None]] = {}
         """The `TipQuery`s in flight, by partition and sequence."""
 
     def start(self) -> FeedCursor:
         """Return the cursor before the wallet's first event, which may be lost."""
-        return FeedCursor((Position(),) * self._counts[0])
+        return FeedCursor((Position(),) * self._partition_counts[0])
 
     async def end(self) -> FeedCursor:
         """Return the cursor after the newest event. Raise Problem if a query fails."""
-        responses = [await self._query(each, FeedQuery(None, 0)) for each in self._partitions]
+        query = FeedQuery(after=None, limit=0)
+        responses = [await self._query(partition, query) for partition in self._partitions]
         return FeedCursor(tuple(response.position for response in responses))
 
     async def first_page(self, *, limit: int, wait_ms: int) -> Page:
         """Like `page`, from the base if the wallet has one, and otherwise from its first event."""
-        base = (await self._query(0, FeedQuery(Position(), 0, wants_base=True))).base
+        response = await self._query(0, FeedQuery(Position(), limit=0, wants_base=True))
+        base = response.base
         if base is None:
             return await self.page(self.start(), limit=limit, wait_ms=wait_ms)
         page = await self.page(FeedCursor(base.positions), limit=limit, wait_ms=wait_ms)
@@ -83,18 +87,13 @@ class EventFeed:
         """Return up to `limit` events after a cursor, and wait up to `wait_ms` for the first.
 
         Raise Problem if any partition can't be read or lacks the cursor's position. In the second
-        case, it has the cursor at the fork or the base, if that can be found.
+        case, the Problem has a cursor at the fork or the base, if that can be found.
         """
-        if len(cursor.positions) not in self._counts:
+        if len(cursor.positions) not in self._partition_counts:
             raise Problem(HISTORY_REPLACED, "The cursor belongs to another wallet.")
         until_s = asyncio.get_running_loop().time() + wait_ms / 1_000
-        page = await self._read(cursor, range(len(cursor.positions)), limit)
-        while not page.has_more and (count := len(page.cursor.positions)) < self._counts[-1]:
-            next_count = self._counts[self._counts.index(count) + 1]
-            cursor = FeedCursor(page.cursor.positions + (Position(),) * (next_count - count))
-            if page.records:
-                return Page(page.records, cursor, has_more=True)
-            page = await self._read(cursor, range(next_count), limit)
+        page = await self._read_across_splits(cursor, limit)
+        # Long polling: while the page is empty, wait for a partition to get new events.
         while wait_ms and not (page.records or page.has_more):
             try:
                 async with asyncio.timeout_at(until_s):
@@ -104,15 +103,34 @@ class EventFeed:
             page = await self._read(page.cursor, advanced, limit)
         return page
 
+    async def _read_across_splits(self, cursor: FeedCursor, limit: int) -> Page:
+        """Read a page without waiting. Whenever the cursor reaches a split, move it beyond."""
+        page = await self._read(cursor, range(len(cursor.positions)), limit)
+        # A cursor from before a split reads only up to that split, and then has no more events.
+        while not page.has_more and len(page.cursor.positions) < len(self._partitions):
+            cursor = self._after_next_split(page.cursor)
+            if page.records:
+                return Page(page.records, cursor, has_more=True)
+            page = await self._read(cursor, range(len(cursor.positions)), limit)
+        return page
+
+    def _after_next_split(self, cursor: FeedCursor) -> FeedCursor:
+        """Extend a cursor by a starting position for each partition that the next split added."""
+        count = len(cursor.positions)
+        next_count = self._partition_counts[self._partition_counts.index(count) + 1]
+        added_positions = (Position(),) * (next_count - count)
+        return FeedCursor(cursor.positions + added_positions)
+
     async def _read(self, cursor: FeedCursor, partitions: Iterable[int], limit: int) -> Page:
-        """Fill a page from one partition after the other. Once it is full, verify the rest."""
+        """Return a page from some partitions. If the cursor is rejected, say where to resume."""
         try:
             async with self._readers.merging(FeedQuery(None, limit)):
                 return await self._merge(cursor, partitions, limit)
         except Problem as problem:
             if problem.kind is HISTORY_REPLACED:
                 with suppress(Problem):
-                    resumed, problem.detail = await self._resumption(cursor)
+                    resumed, detail = await self._resumption(cursor)
+                    problem.detail = detail
                     problem.cursor = str(resumed)
             raise
 
@@ -126,39 +144,51 @@ class EventFeed:
         base: FeedBase | None = None
         is_rewound = False
         for partition, position in enumerate(cursor.positions):
-            query = FeedQuery(position, 0, len(cursor.positions), may_rewind=True)
+            query = FeedQuery(
+                position, limit=0, partition_count=len(cursor.positions), may_rewind=True
+            )
             response = await self._query(partition, query)
             positions.append(response.position)
-            base = base or response.base
-            is_rewound |= response.position.sequence < position.sequence
+            if base is None:
+                base = response.base
+            if response.position.sequence < position.sequence:
+                is_rewound = True
+
         if base is None:
             return FeedCursor(tuple(positions)), _REWOUND
         detail = _LOST.format(begins_at=format_timestamp(base.at_ms))
         if is_rewound:
             detail = f"{_REWOUND} {detail}"
         was_split_since = len(base.positions) > len(positions)
-        return FeedCursor(base.positions if was_split_since else tuple(positions)), detail
+        if was_split_since:
+            return FeedCursor(base.positions), detail
+        return FeedCursor(tuple(positions)), detail
 
     async def _merge(self, cursor: FeedCursor, partitions: Iterable[int], limit: int) -> Page:
-        positions, first, count = (
-            list(cursor.positions),
-            cursor.first_partition,
-            len(cursor.positions),
-        )
+        """Fill a page from one partition after the other, in round-robin order.
+
+        Once the page is full, the queries have the limit 0, and only verify the cursor's positions.
+        """
+        positions = list(cursor.positions)
+        count = len(positions)
+
+        def distance_from_first(partition: int) -> int:
+            return (partition - cursor.first_partition) % count
+
         records: list[PartitionRecord] = []
         has_more = False
-        for partition in sorted(
-            partitions, key=lambda each: (each - cursor.first_partition) % count
-        ):
+        next_first_partition = cursor.first_partition
+        for partition in sorted(partitions, key=distance_from_first):
             query = FeedQuery(positions[partition], limit - len(records), count)
             response = await self._query(partition, query)
             positions[partition] = response.position
-            has_more |= response.has_more
+            if response.has_more:
+                has_more = True
             if response.records:
                 records += [PartitionRecord(partition, record) for record in response.records]
-                first = (partition + 1) % count
+                next_first_partition = (partition + 1) % count
         records.sort(key=attrgetter("record.at_ms"))
-        return Page(records, FeedCursor(tuple(positions), first), has_more)
+        return Page(records, FeedCursor(tuple(positions), next_first_partition), has_more)
 
     async def _query(self, partition: int, query: FeedQuery) -> FeedResponse:
         response = await self._readers.query(partition, query)
@@ -174,25 +204,33 @@ class EventFeed:
         raise Problem(BY_MISSING[response.missing])
 
     async def _advanced(self, positions: Sequence[Position]) -> list[int]:
-        """Wait until partitions have events after their positions, or fail. Return those."""
+        """Wait until some partitions have events after their positions, and return those.
+
+        A partition whose query fails is returned too, so that it is read again.
+        """
         while True:
-            tips = [self._tip(each, positions[each].sequence) for each in self._partitions]
-            await asyncio.wait(tips, return_when=asyncio.FIRST_COMPLETED)
-            advanced = [
-                partition
-                for partition, tip in enumerate(tips)
-                if tip.done()
-                and ((newest := tip.result()) is None or newest > positions[partition].sequence)
+            tips = [
+                self._tip(partition, positions[partition].sequence)
+                for partition in self._partitions
             ]
+            await asyncio.wait(tips, return_when=asyncio.FIRST_COMPLETED)
+            advanced = []
+            for partition, tip in enumerate(tips):
+                if not tip.done():
+                    continue
+                newest_sequence = tip.result()
+                if newest_sequence is None or newest_sequence > positions[partition].sequence:
+                    advanced.append(partition)
             if advanced:
                 return advanced
 
     def _tip(self, partition: int, after_sequence: int) -> asyncio.Task[int | None]:
-        """Return the held query for a sequence. It outlives the requests that wait for it."""
+        """Return the shared task that waits for a later event. It outlives the requests."""
         key = (partition, after_sequence)
         if key not in self._tips:
-            self._tips[key] = asyncio.create_task(self._await_tip(*key))
-            self._tips[key].add_done_callback(lambda _: self._tips.pop(key))
+            task = asyncio.create_task(self._await_tip(partition, after_sequence))
+            task.add_done_callback(lambda _: self._tips.pop(key))
+            self._tips[key] = task
         return self._tips[key]
 
     async def _await_tip(self, partition: int, after_sequence: int) -> int | None:

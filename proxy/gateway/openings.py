@@ -32,55 +32,69 @@ class OpeningSender:
         self._slots = slots
         self._chunk_size = min(COMMAND_FRAME_COMMANDS_MAX, _HELD_MAX // slots.partition_count)
         self._locks = defaultdict[int, asyncio.Lock](asyncio.Lock)
+        """For each partition, the lock that its chunk in flight holds."""
 
     async def submit(self, openings: Sequence[OpenAccount], wait_ms: int) -> list[Opening]:
         """Return what became of each opening within about `wait_ms`, in order."""
         until_s = asyncio.get_running_loop().time() + wait_ms / 1_000
-        by_partition = defaultdict[int, list[int]](list)
+        indexes_by_partition = defaultdict[int, list[int]](list)
         for index, opening in enumerate(openings):
-            by_partition[self._slots.partition_of(opening.account_id)].append(index)
+            indexes_by_partition[self._slots.partition_of(opening.account_id)].append(index)
         outcomes: list[Opening] = [None] * len(openings)
 
         async def send(partition: int, indexes: list[int]) -> None:
-            sent = await self._send_to(partition, [openings[at] for at in indexes], until_s)
-            for index, outcome in zip(indexes, sent, strict=False):
+            its_openings = [openings[index] for index in indexes]
+            its_outcomes = await self._send_to(partition, its_openings, until_s)
+            # If time ran out, there are fewer outcomes than openings, and the others stay None.
+            for index, outcome in zip(indexes, its_outcomes, strict=False):
                 outcomes[index] = outcome
 
-        await asyncio.gather(*map(send, by_partition, by_partition.values()))
+        sends = [send(partition, indexes) for partition, indexes in indexes_by_partition.items()]
+        await asyncio.gather(*sends)
         return outcomes
 
     async def _send_to(
         self, partition: int, openings: Sequence[OpenAccount], until_s: float
     ) -> list[Opening]:
         """Return the outcomes of one partition's openings, or of the first few if time is up."""
-        outcomes, lock = list[Opening](), self._locks[partition]
+        outcomes: list[Opening] = []
+        lock = self._locks[partition]
         with suppress(TimeoutError):
             while len(outcomes) < len(openings):
                 async with asyncio.timeout_at(until_s):
                     await lock.acquire()
                 try:
-                    chunk = openings[len(outcomes) : len(outcomes) + self._chunk_size]
+                    start = len(outcomes)
+                    chunk = openings[start : start + self._chunk_size]
                     outcomes += await self._send_chunk(chunk, until_s)
                 finally:
                     lock.release()
-                if isinstance(outcomes[-1], Problem):
-                    outcomes += outcomes[-1:] * (len(openings) - len(outcomes))
+                last_outcome = outcomes[-1]
+                if isinstance(last_outcome, Problem):
+                    # Don't try the remaining openings: they get the same reason.
+                    remaining_count = len(openings) - len(outcomes)
+                    outcomes += [last_outcome] * remaining_count
         return outcomes
 
     async def _send_chunk(self, chunk: Sequence[OpenAccount], until_s: float) -> list[Opening]:
-        """Return the outcomes up to the first opening that was not admitted. Raise TimeoutError."""
+        """Return the outcomes up to and including the first opening that was not admitted.
+
+        Raise TimeoutError if `until_s` has already passed.
+        """
         remaining_ms = 1_000 * (until_s - asyncio.get_running_loop().time())
         if remaining_ms <= 0:
             raise TimeoutError
         wait_ms = ceil(remaining_ms / _WAIT_STEP_MS) * _WAIT_STEP_MS
-        waiters, not_admitted = list[Waiter](), list[Opening]()
+        waiters: list[Waiter] = []
+        not_admitted: list[Opening] = []
         for opening in chunk:
             try:
                 waiters.append(self._commands.enqueue(opening, wait_ms).waiter)
             except Problem as problem:
                 not_admitted.append(problem.with_traceback(None))  # avoids a reference cycle
                 break
-        return [await _outcome_of(waiter) for waiter in waiters] + not_admitted
+        admitted = [await _outcome_of(waiter) for waiter in waiters]
+        return admitted + not_admitted
 
 
 async def _outcome_of(waiter: Waiter) -> Opening:

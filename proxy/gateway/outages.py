@@ -3,9 +3,9 @@
 It is a pure function of successive status reports, and nothing but the log depends on it.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from logging import INFO, WARNING
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -35,19 +35,27 @@ class Process(Struct, frozen=True):
     serves: tuple[int, ...]
     leads: tuple[int, ...]
     seen_s: float
-    """When it last responded."""
+    """When the process last responded."""
     joined_s: float | None
-    """When it first responded; None once it has replaced another process."""
+    """When the process first responded; None once it has replaced another process."""
     misses: int = 0
+    """The consecutive polls that the process has missed."""
 
 
 Roster = Mapping[str, Process]
 """The known processes by id, including missing ones."""
 
 
+class _Successor(NamedTuple):
+    """A process that has taken the place of a missing one."""
+
+    name: str
+    joined_s: float
+
+
 def enrol(roster: Roster, status: GatewayStatus, now_s: float) -> Roster:
     """Add the newcomers in any status. Only regular polls may count as misses, in `observe`."""
-    return {**dict(_present(roster, status, now_s)), **roster}
+    return {**_present(roster, status, now_s), **roster}  # known processes keep their entries
 
 
 def observe(roster: Roster, status: GatewayStatus, now_s: float) -> tuple[Roster, list[LogLine]]:
@@ -58,68 +66,86 @@ def observe(roster: Roster, status: GatewayStatus, now_s: float) -> tuple[Roster
     """
     if not (status.is_connected and status.proxies):
         # This proxy did not even hear itself, so the silence says nothing about the others.
-        return {name: _excused(each) for name, each in roster.items()}, []
-    present = dict(_present(roster, status, now_s))
+        return {name: _excused(process) for name, process in roster.items()}, []
+
+    # Report the missing processes that have responded again.
+    present = _present(roster, status, now_s)
     lines = [
         _returned(name, roster[name], name, now_s)
         for name in present
         if name in roster and roster[name].misses >= MISSES_MIN
     ]
+
+    # Count a miss for each silent process. The most recently seen come first, so that a newcomer
+    # replaces the latest loss, and not a process that was removed long ago.
+    silent = [name for name in roster if name not in present]
+    silent.sort(key=lambda name: roster[name].seen_s, reverse=True)
     absent = {}
-    # A replacement goes to the latest loss, and not to a process that was removed long ago.
-    gone = [name for name in roster if name not in present]
-    for name in sorted(gone, key=lambda name: -roster[name].seen_s):
+    for name in silent:
         process = replace(roster[name], misses=roster[name].misses + 1)
-        if process.misses >= MISSES_MIN and (successor := _successor(process, present)):
-            successor_id, joined_s = successor
-            lines.append(_returned(name, process, successor_id, joined_s))
-            present[successor_id] = replace(present[successor_id], joined_s=None)
-        elif process.misses <= MISSES_MIN or now_s - process.seen_s < _FORGET_S:
+        is_missing = process.misses >= MISSES_MIN
+        successor = _successor(process, present) if is_missing else None
+        if successor is not None:
+            lines.append(_returned(name, process, successor.name, successor.joined_s))
+            present[successor.name] = replace(present[successor.name], joined_s=None)
+            continue
+        if process.misses == MISSES_MIN:
+            lines.append(_missing(name, process, status, now_s))
+        is_forgotten = process.misses > MISSES_MIN and now_s - process.seen_s >= _FORGET_S
+        if not is_forgotten:
             absent[name] = process
-            if process.misses == MISSES_MIN:
-                lines.append(_missing(name, process, status, now_s))
     return present | absent, lines
 
 
 def _excused(process: Process) -> Process:
-    return process if process.misses >= MISSES_MIN else replace(process, misses=0)
+    """Reset the misses of a process, unless it has already been reported as missing."""
+    if process.misses >= MISSES_MIN:
+        return process
+    return replace(process, misses=0)
 
 
-def _present(roster: Roster, status: GatewayStatus, now_s: float) -> Iterator[tuple[str, Process]]:
-    def joined_s(name: str) -> float | None:
-        return roster[name].joined_s if name in roster else now_s
+def _present(roster: Roster, status: GatewayStatus, now_s: float) -> dict[str, Process]:
+    """Return the writers and readers that have responded, by id."""
 
+    def seen(name: str, role: str, serves: Iterable[int], leads: Iterable[int]) -> Process:
+        joined_s = roster[name].joined_s if name in roster else now_s
+        return Process(role, tuple(serves), tuple(leads), seen_s=now_s, joined_s=joined_s)
+
+    present = {}
     for writer in status.writers:
-        leads = [each.partition for each in writer.partitions]
-        leads += [COORDINATOR] if writer.coordinators else []
-        serves = tuple(writer.serves)
-        yield writer.id, Process("writer", serves, tuple(leads), now_s, joined_s(writer.id))
+        leads = [led.partition for led in writer.partitions]
+        if writer.coordinators:
+            leads.append(COORDINATOR)
+        present[writer.id] = seen(writer.id, "writer", writer.serves, leads)
     for reader in status.readers:
-        yield reader.id, Process("reader", tuple(reader.serves), (), now_s, joined_s(reader.id))
+        present[reader.id] = seen(reader.id, "reader", reader.serves, leads=())
+    return present
 
 
-def _successor(gone: Process, present: Roster) -> tuple[str, float] | None:
-    """Return the id of a process that has taken the place of another, and when it joined."""
-    for name, each in present.items():
-        is_alike = (each.role, each.serves) == (gone.role, gone.serves)
-        if is_alike and each.joined_s is not None and each.joined_s > gone.seen_s:
-            return name, each.joined_s
+def _successor(gone: Process, present: Roster) -> _Successor | None:
+    """Return a process with the same duties as `gone` that joined after `gone` was last seen."""
+    for name, process in present.items():
+        is_alike = process.role == gone.role and process.serves == gone.serves
+        if is_alike and process.joined_s is not None and process.joined_s > gone.seen_s:
+            return _Successor(name, process.joined_s)
     return None
 
 
 def _missing(name: str, process: Process, status: GatewayStatus, now_s: float) -> LogLine:
     duration_s = round(now_s - process.seen_s)
     if process.role == "reader":
-        served = {each.partition for reader in status.readers for each in reader.partitions}
+        served = {state.partition for reader in status.readers for state in reader.partitions}
         duty = f"It served {_partitions(process.serves)}"
     else:
-        served = {each.partition for writer in status.writers for each in writer.partitions}
+        served = {led.partition for writer in status.writers for led in writer.partitions}
         duty = f"It was a standby for {_partitions(process.serves)}"
         if process.leads:
             duty = f"It led {_partitions(process.leads)}"
-    effect = f"every partition of its group still has a {process.role}"
-    if unserved := tuple(each for each in process.serves if each not in served):
+    unserved = tuple(partition for partition in process.serves if partition not in served)
+    if unserved:
         effect = f"there is now no {process.role} for {_partitions(unserved)}"
+    else:
+        effect = f"every partition of its group still has a {process.role}"
     return LogLine(
         WARNING,
         f"{name} is missing: no response for {duration_s} s. {duty}, and {effect}. Unless it was"
@@ -140,6 +166,11 @@ def _returned(name: str, process: Process, successor: str, returned_s: float) ->
 
 def _partitions(numbers: tuple[int, ...]) -> str:
     """Return, for example, `partitions 0-3 and the coordinator`."""
-    accounts = [each for each in numbers if each != COORDINATOR]
-    names = [f"partition{'s' * (len(accounts) > 1)} {format_ranges(accounts)}"] if accounts else []
-    return " and ".join(names + ["the coordinator"] * (COORDINATOR in numbers))
+    with_accounts = [number for number in numbers if number != COORDINATOR]
+    names = []
+    if with_accounts:
+        noun = "partitions" if len(with_accounts) > 1 else "partition"
+        names.append(f"{noun} {format_ranges(with_accounts)}")
+    if COORDINATOR in numbers:
+        names.append("the coordinator")
+    return " and ".join(names)

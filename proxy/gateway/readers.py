@@ -79,6 +79,7 @@ class _HeldQuery(Struct, eq=False):
     """Resolves to the encoded response, or to None on timeout."""
     deadline_s: float
     pause_s: float
+    """The delay between the newest copy and the next one."""
     resend_at_s: float
     response: Raw | None = None
     """The first response, which may still be waiting for the caller's turn."""
@@ -98,13 +99,17 @@ class Readers:
         self._loop = asyncio.get_running_loop()
         self._numbers = count(1)
         self._held: dict[int, _HeldQuery] = {}
+        """The queries in progress, by their number."""
         self._unsent = defaultdict[str, list[_HeldQuery]](list)
         """The queries for the next frames, by subject."""
         self._has_unsent = asyncio.Event()
         self._responded = FairQueue[_HeldQuery]()
+        """The queries that have a response, until it is their caller's turn to receive it."""
         self._windows = Windows()
         self._timer: asyncio.TimerHandle | None = None
+        """One timer for all resends and deadlines."""
         self._timer_at_s = inf
+        """When the timer fires; infinite while none is set."""
         self._is_stopping = False
 
     async def run(self) -> None:
@@ -114,10 +119,11 @@ class Readers:
             await self._has_unsent.wait()
             await yield_for_group_commit()
             self._has_unsent.clear()
-            unsent, self._unsent = self._unsent, defaultdict(list)
+            unsent = self._unsent
+            self._unsent = defaultdict(list)
             for subject, queries in unsent.items():
-                numbered = [(each.number, each.caller, each.encoded) for each in queries]
-                with suppress(DisconnectedError):  # they are resent when they are overdue
+                numbered = [(held.number, held.caller, held.encoded) for held in queries]
+                with suppress(DisconnectedError):  # lost queries are resent once overdue
                     for data in query_frames(self._reply_to, numbered):
                         await self._broker.publish(subject, data)
 
@@ -128,14 +134,16 @@ class Readers:
         Raise Problem on timeout, or immediately if the reader or this proxy is overloaded.
         """
         deadline_s = self._loop.time() + QUERY_TIMEOUT_MS / 1_000
-        if size := page_bytes_max(query):
-            encoded = await self._query_page(partition, query, size, deadline_s)
-        else:
+        page_bytes = page_bytes_max(query)
+        if not page_bytes:
             held = self._enqueue(partition, query, long_poll_s + _RETRY_S, deadline_s)
             try:
                 encoded = await held.waiter
             finally:
                 del self._held[held.number]
+        else:
+            encoded = await self._query_page(partition, query, page_bytes, deadline_s)
+
         if encoded is None:
             raise _timeout(partition)
         try:
@@ -161,7 +169,7 @@ class Readers:
         if not size:
             yield
             return
-        key = (CALLER.get(), None)
+        key = (CALLER.get(), None)  # a window that belongs to no partition
         await self._reserve(key, size, self._loop.time() + QUERY_TIMEOUT_MS / 1_000)
         try:
             yield
@@ -177,6 +185,7 @@ class Readers:
     async def _query_page(
         self, partition: int, query: Query, size: int, deadline_s: float
     ) -> Raw | None:
+        """Reserve `size` bytes of the caller's window, and then send a query for a page."""
         key = (CALLER.get(), partition)
         await self._reserve(key, size, deadline_s)
         try:
@@ -206,14 +215,16 @@ class Readers:
     def _enqueue(
         self, partition: int, query: Query, pause_s: float, deadline_s: float
     ) -> _HeldQuery:
+        """Hold a query, and send it in the next frame. It stays in `_held` until deleted."""
         if len(self._held) >= QUERIES_MAX:
             raise Problem(
                 QUERY_TIMEOUT, "Too many reads are waiting on this server. Retry in a few seconds."
             )
         if self._is_stopping:
             raise _timeout(partition)
-        now_s, number = self._loop.time(), next(self._numbers)
-        held = self._held[number] = _HeldQuery(
+        number = next(self._numbers)
+        resend_at_s = self._loop.time() + pause_s
+        held = _HeldQuery(
             number,
             partition,
             CALLER.get(),
@@ -221,17 +232,19 @@ class Readers:
             self._loop.create_future(),
             deadline_s,
             pause_s,
-            now_s + pause_s,
+            resend_at_s,
         )
+        self._held[number] = held
         self._unsent[query_subject(partition)].append(held)
         self._has_unsent.set()
-        if held.resend_at_s < self._timer_at_s:
-            self._set_timer(held.resend_at_s)
+        if resend_at_s < self._timer_at_s:
+            self._set_timer(resend_at_s)
         return held
 
     # --- responses ---
 
     def _receive(self, data: bytes) -> None:
+        """Keep the first response to each query, and queue it for its caller's turn."""
         try:
             frame = RESPONSE_FRAME.decode(data)
         except FrameDecodeError as error:
@@ -247,6 +260,7 @@ class Readers:
             self._loop.call_soon(self._take_turn)
 
     def _take_turn(self) -> None:
+        """Release one turn's responses. The event loop runs before the next turn."""
         for held in self._responded.take(_TURN_BYTES):
             held.resolve()
         if self._responded:
@@ -257,12 +271,17 @@ class Readers:
     def _set_timer(self, at_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self._timer_at_s = self._loop.call_at(at_s, self._on_timer), at_s
+        self._timer = self._loop.call_at(at_s, self._on_timer)
+        self._timer_at_s = at_s
 
     def _on_timer(self) -> None:
+        """Time out the queries that are due, resend overdue ones, and set the next timer."""
         now_s = max(self._loop.time(), self._timer_at_s)  # a timer may fire slightly early
-        self._timer, self._timer_at_s, next_s = None, inf, inf
-        subject_of = query_all_subject if len(self._held) <= _HEDGING_QUERIES_MAX else query_subject
+        self._timer = None
+        self._timer_at_s = inf
+        may_hedge = len(self._held) <= _HEDGING_QUERIES_MAX
+        subject_of = query_all_subject if may_hedge else query_subject
+        next_s = inf
         for held in self._held.values():
             if held.response is not None:
                 continue

@@ -6,7 +6,7 @@ the partitions of its payees. A completed payment never changes, so citing it in
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from msgspec.structs import replace
@@ -50,27 +50,43 @@ class Refunds:
         self._slots = slots
 
     async def cite(self, command: Transaction, refund: Refund, until_s: float) -> Transaction:
-        """Return a refund with what its original paid, whoever owns that. The writer decides.
+        """Return a refund's command with the amounts that its original paid added to its terms.
 
-        A payee can see its credit before the original has an outcome, and a rejection would be
-        permanent, so wait for one until `until_s` on the event loop's clock. Raise Problem if there
-        is none by then, or if a query fails.
+        The original is looked up whoever owns it, because the writer decides whether the refund is
+        allowed. Raise Problem if a query fails, or if the original still has no outcome at
+        `until_s`, a time on the event loop's clock.
         """
-        pairs = [(each.to_account_id, each.from_account_id) for each in command.transfers]
+        # Each transfer of the refund returns money of the original's pair in the other direction.
+        pairs = [
+            (transfer.to_account_id, transfer.from_account_id) for transfer in command.transfers
+        ]
+        paid = await self._paid_by_original(command, refund, pairs, until_s)
+
+        terms = replace(refund, paid_minor=_capped(paid.get(pair, 0) for pair in pairs))
+        if isinstance(terms, CountedRefund):
+            terms = replace(
+                terms,
+                exempt_minor=_capped(exempt_part_minor(paid, pair) for pair in pairs),
+                received_minor=_capped(received_minor(paid, payer_id) for payer_id, _ in pairs),
+            )
+        return replace(command, terms=terms)
+
+    async def _paid_by_original(
+        self, command: Transaction, refund: Refund, pairs: list[Pair], until_s: float
+    ) -> dict[Pair, int]:
+        """Return what a refund's original paid for each pair; nothing if it is not refundable."""
         query = TransferQuery(refund.from_account_id, refund.transaction_id)
-        original, paid = await self._find(query), {}
-        if isinstance(original, TransferResponse) and not original.is_refund:
-            # Anyone but a payee would learn from the delay that the original exists.
-            if not original.is_finished and await self._is_payee(command, pairs, original):
-                original = await self._outcome(query, until_s)
-            if original.is_refundable:
-                paid = original.paid_minor
-        cited = tuple(min(paid.get(pair, 0), AMOUNT_MINOR_MAX) for pair in pairs)
-        if isinstance(refund, CountedRefund):
-            exempt = (min(exempt_part_minor(paid, pair), AMOUNT_MINOR_MAX) for pair in pairs)
-            received = (min(received_minor(paid, payee), AMOUNT_MINOR_MAX) for payee, _ in pairs)
-            refund = replace(refund, exempt_minor=tuple(exempt), received_minor=tuple(received))
-        return replace(command, terms=replace(refund, paid_minor=cited))
+        original = await self._find(query)
+        if not isinstance(original, TransferResponse) or original.is_refund:
+            return {}
+        # A payee can see its credit before the original has an outcome. Rejecting its refund would
+        # be permanent, so wait for the outcome. Other callers don't wait, because they would learn
+        # from the delay that the original exists.
+        if not original.is_finished and await self._is_payee(command, pairs, original):
+            original = await self._outcome(query, until_s)
+        if not original.is_refundable:
+            return {}
+        return original.paid_minor
 
     async def _is_payee(
         self, command: Transaction, pairs: list[Pair], original: TransferResponse
@@ -78,15 +94,20 @@ class Refunds:
         """Return whether the caller may debit an account that the refund returns money from."""
         caller = command.caller
         owner = None if caller is None or caller.may_debit_any else caller.name
-        for payee_id in sorted({payee_id for _, payee_id in original.paid_minor.keys() & pairs}):
+        paid_pairs = original.paid_minor.keys() & pairs
+        payee_ids = {payee_id for _, payee_id in paid_pairs}
+        for payee_id in sorted(payee_ids):
+            # With an owner, the query finds only an account of that owner.
             if await self._find(AccountQuery(payee_id, owner=owner)) is not None:
                 return True
         return False
 
     async def _outcome(self, query: TransferQuery, until_s: float) -> TransferResponse:
-        loop, pause_s = asyncio.get_running_loop(), _PAUSE_S_MIN
+        """Poll a payment until it has an outcome. Only the proxy that sent it gets a result."""
+        loop = asyncio.get_running_loop()
+        pause_s = _PAUSE_S_MIN
         while (left_s := until_s - loop.time()) > 0:
-            await asyncio.sleep(min(pause_s, left_s))  # noqa: TID251  # poll: only its sender is told
+            await asyncio.sleep(min(pause_s, left_s))  # noqa: TID251  # a poll
             original = await self._find(query)
             if isinstance(original, TransferResponse) and original.is_finished:
                 return original
@@ -96,12 +117,12 @@ class Refunds:
     async def _find(self, query: TransferQuery | AccountQuery) -> Response | None:
         """Return a linearizable response, or None if the payment or the account is missing."""
         try:
-            found = await self._query(self._slots.partition_of(query.account_id), query)
+            response = await self._query(self._slots.partition_of(query.account_id), query)
         except Problem:
             raise Problem(UNAVAILABLE, _LOOKUP_FAILED) from None
-        if not isinstance(found, NotFound):
-            return found
-        if found.missing in {Missing.TRANSFER, Missing.ACCOUNT}:
+        if not isinstance(response, NotFound):
+            return response
+        if response.missing in {Missing.TRANSFER, Missing.ACCOUNT}:
             return None
         raise Problem(UNAVAILABLE, _LOOKUP_FAILED)
 
@@ -114,14 +135,16 @@ class Refunds:
         them doesn't respond promptly: its outage must neither hide nor delay the payment's outcome.
         """
         totals = dict(original.refunded)
-        by_partition = defaultdict[int, list[Pair]](list)
+        missing_by_partition = defaultdict[int, list[Pair]](list)
         for pair in original.paid_minor:
             if pair not in totals:
-                by_partition[self._slots.partition_of(pair[1])].append(pair)
+                _, payee_id = pair
+                missing_by_partition[self._slots.partition_of(payee_id)].append(pair)
+
         key = (original.from_account_id, original.transaction_id)
         queries = [
             asyncio.ensure_future(self._query(partition, RefundedQuery(*key, pairs, consistency)))
-            for partition, pairs in by_partition.items()
+            for partition, pairs in missing_by_partition.items()
         ]
         try:
             async with asyncio.timeout(_REFUNDED_WAIT_S):
@@ -136,3 +159,8 @@ class Refunds:
                 return None
             totals.update(response.refunded)
         return totals
+
+
+def _capped(amounts_minor: Iterable[int]) -> tuple[int, ...]:
+    """Limit sums to the largest amount that a command can carry."""
+    return tuple(min(amount_minor, AMOUNT_MINOR_MAX) for amount_minor in amounts_minor)

@@ -4,8 +4,8 @@ Responses and results reach a proxy through one connection, in order. A caller t
 any number of pages at once would delay all results, until NATS drops the proxy as a slow consumer.
 So a query first reserves the size of its largest possible response.
 
-A query only ever waits for those of its own window. Neither a dead partition nor another caller
-can block it.
+A query waits only for other queries in its own window, so neither a dead partition nor another
+caller can block it.
 """
 
 import asyncio
@@ -50,7 +50,9 @@ _ITEM_BYTES_MAX: Final[dict[type, int]] = {
     FeedQuery: _PAYMENT_BYTES_MAX,
     TransfersQuery: _PAYMENT_BYTES_MAX,
 }
-"""The queries for pages. Those of batches are limited by the quota of batches."""
+"""The size of the largest item in each kind of page. The queries that a batch makes are not listed,
+because the quota of batches limits them.
+"""
 
 
 def page_bytes_max(query: Query) -> int:
@@ -61,8 +63,11 @@ def page_bytes_max(query: Query) -> int:
     item_bytes = _ITEM_BYTES_MAX.get(type(query))
     if item_bytes is None:
         return 0
-    size = item_bytes * getattr(query, "limit", PAGE_ENTRIES_MAX)
-    return 0 if size <= _PAYMENT_BYTES_MAX else min(size, RESPONSE_BYTES_MAX)
+    item_count = getattr(query, "limit", PAGE_ENTRIES_MAX)
+    page_bytes = item_bytes * item_count
+    if page_bytes <= _PAYMENT_BYTES_MAX:
+        return 0
+    return min(page_bytes, RESPONSE_BYTES_MAX)
 
 
 WindowKey = tuple[str | None, int | None]
@@ -84,14 +89,16 @@ class Windows:
 
     def __init__(self) -> None:
         self._windows: dict[WindowKey, _Window] = {}
-        """Those that are in use."""
+        """The windows in which bytes are reserved."""
         self._used_bytes = 0
+        """The bytes that are reserved in all windows together."""
 
     async def acquire(self, key: WindowKey, size: int, deadline_s: float) -> None:
         """Reserve bytes. Raise TimeoutError at `deadline_s`, a time of the event loop's clock."""
         window = self._windows.get(key)
         if window is None:
-            window = self._windows[key] = _Window(deque())
+            window = _Window(deque())
+            self._windows[key] = window
         if not window.waiters and self._fits(window, size):
             self._add(window, size)
             return
@@ -101,7 +108,8 @@ class Windows:
             async with asyncio.timeout_at(deadline_s):
                 await waiter.admitted
         except (TimeoutError, asyncio.CancelledError):
-            if not waiter.admitted.cancelled():  # it was admitted at the same moment
+            # If the waiter was admitted just as its wait ended, it holds bytes that it won't use.
+            if not waiter.admitted.cancelled():
                 self.release(key, size)
             raise
 
@@ -121,6 +129,7 @@ class Windows:
             del self._windows[key]
 
     def _fits(self, window: _Window, size: int) -> bool:
+        """Return whether a window has room for `size` bytes. An empty window admits any size."""
         if not window.used_bytes:
             return True
         is_congested = self._used_bytes >= CONGESTED_BYTES
