@@ -29,6 +29,7 @@ from contracts.subjects import (
 from infra.broker.archived import ArchivedJournals, JournalArchive
 from infra.broker.nats.appends import Appends
 from infra.broker.nats.buffer import OverflowBudget
+from infra.broker.nats.limits import DEFAULT_LIMITS, ConnectionLimits
 from infra.broker.nats.messages import NatsMessages
 from infra.broker.nats.monitoring import has_gap
 from infra.broker.nats.ordered_consumer import NatsConsumer
@@ -56,9 +57,6 @@ from infra.broker.port import (
 
 _log = logging.getLogger(__name__)
 
-_CONNECT_TIMEOUT_S: Final = 10.0
-_RECONNECT_WAIT_S: Final = 0.1
-_OFFER_TIMEOUT_S: Final = 0.5
 _FLUSH_S_MAX: Final = 2
 """Timeout for the final flush. Closing a lost connection takes this long."""
 _STORE_FAILED: Final = 10077
@@ -75,9 +73,19 @@ class NatsBroker(ArchivedJournals, NatsMessages):
     """A `Broker` on NATS, created by `connect`. It reconnects until it is closed."""
 
     def __init__(
-        self, client: Client, *, replicas: int, append_timeout_s: float, reconnect_timeout_s: float
+        self,
+        client: Client,
+        *,
+        replicas: int,
+        append_timeout_s: float,
+        reconnect_timeout_s: float,
+        limits: ConnectionLimits,
     ) -> None:
-        super().__init__(client, reconnect_timeout_s=reconnect_timeout_s)
+        super().__init__(
+            client, api_timeout_s=limits.api_timeout_s, reconnect_timeout_s=reconnect_timeout_s
+        )
+        self._offer_timeout_s = limits.offer_timeout_s
+        self._consumer_limits = limits.consumer
         self._replicas = replicas
         self._appends = Appends(client, timeout_s=append_timeout_s)
         self._consumers: set[NatsConsumer] = set()
@@ -104,8 +112,9 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         ca_file: str | None = None,
         archive: JournalArchive | None = None,
         inbox: str | None = None,
+        limits: ConnectionLimits = DEFAULT_LIMITS,
     ) -> Self:
-        """Connect as a role, which has its own inbox. Raise BrokerError after 10 s without success.
+        """Connect as a role, which has its own inbox. Raise BrokerError after the connect timeout.
 
         `url` holds the comma-separated addresses of one cluster's servers. The role is also the
         user name, unless the addresses contain credentials. `replicas` is the replication factor of
@@ -121,6 +130,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             replicas=replicas,
             append_timeout_s=append_timeout_s,
             reconnect_timeout_s=reconnect_timeout_s,
+            limits=limits,
         )
         broker.archive = archive
         servers = [each.strip() for each in url.split(",")]
@@ -137,7 +147,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
                 pending_size=-1,  # buffer nothing: a deposed writer's frame must not leave late
                 allow_reconnect=True,
                 max_reconnect_attempts=-1,
-                reconnect_time_wait=_RECONNECT_WAIT_S,  # type: ignore[arg-type] # takes floats
+                reconnect_time_wait=limits.reconnect_pause_s,  # type: ignore[arg-type] # takes floats
                 connect_timeout=2,
                 ping_interval=_PING_S,
                 max_outstanding_pings=_PINGS_MAX,
@@ -146,7 +156,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
                 reconnected_cb=broker._on_reconnected,
                 closed_cb=broker._on_closed,
             )
-            await run_with_timeout(_CONNECT_TIMEOUT_S, connecting)
+            await run_with_timeout(limits.connect_timeout_s, connecting)
         except (OSError, nats.errors.Error, TimeoutError) as error:
             where = ", ".join(urlsplit(each).netloc.rpartition("@")[2] for each in servers)
             reason = client.last_error or error  # after a timeout, why the last attempt failed
@@ -167,7 +177,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         if not self._client.is_connected:
             raise DisconnectedError(f"not sent to {subject}: there is no connection")
         try:
-            response = await self.request(subject, data, timeout_s=_OFFER_TIMEOUT_S)
+            response = await self.request(subject, data, timeout_s=self._offer_timeout_s)
         except NoResponseError as failure:
             if isinstance(failure.__cause__, nats.errors.NoRespondersError):
                 raise NotAcceptedError(f"no stream currently accepts {subject}") from failure
@@ -231,6 +241,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             self._message_now,
             stream,
             budget=self._overflow_budget,
+            limits=self._consumer_limits,
             after=after,
             restore=partial(self.restore_queue, stream) if may_rewind else None,
             on_close=self._consumers.discard,

@@ -18,6 +18,7 @@ from typing import Final
 import nats.errors
 
 from infra.broker.nats.appends import NOTE
+from infra.broker.nats.limits import ConsumerLimits
 from infra.broker.nats.streams import from_sequence, from_time
 from infra.broker.nats.wire import Client, Message
 from infra.broker.port import BrokerError, FatalBrokerError, NotedMessage, StoredMessage
@@ -27,14 +28,9 @@ _log = logging.getLogger(__name__)
 _CHUNK_MESSAGES_MAX: Final = 64
 _CHUNK_BYTES: Final = 1_024 * 1_024
 """A chunk ends with the message that reaches this size."""
-_BUFFERED_BYTES_MAX: Final = 4 * 1_024 * 1_024
 _SHARED_BYTES_MAX: Final = 96 * 1_024 * 1_024
 _MESSAGE_OVERHEAD_BYTES: Final = 400
 """Memory that a message takes besides its data."""
-_REPLICA_ATTEMPTS_MAX: Final = 100
-"""Consecutive consumers created for a message that their replicas lack. Each one reads a random
-server's replica, and a replica may need a minute to catch up.
-"""
 
 _PLAIN_ACK_TOKENS: Final = 9
 """Tokens of $JS.ACK.stream.consumer.delivered.stream_seq.consumer_seq.time.pending. A domain and an
@@ -49,13 +45,14 @@ class OverflowBudget:
 
 
 class OrderedBuffer:
-    """Gapless received messages, limited to _BUFFERED_BYTES_MAX plus one message."""
+    """Gapless received messages, limited to `buffered_bytes_max` plus one message."""
 
     def __init__(
         self,
         client: Client,
         stream: str,
         budget: OverflowBudget,
+        limits: ConsumerLimits,
         *,
         after: StoredMessage | None,
         may_rewind: bool,
@@ -63,6 +60,8 @@ class OrderedBuffer:
         """Expect a message for every stream sequence, unless the stream may rewind."""
         self._client = client
         self._stream = stream
+        self._bytes_max = limits.buffered_bytes_max
+        self._replica_attempts_max = limits.replica_attempts_max
         self._may_rewind = may_rewind
         self.last = after
         """The last message that was received."""
@@ -147,7 +146,7 @@ class OrderedBuffer:
         """Whether messages must be read before more are received."""
         if self._is_dropping and not self._overflow:
             return bool(self._messages)
-        return self._byte_count >= _BUFFERED_BYTES_MAX
+        return self._byte_count >= self._bytes_max
 
     async def chunks(self) -> AsyncIterator[list[StoredMessage]]:
         """Yield chunks of messages as they arrive. See `Consumer`."""
@@ -251,7 +250,7 @@ class OrderedBuffer:
             return
         self.replicas_skipped += 1
         gap_message = f"{self._stream}: {missing} can't be read from this server's copy"
-        if self.replicas_skipped >= (_REPLICA_ATTEMPTS_MAX if self.has_replicas else 1):
+        if self.replicas_skipped >= (self._replica_attempts_max if self.has_replicas else 1):
             self.fail(
                 FatalBrokerError(
                     f"{gap_message}, tried {self.replicas_skipped} times: "

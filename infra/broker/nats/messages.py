@@ -16,7 +16,7 @@ from nats.aio.subscription import Subscription
 
 from contracts.subjects import WALLET_STREAM, reply_inboxes
 from infra.broker.nats.appends import stored_revision
-from infra.broker.nats.streams import API_TIMEOUT_S, is_missing, stored_message
+from infra.broker.nats.streams import is_missing, stored_message
 from infra.broker.nats.wire import Client, Message, new_token
 from infra.broker.port import DisconnectedError, NoResponseError, StoredMessage, SubjectSubscription
 
@@ -44,8 +44,9 @@ class NatsSubscription:
 class NatsMessages:
     """The part of `NatsBroker` that consumes no stream."""
 
-    def __init__(self, client: Client, *, reconnect_timeout_s: float) -> None:
+    def __init__(self, client: Client, *, api_timeout_s: float, reconnect_timeout_s: float) -> None:
         self._client = client
+        self._api_timeout_s = api_timeout_s
         self._reconnect_timeout_s = reconnect_timeout_s
         self._reconnected = asyncio.Event()
         self._responses: set[asyncio.Task[None]] = set()
@@ -191,7 +192,7 @@ class NatsMessages:
             headers[_EXPECTED_REVISION] = str(expected_revision)
         if ttl_s is not None:
             headers[_TTL] = f"{ttl_s}s"
-        response = await self.request(subject, data, timeout_s=API_TIMEOUT_S, headers=headers)
+        response = await self.request(subject, data, timeout_s=self._api_timeout_s, headers=headers)
         return stored_revision(subject, response)
 
     async def value(self, subject: str) -> StoredMessage | None:
@@ -206,13 +207,16 @@ class NatsMessages:
             raise self._bug
 
     async def api(
-        self, verb: str, body: dict[str, Any] | None = None, *, timeout_s: float = API_TIMEOUT_S
+        self, verb: str, body: dict[str, Any] | None = None, *, timeout_s: float | None = None
     ) -> dict[str, Any]:
         """Return the decoded response to a JetStream API request, including error responses.
 
         The request is retried on timeout, so it must be idempotent. It gets as many attempts as fit
-        in `timeout_s`. They are counted, not timed, so a stall of this process can't use them up.
+        in `timeout_s`, by default the connection's. The attempts are counted, not timed, so a stall
+        of this process can't use them up.
         """
+        if timeout_s is None:
+            timeout_s = self._api_timeout_s
         data = b"" if body is None else msgspec.json.encode(body)
         retry_s = min(timeout_s, _API_RETRY_S)
         attempts_left = int(timeout_s / retry_s)

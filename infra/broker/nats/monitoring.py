@@ -37,8 +37,6 @@ WATCHDOG_PORT: Final = 6223
 REPORT_BYTES_MAX: Final = 65_536
 
 _TIMEOUT_S: Final = 2.0
-_CHECK_INTERVAL_S: Final = 5.0
-"""Time between two checks of a server."""
 _LOST_MESSAGES: Final = "lost messages of"
 _DURATION_PART: Final = re.compile(r"([\d.]+)([^\d.]+)")
 _UNITS_US: Final = {"ns": 1e-3, "µs": 1, "ms": 1e3, "s": 1e6, "m": 60e6, "h": 3_600e6}
@@ -113,15 +111,21 @@ async def watch_health(
     problems: MutableMapping[str, str],
     servers: MutableMapping[str, NatsServer],
     unreachable: Collection[str] = (),
+    *,
+    interval_s: float = 5.0,
 ) -> None:
     """Check all servers until cancelled, keeping a message in `problems` for each unhealthy one.
 
     `servers` gets the latest result for each, by host and port. Once an `unreachable` server
     responds, also check that it always syncs, and raise FatalBrokerError if it doesn't.
+    `interval_s` is the time between two checks of a server.
     """
     urls = [url.strip() for url in monitor_urls.split(",")]
     await asyncio.gather(
-        *(_watch(url, urls, problems, servers, syncs=url not in unreachable) for url in urls)
+        *(
+            _watch(url, urls, problems, servers, interval_s, syncs=url not in unreachable)
+            for url in urls
+        )
     )
 
 
@@ -130,6 +134,7 @@ async def _watch(
     urls: Collection[str],
     problems: MutableMapping[str, str],
     servers: MutableMapping[str, NatsServer],
+    interval_s: float,
     *,
     syncs: bool,
 ) -> None:
@@ -142,7 +147,7 @@ async def _watch(
         problem = await asyncio.to_thread(_diagnose, url.rstrip("/"), peers)
         if problem != problems.get(url):  # one late response is no outage
             if _LOST_MESSAGES in (problem or problems[url]):  # replicas differ while one lags
-                await asyncio.sleep(_CHECK_INTERVAL_S)
+                await asyncio.sleep(interval_s)
             problem = await asyncio.to_thread(_diagnose, url.rstrip("/"), peers)
         if problem is not None and problem != problems.get(url):
             event = "changed" if url in problems else "missing"
@@ -166,7 +171,7 @@ async def _watch(
         if peers and location.hostname:  # a single server has no watchdog
             fsync_us = await asyncio.to_thread(read_fsync_us, location.hostname, WATCHDOG_PORT)
         servers[location.netloc] = NatsServer(problem is None, disk, round_trips, fsync_us)
-        await asyncio.sleep(_CHECK_INTERVAL_S)
+        await asyncio.sleep(interval_s)
 
 
 def _diagnose(url: str, peers: Collection[str]) -> str | None:

@@ -16,6 +16,7 @@ from typing import Final
 import nats.errors
 
 from infra.broker.nats.buffer import OrderedBuffer, OverflowBudget
+from infra.broker.nats.limits import ConsumerLimits
 from infra.broker.nats.push_consumer import HEARTBEAT_S, PushConsumer, Restore
 from infra.broker.nats.streams import JetStreamApi, stored_message
 from infra.broker.nats.wire import Client
@@ -23,17 +24,12 @@ from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
 
 _log = logging.getLogger(__name__)
 
-_SILENCE_S: Final = 1.5
-"""A push consumer that sends no heartbeat for this long is replaced."""
 _FAILOVER_S: Final = 3 * HEARTBEAT_S
-"""The same limit if another server can take over. It bounds the delay of a rolling restart."""
+"""Replaces the longer `ConsumerLimits.silence_s` if another server can take over. It bounds the
+delay that a rolling restart causes.
+"""
 _HOLD_DOWN_S: Final = 3.0
-"""A new push consumer keeps the longer limit for this long, to spare overloaded servers."""
-_RETRY_S: Final = 0.2
-_LAG_S: Final = 1.0
-"""Tolerated lag behind the stream's leader, and the shortest interval between lag checks."""
-_LAG_CHECK_S_MAX: Final = 8.0
-"""The longest interval between lag checks, so an idle wallet's partitions don't keep NATS busy."""
+"""`_FAILOVER_S` applies only to push consumers older than this, to spare overloaded servers."""
 
 
 class NatsConsumer:
@@ -54,6 +50,7 @@ class NatsConsumer:
         stream: str,
         *,
         budget: OverflowBudget,
+        limits: ConsumerLimits,
         after: StoredMessage | None,
         restore: Restore | None,
         on_close: Callable[["NatsConsumer"], None],
@@ -61,13 +58,14 @@ class NatsConsumer:
         """Consume a stream that must not vanish or rewind, unless `restore` can recreate it."""
         self.stream = stream
         self._api = api
+        self._limits = limits
         self._message_now = message_now
         self._restore = restore
         self._on_close = on_close
         self._buffer = OrderedBuffer(
-            client, stream, budget, after=after, may_rewind=restore is not None
+            client, stream, budget, limits, after=after, may_rewind=restore is not None
         )
-        self._consumer = PushConsumer(client, api, stream, self._buffer)
+        self._consumer = PushConsumer(client, api, stream, self._buffer, limits)
         self._clock = asyncio.get_running_loop().time
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -129,7 +127,7 @@ class NatsConsumer:
         held_down_until_s = self._clock() + _HOLD_DOWN_S
         while True:
             may_fail_over = self._buffer.has_replicas and self._clock() > held_down_until_s
-            silence_s = _FAILOVER_S if may_fail_over else _SILENCE_S
+            silence_s = _FAILOVER_S if may_fail_over else self._limits.silence_s
             try:
                 async with asyncio.timeout_at(self._buffer.active_at_s + silence_s):
                     await self._buffer.needs_consumer.wait()
@@ -149,7 +147,7 @@ class NatsConsumer:
                 if self._restore is not None:
                     await self._restore()
                 if self._buffer.replicas_skipped:
-                    await asyncio.sleep(_RETRY_S)
+                    await asyncio.sleep(self._limits.retry_s)
                     # Raises JournalTruncatedError if the message was moved to the archive.
                     await self._message_now(self.stream, max(self._read_sequence, 1))
                     if self._buffer.gap_message:
@@ -165,7 +163,7 @@ class NatsConsumer:
                 if logged is not type(error):  # an outage is logged once, not five times a second
                     logged = type(error)
                     _log.warning("%s: can't be consumed now: %s", self.stream, error)
-                await asyncio.sleep(_RETRY_S)
+                await asyncio.sleep(self._limits.retry_s)
             else:
                 return
 
@@ -175,23 +173,23 @@ class NatsConsumer:
         nats-server repairs a stalled replica only after 30 s, and its consumers keep sending
         heartbeats until then. Checks back off exponentially while nothing is missing.
         """
-        pause_s = _LAG_S
+        pause_s = self._limits.lag_s
         while True:
             before = self._progress
             await asyncio.sleep(pause_s)
             is_due = self._consumer.is_created and not self._buffer.is_full
             if not is_due or self._progress != before:
-                pause_s = _LAG_S
+                pause_s = self._limits.lag_s
                 continue
             try:
                 leader_has_more = await self._leader_has_more()
             except BrokerError:  # no leader: replicas often lag after an election
-                pause_s = _LAG_S
+                pause_s = self._limits.lag_s
                 continue
             if not leader_has_more:
-                pause_s = min(2 * pause_s, _LAG_CHECK_S_MAX)
+                pause_s = min(2 * pause_s, self._limits.lag_check_s_max)
                 continue
-            await asyncio.sleep(_LAG_S)
+            await asyncio.sleep(self._limits.lag_s)
             if self._progress == before:
                 _log.warning("%s: this server's copy lags, reading another one", self.stream)
                 self.reset()
@@ -213,5 +211,7 @@ class NatsConsumer:
         """
         read = self._read_sequence
         body = {"seq": read + 1, "next_by_subj": ">"}
-        response = await self._api(f"STREAM.MSG.GET.{self.stream}", body, timeout_s=_LAG_S)
+        response = await self._api(
+            f"STREAM.MSG.GET.{self.stream}", body, timeout_s=self._limits.lag_s
+        )
         return stored_message(response, f"{self.stream} after {read}") is not None

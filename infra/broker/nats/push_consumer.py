@@ -12,6 +12,7 @@ import nats.errors
 from nats.aio.subscription import Subscription
 
 from infra.broker.nats.buffer import OrderedBuffer
+from infra.broker.nats.limits import ConsumerLimits
 from infra.broker.nats.streams import JetStreamApi
 from infra.broker.nats.wire import Client
 from infra.broker.port import BrokerError, NoResponseError
@@ -22,8 +23,6 @@ REQUEST_S: Final = 0.5
 """Timeout after which the request for a consumer is retried."""
 _ATTEMPTS_MAX: Final = 16
 """Attempts to create a consumer. At `REQUEST_S` each, they outlast an election."""
-_TIMEOUT_S: Final = 0.25
-_TIMEOUT_S_MAX: Final = 8.0
 _CONSUMER_EXISTS: Final = 10148
 """The cluster has accepted an earlier request for this consumer."""
 
@@ -62,19 +61,25 @@ class PushConsumer:
     """A succession of push consumers that fill one buffer, one at a time."""
 
     def __init__(
-        self, client: Client, api: JetStreamApi, stream: str, buffer: OrderedBuffer
+        self,
+        client: Client,
+        api: JetStreamApi,
+        stream: str,
+        buffer: OrderedBuffer,
+        limits: ConsumerLimits,
     ) -> None:
         """Deliver the stream's messages into the buffer."""
         self._client = client
         self._api = api
         self._stream = stream
         self._buffer = buffer
+        self._limits = limits
         self._name = client.new_inbox().rpartition(".")[2]
         self.count = 0
         """Consumers that were requested so far."""
         self.is_created = False
         """Whether the current consumer is believed to be delivering."""
-        self._timeout_s = _TIMEOUT_S
+        self._timeout_s = limits.activity_timeout_s
         """How long an accepted consumer may take to show activity."""
         self._subscription: Subscription | None = None
 
@@ -89,17 +94,18 @@ class PushConsumer:
         retry. A server whose disk has failed still accepts messages in memory, but creates no
         consumer, so the stream is discarded once the backoff has reached its limit.
         """
+        timeout_s_max = self._limits.activity_timeout_s_max
         self.is_created = False
         while not await self._create():
             await self.unsubscribe()
-            was_last_attempt = self._timeout_s >= _TIMEOUT_S_MAX
-            self._timeout_s = min(2 * self._timeout_s, _TIMEOUT_S_MAX)
+            was_last_attempt = self._timeout_s >= timeout_s_max
+            self._timeout_s = min(2 * self._timeout_s, timeout_s_max)
             if restore is not None:
-                has_longest_timeout = self._timeout_s >= _TIMEOUT_S_MAX
+                has_longest_timeout = self._timeout_s >= timeout_s_max
                 await restore(discard=has_longest_timeout)
             if was_last_attempt:
                 raise NoResponseError(f"{self._stream} can't be consumed: no server delivers it")
-        self._timeout_s = _TIMEOUT_S
+        self._timeout_s = self._limits.activity_timeout_s
         self.is_created = True
 
     async def _create(self) -> bool:

@@ -22,8 +22,6 @@ from contracts.subjects import (
 )
 from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
 
-API_TIMEOUT_S: Final = 5.0
-
 SERVER_VERSION_MIN: Final = (2, 12)
 CLUSTERED_SERVER_VERSION_MIN: Final = (2, 15, 1)
 """Older servers may keep placing a new queue on a dead server, for three minutes."""

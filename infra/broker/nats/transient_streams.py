@@ -20,9 +20,9 @@ from contracts.limits import PARTITION_COUNT_MAX
 from contracts.partitions import all_partitions
 from contracts.subjects import LEASES_STREAM, SLOT_MAP_SUBJECT, WALLET_STREAM, queue_stream
 from contracts.versions import Version
+from infra.broker.nats.limits import API_TIMEOUT_S
 from infra.broker.nats.messages import NatsMessages
 from infra.broker.nats.streams import (
-    API_TIMEOUT_S,
     checked_info,
     ensure_stream,
     is_missing,

@@ -8,10 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from infra.broker.nats import broker as nats_broker
-from infra.broker.nats import messages, monitoring, ordered_consumer
+from infra.broker.nats import monitoring
 from infra.broker.nats.broker import NatsBroker
-from infra.broker.nats.messages import NatsMessages
 from infra.broker.port import Broker
 from tests.connections import DEADLINE_S
 from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect, over_nats
@@ -19,13 +17,8 @@ from tests.infra.broker.nats.journal_replicas import WHOLE, Replicas
 
 
 @pytest.fixture(autouse=True)
-def _timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let requests wait for a slow server. Services would soon give up, and retry."""
-    defaults = NatsMessages.api.__kwdefaults__
-    assert defaults is not None
-    monkeypatch.setitem(defaults, "timeout_s", DEADLINE_S)
-    monkeypatch.setattr(messages, "API_TIMEOUT_S", DEADLINE_S)
-    monkeypatch.setattr(nats_broker, "_OFFER_TIMEOUT_S", DEADLINE_S)
+def _monitoring_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let requests to monitoring endpoints wait for a slow server. Services would retry."""
     monkeypatch.setattr(monitoring, "_TIMEOUT_S", DEADLINE_S)
 
 
@@ -65,9 +58,8 @@ async def connect(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
 
 
 @pytest.fixture
-async def replicas(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Replicas]:
+async def replicas(tmp_path: Path) -> AsyncIterator[Replicas]:
     """A journal of five messages, and a complete replica of it."""
-    monkeypatch.setattr(ordered_consumer, "_RETRY_S", 0.0)
     async with over_nats(tmp_path) as connect:
         broker = await connect()
         assert isinstance(broker, NatsBroker)

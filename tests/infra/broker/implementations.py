@@ -13,9 +13,10 @@ from typing import Final
 from nats.aio.client import Client
 
 from infra.broker.nats.broker import NatsBroker
+from infra.broker.nats.limits import ConnectionLimits
 from infra.broker.port import Broker
 from simulation.broker.broker import MemoryServer
-from tests.connections import DEADLINE_S, connected
+from tests.connections import DEADLINE_S, PATIENT, connected
 from tests.single_server import single_server
 
 Connect = Callable[[], Awaitable[Broker]]
@@ -70,12 +71,14 @@ async def in_network_model(_folder: Path) -> AsyncIterator[Connect]:
 
 
 @asynccontextmanager
-async def over_nats(folder: Path) -> AsyncIterator[Connect]:
+async def over_nats(folder: Path, limits: ConnectionLimits = PATIENT) -> AsyncIterator[Connect]:
     with single_server(folder / "nats", syncs_always=False) as server:
         async with AsyncExitStack() as connections:
 
             async def connect() -> NatsBroker:
-                connecting = connected(server.url, "proxy", append_timeout_s=DEADLINE_S)
+                connecting = connected(
+                    server.url, "proxy", limits=limits, append_timeout_s=DEADLINE_S
+                )
                 return await connections.enter_async_context(connecting)
 
             yield connect

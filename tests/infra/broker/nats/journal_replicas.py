@@ -7,10 +7,12 @@ chance decides which copy a consumer reads. Here the test decides.
 import asyncio
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.buffer import OverflowBudget
+from infra.broker.nats.limits import API_TIMEOUT_S, ConsumerLimits
 from infra.broker.nats.ordered_consumer import NatsConsumer
-from infra.broker.nats.streams import API_TIMEOUT_S
 from infra.broker.port import NoResponseError
 from tests.connections import DEADLINE_S
 from tests.infra.broker.sample_journal import JOURNAL, append
@@ -37,8 +39,13 @@ class Replicas:
         """Messages that a new consumer delivers before its creation is acknowledged."""
         self.budget = OverflowBudget()
         self.broker = broker
+        self._limits = ConsumerLimits(retry_s=0)
         self._consumer: NatsConsumer | None = None
         self._readers: dict[str, str] = {}
+
+    def set_limits(self, **changes: float) -> None:
+        """Change fields of the `ConsumerLimits` that `consume` passes to its consumer."""
+        self._limits = replace(self._limits, **changes)
 
     async def append(self, last: int) -> None:
         await append(self.broker, b"frame", last)
@@ -113,6 +120,7 @@ class Replicas:
             self.broker._message_now,  # noqa: SLF001  # likewise
             JOURNAL,
             budget=self.budget,
+            limits=self._limits,
             after=None,
             restore=None,
             on_close=lambda _: None,

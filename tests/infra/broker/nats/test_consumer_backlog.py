@@ -2,17 +2,15 @@
 
 import pytest
 
-from infra.broker.nats import buffer as nats_buffer
-from infra.broker.nats import ordered_consumer
 from tests.infra.broker.nats.journal_replicas import WHOLE, Replicas, read
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
 async def test_unread_messages_are_bounded_however_often_a_consumer_is_replaced(
-    replicas: Replicas, monkeypatch: pytest.MonkeyPatch
+    replicas: Replicas,
 ) -> None:
-    monkeypatch.setattr(nats_buffer, "_BUFFERED_BYTES_MAX", 2 * len(b"frame"))
+    replicas.set_limits(buffered_bytes_max=2 * len(b"frame"))
     consumer = await replicas.consume(WHOLE)
     replicas.responses_after = 2
     for made in (2, 3, 4):
@@ -24,19 +22,16 @@ async def test_unread_messages_are_bounded_however_often_a_consumer_is_replaced(
     await consumer.close()
 
 
-async def test_a_full_buffer_does_not_count_as_a_silent_consumer(
-    replicas: Replicas, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_full_buffer_does_not_count_as_a_silent_consumer(replicas: Replicas) -> None:
     """Heartbeats are held back too. A second consumer shows that enough time has passed."""
     other = Replicas(replicas.broker)
+    for each in (replicas, other):
+        each.set_limits(buffered_bytes_max=5 * len(b"frame"), silence_s=0.05)
     replicas.responses_after = 5
     consumer = await replicas.consume(WHOLE)
+    consumer.reset()
     also = await other.consume(WHOLE)
     assert await read(also, 5) == [1, 2, 3, 4, 5]
-    monkeypatch.setattr(nats_buffer, "_BUFFERED_BYTES_MAX", 5 * len(b"frame"))
-    monkeypatch.setattr(ordered_consumer, "_SILENCE_S", 0.05)
-    consumer.reset()
-    also.reset()
     await other.until_created(6)
     assert replicas.read == 2 * [WHOLE]
     await consumer.close()
@@ -44,9 +39,9 @@ async def test_a_full_buffer_does_not_count_as_a_silent_consumer(
 
 
 async def test_messages_beyond_the_budget_of_the_process_are_dropped_and_read_again(
-    replicas: Replicas, monkeypatch: pytest.MonkeyPatch
+    replicas: Replicas,
 ) -> None:
-    monkeypatch.setattr(nats_buffer, "_BUFFERED_BYTES_MAX", 2 * len(b"frame"))
+    replicas.set_limits(buffered_bytes_max=2 * len(b"frame"))
     replicas.budget.bytes_left = one_message = 500
     replicas.responses_after = 2
     consumer = await replicas.consume(WHOLE)

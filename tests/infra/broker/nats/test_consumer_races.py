@@ -5,6 +5,7 @@ import json
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from contracts.subjects import (
     LEADER_ELECTED,
@@ -13,11 +14,10 @@ from contracts.subjects import (
     journal_subject,
     queue_stream,
 )
-from infra.broker.nats import ordered_consumer
-from infra.broker.nats import push_consumer as nats_consumer
 from infra.broker.nats.broker import NatsBroker
+from infra.broker.nats.limits import ConsumerLimits
 from infra.broker.port import BrokerError, NoResponseError
-from tests.connections import DEADLINE_S
+from tests.connections import DEADLINE_S, PATIENT
 from tests.infra.broker.implementations import over_nats
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
@@ -40,11 +40,11 @@ async def test_a_new_consumer_of_a_queue_continues_after_the_last_message(tmp_pa
 
 
 async def test_a_queue_with_a_new_leader_is_read_from_its_start_if_it_lost_messages(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path,
 ) -> None:
     """Its consumer would wait until the old sequences are reached again."""
-    monkeypatch.setattr(ordered_consumer, "_SILENCE_S", 1_000)
-    async with over_nats(tmp_path) as connect:
+    limits = replace(PATIENT, consumer=ConsumerLimits(silence_s=1_000))
+    async with over_nats(tmp_path, limits) as connect:
         broker = await connect()
         assert isinstance(broker, NatsBroker)
         await broker.ensure_streams(1)
@@ -111,9 +111,8 @@ async def test_consumer_creation_backs_off_and_finally_gives_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise overloaded servers would never recover."""
-    monkeypatch.setattr(nats_consumer, "_TIMEOUT_S", 0.01)
-    monkeypatch.setattr(nats_consumer, "_TIMEOUT_S_MAX", 0.08)
-    async with over_nats(tmp_path) as connect:
+    quick = ConsumerLimits(activity_timeout_s=0.01, activity_timeout_s_max=0.08)
+    async with over_nats(tmp_path, replace(PATIENT, consumer=quick)) as connect:
         broker = await connect()
         assert isinstance(broker, NatsBroker)
         await broker.ensure_streams(1)

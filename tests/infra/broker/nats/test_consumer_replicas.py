@@ -2,8 +2,6 @@
 
 import pytest
 
-from infra.broker.nats import buffer as nats_buffer
-from infra.broker.nats import ordered_consumer
 from infra.broker.nats.ordered_consumer import NatsConsumer
 from infra.broker.nats.push_consumer import HEARTBEAT_S
 from infra.broker.port import FatalBrokerError
@@ -21,10 +19,10 @@ async def test_a_replica_with_a_gap_is_abandoned_for_another(replicas: Replicas)
 
 
 async def test_late_messages_from_an_abandoned_replica_are_ignored(
-    replicas: Replicas, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    replicas: Replicas, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The old consumer delivers messages after the gap, and a heartbeat, until it is dropped."""
-    monkeypatch.setattr(ordered_consumer, "_RETRY_S", 1.5 * HEARTBEAT_S)
+    replicas.set_limits(retry_s=1.5 * HEARTBEAT_S)
     await replicas.make("GAP", 3)
     consumer = await replicas.consume("GAP", WHOLE, "GAP")
     assert await read(consumer, 2) == [1, 2]
@@ -44,11 +42,9 @@ async def test_a_replica_without_its_first_messages_is_abandoned(replicas: Repli
     await consumer.close()
 
 
-async def test_replicas_with_different_gaps_together_yield_all_messages(
-    replicas: Replicas, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_replicas_with_different_gaps_together_yield_all_messages(replicas: Replicas) -> None:
     """The attempt count is reset for each gap."""
-    monkeypatch.setattr(nats_buffer, "_REPLICA_ATTEMPTS_MAX", 2)
+    replicas.set_limits(replica_attempts_max=2)
     for lost in (2, 3, 4):
         await replicas.make(f"WITHOUT_{lost}", lost)
     consumer = await replicas.consume("WITHOUT_2", "WITHOUT_3", "WITHOUT_4", "WITHOUT_2")
@@ -56,10 +52,8 @@ async def test_replicas_with_different_gaps_together_yield_all_messages(
     await consumer.close()
 
 
-async def test_a_message_that_no_replica_has_fails_the_consumer(
-    replicas: Replicas, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(nats_buffer, "_REPLICA_ATTEMPTS_MAX", 3)
+async def test_a_message_that_no_replica_has_fails_the_consumer(replicas: Replicas) -> None:
+    replicas.set_limits(replica_attempts_max=3)
     await replicas.make("GAP", 3, 4)
     consumer = await replicas.consume("GAP")
     assert await read(consumer, 2) == [1, 2]
@@ -118,10 +112,10 @@ async def test_a_replica_without_the_last_read_message_is_abandoned(
 
 @pytest.mark.parametrize("lost", LACKING.values(), ids=LACKING)
 async def test_a_read_message_that_every_replica_has_lost_fails_the_consumer(
-    replicas: Replicas, monkeypatch: pytest.MonkeyPatch, lost: tuple[int, ...]
+    replicas: Replicas, lost: tuple[int, ...]
 ) -> None:
     """Otherwise messages of another history would be read as the same journal."""
-    monkeypatch.setattr(nats_buffer, "_REPLICA_ATTEMPTS_MAX", 3)
+    replicas.set_limits(replica_attempts_max=3)
     await make_lacking(replicas, lost)
     consumer = await consume_first_four(replicas, "LACKING")
     with pytest.raises(

@@ -21,11 +21,11 @@ from contracts.subjects import (
 )
 from ewallet.cli.operator import connection as command
 from infra.broker.nats.broker import NatsBroker
-from infra.broker.nats.streams import API_TIMEOUT_S, NO_MESSAGE
+from infra.broker.nats.streams import NO_MESSAGE
 from infra.broker.port import APPEND_S_MAX, AppendTimeoutError, BrokerError, NoResponseError
 from infra.broker.slot_map import read_slot_map
 from proxy.access.keys import make_key, read_keys
-from tests.connections import connected
+from tests.connections import connected_patiently
 from tests.nats_cluster import RETRY_S, SERVERS, NatsCluster, clustered, leader_of
 from writer.bootstrap import provide
 
@@ -52,7 +52,7 @@ async def leader(cluster: NatsCluster) -> int:
     """The number of the server that leads the journal, while all servers run."""
     await asyncio.to_thread(cluster.restore)
     urls = ",".join(cluster.nats_urls("writer"))
-    async with connected(urls, replicas=SERVERS) as broker:
+    async with connected_patiently(urls, replicas=SERVERS) as broker:
         await provide(broker, 1)
         await append(broker, b"0")
         return await leader_of(STREAM, broker)
@@ -65,7 +65,7 @@ async def broker(
     """A connection to the other servers, with a timeout for appends."""
     urls = [url for number, url in enumerate(cluster.nats_urls("writer")) if number != leader]
     options = {"replicas": SERVERS, "append_timeout_s": request.param}
-    async with connected(",".join(urls), **options) as broker:
+    async with connected_patiently(",".join(urls), **options) as broker:
         yield broker
 
 
@@ -129,10 +129,8 @@ async def test_an_append_to_a_lost_leader_times_out_and_the_new_leader_accepts_t
 
 
 async def test_a_command_reads_and_writes_through_an_election(
-    cluster: NatsCluster, broker: NatsBroker, monkeypatch: pytest.MonkeyPatch
+    cluster: NatsCluster, broker: NatsBroker
 ) -> None:
-    # A write may still be routed to the killed server, and must time out early enough for a retry.
-    monkeypatch.setattr("infra.broker.nats.messages.API_TIMEOUT_S", API_TIMEOUT_S)
     key = make_key("a", [], key_id="a", secret="", now_s=1, expires_at=None)[1]
     last, lost = await broker.last_sequence(STREAM), await leader_of(WALLET_STREAM, broker)
     urls = [url for number, url in enumerate(cluster.nats_urls("writer")) if number != lost]

@@ -24,13 +24,10 @@ async def until(holds: Callable[[], bool]) -> None:
             await asyncio.sleep(0.01)
 
 
-async def test_an_unresponsive_server_is_reported_until_it_recovers(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(monitoring, "_CHECK_INTERVAL_S", 0.01)
+async def test_an_unresponsive_server_is_reported_until_it_recovers(tmp_path: Path) -> None:
     with single_server(tmp_path / "store") as (_, url):
         problems = {url: "It was away."}
-        watching = asyncio.create_task(watch_health(url, problems, {}))
+        watching = asyncio.create_task(watch_health(url, problems, {}, interval_s=0.01))
         await until(lambda: not problems)
     await until(lambda: "is not responding" in problems.get(url, ""))
     watching.cancel()
@@ -60,16 +57,15 @@ async def test_a_server_with_jetstream_disabled_is_reported_with_its_error() -> 
 
 
 async def test_a_server_that_lost_messages_is_unhealthy_and_counted_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, new_faults: Callable[[], Counter[str]]
+    tmp_path: Path, new_faults: Callable[[], Counter[str]]
 ) -> None:
-    monkeypatch.setattr(monitoring, "_CHECK_INTERVAL_S", 0.01)
     store, servers = tmp_path / "store", dict[str, NatsServer]()
     await asyncio.to_thread(
         write_journal, store, 0, FRAMES, settings={"deny_delete": False}, delete=2
     )
     with single_server(store) as (url, monitor_url):
         async with connected(url):
-            watching = asyncio.create_task(watch_health(monitor_url, {}, servers))
+            watching = asyncio.create_task(watch_health(monitor_url, {}, servers, interval_s=0.01))
             for _ in range(3):
                 servers.clear()
                 await until(lambda: any(each.disk for each in servers.values()))

@@ -7,14 +7,15 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from contracts.subjects import journal_stream, queue_stream
 from ewallet.cli.operator import connection as command
-from infra.broker.nats import broker as nats_broker
 from infra.broker.nats.broker import NatsBroker
+from infra.broker.nats.limits import ConnectionLimits
 from infra.broker.port import BrokerError, NoResponseError
 from tests.client.relay import Relay, run_relay
-from tests.connections import DEADLINE_S, connected
+from tests.connections import DEADLINE_S, PATIENT, connected, connected_patiently
 from tests.infra.broker.implementations import over_nats
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
@@ -25,6 +26,8 @@ CONNECTIONS = 20
 RETRY_S = 0.01
 ITERATIONS = 60
 """More iterations of the event loop than a reconnect takes."""
+NO_BACKOFF = replace(PATIENT, reconnect_pause_s=0)
+"""Makes the progress of a reconnect depend on loop iterations rather than time."""
 
 
 @asynccontextmanager
@@ -49,7 +52,7 @@ def urls(relays: list[Relay]) -> str:
 
 async def test_after_a_loss_another_server_is_tried_first(tmp_path: Path) -> None:
     """A paused server does not respond, and each attempt takes seconds."""
-    async with lines(tmp_path, 2) as relays, connected(urls(relays)):
+    async with lines(tmp_path, 2) as relays, connected_patiently(urls(relays)):
         used, spare = sorted(relays, key=lambda each: -each.accepted)
         for _ in range(LOSSES):
             await lose(used, spare)
@@ -59,7 +62,7 @@ async def test_after_a_loss_another_server_is_tried_first(tmp_path: Path) -> Non
 async def test_connections_are_spread_over_the_servers(tmp_path: Path) -> None:
     async with lines(tmp_path, 2) as relays:
         for _ in range(CONNECTIONS):
-            async with connected(urls(relays)):
+            async with connected_patiently(urls(relays)):
                 pass
         assert all(each.accepted for each in relays)
 
@@ -68,18 +71,18 @@ async def test_a_closed_connection_is_not_logged_as_lost(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Otherwise that is the last line in the log of each process that was stopped."""
-    async with lines(tmp_path, 1) as relays, connected(urls(relays)):
+    async with lines(tmp_path, 1) as relays, connected_patiently(urls(relays)):
         pass
     assert "is lost" not in caplog.text
 
 
 async def test_identical_connection_errors_are_logged_once(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     """There are ten in a second."""
-    monkeypatch.setattr(nats_broker, "_CONNECT_TIMEOUT_S", 1.0)
+    limits = ConnectionLimits(connect_timeout_s=1.0)
     with pytest.raises(BrokerError, match="Start the wallet or its NATS servers"):
-        await NatsBroker.connect("nats://127.0.0.1:1", name="test", role="writer")
+        await NatsBroker.connect("nats://127.0.0.1:1", name="test", role="writer", limits=limits)
     assert caplog.text.count("ConnectionRefusedError") == 1
 
 
@@ -97,7 +100,7 @@ async def lose(used: Relay, spare: Relay) -> None:
 
 async def test_a_consumer_closed_while_disconnected_stays_closed(tmp_path: Path) -> None:
     """Otherwise its consumer would live as long as the connection."""
-    async with lines(tmp_path, 1) as (relay,), connected(urls([relay])) as broker:
+    async with lines(tmp_path, 1) as (relay,), connected_patiently(urls([relay])) as broker:
         subscribed = broker._client._subs  # noqa: SLF001  # the server reports only counts
         kept = await broker.consume(queue_stream(0), after=None, may_rewind=True)
         before = len(subscribed)
@@ -112,12 +115,6 @@ async def test_a_consumer_closed_while_disconnected_stays_closed(tmp_path: Path)
             relay.is_silent = False
             await broker.connected()
         await kept.close()
-
-
-@pytest.fixture
-def _no_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Reconnect without backoff, so that progress depends on loop iterations rather than time."""
-    monkeypatch.setattr(nats_broker, "_RECONNECT_WAIT_S", 0)
 
 
 async def cut_and_advance(relay: Relay, iterations: int) -> None:
@@ -136,11 +133,11 @@ def tasks_of(owner: object) -> list[asyncio.Task[object]]:
     ]
 
 
-@pytest.mark.usefixtures("_no_backoff", "_no_logged_errors")
+@pytest.mark.usefixtures("_no_logged_errors")
 async def test_closing_at_any_point_of_a_reconnect_leaves_nothing_running(tmp_path: Path) -> None:
     async with lines(tmp_path, 1) as (relay,):
         for iterations in range(ITERATIONS):
-            async with connected(urls([relay])) as broker:
+            async with connected(urls([relay]), limits=NO_BACKOFF) as broker:
                 client = broker._client  # noqa: SLF001  # `broker.close` would flush first
                 assert tasks_of(client)
                 await cut_and_advance(relay, iterations)
@@ -150,13 +147,13 @@ async def test_closing_at_any_point_of_a_reconnect_leaves_nothing_running(tmp_pa
                 assert not broker.is_connected
 
 
-@pytest.mark.usefixtures("_no_backoff", "_no_logged_errors")
+@pytest.mark.usefixtures("_no_logged_errors")
 async def test_a_connection_recovers_from_a_loss_at_any_point_of_a_reconnect(
     tmp_path: Path,
 ) -> None:
     async with (
         lines(tmp_path, 1) as (relay,),
-        connected(urls([relay]), reconnect_timeout_s=DEADLINE_S) as broker,
+        connected(urls([relay]), limits=NO_BACKOFF, reconnect_timeout_s=DEADLINE_S) as broker,
     ):
         for iterations in range(ITERATIONS):
             await cut_and_advance(relay, iterations)
@@ -166,7 +163,7 @@ async def test_a_connection_recovers_from_a_loss_at_any_point_of_a_reconnect(
 
 @pytest.mark.usefixtures("_no_logged_errors")
 async def test_a_cancelled_flush_does_not_break_the_connection(tmp_path: Path) -> None:
-    async with lines(tmp_path, 1) as (relay,), connected(urls([relay])) as broker:
+    async with lines(tmp_path, 1) as (relay,), connected_patiently(urls([relay])) as broker:
         flush = asyncio.create_task(broker._client.flush())  # noqa: SLF001  # as in a reconnect
         await asyncio.sleep(0)
         flush.cancel()
@@ -177,7 +174,7 @@ async def test_a_command_waits_for_a_lost_connection_and_a_service_does_not(tmp_
     async with (
         lines(tmp_path, 1) as (relay,),
         command.connected("test", {"nats_url": urls([relay])}) as command_broker,
-        connected(urls([relay])) as service_broker,
+        connected_patiently(urls([relay])) as service_broker,
     ):
         relay.is_silent = True
         relay.cut()
@@ -198,7 +195,7 @@ async def test_a_command_waits_for_a_lost_connection_and_a_service_does_not(tmp_
 async def test_a_request_fails_if_the_connection_stays_down(tmp_path: Path) -> None:
     async with (
         lines(tmp_path, 1) as (relay,),
-        connected(urls([relay]), reconnect_timeout_s=RETRY_S) as broker,
+        connected_patiently(urls([relay]), reconnect_timeout_s=RETRY_S) as broker,
     ):
         relay.is_silent = True
         relay.cut()
@@ -212,7 +209,7 @@ async def test_a_stall_of_the_process_does_not_use_up_the_retries_of_a_request(
     timeout_s = 8
     async with (
         lines(tmp_path, 1) as (relay,),
-        connected(urls([relay]), reconnect_timeout_s=DEADLINE_S) as broker,
+        connected_patiently(urls([relay]), reconnect_timeout_s=DEADLINE_S) as broker,
     ):
         relay.is_silent = True
         request = asyncio.create_task(broker.api("INFO", timeout_s=timeout_s))

@@ -6,20 +6,18 @@ from pathlib import Path
 
 import pytest
 
-from infra.broker.nats import broker as nats_broker
 from infra.broker.nats.broker import NatsBroker
+from infra.broker.nats.limits import ConnectionLimits
 from infra.broker.port import BrokerError, FatalBrokerError
 from tests.certificates import make_certificate
-from tests.connections import connected
+from tests.connections import connected_patiently
 from tests.nats_cluster import SERVERS, clustered
 from writer.bootstrap import provide
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
-async def test_a_cluster_rotates_its_certificates_without_downtime(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_cluster_rotates_its_certificates_without_downtime(tmp_path: Path) -> None:
     used, new = make_certificate(tmp_path), make_certificate(tmp_path, "new")
     old = tmp_path / "old.pem"
     old.write_bytes(used.certificate.read_bytes())
@@ -32,7 +30,7 @@ async def test_a_cluster_rotates_its_certificates_without_downtime(
         urls = ",".join(cluster.nats_urls("writer"))
 
         def trusting(ca_file: Path) -> AbstractAsyncContextManager[NatsBroker]:
-            return connected(urls, replicas=SERVERS, ca_file=str(ca_file))
+            return connected_patiently(urls, replicas=SERVERS, ca_file=str(ca_file))
 
         async with trusting(old) as broker:
             await provide(broker, 1)  # on three servers, so these speak to each other
@@ -40,14 +38,16 @@ async def test_a_cluster_rotates_its_certificates_without_downtime(
             cluster.reload()
             async with trusting(new.certificate):
                 await broker.ensure_streams(1)
-        monkeypatch.setattr(nats_broker, "_CONNECT_TIMEOUT_S", 2.0)
+        limits = ConnectionLimits(connect_timeout_s=2.0)
         with pytest.raises(BrokerError, match="CERTIFICATE_VERIFY_FAILED"):
-            await NatsBroker.connect(urls, name="test", role="writer", ca_file=str(old))
+            await NatsBroker.connect(
+                urls, name="test", role="writer", ca_file=str(old), limits=limits
+            )
 
 
-async def test_a_server_without_tls_gets_no_password(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_server_without_tls_gets_no_password() -> None:
     """An on-path attacker could otherwise pretend that the server has no certificate."""
-    monkeypatch.setattr(nats_broker, "_CONNECT_TIMEOUT_S", 0.5)
+    limits = ConnectionLimits(connect_timeout_s=0.5)
     connections = []
 
     def pretend(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -58,7 +58,7 @@ async def test_a_server_without_tls_gets_no_password(monkeypatch: pytest.MonkeyP
         port = server.sockets[0].getsockname()[1]
         with pytest.raises(BrokerError, match="offers no TLS"):
             await NatsBroker.connect(
-                f"tls://writer:secret@127.0.0.1:{port}", name="test", role="writer"
+                f"tls://writer:secret@127.0.0.1:{port}", name="test", role="writer", limits=limits
             )
         for reader, writer in connections:
             assert await reader.read() == b""
