@@ -31,7 +31,7 @@ from proxy.config import ProxySettings, TraceSettings, read_proxy_settings
 from proxy.gateway.gateway import Gateway
 from proxy.http.app import App
 from proxy.http.certificate import read_certificate
-from proxy.http.port import HANDSHAKES_MAX, listen
+from proxy.http.port import HANDSHAKE_LIMITS, listen
 from proxy.http.server import HttpServer
 from proxy.live.watches import Watches
 from proxy.metrics.exporter import Exporter
@@ -93,7 +93,7 @@ async def _serve(
         idle_timeout_s=settings.idle_timeout_s,
         tracer=tracer,
     )
-    raise_open_file_limit(app.connections_max + HANDSHAKES_MAX)
+    raise_open_file_limit(app.connections_max + HANDSHAKE_LIMITS.pending_max)
     server = HttpServer(app)
     await broker.serve(status_subject("proxy"), app.exporter.respond)
     async with asyncio.TaskGroup() as tasks:

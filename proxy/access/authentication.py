@@ -53,8 +53,12 @@ where a newline would allow header injection.
 class Authenticator:
     """Authenticates clients. If `is_off`, every request is allowed."""
 
-    def __init__(self, *, is_off: bool = False, tokens: "Tokens | None" = None) -> None:
+    def __init__(
+        self, *, is_off: bool = False, tokens: "Tokens | None" = None, refresh_s: float = REFRESH_S
+    ) -> None:
+        """`refresh_s` is the interval at which `run` reloads the API keys."""
         self.is_off = is_off
+        self._refresh_s = refresh_s
         self._tokens = tokens
         self._by_digest: dict[str, Identity] = {}
         self._key_ids: frozenset[str] = frozenset()
@@ -116,7 +120,7 @@ class Authenticator:
         if self._next_reload is not None:
             self._reload_wanted.set()
             with suppress(TimeoutError):
-                async with asyncio.timeout(RELOAD_PAUSE_S + 2 * REFRESH_S):
+                async with asyncio.timeout(RELOAD_PAUSE_S + 2 * self._refresh_s):
                     await self._next_reload.wait()
 
     def is_current(self, identity: Identity) -> bool:
@@ -164,12 +168,12 @@ class Authenticator:
         while True:
             await asyncio.sleep(RELOAD_PAUSE_S)
             with suppress(TimeoutError):
-                async with asyncio.timeout(REFRESH_S - RELOAD_PAUSE_S):
+                async with asyncio.timeout(self._refresh_s - RELOAD_PAUSE_S):
                     await self._reload_wanted.wait()
             self._reload_wanted.clear()
             reloaded, self._next_reload = self._next_reload, asyncio.Event()
             with suppress(BrokerError, TimeoutError):
-                async with asyncio.timeout(REFRESH_S):
+                async with asyncio.timeout(self._refresh_s):
                     await self.load_keys(broker)
             known = self._cache.items()
             self._cache = {

@@ -8,6 +8,7 @@ import asyncio
 import logging
 import ssl
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
@@ -68,20 +69,29 @@ class JwksError(Exception):
 class Tokens:
     """Verifies tokens against the keys of their issuer."""
 
-    def __init__(self, settings: TokenSettings) -> None:
+    def __init__(
+        self,
+        settings: TokenSettings,
+        *,
+        pause_s: float = PAUSE_S,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        """`clock` returns seconds, and times only the pause between reloads."""
         self._settings = settings
+        self._pause_s = pause_s
+        self._clock = clock
         self.keys: dict[str, SigningKey] = {}
         """The issuer's keys by fingerprint. A `kid` won't do, because issuers may reuse one."""
         self.load_error: str | None = "the first attempt is still running"
         """Why the latest attempt to load the keys failed; None if it succeeded."""
-        self._loaded_at = -PAUSE_S
+        self._loaded_at = -pause_s
         self._loading = asyncio.Lock()
 
     async def run(self) -> None:
         """Reload the issuer's keys periodically, and sooner after a failure."""
         while True:
             await self._refresh()
-            await asyncio.sleep(REFRESH_S if self.load_error is None else PAUSE_S)
+            await asyncio.sleep(REFRESH_S if self.load_error is None else self._pause_s)
 
     async def verify(self, token: str) -> Identity:
         """Return the identity in a token. Raise Problem if the token can't be verified."""
@@ -154,9 +164,9 @@ class Tokens:
         return [item.removeprefix(prefix) for item in granted if item.startswith(prefix)]
 
     async def _refresh(self) -> None:
-        """Reload the keys, at most once in PAUSE_S. If that fails, keep the known ones."""
+        """Reload the keys, at most once in `pause_s`. If that fails, keep the known ones."""
         async with self._loading:
-            if time.monotonic() - self._loaded_at < PAUSE_S:
+            if self._clock() - self._loaded_at < self._pause_s:
                 return
             try:
                 self.keys, self.load_error = keys_in(await _read(self._settings.keys)), None
@@ -167,7 +177,7 @@ class Tokens:
                     " https_proxy. Keys that were loaded earlier stay valid.",
                     error,
                 )
-            self._loaded_at = time.monotonic()
+            self._loaded_at = self._clock()
 
 
 def keys_in(document: bytes) -> dict[str, SigningKey]:

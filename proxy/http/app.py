@@ -45,6 +45,12 @@ class App(Struct, eq=False, dict=True):
     """Time limit from connecting, or from the last response, to the end of the next headers."""
     body_timeout_s: float = 10.0
     """Time limit from the end of the headers to the end of the body."""
+    send_timeout_s: float = 10.0
+    """How long a client with a full receive window may stall before it is disconnected."""
+    linger_s: float = 2.0
+    """Lingering close: how long the server discards the rest of a request after responding to it.
+    Closing earlier could keep the client from reading the response.
+    """
     now_ms: Callable[[], int] = unix_ms
     """Returns the current time in Unix milliseconds."""
     meter: MetricsSampler = field(default_factory=MetricsSampler)

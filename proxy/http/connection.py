@@ -246,6 +246,11 @@ class Connection(web.RequestHandler):
             self._quota.connections.release()
             self._quota = None
 
+    @property
+    def send_timeout_s(self) -> float:
+        """How long the client may stall before it has read the next chunk of a response."""
+        return self.app.send_timeout_s
+
     def sending(self, size: int) -> AbstractContextManager[None]:
         """Count bytes against the send backlog of this connection's caller. It must be open."""
         assert self.transport is not None

@@ -13,6 +13,8 @@ from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
+from msgspec import Struct
+
 from proxy.http.certificate import Certificate
 from proxy.http.server import HttpServer
 
@@ -28,30 +30,41 @@ spare file descriptor until it is rejected.
 _ACCEPT_RETRY_S: Final = 0.1
 """How long accepting pauses when the process is out of file descriptors or memory."""
 
-HANDSHAKES_MAX: Final = 1_000
-"""Limit on concurrent TLS handshakes. Beyond it, the oldest one is aborted."""
-
-HANDSHAKE_S: Final = 10.0
-
 _TLS_SHUTDOWN_TIMEOUT_S: Final = 10.0
 """Time limit for a closing connection to flush its data and complete the TLS shutdown."""
 
-_DRAIN_HANDSHAKES_S: Final = 0.2
-"""How long shutdown waits for pending handshakes."""
+
+class HandshakeLimits(Struct, frozen=True, kw_only=True):
+    """The limits on a port's TLS handshakes."""
+
+    pending_max: int = 1_000
+    """Limit on concurrent handshakes. Beyond it, the oldest one is aborted."""
+    timeout_s: float = 10.0
+    drain_s: float = 0.2
+    """How long shutdown waits for pending handshakes."""
+
+
+HANDSHAKE_LIMITS: Final = HandshakeLimits()
 
 
 class Handshakes:
     """Performs the TLS handshake on accepted connections, then hands them to `serve`."""
 
-    def __init__(self, serve: Callable[[], asyncio.BaseProtocol], certificate: Certificate) -> None:
+    def __init__(
+        self,
+        serve: Callable[[], asyncio.BaseProtocol],
+        certificate: Certificate,
+        limits: HandshakeLimits,
+    ) -> None:
         self._serve = serve
         self._certificate = certificate
+        self._limits = limits
         self._tasks: dict[asyncio.Task[None], None] = {}
         """Pending handshakes, oldest first."""
 
     def begin(self, client: socket.socket) -> None:
         """Begin the handshake with a client."""
-        if len(self._tasks) >= HANDSHAKES_MAX:
+        if len(self._tasks) >= self._limits.pending_max:
             longest = next(iter(self._tasks))
             longest.cancel()
             del self._tasks[longest]
@@ -62,7 +75,7 @@ class Handshakes:
     async def end(self) -> None:
         """Wait briefly for pending handshakes, then abort the rest."""
         if self._tasks:
-            await asyncio.wait(self._tasks, timeout=_DRAIN_HANDSHAKES_S)
+            await asyncio.wait(self._tasks, timeout=self._limits.drain_s)
         for task in self._tasks:
             task.cancel()
 
@@ -73,7 +86,7 @@ class Handshakes:
                 self._serve,
                 client,
                 ssl=self._certificate.context(),
-                ssl_handshake_timeout=HANDSHAKE_S,
+                ssl_handshake_timeout=self._limits.timeout_s,
                 ssl_shutdown_timeout=_TLS_SHUTDOWN_TIMEOUT_S,
             )
 
@@ -162,12 +175,13 @@ async def listen(
     host: str,
     port: int,
     certificate: Certificate | None = None,
+    handshake_limits: HandshakeLimits = HANDSHAKE_LIMITS,
 ) -> OpenPort:
     """Listen on a port that several processes can share (SO_REUSEPORT); 0 picks a free one.
 
     Serve HTTPS if a certificate is given. The host `::` stands for all IPv6 and IPv4 addresses.
     """
-    handshakes = None if certificate is None else Handshakes(server, certificate)
+    handshakes = None if certificate is None else Handshakes(server, certificate, handshake_limits)
     return OpenPort(server, await _bind(host, port), handshakes)
 
 

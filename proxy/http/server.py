@@ -25,11 +25,6 @@ HEADERS_MAX: Final = 64
 READ_BUFFER_BYTES: Final = 16 * 1_024
 """aiohttp stops reading from a client at twice this size."""
 
-LINGER_S: Final = 2.0
-"""Lingering close: how long the server discards the rest of a request after responding to it.
-Closing earlier could keep the client from reading the response.
-"""
-
 _DRAIN_REQUESTS_S: Final = 0.5
 """How long shutdown waits for results, and for one more request on each open connection. The
 response to that request carries `Connection: close`.
@@ -64,7 +59,7 @@ class HttpServer(web.Server):
             max_line_size=self._line_bytes_max,
             max_field_size=HEADER_BYTES_MAX,
             max_headers=HEADERS_MAX,
-            lingering_time=LINGER_S,
+            lingering_time=self._app.linger_s,
             read_bufsize=READ_BUFFER_BYTES,
             auto_decompress=False,
         )

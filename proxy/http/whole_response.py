@@ -25,14 +25,11 @@ ARROW: Final = "application/vnd.apache.arrow.stream"
 CSV: Final = "text/csv"
 PROBLEM_JSON: Final = "application/problem+json"
 
-SEND_TIMEOUT_S: float = 10.0
-"""How long a client with a full receive window may stall before it is disconnected."""
-
 _SMALL_BYTES: Final = 16 * 1_024
 """Responses up to this size are written without waiting for the write buffer to drain."""
 
 _CHUNK_BYTES: Final = 64 * 1_024
-"""Larger responses are written in chunks of this size, each subject to `SEND_TIMEOUT_S`."""
+"""Larger responses are written in chunks of this size, each subject to `App.send_timeout_s`."""
 
 RETRYABLE_STATUSES: Final = (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE)
 """Statuses whose responses carry `Retry-After`."""
@@ -42,6 +39,9 @@ HeaderLines = Sequence[tuple[str, str]]
 
 class _Sender(Protocol):
     """What responses need of `proxy.http.connection.Connection`."""
+
+    @property
+    def send_timeout_s(self) -> float: ...
 
     def sending(self, size: int) -> AbstractContextManager[None]: ...
 
@@ -198,10 +198,11 @@ async def _send(request: web.BaseRequest, data: bytes) -> None:
     if len(data) <= _SMALL_BYTES and not transport.get_write_buffer_size():
         transport.write(data)
         return
+    connection = cast("_Sender", request.protocol)
     try:
-        with cast("_Sender", request.protocol).sending(len(data)):
+        with connection.sending(len(data)):
             for start in range(0, len(data), _CHUNK_BYTES):
-                async with asyncio.timeout(SEND_TIMEOUT_S):
+                async with asyncio.timeout(connection.send_timeout_s):
                     await request.writer.write(data[start : start + _CHUNK_BYTES])
                     await request.writer.drain()
     except TimeoutError:

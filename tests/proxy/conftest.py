@@ -16,7 +16,7 @@ import pytest
 from contracts.coordination import Coordination
 from proxy.http.app import App
 from proxy.http.certificate import Certificate
-from proxy.http.port import OpenPort, listen
+from proxy.http.port import HANDSHAKE_LIMITS, HandshakeLimits, OpenPort, listen
 from proxy.http.server import HttpServer
 from proxy.live.watches import Watches
 from tests.proxy.tapped_gateway import TappedGateway
@@ -94,6 +94,7 @@ async def run_wallet(
     partition_count: int = 1,
     certificate: Certificate | None = None,
     absent: Collection[int] = (),
+    handshake_limits: HandshakeLimits = HANDSHAKE_LIMITS,
     **options: Any,
 ) -> AsyncIterator[HttpWallet]:
     """Serve a fresh wallet on a free port, without a writer for the absent partitions."""
@@ -109,7 +110,11 @@ async def run_wallet(
             watches = Watches(world.proxy_connection, world.slots, gateway.query_partition)
             app = App(gateway, watches, Coordination.CHOREOGRAPHY, now_ms=world.now_ms, **options)
             open_port = await listen(
-                HttpServer(app), host="127.0.0.1", port=0, certificate=certificate
+                HttpServer(app),
+                host="127.0.0.1",
+                port=0,
+                certificate=certificate,
+                handshake_limits=handshake_limits,
             )
             host, port = open_port.sockets[0].getsockname()
             try:

@@ -12,7 +12,6 @@ import pytest
 from contracts.slot_map import SlotMap
 from contracts.subjects import WALLET_STREAM
 from infra.broker.slot_map import ensure_slot_map
-from proxy.access import authentication
 from proxy.access.authentication import RELOAD_PAUSE_S, Authenticator
 from proxy.access.identity import Scope
 from proxy.access.keys import REFRESH_S, change_keys
@@ -42,11 +41,8 @@ def test_the_openapi_document_names_the_scope_of_each_endpoint() -> None:
 
 
 @pytest.mark.server
-async def test_open_connections_end_when_their_key_is_revoked(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(authentication, "REFRESH_S", 0.02)
-    world, authenticator = Services(tmp_path), Authenticator()
+async def test_open_connections_end_when_their_key_is_revoked(tmp_path: Path) -> None:
+    world, authenticator = Services(tmp_path), Authenticator(refresh_s=0.02)
     (key, stored), (other_key, other) = (key_for(name, *Scope) for name in ("shop", "other"))
     authenticator.use_keys([stored, other])
     async with (

@@ -32,7 +32,6 @@ from tests.proxy.access.issuer import (
     AUDIENCE,
     NAME,
     Issuer,
-    authenticator_for,
     guarded_wallet,
     key_for,
 )
@@ -127,10 +126,9 @@ async def test_every_algorithm_works_and_a_rejection_gives_the_true_reason(issue
 
 
 @pytest.mark.virtual_time
-async def test_a_key_replaced_under_the_same_kid_ends_its_cached_tokens(
-    issuer: Issuer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    authenticator, sweeps = authenticator_for(issuer), asyncio.Queue[None]()
+async def test_a_key_replaced_under_the_same_kid_ends_its_cached_tokens(issuer: Issuer) -> None:
+    authenticator = Authenticator(tokens=Tokens(issuer.settings(), pause_s=0))
+    sweeps = asyncio.Queue[None]()
     broker = MemoryServer(lambda: 1).connect()
     old, unaffected = issuer.token(), issuer.token(issuer.ec, "ES256", "ec")
     other = await authenticator.authenticate(unaffected)
@@ -139,7 +137,6 @@ async def test_a_key_replaced_under_the_same_kid_ends_its_cached_tokens(
         await sweeps.get()
         issuer.ed = Ed25519PrivateKey.generate()
         issuer.publish()
-        monkeypatch.setattr(access_tokens, "PAUSE_S", 0)
         await authenticator.authenticate(issuer.token())  # without waiting for the next reload
         await sweeps.get()
         with pytest.raises(Problem):
@@ -148,11 +145,9 @@ async def test_a_key_replaced_under_the_same_kid_ends_its_cached_tokens(
 
 
 @pytest.mark.server
-async def test_readiness_and_status_tell_whether_tokens_can_be_verified(
-    issuer: Issuer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(access_tokens, "PAUSE_S", 0.01)
-    tokens, (key, stored) = Tokens(issuer.settings()), key_for("probe", Scope.MONITOR)
+async def test_readiness_and_status_tell_whether_tokens_can_be_verified(issuer: Issuer) -> None:
+    tokens = Tokens(issuer.settings(), pause_s=0.01)
+    key, stored = key_for("probe", Scope.MONITOR)
     authenticator = Authenticator(tokens=tokens)
     authenticator.use_keys([stored])
     issuer.jwks.unlink()
@@ -176,9 +171,10 @@ async def test_readiness_and_status_tell_whether_tokens_can_be_verified(
 
 
 async def test_a_new_key_is_found_after_a_pause_and_a_removed_one_revokes_its_tokens(
-    issuer: Issuer, monkeypatch: pytest.MonkeyPatch
+    issuer: Issuer,
 ) -> None:
-    authenticator = authenticator_for(issuer)
+    now_s = 0.0
+    authenticator = Authenticator(tokens=Tokens(issuer.settings(), clock=lambda: now_s))
     old, new = issuer.token(), issuer.token(kid="new")
     client = await authenticator.authenticate(old)
     issuer.publish(ed="new")
@@ -186,16 +182,13 @@ async def test_a_new_key_is_found_after_a_pause_and_a_removed_one_revokes_its_to
     with pytest.raises(Problem):
         await authenticator.authenticate(new)
     assert authenticator.is_current(client)
-    monkeypatch.setattr(access_tokens, "PAUSE_S", 0)
+    now_s += access_tokens.PAUSE_S
     await authenticator.authenticate(new)
     assert not authenticator.is_current(client)
 
 
-async def test_known_keys_stay_when_the_issuer_is_unreachable(
-    issuer: Issuer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(access_tokens, "PAUSE_S", 0)
-    tokens = Tokens(issuer.settings())
+async def test_known_keys_stay_when_the_issuer_is_unreachable(issuer: Issuer) -> None:
+    tokens = Tokens(issuer.settings(), pause_s=0)
     issuer.jwks.rename(issuer.jwks.with_suffix(".away"))
     with pytest.raises(Problem):
         await tokens.verify(issuer.token())

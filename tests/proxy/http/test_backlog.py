@@ -7,7 +7,6 @@ from typing import Any
 import aiohttp
 import pytest
 
-from proxy.http import whole_response
 from proxy.http.backlog import Backlog
 from tests.proxy.world import DEADLINE_S
 
@@ -29,12 +28,12 @@ def test_the_caller_with_the_most_unsent_bytes_loses_its_oldest_connections() ->
         assert [at for at, each in enumerate(sockets) if each.is_aborted] == [1, 2]
 
 
-async def test_a_client_that_does_not_read_makes_room_for_one_that_does(
-    open_wallet: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(whole_response, "SEND_TIMEOUT_S", 2 * DEADLINE_S)
+async def test_a_client_that_does_not_read_makes_room_for_one_that_does(open_wallet: Any) -> None:
     request = b"GET /openapi.json HTTP/1.1\r\nHost: localhost\r\n\r\n"
-    async with open_wallet(send_backlog=Backlog(1)) as wallet, asyncio.timeout(DEADLINE_S):
+    async with (
+        open_wallet(send_backlog=Backlog(1), send_timeout_s=2 * DEADLINE_S) as wallet,
+        asyncio.timeout(DEADLINE_S),
+    ):
         _, stalled = await asyncio.open_connection(wallet.host, wallet.port, limit=1)
         while not stalled.is_closing():
             stalled.write(request * 10)

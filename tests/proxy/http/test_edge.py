@@ -11,9 +11,6 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import pytest
 
-from proxy.http import server as http_server
-from proxy.http import whole_response as http_responses
-
 pytestmark = pytest.mark.server
 
 if TYPE_CHECKING:
@@ -274,11 +271,8 @@ async def test_an_upgrade_to_a_websocket_is_not_accepted(wallet: HttpWallet) -> 
 SHORT = {"connections_max": 2, "idle_timeout_s": 0.2, "body_timeout_s": 0.2}
 
 
-async def test_a_body_that_never_ends_is_408(
-    open_wallet: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(http_server, "LINGER_S", 0.1)
-    async with open_wallet(**SHORT) as wallet:
+async def test_a_body_that_never_ends_is_408(open_wallet: Any) -> None:
+    async with open_wallet(**SHORT, linger_s=0.1) as wallet:
         for sent in (post(BODY)[:-1], chunked(b"{}")):
             status, headers, problem = await exchange(wallet, sent)
             assert (status, problem["code"]) == (408, "body_timeout")
@@ -286,12 +280,12 @@ async def test_a_body_that_never_ends_is_408(
 
 
 async def test_a_response_before_the_end_of_the_body_closes_the_connection(
-    wallet: HttpWallet, monkeypatch: pytest.MonkeyPatch
+    open_wallet: Any,
 ) -> None:
     """The next bytes could be the rest of the body or a new request."""
-    monkeypatch.setattr(http_server, "LINGER_S", 0.1)
     head = b"POST /nowhere HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n"
-    status, headers, _ = read(await wallet.exchange(head))
+    async with open_wallet(linger_s=0.1) as wallet:
+        status, headers, _ = read(await wallet.exchange(head))
     assert (status, headers["Connection"]) == (404, "close")
 
 
@@ -428,15 +422,12 @@ async def test_a_transfer_completes_after_its_client_disconnects(wallet: HttpWal
             pass
 
 
-async def test_a_client_that_does_not_read_its_responses_is_cut_off(
-    wallet: HttpWallet, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(http_responses, "SEND_TIMEOUT_S", 0.2)
-    reader, writer = await asyncio.open_connection(wallet.host, wallet.port, limit=1)
-    async with asyncio.timeout(60):
+async def test_a_client_that_does_not_read_its_responses_is_cut_off(open_wallet: Any) -> None:
+    async with open_wallet(send_timeout_s=0.2) as wallet, asyncio.timeout(60):
+        reader, writer = await asyncio.open_connection(wallet.host, wallet.port, limit=1)
         with pytest.raises(ConnectionError):
             await _send_without_end(writer, get(b"/docs", b"Host: localhost\r\n") * 1_000)
-    assert not reader.at_eof()
+        assert not reader.at_eof()
 
 
 async def test_a_held_request_gets_a_response_before_shutdown(open_wallet: Any) -> None:

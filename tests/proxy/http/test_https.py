@@ -13,8 +13,8 @@ import pytest
 from cryptography import x509
 
 from infra.runtime.process import FatalError
-from proxy.http import port
 from proxy.http.certificate import Certificate, read_certificate
+from proxy.http.port import HANDSHAKE_LIMITS, HandshakeLimits
 from tests.certificates import Pair, make_certificate
 
 if TYPE_CHECKING:
@@ -31,11 +31,18 @@ def pair(tmp_path: Path) -> Pair:
 
 
 @pytest.fixture
-async def secure(open_wallet: Any, pair: Pair) -> AsyncIterator[HttpWallet]:
-    """A wallet that serves HTTPS."""
+async def secure(
+    open_wallet: Any, pair: Pair, request: pytest.FixtureRequest
+) -> AsyncIterator[HttpWallet]:
+    """A wallet that serves HTTPS, with the limits of `with_limits`."""
     certificate = Certificate(str(pair.certificate), str(pair.key))
-    async with open_wallet(certificate=certificate) as wallet:
+    limits = getattr(request, "param", HANDSHAKE_LIMITS)
+    async with open_wallet(certificate=certificate, handshake_limits=limits) as wallet:
         yield wallet
+
+
+def with_limits(limits: HandshakeLimits) -> pytest.MarkDecorator:
+    return pytest.mark.parametrize("secure", [limits], indirect=True, ids=["limited"])
 
 
 async def respond(wallet: HttpWallet, trusted: Pair, client: socket.socket | None = None) -> bytes:
@@ -101,10 +108,10 @@ def test_unusable_certificate_files_are_rejected(pair: Pair, tmp_path: Path) -> 
     assert read_certificate("", "") is None
 
 
+@with_limits(HandshakeLimits(pending_max=3))
 async def test_clients_that_stall_in_the_handshake_are_evicted(
-    secure: HttpWallet, pair: Pair, monkeypatch: pytest.MonkeyPatch
+    secure: HttpWallet, pair: Pair
 ) -> None:
-    monkeypatch.setattr(port, "HANDSHAKES_MAX", 3)
     silent = [await asyncio.open_connection(secure.host, secure.port) for _ in range(10)]
     assert b"200 OK" in await respond(secure, pair)
     async with asyncio.timeout(60):
@@ -114,20 +121,18 @@ async def test_clients_that_stall_in_the_handshake_are_evicted(
         writer.close()
 
 
-async def test_a_slow_handshake_times_out(
-    secure: HttpWallet, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(port, "HANDSHAKE_S", 0.1)
+@with_limits(HandshakeLimits(timeout_s=0.1))
+async def test_a_slow_handshake_times_out(secure: HttpWallet) -> None:
     async with asyncio.timeout(60):
         assert await secure.exchange(b"") == b""
         assert await secure.exchange(b"\x16\x03\x01") == b""
 
 
+@with_limits(HandshakeLimits(drain_s=5.0))
 async def test_connections_that_the_kernel_had_accepted_are_served(
-    secure: HttpWallet, pair: Pair, monkeypatch: pytest.MonkeyPatch
+    secure: HttpWallet, pair: Pair
 ) -> None:
     """Their handshakes happen during shutdown."""
-    monkeypatch.setattr(port, "_DRAIN_HANDSHAKES_S", 5.0)
     clients = [socket.create_connection((secure.host, secure.port)) for _ in range(20)]
     ending = asyncio.create_task(secure.open_port.close())
     responses = await asyncio.gather(*(respond(secure, pair, client) for client in clients))
