@@ -17,27 +17,16 @@ from weakref import WeakSet
 
 import orjson
 
-from contracts.limits import REPLAY_CHANGES_MAX
+from proxy.live.limits import MARGIN_UPDATES, SEND_QUEUE_UPDATES_MAX, LiveLimits
 from proxy.live.messages import AccountMessage
-
-SEND_QUEUE_BYTES_MAX: Final = 64 * 1_024
-"""High-water mark of the transport's buffer, at which writing pauses."""
 
 UNSENT_BYTES_MAX: Final = 16 * 1_024
 """Unsent bytes that the kernel buffers per connection. With the default of megabytes, a slow client
 would look stuck, and its pings would queue behind that data.
 """
 
-_MARGIN_UPDATES: Final = 24
-
-SEND_QUEUE_UPDATES_MAX: Final = REPLAY_CHANGES_MAX + _MARGIN_UPDATES
-"""Updates that may be queued: the longest replay of an account, plus a margin."""
-
 CALLER_UPDATES_MAX: Final = 16 * SEND_QUEUE_UPDATES_MAX
 """Distinct updates in all queues of one caller, at which they overflow. Each takes up to 5 KB."""
-
-STUCK_S: Final = 10.0
-"""A client that reads nothing for this long while data is waiting is disconnected."""
 
 LINGER_S: Final = 5.0
 """How long a client may take to read the last message before its connection is reset."""
@@ -88,8 +77,10 @@ class SendQueue:
         transport: asyncio.WriteTransport,
         on_stuck: Callable[[], None],
         queued: WeakSet[object],
+        limits: LiveLimits,
     ) -> None:
         """All queues of a caller share `queued`, the set of updates that wait in any of them."""
+        self._limits = limits
         self._queued = queued
         self._added = 0
         """Updates that were queued since the last conflation."""
@@ -104,7 +95,7 @@ class SendQueue:
         self._timer: asyncio.TimerHandle | None = None
         self._left = 0
         """Bytes in the buffer at the last check."""
-        transport.set_write_buffer_limits(high=SEND_QUEUE_BYTES_MAX)
+        transport.set_write_buffer_limits(high=limits.send_queue_bytes_max)
         if (sock := transport.get_extra_info("socket")) is not None:
             option = getattr(socket, "TCP_NOTSENT_LOWAT", _LINUX_NOTSENT_LOWAT)
             with suppress(OSError):  # macOS rejects options once the client has reset the socket
@@ -118,8 +109,8 @@ class SendQueue:
         self._waiting.append((update, False))
         self._queued.add(update)
         self._added += 1
-        is_over_quota = len(self._queued) > CALLER_UPDATES_MAX and self._added > _MARGIN_UPDATES
-        if is_over_quota or len(self._waiting) > SEND_QUEUE_UPDATES_MAX:
+        is_over_quota = len(self._queued) > CALLER_UPDATES_MAX and self._added > MARGIN_UPDATES
+        if is_over_quota or len(self._waiting) > self._limits.send_queue_updates_max:
             self._conflate()
 
     def forget(self, account_id: str) -> None:
@@ -178,7 +169,7 @@ class SendQueue:
 
     def _check_later(self) -> None:
         self._left = self._transport.get_write_buffer_size()
-        self._timer = self._loop.call_later(STUCK_S, self._check)
+        self._timer = self._loop.call_later(self._limits.stuck_s, self._check)
 
     def _check(self) -> None:
         if self._transport.get_write_buffer_size() < self._left:

@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import Final, Protocol
 
 from contracts.cursors import EventCursor
-from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, LISTEN_INTERVAL_MS, REPLAY_CHANGES_MAX
+from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX
 from contracts.messages.frames import CHANGE_FRAME, FrameDecodeError
 from contracts.messages.queries import ChangesQuery, ChangesResponse, NotFound, Query, Response
 from contracts.slot_map import SlotMap
@@ -21,13 +21,11 @@ from infra.broker.port import Broker, DisconnectedError
 from proxy.access.identity import Identity
 from proxy.access.quota import Quota
 from proxy.live.feed import Delivery, Feed, OpenGap
+from proxy.live.limits import DEFAULT_LIMITS, LiveLimits
 from proxy.live.send_queue import Update
 from proxy.problems import TOO_MANY_SUBSCRIPTIONS, Problem
 
 _log = logging.getLogger(__name__)
-
-WATCHES_MAX: Final = 100_000
-"""Subscriptions per process, counting each pair of account and listener."""
 
 _COALESCE_S: Final = 0.02
 """Gaps are coalesced for this long, because thousands of clients may connect at once."""
@@ -55,8 +53,11 @@ class Watches:
         broker: Broker,
         slots: SlotMap,
         query_partition: Callable[[int, Query], Awaitable[Response]],
+        limits: LiveLimits = DEFAULT_LIMITS,
     ) -> None:
         """`query_partition` queries a reader of a partition, or raises Problem."""
+        self.limits = limits
+        """Applies to the listeners' connections too."""
         self._broker = broker
         self._slots = slots
         self._query_partition = query_partition
@@ -72,7 +73,7 @@ class Watches:
         With a cursor, the listener first receives all changes after it. Raise Problem if the
         process or the caller has too many subscriptions.
         """
-        if self._count >= WATCHES_MAX or not listener.quota.watches.try_acquire():
+        if self._count >= self.limits.watches_max or not listener.quota.watches.try_acquire():
             raise Problem(TOO_MANY_SUBSCRIPTIONS)
         self._count += 1
         partition = self._slots.partition_of(account_id)
@@ -108,7 +109,7 @@ class Watches:
                 await self._broker.publish(listen_subject(partition), b"")
             except DisconnectedError:
                 _log.debug("Skipped the subscription heartbeat for partition %s.", partition)
-            await asyncio.sleep(LISTEN_INTERVAL_MS / 1_000)  # a heartbeat
+            await asyncio.sleep(self.limits.listen_interval_ms / 1_000)  # a heartbeat
         del self._feeds[partition]
         await subscription.end()
 
@@ -137,7 +138,7 @@ class Watches:
         """Query a reader for the changes that listeners have missed, and deliver them."""
         query = ChangesQuery(
             gaps=[gap for gap, _ in gaps],
-            limit=REPLAY_CHANGES_MAX,
+            limit=self.limits.replay_changes_max,
             min_sequence=feed.seen or 0,
         )
         response = None

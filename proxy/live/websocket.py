@@ -28,14 +28,8 @@ from proxy.live.watches import Watches
 from proxy.problems import INVALID_REQUEST, TOO_MANY_ACCOUNTS, Problem
 from proxy.responses.outcomes import TransferOutcome
 
-CONNECTION_ACCOUNTS_MAX: Final = 1_000
-"""Accounts that one connection may watch."""
-
 CONNECTION_TRANSFERS_MAX: Final = 256
 """Transfers in flight per connection. At the limit, no further messages are read."""
-
-HEARTBEAT_S: Final = 20.0
-"""Ping interval. A client that does not respond within half of it is disconnected."""
 
 _STUCK: Final = 4_008
 """Close code for a client that has stopped reading. Codes from 4000 are for applications."""
@@ -66,7 +60,9 @@ class WebSocketListener:
         """One task per transfer in flight."""
         self._transfer_slots = asyncio.Semaphore(CONNECTION_TRANSFERS_MAX)
         self._accounts: dict[str, None] = {}
-        self.send_queue = SendQueue(transport, self._disconnect_stuck, self.quota.queued_updates)
+        self.send_queue = SendQueue(
+            transport, self._disconnect_stuck, self.quota.queued_updates, watches.limits
+        )
 
     def deliver(self, update: Update) -> None:
         """Implement `Listener.deliver`."""
@@ -153,7 +149,7 @@ class WebSocketListener:
     def _subscribe(self, operation: Subscribe) -> None:
         for account_id in dict.fromkeys(operation.accounts):
             self._unwatch(account_id)
-            if len(self._accounts) >= CONNECTION_ACCOUNTS_MAX:
+            if len(self._accounts) >= self._watches.limits.connection_accounts_max:
                 self._reject(Problem(TOO_MANY_ACCOUNTS), account_id)
                 continue
             cursor = parse_cursor(operation.from_cursor.get(account_id, ""))

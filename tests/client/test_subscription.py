@@ -11,18 +11,20 @@ from pathlib import Path
 
 import pytest
 
-from ewallet_client import (
-    AsyncSubscription,
-    AsyncWalletClient,
-    RejectedError,
-    UnavailableError,
-    _retries,
-)
-from ewallet_client import _subscription as subscription
+from ewallet_client import AsyncSubscription, AsyncWalletClient, RejectedError, UnavailableError
+from ewallet_client._transport import ReconnectPolicy
 from ewallet_client.types import AccountUpdate
-from proxy.live import send_queue, websocket
+from proxy.live import send_queue
+from proxy.live.limits import LiveLimits
+from tests.client.reconnects import watching_with
 from tests.client.relay import Relay, run_relay
-from tests.proxy.live.live_wallet import LiveWallet, run_live_wallet, serve_live
+from tests.proxy.live.live_wallet import (
+    LiveWallet,
+    limits_of,
+    run_live_wallet,
+    serve_live,
+    with_limits,
+)
 
 pytestmark = pytest.mark.server
 
@@ -30,8 +32,8 @@ DEADLINE_S = 60.0
 
 
 @pytest.fixture
-async def wallet(tmp_path: Path) -> AsyncIterator[LiveWallet]:
-    async with run_live_wallet(tmp_path) as live:
+async def wallet(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[LiveWallet]:
+    async with run_live_wallet(tmp_path, limits=limits_of(request)) as live:
         yield live
 
 
@@ -118,13 +120,13 @@ async def test_from_cursor_brings_later_changes_and_then_the_state(wallet: LiveW
 
 @pytest.mark.parametrize("seed", range(4))
 async def test_a_disconnect_at_any_byte_loses_and_duplicates_nothing(
-    wallet: LiveWallet, relay: Relay, seed: int, monkeypatch: pytest.MonkeyPatch
+    wallet: LiveWallet, relay: Relay, seed: int
 ) -> None:
     """The cuts are also inside handshakes, messages and replays."""
-    monkeypatch.setattr(_retries, "BACKOFF_S_FIRST", 0.01)
+    policy = ReconnectPolicy(first_delay_s=0.01)
     rng, rounds, losses = random.Random(seed), 20, Losses()
     paid: list[int] = []
-    async with watching(relay.url, "ann", "issuer", losses=losses) as live:
+    async with watching_with(policy, relay.url, "ann", "issuer", on_loss=losses.take) as live:
         received = await take(live, 2)
         for number in range(rounds):
             relay.cut_after = rng.randrange(4_000)
@@ -145,10 +147,10 @@ async def test_a_disconnect_at_any_byte_loses_and_duplicates_nothing(
         assert not any(each["conflated"] for each in of_account)
 
 
+@with_limits(LiveLimits(replay_changes_max=3))
 async def test_too_many_missed_changes_give_one_conflated_state(
-    wallet: LiveWallet, relay: Relay, monkeypatch: pytest.MonkeyPatch
+    wallet: LiveWallet, relay: Relay
 ) -> None:
-    monkeypatch.setattr("proxy.live.watches.REPLAY_CHANGES_MAX", 3)
     async with watching(relay.url, "ann") as live:
         await anext(live)
         relay.cut()
@@ -182,13 +184,11 @@ async def test_after_a_proxy_is_stopped_its_successor_continues(
     assert "reconnect with from_cursor (1001)" in losses.reasons[0]
 
 
-async def test_a_silent_connection_is_replaced(
-    relay: Relay, wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_silent_connection_is_replaced(relay: Relay, wallet: LiveWallet) -> None:
     """The connection is up, but not even pings arrive."""
-    monkeypatch.setattr(subscription, "SILENCE_S", 0.2)
+    policy = ReconnectPolicy(silence_s=0.2)
     losses = Losses()
-    async with watching(relay.url, "ann", losses=losses) as live:
+    async with watching_with(policy, relay.url, "ann", on_loss=losses.take) as live:
         await anext(live)
         relay.is_silent = True
         sequence = await wallet.pay("ann", "t1")
@@ -210,20 +210,16 @@ async def test_an_unknown_account_is_rejected_and_the_others_continue(wallet: Li
             pass
 
 
-async def test_one_account_too_many_is_rejected(
-    wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(websocket, "CONNECTION_ACCOUNTS_MAX", 1)
+@with_limits(LiveLimits(connection_accounts_max=1))
+async def test_one_account_too_many_is_rejected(wallet: LiveWallet) -> None:
     async with watching(wallet.url, "ann", "bob") as live:
         with pytest.raises(RejectedError, match=r"bob can't be watched: .*\(too_many_accounts\)"):
             await take(live, 2)
 
 
-async def test_a_cursor_in_the_future_is_rejected(
-    wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@with_limits(LiveLimits(listen_interval_ms=50))
+async def test_a_cursor_in_the_future_is_rejected(wallet: LiveWallet) -> None:
     """This happens after a restore from an old backup."""
-    monkeypatch.setattr("proxy.live.watches.LISTEN_INTERVAL_MS", 50)
     async with (
         AsyncWalletClient(wallet.url, timeout_s=30) as client,
         client.subscribe("ann", from_cursor={"ann": "1000000-1"}) as live,
@@ -238,11 +234,9 @@ async def test_an_invalid_id_is_rejected_before_it_is_sent() -> None:
             client.subscribe("ann", "a b")
 
 
-async def test_a_subscription_retries_a_full_proxy(
-    wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@with_limits(LiveLimits(watches_max=1))
+async def test_a_subscription_retries_a_full_proxy(wallet: LiveWallet) -> None:
     losses = Losses()
-    monkeypatch.setattr("proxy.live.watches.WATCHES_MAX", 1)
     async with watching(wallet.url, "bob", losses=losses) as live:
         async with wallet.socket() as other:
             await other.subscribe("ann")
@@ -274,12 +268,11 @@ async def test_waiting_that_is_cancelled_loses_nothing(wallet: LiveWallet) -> No
         assert sequences(received) == await paying
 
 
+@with_limits(LiveLimits(send_queue_bytes_max=2_000, send_queue_updates_max=20))
 async def test_a_slow_reader_gets_conflated_states(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In the end it gets the present state."""
-    monkeypatch.setattr(send_queue, "SEND_QUEUE_BYTES_MAX", 2_000)
-    monkeypatch.setattr(send_queue, "SEND_QUEUE_UPDATES_MAX", 20)
     paused = asyncio.Event()
     original = send_queue.SendQueue.pause
 

@@ -7,8 +7,9 @@ import asyncio
 import pytest
 
 from ewallet_client import AsyncSubscription, AsyncWalletClient, UnavailableError
-from ewallet_client import _subscription as subscription
+from ewallet_client._transport import ReconnectPolicy
 from ewallet_client.types import AccountUpdate
+from tests.client.reconnects import watching_with
 from tests.client.scripted_server import DEADLINE_S, Server, Socket, watch
 
 pytestmark = pytest.mark.server
@@ -89,11 +90,9 @@ async def take_one(live: AsyncSubscription) -> AccountUpdate:
     return await anext(live)
 
 
-async def test_pings_keep_a_quiet_connection(
-    server: Server, client: AsyncWalletClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_pings_keep_a_quiet_connection(server: Server) -> None:
     """It is quiet for longer than the limit for silence."""
-    monkeypatch.setattr(subscription, "SILENCE_S", 2.0)
+    policy = ReconnectPolicy(silence_s=2.0)
     clock = asyncio.get_running_loop().time
 
     async def handler(socket: Socket) -> None:
@@ -108,6 +107,6 @@ async def test_pings_keep_a_quiet_connection(
         await socket.stay()
 
     server.script = [handler]
-    async with asyncio.timeout(DEADLINE_S), watch(server, client) as live:
+    async with watching_with(policy, server.url, "ann", on_loss=server.losses.append) as live:
         assert [(await anext(live))["sequence"] for _ in range(2)] == [1, 2]
     assert server.losses == []

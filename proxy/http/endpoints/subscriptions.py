@@ -24,7 +24,7 @@ from proxy.live.messages import (
     Unsubscribed,
 )
 from proxy.live.requests import MESSAGE_BYTES_MAX, Ping, SendTransfer, Subscribe, Unsubscribe
-from proxy.live.websocket import HEARTBEAT_S, WebSocketListener
+from proxy.live.websocket import WebSocketListener
 from proxy.problems import INSUFFICIENT_SCOPE, ORIGIN_NOT_ALLOWED, UPGRADE_REQUIRED, Problem
 from proxy.requests.json_batch import transaction_id_in
 from proxy.requests.schemas import parse_transfer_message
@@ -60,7 +60,7 @@ async def subscribe(app: App, request: Request) -> web.StreamResponse:
         protocols=(_SUBPROTOCOL,),
         compress=False,
         max_msg_size=MESSAGE_BYTES_MAX,
-        heartbeat=HEARTBEAT_S,
+        heartbeat=app.watches.limits.heartbeat_s,
     )
     if not _is_handshake(http, websocket):
         raise Problem(UPGRADE_REQUIRED, headers=_UPGRADE)

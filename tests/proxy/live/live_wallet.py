@@ -11,12 +11,14 @@ from typing import Any
 
 import aiohttp
 import orjson
+import pytest
 
 from contracts.coordination import Coordination
 from proxy.gateway.gateway import Gateway
 from proxy.http.app import App
 from proxy.http.port import OpenPort, listen
 from proxy.http.server import HttpServer
+from proxy.live.limits import DEFAULT_LIMITS, LiveLimits
 from proxy.live.watches import Watches
 from tests.proxy.live.described import check_described
 from tests.proxy.world import Services, running
@@ -106,6 +108,15 @@ class Socket:
         return await self.hear()
 
 
+def with_limits(limits: LiveLimits) -> pytest.MarkDecorator:
+    """Pass limits to a test's `wallet` fixture, which gets them from `limits_of`."""
+    return pytest.mark.parametrize("wallet", [limits], indirect=True, ids=["limited"])
+
+
+def limits_of(request: pytest.FixtureRequest) -> LiveLimits:
+    return getattr(request, "param", DEFAULT_LIMITS)
+
+
 @asynccontextmanager
 async def run_live_wallet(
     folder: Path, partition_count: int = 1, **options: Any
@@ -126,9 +137,9 @@ async def run_live_wallet(
 
 @asynccontextmanager
 async def serve_live(
-    world: Services, gateway: Gateway, **options: Any
+    world: Services, gateway: Gateway, *, limits: LiveLimits = DEFAULT_LIMITS, **options: Any
 ) -> AsyncIterator[LiveWallet]:
-    watches = Watches(world.proxy_connection, world.slots, gateway.query_partition)
+    watches = Watches(world.proxy_connection, world.slots, gateway.query_partition, limits)
     server = HttpServer(App(gateway, watches, Coordination.TCC, list(Coordination), **options))
     open_port = await listen(server, host="127.0.0.1", port=0)
     host, port = open_port.sockets[0].getsockname()

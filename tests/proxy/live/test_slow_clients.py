@@ -14,11 +14,10 @@ from weakref import WeakSet
 import orjson
 import pytest
 
-from proxy.http.endpoints import subscriptions
-from proxy.live import send_queue
+from proxy.live.limits import DEFAULT_LIMITS, LiveLimits
 from proxy.live.send_queue import CALLER_UPDATES_MAX, SendQueue, Update
 from proxy.live.websocket import WebSocketListener
-from tests.proxy.live.live_wallet import LiveWallet, Socket, run_live_wallet
+from tests.proxy.live.live_wallet import LiveWallet, Socket, limits_of, run_live_wallet, with_limits
 from tests.proxy.world import running
 
 pytestmark = pytest.mark.server
@@ -27,8 +26,11 @@ DEADLINE_S = 60.0
 
 
 @pytest.fixture
-async def wallet(tmp_path: Path) -> AsyncIterator[LiveWallet]:
-    async with asyncio.timeout(DEADLINE_S), run_live_wallet(tmp_path) as live:
+async def wallet(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[LiveWallet]:
+    async with (
+        asyncio.timeout(DEADLINE_S),
+        run_live_wallet(tmp_path, limits=limits_of(request)) as live,
+    ):
         yield live
 
 
@@ -86,12 +88,9 @@ async def slow_socket(wallet: LiveWallet) -> AsyncIterator[SlowSocket]:
         writer.close()
 
 
-async def test_a_slow_client_gets_the_newest_state_and_is_told_so(
-    wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@with_limits(LiveLimits(send_queue_bytes_max=2_000, send_queue_updates_max=20))
+async def test_a_slow_client_gets_the_newest_state_and_is_told_so(wallet: LiveWallet) -> None:
     """Another client that watches the same account gets every change."""
-    monkeypatch.setattr(send_queue, "SEND_QUEUE_BYTES_MAX", 2_000)
-    monkeypatch.setattr(send_queue, "SEND_QUEUE_UPDATES_MAX", 20)
     async with slow_socket(wallet) as slow, wallet.socket() as quick:
         await quick.subscribe("ann")
         slow.say(op="subscribe", accounts=["ann"])
@@ -111,11 +110,11 @@ async def test_a_slow_client_gets_the_newest_state_and_is_told_so(
         assert after == same | {"conflated": bool(skipped)}
 
 
+@with_limits(LiveLimits(send_queue_bytes_max=2_000))
 async def test_queued_updates_are_not_conflated_below_the_limit(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A returning client can get a long replay."""
-    monkeypatch.setattr(send_queue, "SEND_QUEUE_BYTES_MAX", 2_000)
     paused: list[SendQueue] = []
     original = SendQueue.pause
 
@@ -157,11 +156,10 @@ async def pay_until_full(
             delivered += [await quick.hear() for _ in range(100)]
 
 
+@with_limits(LiveLimits(send_queue_bytes_max=2_000, stuck_s=0.01))
 async def test_a_client_that_reads_nothing_is_disconnected_and_told_why(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(send_queue, "SEND_QUEUE_BYTES_MAX", 2_000)
-    monkeypatch.setattr(send_queue, "STUCK_S", 0.01)
     cut = asyncio.Event()
     original = WebSocketListener.close
 
@@ -195,7 +193,7 @@ class _Paused(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.WriteTransport)
-        self.send_queue.set_result(SendQueue(transport, transport.close, WeakSet()))
+        self.send_queue.set_result(SendQueue(transport, transport.close, WeakSet(), DEFAULT_LIMITS))
 
     def pause_writing(self) -> None:
         self.is_paused = True
@@ -217,12 +215,11 @@ async def test_the_kernel_buffers_little_unsent_data() -> None:
     assert sent < 1_024 * 1_024
 
 
-async def test_a_quiet_connection_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_quiet_connection_is_kept(tmp_path: Path) -> None:
     """The limit for idle connections only concerns those that wait for a request."""
-    monkeypatch.setattr(subscriptions, "HEARTBEAT_S", 1.0)
     async with (
         asyncio.timeout(DEADLINE_S),
-        run_live_wallet(tmp_path, idle_timeout_s=0.1) as wallet,
+        run_live_wallet(tmp_path, limits=LiveLimits(heartbeat_s=1.0), idle_timeout_s=0.1) as wallet,
         slow_socket(wallet) as client,
     ):
         client.say(op="subscribe", accounts=["ann"])
@@ -234,10 +231,8 @@ async def test_a_quiet_connection_is_kept(tmp_path: Path, monkeypatch: pytest.Mo
         assert (await client.hear_message())["type"] == "change"
 
 
-async def test_a_connection_that_ignores_pings_is_closed(
-    wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(subscriptions, "HEARTBEAT_S", 0.1)
+@with_limits(LiveLimits(heartbeat_s=0.1))
+async def test_a_connection_that_ignores_pings_is_closed(wallet: LiveWallet) -> None:
     async with slow_socket(wallet) as client:
         assert await client.hear() == (9, b"")
         with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
@@ -294,7 +289,7 @@ async def test_the_slow_connections_of_one_caller_share_a_limit_on_queued_update
     queued = WeakSet[object]()
     with socket.create_server(("127.0.0.1", 0)) as server:
         transport, _ = await loop.create_connection(asyncio.Protocol, *server.getsockname())
-        queues = [SendQueue(transport, transport.close, queued) for _ in range(40)]
+        queues = [SendQueue(transport, transport.close, queued, DEFAULT_LIMITS) for _ in range(40)]
         for queue in queues:
             queue.pause()
             for _ in range(1_000):

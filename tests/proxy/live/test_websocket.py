@@ -12,11 +12,11 @@ import pytest
 
 from contracts.messages.commands import Transfer
 from contracts.messages.queries import EntriesQuery, EntriesResponse
-from proxy.live import websocket
+from proxy.live.limits import LiveLimits
 from proxy.live.requests import MESSAGE_ACCOUNTS_MAX, MESSAGE_BYTES_MAX
 from proxy.requests.fields import COORDINATIONS
 from proxy.responses.representations import statement
-from tests.proxy.live.live_wallet import LiveWallet, run_live_wallet
+from tests.proxy.live.live_wallet import LiveWallet, limits_of, run_live_wallet, with_limits
 
 pytestmark = pytest.mark.server
 
@@ -24,8 +24,11 @@ DEADLINE_S = 30.0
 
 
 @pytest.fixture
-async def wallet(tmp_path: Path) -> AsyncIterator[LiveWallet]:
-    async with asyncio.timeout(DEADLINE_S), run_live_wallet(tmp_path) as live:
+async def wallet(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[LiveWallet]:
+    async with (
+        asyncio.timeout(DEADLINE_S),
+        run_live_wallet(tmp_path, limits=limits_of(request)) as live,
+    ):
         yield live
 
 
@@ -143,10 +146,8 @@ async def test_a_client_that_reconnects_misses_nothing(wallet: LiveWallet) -> No
         assert (state["type"], state["conflated"]) == ("state", False), "nothing was missed"
 
 
-async def test_a_client_that_missed_too_much_gets_a_conflated_state(
-    wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("proxy.live.watches.REPLAY_CHANGES_MAX", 3)
+@with_limits(LiveLimits(replay_changes_max=3))
+async def test_a_client_that_missed_too_much_gets_a_conflated_state(wallet: LiveWallet) -> None:
     cursor = await wallet.cursor()
     for number in range(4):
         await wallet.pay("ann", f"t{number}")
@@ -249,10 +250,8 @@ async def test_a_message_that_is_too_long_ends_the_connection(wallet: LiveWallet
         assert client.websocket.close_code == aiohttp.WSCloseCode.MESSAGE_TOO_BIG
 
 
-async def test_subscriptions_per_connection_are_limited(
-    wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(websocket, "CONNECTION_ACCOUNTS_MAX", 1)
+@with_limits(LiveLimits(connection_accounts_max=1))
+async def test_subscriptions_per_connection_are_limited(wallet: LiveWallet) -> None:
     async with wallet.socket() as client:
         await client.subscribe("ann")
         error = await client.subscribe("bob")
@@ -261,11 +260,9 @@ async def test_subscriptions_per_connection_are_limited(
         assert state["type"] == "state", "a watched account begins again"
 
 
-async def test_subscriptions_per_process_are_limited(
-    wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@with_limits(LiveLimits(watches_max=1))
+async def test_subscriptions_per_process_are_limited(wallet: LiveWallet) -> None:
     """Unsubscribing, a rejection or a disconnect frees capacity."""
-    monkeypatch.setattr("proxy.live.watches.WATCHES_MAX", 1)
     async with wallet.socket() as client:
         assert (await client.subscribe("nobody"))["code"] == "account_not_found"
         await client.subscribe("ann")

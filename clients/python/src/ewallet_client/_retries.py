@@ -24,11 +24,13 @@ class Backoff:
     The first `extensions` waits that a rate limit demands don't count towards the deadline.
     """
 
-    def __init__(self, timeout_s: float, *, extensions: int = 0) -> None:
+    def __init__(
+        self, timeout_s: float, *, extensions: int = 0, first_delay_s: float = BACKOFF_S_FIRST
+    ) -> None:
         self._extensions = extensions
         self._clock = asyncio.get_running_loop().time
         self._deadline_s = self._clock() + timeout_s
-        self._delay_s = BACKOFF_S_FIRST
+        self._delay_s = first_delay_s
 
     @property
     def remaining_s(self) -> float:

@@ -22,9 +22,6 @@ from ewallet_client._watched_accounts import WatchedAccounts
 from ewallet_client.errors import RejectedError, UnavailableError
 from ewallet_client.types import AccountUpdate
 
-SILENCE_S: Final = 30.0
-"""The wallet pings every 20 s, so a connection that is silent for longer is dead."""
-
 CONNECT_S_MAX: Final = 10.0
 CLOSE_S_MAX: Final = 1.0
 """How long the wallet may take to confirm that a connection is closed."""
@@ -128,10 +125,11 @@ class AsyncSubscription:
             raise
 
     async def _read(self, websocket: ClientWebSocketResponse) -> str:
+        silence_s = self._transport.reconnect_policy.silence_s
         try:
-            message = await websocket.receive(SILENCE_S)
+            message = await websocket.receive(silence_s)
         except TimeoutError as error:
-            raise UnavailableError(f"{self._url} was silent for {SILENCE_S:g} s") from error
+            raise UnavailableError(f"{self._url} was silent for {silence_s:g} s") from error
         if message.type is not WSMsgType.TEXT:
             raise UnavailableError(f"{self._url} {_close_reason(message)}")
         return str(message.data)
@@ -145,7 +143,10 @@ class AsyncSubscription:
         """Wait before reconnecting. Raise the error once the deadline has passed."""
         if not self._is_open:
             return
-        self._backoff = backoff = self._backoff or Backoff(self._transport.timeout_s)
+        if self._backoff is None:
+            first_delay_s = self._transport.reconnect_policy.first_delay_s
+            self._backoff = Backoff(self._transport.timeout_s, first_delay_s=first_delay_s)
+        backoff = self._backoff
         if not backoff.remaining_s:
             self._backoff = None
             raise loss

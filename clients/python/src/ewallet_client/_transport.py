@@ -22,7 +22,7 @@ from msgspec import Struct
 
 from ewallet_client._connection import authorization, forward_proxy, is_header_value, public_url
 from ewallet_client._pools import Pools
-from ewallet_client._retries import Backoff, is_retryable
+from ewallet_client._retries import BACKOFF_S_FIRST, Backoff, is_retryable
 from ewallet_client.errors import (
     RejectedError,
     UnavailableError,
@@ -140,11 +140,30 @@ def document_with(field: str, status: str | None = None) -> Parser:
     return parse
 
 
+class ReconnectPolicy(Struct, frozen=True, kw_only=True):
+    """When a subscription replaces its connection."""
+
+    silence_s: float = 30.0
+    """The wallet pings every 20 s, so a connection that is silent for longer is dead."""
+    first_delay_s: float = BACKOFF_S_FIRST
+    """The backoff after the first loss. It doubles with each further attempt."""
+
+
+_RECONNECT_POLICY: Final = ReconnectPolicy()
+
+
 class Transport:
     """The connections to one wallet, from any event loop."""
 
     def __init__(
-        self, url: str, *, timeout_s: float, connections: int, key: str | None, ca_file: str | None
+        self,
+        url: str,
+        *,
+        timeout_s: float,
+        connections: int,
+        key: str | None,
+        ca_file: str | None,
+        reconnect_policy: ReconnectPolicy = _RECONNECT_POLICY,
     ) -> None:
         if not timeout_s > 0:
             raise invalid_request("The timeout must be above zero.")
@@ -152,6 +171,7 @@ class Transport:
         """For messages: it has no credentials."""
         self._base_url = url.rstrip("/")
         self.timeout_s = timeout_s
+        self.reconnect_policy = reconnect_policy
         self._headers = authorization(url, key)
         """Given with each request: aiohttp also sends a session's headers to a forward proxy."""
         self._proxy = forward_proxy(url)
