@@ -63,8 +63,16 @@ def exit_reason(code: int) -> str:
 class Child:
     """Runs one program, and restarts it until `stop` is called."""
 
-    def __init__(self, program: Program) -> None:
+    def __init__(
+        self,
+        program: Program,
+        *,
+        stop_grace_s: float = STOP_GRACE_S,
+        still_starting_s: float = STILL_STARTING_S,
+    ) -> None:
         self.program = program
+        self._stop_grace_s = stop_grace_s
+        self._still_starting_s = still_starting_s
         self.ready = asyncio.Event()
         """Set when the program is ready for the first time."""
         self.process_id: int | None = None
@@ -139,7 +147,7 @@ class Child:
         name = self.program.name
         waiting = asyncio.ensure_future(self.program.await_ready(process))
         try:
-            while not (await asyncio.wait({waiting}, timeout=STILL_STARTING_S))[0]:
+            while not (await asyncio.wait({waiting}, timeout=self._still_starting_s))[0]:
                 _LOG.info("%s is still starting. Last log line: %s", name, self._last_log_line())
             is_ready = waiting.result()
         finally:
@@ -176,15 +184,15 @@ class Child:
 
     async def _end(self, process: asyncio.subprocess.Process) -> None:
         if self.program.optional:  # nobody has waited for it, and it has last work to do
-            await first_of(self.ready.wait(), process.wait(), timeout_s=STOP_GRACE_S)
+            await first_of(self.ready.wait(), process.wait(), timeout_s=self._stop_grace_s)
         with contextlib.suppress(ProcessLookupError):
             process.terminate()
         try:
-            await asyncio.wait_for(process.wait(), STOP_GRACE_S)
+            await asyncio.wait_for(process.wait(), self._stop_grace_s)
         except TimeoutError:
             self.stopped_cleanly = False
             _LOG.warning(
-                "%s did not stop within %g s and is killed", self.program.name, STOP_GRACE_S
+                "%s did not stop within %g s and is killed", self.program.name, self._stop_grace_s
             )
             with contextlib.suppress(ProcessLookupError):
                 process.kill()

@@ -185,7 +185,7 @@ def open_data_folder(path: Path) -> DataFolder:
     return DataFolder(root)
 
 
-async def lock_folder(folder: DataFolder) -> int:
+async def lock_folder(folder: DataFolder, *, grace_s: float = PREDECESSOR_GRACE_S) -> int:
     """Lock the folder and return the lock's file descriptor. Raise FatalError if it is in use.
 
     nats-server inherits the descriptor, so the folder stays locked if this process is killed and
@@ -195,7 +195,7 @@ async def lock_folder(folder: DataFolder) -> int:
     """
     descriptor = os.open(folder.lock, os.O_RDWR | os.O_CREAT, PRIVATE_FILE)
     try:
-        async with asyncio.timeout(PREDECESSOR_GRACE_S):
+        async with asyncio.timeout(grace_s):
             while not try_lock(descriptor):  # noqa: ASYNC110 - its holder is another process
                 await asyncio.sleep(0.02)
     except TimeoutError:
@@ -273,7 +273,7 @@ def write_private(path: Path, text: str) -> None:
         file.write(text.encode())
 
 
-def rotate_log(path: Path) -> None:
-    """Rename a log file that is larger than LOG_BYTES_MAX to `<name>.1`."""
-    if path.exists() and path.stat().st_size > LOG_BYTES_MAX:
+def rotate_log(path: Path, *, bytes_max: int = LOG_BYTES_MAX) -> None:
+    """Rename a log file that is larger than `bytes_max` to `<name>.1`."""
+    if path.exists() and path.stat().st_size > bytes_max:
         path.replace(path.with_name(path.name + ".1"))

@@ -22,12 +22,11 @@ def folder(tmp_path: Path) -> DataFolder:
 
 
 async def test_second_wallet_on_a_folder_is_rejected_until_the_first_is_gone(
-    folder: DataFolder, monkeypatch: pytest.MonkeyPatch
+    folder: DataFolder,
 ) -> None:
-    monkeypatch.setattr("ewallet.host.data_folder.PREDECESSOR_GRACE_S", 0.01)
     first = await lock_folder(folder)
     with pytest.raises(FatalError, match=rf"process {os.getpid()}\) or its nats-server runs on"):
-        await lock_folder(folder)
+        await lock_folder(folder, grace_s=0.01)
     os.close(first)
     os.close(await lock_folder(folder))
 
@@ -52,16 +51,13 @@ def test_secrets_are_readable_by_the_owner_alone(folder: DataFolder) -> None:
     assert folder.nats_configuration.read_text() == "another secret"
 
 
-def test_only_a_log_over_its_size_limit_is_rotated(
-    folder: DataFolder, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("ewallet.host.data_folder.LOG_BYTES_MAX", 4)
+def test_only_a_log_over_its_size_limit_is_rotated(folder: DataFolder) -> None:
     log = folder.log("writer")
-    rotate_log(log)
+    rotate_log(log, bytes_max=4)
     log.write_text("1234")
-    rotate_log(log)
+    rotate_log(log, bytes_max=4)
     assert log.read_text() == "1234"
     log.write_text("12345")
-    rotate_log(log)
+    rotate_log(log, bytes_max=4)
     assert not log.exists()
     assert log.with_name("writer.log.1").read_text() == "12345"

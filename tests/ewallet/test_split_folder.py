@@ -176,10 +176,8 @@ def test_a_split_that_is_done_or_impossible_changes_nothing(
     assert message in result.stderr
 
 
-async def test_a_running_wallet_is_not_split(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("ewallet.host.data_folder.PREDECESSOR_GRACE_S", 0.01)
+@pytest.mark.slow  # the command waits 5 s for the lock
+async def test_a_running_wallet_is_not_split(tmp_path: Path) -> None:
     lock = await lock_folder(old_wallet(tmp_path))
     words = ["split", "--partitions=4", f"--data-dir={tmp_path}"]
     result = await asyncio.to_thread(CliRunner().invoke, main, words)

@@ -73,7 +73,9 @@ class Stage:
         """Return the trace of all children."""
         return self.trace_file.read_text().splitlines() if self.trace_file.exists() else []
 
-    def child(self, name: str, *behaviours: str, essential: bool = False) -> Child:
+    def child(
+        self, name: str, *behaviours: str, essential: bool = False, **timeouts: float
+    ) -> Child:
         """Return a child that is not started yet."""
         program = [sys.executable, "-S", str(self.script), name, str(self.trace_file)]
         return Child(
@@ -84,7 +86,8 @@ class Stage:
                 log=self.folder / f"{name}.log",
                 await_ready=await_ready_line,
                 essential=essential,
-            )
+            ),
+            **timeouts,
         )
 
     def supervise(self, *children: Child) -> asyncio.Task[bool]:
@@ -196,12 +199,11 @@ async def test_essential_child_that_never_gets_ready_ends_the_start(stage: Stage
 
 
 async def test_the_terminal_says_why_a_child_does_not_get_ready(
-    stage: Stage, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    stage: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The child keeps dying, or it hangs."""
-    monkeypatch.setattr("ewallet.host.child.STILL_STARTING_S", 0.05)
     caplog.set_level("INFO", "ewallet")
-    running = stage.supervise(stage.child("a", "die", "hang"))
+    running = stage.supervise(stage.child("a", "die", "hang", still_starting_s=0.05))
     await until(lambda: "a is still starting. Last log line: the disk is full" in caplog.messages)
     expected = r"^a exited with code 3 and is restarted .*\. Last log line: out of luck$"
     assert re.search(expected, "\n".join(caplog.messages), re.MULTILINE)
@@ -209,11 +211,8 @@ async def test_the_terminal_says_why_a_child_does_not_get_ready(
     assert await running is True
 
 
-async def test_child_that_ignores_the_request_to_stop_is_killed(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("ewallet.host.child.STOP_GRACE_S", 0.5)
-    stubborn = stage.child("a", "stubborn")
+async def test_child_that_ignores_the_request_to_stop_is_killed(stage: Stage) -> None:
+    stubborn = stage.child("a", "stubborn", stop_grace_s=0.5)
     running = stage.supervise(stubborn)
     await until(lambda: stage.was_ready)
     process_id = stubborn.process_id or 0
