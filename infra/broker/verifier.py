@@ -7,15 +7,15 @@ message that doesn't is harmless (fenced, a duplicate, or not a frame) or eviden
   a later frame continues it from the tip (ADR 29).
 - The chain must pass through the high-water mark, if one is known.
 
-Only its successor's hash vouches for a frame's content. During catch-up each frame is therefore
-held back until its successor arrives, so a modified frame is never applied, printed or backed up.
-At the end of the journal nothing is held back, so live results are not delayed.
+A frame's content is confirmed only by the hash in its successor. During catch-up each frame is
+therefore held back until its successor arrives, so a modified frame is never applied, printed or
+backed up. At the end of the journal nothing is held back, so live results are not delayed.
 """
 
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from contracts.chain import Chained, Tip, genesis, genesis_before, verify_frame
+from contracts.chain import Chained, Tip, Unchained, genesis, genesis_before, verify_frame
 from contracts.messages.frames import JournalFrame
 from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
@@ -23,8 +23,8 @@ from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import FatalBrokerError, StoredMessage
 
 ORPHANS_MAX: Final = 16
-"""Consecutive orphans that may be harmless. Early writers had up to 8 frames in flight, and if
-another message displaced the first one, the rest were stored without it.
+"""Consecutive orphans that may be harmless. Early writers had up to 8 frames in flight. If another
+message took the place of the first frame, the later frames were stored without their predecessor.
 """
 
 
@@ -32,7 +32,7 @@ class BrokenChainError(FatalBrokerError):
     """A journal was modified or has lost a frame."""
 
     def __init__(self, partition: int, sequence: int, evidence: str) -> None:
-        """`sequence` is that of the last event that the chain reaches."""
+        """`sequence` is the last event that the intact part of the chain reaches."""
         self.sequence = sequence
         self.evidence = evidence
         super().__init__(
@@ -44,7 +44,7 @@ class BrokenChainError(FatalBrokerError):
 
 
 def foreign_journal_error(partition: int, sequence: int) -> BrokenChainError:
-    """Return the error for a journal that is read to its end, and is not the partition's."""
+    """Return the error for a journal that, read to its end, turns out to be another partition's."""
     evidence = "it is another partition's journal, or lacks the record of a split"
     return BrokenChainError(partition, sequence, evidence)
 
@@ -70,13 +70,14 @@ class ChainVerifier:
         mark: HighWaterMark | None = None,
         on_skip: Callable[[StoredMessage, str], None] = lambda _message, _why: None,
     ) -> None:
-        """Start verifying after a trusted tip, or with None at the start: see `genesis_before`.
+        """Start verifying after a trusted `tip`, or at the journal's start if `tip` is None.
 
-        `end` is the stream sequence of the journal's current last message, and `mark` is its
+        `end` is the stream sequence of the journal's current last message. `mark` is the journal's
         high-water mark, which must not be after `end`. `on_skip` is called with each skipped
         message and the reason.
         """
-        self._may_be_fork = tip is None
+        self._needs_genesis = tip is None
+        """Whether the first message has yet to show at which genesis the chain begins."""
         self.tip = tip or genesis(partition)
         """The tip after all messages so far, including a frame that is held back."""
         self._partition = partition
@@ -84,7 +85,7 @@ class ChainVerifier:
         self._mark = mark
         self._on_skip = on_skip
         self._held: list[Link] = []
-        """The newest frame while it waits for its successor."""
+        """The newest frame while it waits for its successor; otherwise empty."""
         self._orphans: list[str] = []
         """A description of each orphan since the tip."""
 
@@ -93,31 +94,46 @@ class ChainVerifier:
 
         Raise BrokenChainError or UnsupportedFormatError.
         """
-        if self._may_be_fork:
-            self._may_be_fork = False
-            self.tip = genesis_before(self._partition, message.data)
+        if self._needs_genesis:
+            self._choose_genesis(message)
         step = verify_frame(self.tip, message.data)
         is_at_end = message.sequence >= self._end
-        released: list[Link] = []
         if isinstance(step, Chained):
+            # The new frame confirms the one that was held back, and takes its place.
             self.tip = step.tip
-            released, self._held = self._held, [Link(step.tip, step.content, message)]
+            released = self._held
+            self._held = [Link(step.tip, step.content, message)]
             self._orphans.clear()
         else:
-            if step.is_orphan:
-                self._orphans.append(f"message {message.sequence} {step.reason}")
-            if len(self._orphans) > (0 if is_at_end else ORPHANS_MAX):
-                raise BrokenChainError(self._partition, self.tip.sequence, self._orphans[0])
-            self._on_skip(message, step.reason)
+            self._skip(message, step, is_at_end=is_at_end)
+            released = []
         self._check_mark(message)
-        if is_at_end:
+        if is_at_end:  # a live result must not wait for the next frame
             released += self._held
             self._held = []
         return released
 
+    def _choose_genesis(self, first: StoredMessage) -> None:
+        """Set the tip before the first message. A fork's chain begins at an ancestor's genesis."""
+        self._needs_genesis = False
+        self.tip = genesis_before(self._partition, first.data)
+
+    def _skip(self, message: StoredMessage, step: Unchained, *, is_at_end: bool) -> None:
+        """Skip a message that doesn't continue the chain. Raise BrokenChainError on damage."""
+        if step.is_orphan:
+            self._orphans.append(f"message {message.sequence} {step.reason}")
+        # Orphans are harmless only if the chain resumes after them. At the end, it has not.
+        orphans_max = 0 if is_at_end else ORPHANS_MAX
+        if len(self._orphans) > orphans_max:
+            raise BrokenChainError(self._partition, self.tip.sequence, self._orphans[0])
+        self._on_skip(message, step.reason)
+
     def _check_mark(self, message: StoredMessage) -> None:
+        """Raise BrokenChainError if the high-water mark names this message with another hash."""
         mark = self._mark
-        if mark and mark.stream_sequence == message.sequence and mark.hash != self.tip.hash:
+        if mark is None or mark.stream_sequence != message.sequence:
+            return
+        if mark.hash != self.tip.hash:
             raise BrokenChainError(
                 self._partition,
                 self.tip.sequence,
