@@ -1,7 +1,10 @@
 """Reads truncated journals transparently, from the archive first and then from NATS.
 
-archive: 1 … 48,213          the last archived message is also the first one in NATS,
-NATS:         48,213 …       so its sequence and timestamp prove that the two belong together
+The last message that is read from the archive is also the first one in NATS. Its sequence and
+timestamp must match, which proves that both parts belong to the same journal:
+
+    archive: 1 … 48,213
+    NATS:        48,213 …
 """
 
 import asyncio
@@ -10,7 +13,6 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import takewhile
 from typing import Any, Final, Protocol
 
 from infra.broker.port import (
@@ -29,15 +31,17 @@ _CHUNK_MESSAGES: Final = 64
 _RETRY_S: Final = 1.0
 
 _PIPELINED_MESSAGES: Final = 8
-"""Messages that one read requests from NATS, if the first one is small. Any may have 1 MiB."""
+"""How many messages `stored_messages` reads from NATS if the first has at most `_SMALL_BYTES`. The
+number is low because each of the others may still have 1 MiB.
+"""
 _SMALL_BYTES: Final = 64 * 1_024
 
 
 class JournalArchive(Protocol):
-    """Where the messages are that NATS has truncated."""
+    """The store of the messages that were truncated from NATS."""
 
     async def read(self, journal: str, first: int) -> Sequence[StoredMessage]:
-        """Return some messages from stream sequence `first` on, or none if it ends before.
+        """Return some messages from stream sequence `first` on, or none if the archive ends before.
 
         `journal` is an `Extent.archived_as`. Raise ArchiveUnavailableError or FatalBrokerError.
         """
@@ -48,8 +52,9 @@ class ArchivedJournals(ABC):
 
     archive: JournalArchive | None = None
     waits_for_archive = False
-    """Whether reads retry instead of raising ArchiveUnavailableError. Services wait, so that their
-    other partitions go on; commands fail. The same goes for a consumer at the archive's end.
+    """Whether reads retry instead of raising ArchiveUnavailableError, and whether a consumer that
+    has finished the archive retries until NATS responds. Services wait, so that their other
+    partitions keep running. Commands fail instead.
     """
 
     @property
@@ -65,11 +70,11 @@ class ArchivedJournals(ABC):
     async def _consume(
         self, stream: str, *, after: StoredMessage | None, may_rewind: bool = False
     ) -> Consumer:
-        """Consume a stream. Raise JournalTruncatedError if it starts after `after`."""
+        """Consume a stream in NATS. Raise JournalTruncatedError if `after` was truncated."""
 
     @abstractmethod
     async def _stored_message(self, stream: str, sequence: int) -> StoredMessage | None:
-        """Return one message. Raise JournalTruncatedError if the stream starts after it."""
+        """Return one message from NATS. Raise JournalTruncatedError if it was truncated."""
 
     async def last_sequence(self, stream: str) -> int:
         """See the port."""
@@ -81,9 +86,14 @@ class ArchivedJournals(ABC):
         """See the port."""
         if self.archive is None or may_rewind:
             return await self._consume(stream, after=after, may_rewind=may_rewind)
-        consume, archived = partial(self._consume, stream), partial(self._archived, stream)
-        consumer = _ArchivedConsumer(consume, archived, after, waits=self.waits_for_archive)
-        with suppress(JournalTruncatedError):  # then the archive is read first
+        consumer = _ArchivedConsumer(
+            consume=partial(self._consume, stream),
+            archived=partial(self._archived, stream),
+            after=after,
+            waits=self.waits_for_archive,
+        )
+        # If NATS no longer has the starting point, the iteration begins in the archive.
+        with suppress(JournalTruncatedError):
             await consumer.consume_stream()
         return consumer
 
@@ -100,17 +110,27 @@ class ArchivedJournals(ABC):
     async def stored_messages(self, stream: str, first: int, last: int) -> Sequence[StoredMessage]:
         """See the port."""
         head = await self._stored_message(stream, first)
-        if head is None or len(head.data) > _SMALL_BYTES:
-            return [] if head is None else [head]
-        later = range(first + 1, min(first + _PIPELINED_MESSAGES, last + 1))
-        rest = await asyncio.gather(*(self._stored_message(stream, each) for each in later))
-        return [head, *filter(None, takewhile(bool, rest))]
+        if head is None:
+            return []
+        if len(head.data) > _SMALL_BYTES:
+            return [head]
+        later_sequences = range(first + 1, min(first + _PIPELINED_MESSAGES, last + 1))
+        reads = [self._stored_message(stream, sequence) for sequence in later_sequences]
+        consecutive = [head]
+        for message in await asyncio.gather(*reads):
+            if message is None:
+                break
+            consecutive.append(message)
+        return consecutive
 
     async def truncated_messages(self, stream: str, first: int) -> Sequence[StoredMessage]:
         """See the port."""
-        count = (await self.extent(stream)).first - first
-        if count > 0 and (messages := await self._archived(stream, first)):
-            return messages[:count]
+        extent = await self.extent(stream)
+        truncated_count = extent.first - first
+        if truncated_count > 0:
+            messages = await self._archived(stream, first)
+            if messages:
+                return messages[:truncated_count]
         raise JournalTruncatedError(stream)
 
     async def _archived(self, stream: str, first: int) -> Sequence[StoredMessage]:
@@ -122,7 +142,7 @@ class ArchivedJournals(ABC):
             try:
                 messages = await self.archive.read(extent.archived_as, first)
                 return messages[: extent.first - first + 1]
-            except ArchiveUnavailableError:  # the location has logged it
+            except ArchiveUnavailableError:  # the backup's location has logged the cause
                 if not self.waits_for_archive:
                     raise
             await asyncio.sleep(_RETRY_S)
@@ -139,10 +159,15 @@ class _ArchivedConsumer:
         *,
         waits: bool,
     ) -> None:
+        """`consume` opens a consumer in NATS, and `archived` reads from a stream sequence on.
+
+        For `waits`, see `ArchivedJournals.waits_for_archive`.
+        """
         self._waits = waits
         self._consume = consume
         self._archived = archived
         self._last = after
+        """The last message that was yielded, from either source."""
         self._consumer: Consumer | None = None
         """The stream's consumer, or None while reading from the archive."""
         self._is_closed = False
@@ -169,33 +194,42 @@ class _ArchivedConsumer:
 
     async def __aiter__(self) -> AsyncIterator[list[StoredMessage]]:
         """See the port."""
-        logged = ""
+        last_logged = ""
         while not self._is_closed:
             try:
-                async for messages in self._consumer or await self.consume_stream():
+                consumer = self._consumer
+                if consumer is None:
+                    consumer = await self.consume_stream()
+                async for messages in consumer:
                     self._last = messages[-1]
                     yield messages
-            except NoResponseError as error:  # a reader gets no consumer until a writer runs
-                if self._consumer or not self._waits:
+            except NoResponseError as error:
+                # Writers create the consumers of readers, so a reader gets none until one runs.
+                if self._consumer is not None or not self._waits:
                     raise
-                if str(error) != logged:
-                    logged = str(error)
+                if str(error) != last_logged:
+                    last_logged = str(error)
                     _log.warning("waiting for a writer or for NATS: %s", error)
                 await asyncio.sleep(_RETRY_S)
             except FatalBrokerError:
+                # NATS lacks the next message. Yield what one read of the archive returns, and then
+                # try NATS again. The error stands only if the archive lacks the message too.
                 await self._leave_stream()
-                archived = await self._archived(
-                    1 if self._last is None else self._last.sequence + 1
-                )
+                archived = await self._archived(self._next_sequence)
                 if not archived:
                     raise
-                for at in range(0, len(archived), _CHUNK_MESSAGES):
-                    messages = list(archived[at : at + _CHUNK_MESSAGES])
+                for start in range(0, len(archived), _CHUNK_MESSAGES):
+                    messages = list(archived[start : start + _CHUNK_MESSAGES])
                     self._last = messages[-1]
                     yield messages
                     await asyncio.sleep(0)  # let other tasks run during a long catch-up
 
+    @property
+    def _next_sequence(self) -> int:
+        return 1 if self._last is None else self._last.sequence + 1
+
     async def _leave_stream(self) -> None:
-        consumer, self._consumer = self._consumer, None
+        consumer = self._consumer
+        self._consumer = None
         if consumer is not None:
             await consumer.close()

@@ -1,7 +1,8 @@
 """Where a journal ends: a stream sequence at or after every frame that is committed.
 
-With one replica, NATS stores a frame before anyone learns of it, so its own figure is exact. With
-more, only the partition's leader knows (`writer.service.read_lease`).
+With one replica, NATS stores a frame before anyone learns of it, so the last sequence that NATS
+reports is exact. With more replicas, the responding server may be behind, and only the partition's
+leading writer knows the end (`writer.service.read_lease`).
 """
 
 import asyncio
@@ -14,11 +15,13 @@ from contracts.subjects import end_subject, journal_stream
 from infra.broker.port import APPEND_S_MAX, Broker, BrokerError, NoResponseError
 
 _FAILOVER_S: Final = APPEND_S_MAX + 0.5
-"""A partition whose leader doesn't respond for this long has none."""
+"""If no writer responds for this long, the partition is taken to have no leader."""
 _STORED_S_MAX: Final = 30.0
 """How long NATS may take to report a frame that a running leader has sent."""
 _SAMPLES: Final = 16
-"""Requests to NATS without a writer. A deposed server and its successor race to respond."""
+"""How often NATS is asked for the end of a journal that no writer leads. A deposed stream leader
+and its successor race to respond, so a single response may be stale.
+"""
 _POLL_S: Final = 0.02
 
 
@@ -30,8 +33,8 @@ def encode_end(stream_sequence: int) -> bytes:
 async def request_end(broker: Broker, partition: int) -> int:
     """Ask the leader of a replicated journal for its end. Raise NoResponseError.
 
-    The frame at that stream sequence may still be in flight. If it is lost, the next epoch's first
-    frame takes its place.
+    The frame at that stream sequence may still be in flight. If that frame is lost, the next
+    epoch's first frame takes its place.
     """
     response = await broker.request(end_subject(partition), b"", timeout_s=APPEND_S_MAX)
     if not response.isdigit():
@@ -42,10 +45,13 @@ async def request_end(broker: Broker, partition: int) -> int:
 async def committed_ends(broker: Broker, partitions: Collection[int]) -> dict[int, int]:
     """Return, by partition, a stored stream sequence at or after all that is committed now.
 
-    This is for commands, which must also work while the writers are stopped. For a partition
-    without a leader it trusts NATS. Raise BrokerError.
+    The command line must also work while the writers are stopped, so for a partition without a
+    leader this function trusts NATS. Raise BrokerError.
     """
-    tasks = {each: asyncio.create_task(_committed_end(broker, each)) for each in partitions}
+    tasks = {
+        partition: asyncio.create_task(_committed_end(broker, partition))
+        for partition in partitions
+    }
     try:
         return {partition: await task for partition, task in tasks.items()}
     finally:
@@ -62,12 +68,16 @@ async def _committed_end(broker: Broker, partition: int) -> int:
         return extent.last
     deadline_s = loop.time() + _STORED_S_MAX
     while loop.time() < deadline_s:
-        sent = await _end_if_led(broker, partition)
-        if sent is None:
-            return max([await broker.last_sequence(stream) for _ in range(_SAMPLES)])
+        leaders_end = await _end_if_led(broker, partition)
+        if leaders_end is None:
+            samples = [await broker.last_sequence(stream) for _ in range(_SAMPLES)]
+            return max(samples)
+        # The leader's last frame may still be in flight, so wait until NATS reports it. If NATS
+        # doesn't within the time of a failover, ask again for the leader's end.
         for _ in range(round(_FAILOVER_S / _POLL_S)):
-            if (stored := await broker.last_sequence(stream)) >= sent:
-                return stored
+            stored_end = await broker.last_sequence(stream)
+            if stored_end >= leaders_end:
+                return stored_end
             await asyncio.sleep(_POLL_S)
     raise BrokerError(
         f"{partition_title(partition)}: for {_STORED_S_MAX:g} s, NATS has reported less than the"

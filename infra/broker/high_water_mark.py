@@ -46,23 +46,26 @@ def high_water_mark_path(data_dir: Path, partition: int, owner: str) -> Path:
 
 def read_high_water_mark(path: Path) -> HighWaterMark | None:
     """Return the recorded high-water mark, or None if the file is missing, empty or corrupt."""
-    record = path.read_bytes()[: _BODY.size + _CHECKSUM_BYTES] if path.exists() else b""
+    if not path.exists():
+        return None
+    record = path.read_bytes()[: _BODY.size + _CHECKSUM_BYTES]
     if len(record) < _BODY.size:
         return None
     _, sequence, stream_sequence, frame_hash = _BODY.unpack_from(record)
     high_water_mark = HighWaterMark(sequence, frame_hash, stream_sequence)
-    return high_water_mark if _packed(high_water_mark) == record else None
+    is_intact = _packed(high_water_mark) == record  # compares the magic and the checksum
+    return high_water_mark if is_intact else None
 
 
 def newest_high_water_mark_path(data_dir: Path, partition: int) -> Path | None:
     """Return the path of a partition's furthest high-water mark in a data folder, or None."""
-    reached = dict[Path, int]()
+    stream_sequences = dict[Path, int]()
     pattern = high_water_mark_path(data_dir, partition, "*")
     with suppress(PermissionError):  # a command may run as a different user from the services
         for path in pattern.parent.glob(pattern.name):
             if mark := read_high_water_mark(path):
-                reached[path] = mark.stream_sequence
-    return max(reached, key=reached.__getitem__, default=None)
+                stream_sequences[path] = mark.stream_sequence
+    return max(stream_sequences, key=lambda path: stream_sequences[path], default=None)
 
 
 class HighWaterMarkFile:
@@ -81,6 +84,7 @@ class HighWaterMarkFile:
                 " own EWALLET_DATA_DIR"
             ) from error
         self.newest = read_high_water_mark(path)
+        """The mark in the file, or None while it has no intact one."""
 
     def record(self, sequence: int, frame_hash: bytes, stream_sequence: int) -> None:
         """Record a durable frame: its last event's sequence, its hash and its stream sequence.

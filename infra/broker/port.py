@@ -65,12 +65,13 @@ class StoredMessage(Struct, frozen=True, array_like=True):
     at_ns: int
     """The broker's timestamp, Unix ns. With the sequence it identifies the message."""
     subject: str
-    """The broker authorises publishers by subject, so this tells a writer's frame from a proxy's.
+    """The subject that the message was published to. The broker authorises publishers by subject,
+    so the subject tells a writer's frame from a proxy's.
     """
     data: bytes
 
     def without_note(self) -> "StoredMessage":
-        """Return only what is stored permanently."""
+        """Return the message as it is archived: without the note of a `NotedMessage`."""
         return StoredMessage(self.sequence, self.at_ns, self.subject, self.data)
 
 
@@ -119,7 +120,7 @@ class Extent(Struct, frozen=True):
     has_lost: bool = False
     """Whether messages are missing and no other server has a replica of the stream."""
     is_replicated: bool = False
-    """Whether the stream has several replicas. Then messages after `last` may be committed."""
+    """Whether the stream has several replicas. If so, `last` may lag behind what is committed."""
 
 
 class Consumer(Protocol):
@@ -234,14 +235,14 @@ class Broker(Protocol):
 
         The queues and the leases may be recreated, which loses messages and reuses their
         sequences. With `may_rewind` the consumer then continues in the new stream, and may skip or
-        repeat messages. Without it, the iteration raises FatalBrokerError.
+        repeat messages. Otherwise the iteration raises FatalBrokerError.
         """
         ...
 
     async def last_sequence(self, stream: str) -> int:
         """Return the sequence of the last message that a stream's leader has stored, or 0.
 
-        For a replicated stream, that is only a lower bound of what is committed: see
+        For a replicated stream, the result is only a lower bound of what is committed: see
         `infra.broker.committed_end`. Raise JournalLostError, or another BrokerError while the
         stream has no leader.
         """
@@ -267,17 +268,17 @@ class Broker(Protocol):
         ...
 
     async def stored_messages(self, stream: str, first: int, last: int) -> Sequence[StoredMessage]:
-        """Return consecutive messages from `first` on: those up to `last` that one read yields.
+        """Return consecutive messages from `first` on. They may end before `last`, never after.
 
-        The result is empty if the stream does not have the first. This never reads the archive, but
-        raises JournalTruncatedError.
+        The result is empty if the stream does not have the message at `first`. The archive is never
+        read: raise JournalTruncatedError if that message was truncated.
         """
         ...
 
     async def truncated_messages(self, stream: str, first: int) -> Sequence[StoredMessage]:
         """Return some messages from `first` on that only the archive has. They may be forged.
 
-        Raise JournalTruncatedError if it lacks the first.
+        Raise JournalTruncatedError if the archive lacks the message at `first`.
         """
         ...
 

@@ -3,7 +3,7 @@
 The same JSON object holds the cluster version, so one compare-and-set creates a wallet together
 with its version, and no crash or race can make an existing wallet look new.
 
-During a restore, a marker is stored under its key instead, which keeps all services out.
+During a restore, a marker is stored under the slot map's key instead, which keeps all services out.
 """
 
 from contextlib import suppress
@@ -37,6 +37,8 @@ class ObsoleteReleaseError(FatalBrokerError):
 
 
 class _Versioned(msgspec.Struct):
+    """The only field of the stored value that is decoded before the version is known."""
+
     cluster_version: Version = UNRECORDED
 
 
@@ -44,6 +46,7 @@ class _Stored(NamedTuple):
     slots: SlotMap
     cluster_version: Version
     revision: int
+    """The key's revision, for a compare-and-set."""
 
 
 def encode_slot_map(slots: SlotMap, cluster_version: Version) -> bytes:
@@ -57,16 +60,16 @@ async def ensure_slot_map(broker: Broker, wanted: SlotMap) -> SlotMap:
 
     Raise FatalBrokerError if the stored map is corrupt or has a different partition count.
     """
-    with suppress(AppendRejectedError):  # there is one already
+    with suppress(AppendRejectedError):  # the wallet already has a slot map
         await broker.put(SLOT_MAP_SUBJECT, encode_slot_map(wanted, RELEASE), expected_revision=0)
-    found = await read_slot_map(broker)
-    if found.partition_count != wanted.partition_count:
+    stored = await read_slot_map(broker)
+    if stored.partition_count != wanted.partition_count:
         raise FatalBrokerError(
-            f"The slot map belongs to a wallet of {found.partition_count} partitions, not"
-            f" {wanted.partition_count}. Set EWALLET_PARTITIONS={found.partition_count}, or use"
+            f"The slot map belongs to a wallet of {stored.partition_count} partitions, not"
+            f" {wanted.partition_count}. Set EWALLET_PARTITIONS={stored.partition_count}, or use"
             " another server or data folder. To add partitions, run `ewallet split`."
         )
-    return found
+    return stored
 
 
 async def read_slot_map(broker: Broker) -> SlotMap:
@@ -85,7 +88,8 @@ async def read_cluster_version(broker: Broker) -> Version:
 def cluster_version_in(slot_map: StoredMessage | None) -> Version:
     """Return the cluster version in the slot map's value.
 
-    A wallet that is still being created or restored has no slot map, and will get this release's.
+    A wallet that is still being created or restored has no slot map. It will get this
+    release's version, so that is returned.
     """
     if slot_map is not None:
         with suppress(msgspec.DecodeError):
@@ -105,19 +109,20 @@ async def raise_cluster_version(broker: Broker) -> None:
 
 
 async def _read(broker: Broker) -> _Stored:
-    found = await broker.value(SLOT_MAP_SUBJECT)
-    if found is None:
+    message = await broker.value(SLOT_MAP_SUBJECT)
+    if message is None:
         raise BrokerError("There is no slot map yet: the writer creates it.")
-    if found.data.startswith(RESTORING):
+    if message.data.startswith(RESTORING):
         raise FatalBrokerError(
             "A backup is being restored into this broker, and the restore is not complete. Wait"
             " for `ewallet restore`; if it was interrupted, run it again with the same file."
         )
     try:
-        cluster_version = msgspec.json.decode(found.data, type=_Versioned).cluster_version
-        if cluster_version > RELEASE:  # checked first, because its slot map may differ
+        cluster_version = msgspec.json.decode(message.data, type=_Versioned).cluster_version
+        # A newer release may encode the slot map differently, so check the version first.
+        if cluster_version > RELEASE:
             raise ObsoleteReleaseError(cluster_version)
-        return _Stored(SlotMap.decode(found.data), cluster_version, found.sequence)
+        return _Stored(SlotMap.decode(message.data), cluster_version, message.sequence)
     except (InvalidSlotMapError, msgspec.DecodeError) as damage:
         raise FatalBrokerError(
             f"The slot map (key `slot-map` of the bucket `WALLET`) is damaged: {damage}."

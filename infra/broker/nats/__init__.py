@@ -1,7 +1,7 @@
 """The broker port over NATS JetStream.
 
-nats-py imports aiohttp only for WebSocket connections to servers, which we never open. Hiding it
-during that import lets every program that uses no HTTP start a third faster.
+nats-py imports aiohttp only for WebSocket connections to servers, which we never open. Hiding
+aiohttp while nats-py is imported lets every program that uses no HTTP start a third faster.
 """
 
 import sys

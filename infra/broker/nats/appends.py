@@ -1,8 +1,8 @@
-"""Tracks in-flight appends. nats-py's own neither time out nor fail when the connection is lost.
+"""Tracks in-flight appends. Those of nats-py neither time out nor fail when the connection is lost.
 
-Each append's number is the last token of its reply subject. It is settled by whichever comes first:
-the server's acknowledgement, its deadline, the loss of the connection, or a leader change on its
-stream. A new leader does not acknowledge appends sent to the old one.
+Each append's number is the last token of its reply subject. An append is settled by whichever comes
+first: the server's acknowledgement, its deadline, the loss of the connection, or a leader change on
+its stream. A new stream leader does not acknowledge appends that were sent to the old one.
 """
 
 import asyncio
@@ -36,6 +36,15 @@ class _Acknowledgement(msgspec.Struct):
 _DECODER: Final = msgspec.json.Decoder(_Acknowledgement)
 
 
+class _InFlight(msgspec.Struct):
+    """An append that is not settled yet."""
+
+    subject: str
+    future: asyncio.Future[int]
+    """Gets the append's stream sequence, or its error."""
+    deadline: asyncio.TimerHandle
+
+
 class Appends:
     """The appends of one connection, and the inbox for their acknowledgements."""
 
@@ -46,8 +55,8 @@ class Appends:
         self._loop = asyncio.get_running_loop()
         self._inbox = ""
         self._count = 0
-        self._in_flight: dict[int, tuple[str, asyncio.Future[int], asyncio.TimerHandle]] = {}
-        """Number → subject, future stream sequence, and the timer of its deadline."""
+        self._in_flight: dict[int, _InFlight] = {}
+        """By the append's number."""
 
     async def start(self) -> None:
         """Subscribe to acknowledgements. The client must be connected."""
@@ -66,14 +75,14 @@ class Appends:
         self._client.send(subject, data, f"{self._inbox}.{number}", headers)
         future: asyncio.Future[int] = self._loop.create_future()
         timer = self._loop.call_later(self._timeout_s, self._time_out, number, self._timeout_reason)
-        self._in_flight[number] = subject, future, timer
+        self._in_flight[number] = _InFlight(subject, future, timer)
         return future
 
     def note_new_leader(self, subject: str) -> None:
         """Time out a stream's in-flight appends unless they are acknowledged soon."""
         why = "the stream has a new leader, and the old one did not respond"
-        for number, (appended_to, _, _) in self._in_flight.items():
-            if appended_to == subject:
+        for number, append in self._in_flight.items():
+            if append.subject == subject:
                 self._loop.call_later(_LEADER_CHANGE_GRACE_S, self._time_out, number, why)
 
     def fail_all(self, why: str) -> None:
@@ -85,13 +94,15 @@ class Appends:
         self._settle(number, AppendTimeoutError(why))
 
     def _on_reply(self, message: Message) -> None:
-        self._settle(int(message.subject.rpartition(".")[2]), _outcome(message))
+        _, _, number = message.subject.rpartition(".")
+        self._settle(int(number), _outcome(message))
 
     def _settle(self, number: int, outcome: int | Exception) -> None:
-        if number not in self._in_flight:
+        append = self._in_flight.pop(number, None)
+        if append is None:  # already settled, e.g. by its deadline
             return
-        _, future, timer = self._in_flight.pop(number)
-        timer.cancel()
+        append.deadline.cancel()
+        future = append.future
         if future.cancelled():
             return
         if isinstance(outcome, int):
@@ -101,11 +112,12 @@ class Appends:
 
 
 def _outcome(message: Message) -> int | Exception:
+    """Return the stream sequence in the reply to an append, or the error that the caller gets."""
     if not message.data:
         return AppendRejectedError(f"no server currently accepts it (status {message.status})")
     try:
         response = _DECODER.decode(message.data)
-    except msgspec.DecodeError as error:
+    except msgspec.DecodeError as error:  # as after a timeout, the outcome is unknown
         return AppendTimeoutError(f"acknowledgement not understood: {error}")
     if response.error is not None:
         return AppendRejectedError(f"{response.error.description} ({response.error.err_code})")

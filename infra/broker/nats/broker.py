@@ -30,7 +30,7 @@ from infra.broker.archived import ArchivedJournals, JournalArchive
 from infra.broker.nats.appends import Appends
 from infra.broker.nats.buffer import OverflowBudget
 from infra.broker.nats.limits import DEFAULT_LIMITS, ConnectionLimits
-from infra.broker.nats.messages import NatsMessages
+from infra.broker.nats.messages import NatsMessages, had_no_responders
 from infra.broker.nats.monitoring import has_gap
 from infra.broker.nats.ordered_consumer import NatsConsumer
 from infra.broker.nats.streams import (
@@ -60,12 +60,15 @@ _log = logging.getLogger(__name__)
 _FLUSH_S_MAX: Final = 2
 """Timeout for the final flush. Closing a lost connection takes this long."""
 _STORE_FAILED: Final = 10077
+"""JetStream's error code for a message that the responding server failed to store."""
 _PING_S: Final = 1
 _PINGS_MAX: Final = 2
-"""The client drops a server that is silent for 3 s, before the others have elected new leaders."""
+"""Unanswered pings that are tolerated. The client thus leaves a server that is silent for 3 s,
+before the other servers have elected new leaders.
+"""
 _ABSENT_RETRY_S: Final = (0.1, 0.4, 1.0, 1.0)
-"""Backoff before rereading a missing message. A deposed leader may lack it, and notices that it was
-replaced within one 1 s heartbeat.
+"""Backoff before rereading a missing message. A deposed stream leader may still respond, and lack
+the message. It notices within one 1 s heartbeat that it was replaced.
 """
 
 
@@ -95,8 +98,10 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         self._server = ""
         """Host and port of the server that the client is or was last connected to."""
         self._lost_s = 0.0
+        """Monotonic time at which the connection was last lost."""
         self._transient = TransientStreams(self, replicas)
         self._follows_lame_ducks = False
+        """Whether this connection hears of servers that begin to shut down ("lame duck mode")."""
 
     @classmethod
     async def connect(
@@ -133,8 +138,9 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             limits=limits,
         )
         broker.archive = archive
-        servers = [each.strip() for each in url.split(",")]
-        shuffle(servers)  # once, not on each reconnect, so that a lost server is tried last
+        servers = [address.strip() for address in url.split(",")]
+        # Shuffle once, and not on each reconnect as nats-py would, so a lost server is tried last.
+        shuffle(servers)
         try:
             connecting = client.connect(
                 servers,
@@ -158,7 +164,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             )
             await run_with_timeout(limits.connect_timeout_s, connecting)
         except (OSError, nats.errors.Error, TimeoutError) as error:
-            where = ", ".join(urlsplit(each).netloc.rpartition("@")[2] for each in servers)
+            where = ", ".join(_without_credentials(urlsplit(server).netloc) for server in servers)
             reason = client.last_error or error  # after a timeout, why the last attempt failed
             await client.close()
             raise BrokerError(
@@ -173,20 +179,22 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         return broker
 
     async def offer(self, subject: str, data: bytes) -> None:
-        """See the port. Only a stream's leader subscribes to its subjects."""
+        """See the port."""
         if not self._client.is_connected:
             raise DisconnectedError(f"not sent to {subject}: there is no connection")
         try:
             response = await self.request(subject, data, timeout_s=self._offer_timeout_s)
         except NoResponseError as failure:
-            if isinstance(failure.__cause__, nats.errors.NoRespondersError):
+            # Only a stream's leader subscribes to its subjects. Without one, nothing was stored.
+            if had_no_responders(failure):
                 raise NotAcceptedError(f"no stream currently accepts {subject}") from failure
             raise
         error = msgspec.json.decode(response).get("error")
-        if error and error.get("err_code") == _STORE_FAILED:  # other servers may have stored it
+        if not error:
+            return
+        if error.get("err_code") == _STORE_FAILED:  # other servers may have stored it
             raise NoResponseError(f"{subject}: {error.get('description')}")
-        if error:
-            raise NotAcceptedError(f"{subject} was not accepted: {error.get('description')}")
+        raise NotAcceptedError(f"{subject} was not accepted: {error.get('description')}")
 
     async def append(
         self, subject: str, data: bytes, *, expected_last_sequence: int, note: str = ""
@@ -211,7 +219,8 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             firsts=firsts,
         )
         await self._transient.ensure(LEASES_STREAM)
-        # In a cluster, a queue's server may be gone. Only the partition's leader replaces it.
+        # In an existing cluster, a queue's server may be gone. Only the partition's leader may
+        # replace such a queue, so the queues are left to `restore_queue`.
         if is_new or self._replicas == 1:
             for partition in all_partitions(partition_count):
                 await self._transient.ensure(queue_stream(partition))
@@ -219,7 +228,8 @@ class NatsBroker(ArchivedJournals, NatsMessages):
     async def restore_queue(self, stream: str, *, discard: bool = False) -> None:
         """See the port."""
         await self._transient.restore(stream, discard=discard)
-        # Not earlier, because the servers of release 2.0 don't permit this subscription.
+        # The servers of release 2.0 don't permit this subscription. So subscribe only once the
+        # queues have one replica, which means that the upgrade is finalized.
         if self._transient.has_unreplicated_queues and not self._follows_lame_ducks:
             self._follows_lame_ducks = True
             await self._client.listen(LAME_DUCK_SUBJECTS, self._on_lame_duck)
@@ -228,13 +238,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         self, stream: str, *, after: StoredMessage | None, may_rewind: bool = False
     ) -> NatsConsumer:
         if stream.startswith(JOURNAL_STREAM_PREFIX):
-            extent = await self.extent(stream)  # raises JournalLostError
-            _reject_truncated(stream, extent, 1 if after is None else after.sequence)
-            if extent.has_lost and after is not None:  # a consumer from the start finds the gap
-                raise FatalBrokerError(
-                    f"{stream}: the server lost stored messages. Stop it and check its files, or"
-                    " restore the newest backup."
-                )
+            await self._check_consumable(stream, after)
         consumer = NatsConsumer(
             self._client,
             self.api,
@@ -250,9 +254,23 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         self._consumers.add(consumer)
         return consumer
 
+    async def _check_consumable(self, journal: str, after: StoredMessage | None) -> None:
+        """Raise FatalBrokerError if a journal is gone, truncated beyond `after`, or damaged."""
+        extent = await self.extent(journal)  # raises JournalLostError
+        first_needed = 1 if after is None else after.sequence
+        _reject_truncated(journal, extent, first_needed)
+        # A consumer from the start finds a gap by itself, but one that resumes may begin after it.
+        if extent.has_lost and after is not None:
+            raise FatalBrokerError(
+                f"{journal}: the server lost stored messages. Stop it and check its files, or"
+                " restore the newest backup."
+            )
+
     async def last_sequence(self, stream: str) -> int:
-        """See the port. Followers respond too, while a stream is new or has no leader."""
+        """See the port."""
         response = await self._stream_info(stream)
+        # While a stream is new or has no leader, its followers respond too. Only a leader's
+        # response has `leader_since`.
         if _is_replicated(response) and not response.get("cluster", {}).get("leader_since"):
             raise NoResponseError(f"{stream} has no leader")
         last: int = response["state"]["last_seq"]
@@ -268,15 +286,16 @@ class NatsBroker(ArchivedJournals, NatsMessages):
     async def extent(self, stream: str) -> Extent:
         """See the port."""
         response = await self._stream_info(stream)
-        state, config = response["state"], response["config"]
+        state = response["state"]
+        config = response["config"]
         return Extent(
-            state["first_seq"],
-            state["last_seq"],
-            state["bytes"],
-            unix_ns(state["last_ts"]) - unix_ns(state["first_ts"]),
+            first=state["first_seq"],
+            last=state["last_seq"],
+            byte_count=state["bytes"],
+            span_ns=unix_ns(state["last_ts"]) - unix_ns(state["first_ts"]),
             may_truncate=not config.get("deny_purge"),
             archived_as=f"{stream}-{unix_ns(response['created'])}",
-            has_lost=has_gap(response) and not response.get("cluster", {}).get("replicas"),
+            has_lost=has_gap(response) and not _has_followers(response),
             is_replicated=_is_replicated(response),
         )
 
@@ -287,6 +306,11 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             raise BrokerError(f"{stream} was not truncated: {response['error'].get('description')}")
 
     async def _stored_message(self, stream: str, sequence: int) -> StoredMessage | None:
+        """Return a message, or None. A replicated journal that lacks it is read several times.
+
+        The response "no such message" may come from a deposed stream leader. Asking for the
+        stream's end would not reveal that, because the next request may reach the new leader.
+        """
         message = await self._message_now(stream, sequence)
         for pause_s in _ABSENT_RETRY_S:
             if message is not None or not await self._is_replicated_journal(stream):
@@ -296,6 +320,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         return message
 
     async def _message_now(self, stream: str, sequence: int) -> StoredMessage | None:
+        """Read a message once, or return None. Raise if its journal is lost or truncated."""
         if sequence < 1:
             return None
         response = await self.api(f"STREAM.MSG.GET.{stream}", {"seq": sequence})
@@ -311,22 +336,18 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             return
         wallet = await self.api(f"STREAM.INFO.{WALLET_STREAM}")
         if not wallet.get("state", {}).get("messages"):
-            return
+            return  # the wallet doesn't exist yet
         # A writer may have created the whole wallet since `response`. Only a journal that is
         # missing after the slot map was seen is lost.
         if is_missing(await self.api(f"STREAM.INFO.{stream}")):
             raise JournalLostError(stream)
 
     async def _is_replicated_journal(self, stream: str) -> bool:
-        """Return whether a deposed leader may respond for this stream.
-
-        The stream's end would not tell whether one did, because the next request may reach the
-        new leader.
-        """
+        """Return whether a stream is a journal for which a deposed stream leader may respond."""
         if not stream.startswith(JOURNAL_STREAM_PREFIX):
             return False
         response = await self.api(f"STREAM.INFO.{stream}")
-        return bool(response.get("cluster", {}).get("replicas"))
+        return _has_followers(response)
 
     async def close(self) -> None:
         """See the port."""
@@ -337,12 +358,13 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         await self._client.close()
 
     def _on_leader_elected(self, message: Message) -> None:
-        stream = message.subject.rpartition(".")[2]
+        """Handle NATS's advisory that a stream has a new leader."""
+        _, _, stream = message.subject.rpartition(".")
         self._appends.note_new_leader(journal_subject_of(stream))
         self._reset_transient_consumers(stream)
 
     def _on_lame_duck(self, message: Message) -> None:
-        """Move the queues off a server that is shutting down, before they stop accepting."""
+        """Move the queues off a server that is shutting down, while they still accept commands."""
         server = msgspec.json.decode(message.data)["name"]
         for consumer in self._consumers:
             if self._transient.is_on(consumer.stream, server):
@@ -350,7 +372,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
                 consumer.reset()
 
     def _reset_transient_consumers(self, stream: str | None) -> None:
-        """Reset the consumers of one transient stream, or of all: it may have been recreated."""
+        """Reset the consumers of a transient stream that may have been recreated; None is all."""
         for consumer in self._consumers:
             if consumer.may_rewind and stream in (None, consumer.stream):
                 consumer.reset()
@@ -363,7 +385,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
 
     def _note_server(self) -> None:
         if url := self._client.connected_url:
-            self._server = url.netloc.rpartition("@")[2]
+            self._server = _without_credentials(url.netloc)
 
     async def _on_disconnected(self) -> None:
         if not self._client.is_closed:
@@ -390,6 +412,21 @@ class NatsBroker(ArchivedJournals, NatsMessages):
 
     async def _on_closed(self) -> None:
         self._closed.set()
+
+
+def _without_credentials(netloc: str) -> str:
+    """Return the host and port of an address, for messages.
+
+    >>> _without_credentials("writer:secret@nats-0:4222")
+    'nats-0:4222'
+    """
+    _, _, host_and_port = netloc.rpartition("@")
+    return host_and_port
+
+
+def _has_followers(stream_info: Mapping[str, Any]) -> bool:
+    """Return whether the responding server lists other servers with replicas of the stream."""
+    return bool(stream_info.get("cluster", {}).get("replicas"))
 
 
 def _is_replicated(stream_info: Mapping[str, Any]) -> bool:

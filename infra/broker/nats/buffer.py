@@ -1,11 +1,14 @@
 """The receive buffer of an ordered consumer, with gap detection and backpressure.
 
-The buffer outlives the server-side push consumers that fill it. It requests a new one when a
-message is lost in transit, or when the replica being read lacks messages.
+The buffer outlives the server-side push consumers that fill it. It requests a new consumer when a
+message is lost in transit, or when the replica being read lacks messages. Two numbers tell these
+cases apart. The *consumer sequence* counts what one consumer has sent, so a gap in it is a loss in
+transit. A gap in only the *stream sequence* means that the replica lacks messages.
 
 NATS's flow control lets each consumer run up to 32 MiB ahead, which is too much for a process that
-replays many journals. So the buffers of a connection also share a budget. Beyond it, a buffer drops
-what arrives, and requests a new consumer once its messages have been read.
+replays many journals. So what arrives at a full buffer goes to its *overflow*, and the overflows of
+a connection share a budget. Once the budget is used up, a buffer drops what arrives, and requests a
+new consumer after its remaining messages have been read.
 """
 
 import asyncio
@@ -32,9 +35,12 @@ _SHARED_BYTES_MAX: Final = 96 * 1_024 * 1_024
 _MESSAGE_OVERHEAD_BYTES: Final = 400
 """Memory that a message takes besides its data."""
 
+# A delivered message has its numbers in its reply subject, which has a plain and a long form:
+#   $JS.ACK.stream.consumer.delivered.stream_seq.consumer_seq.time.pending
+#   $JS.ACK.domain.account.stream.consumer.delivered.stream_seq.consumer_seq.time.pending…
 _PLAIN_ACK_TOKENS: Final = 9
-"""Tokens of $JS.ACK.stream.consumer.delivered.stream_seq.consumer_seq.time.pending. A domain and an
-account hash before the stream make it longer."""
+_PLAIN_STREAM_SEQ_AT: Final = 5
+_LONG_STREAM_SEQ_AT: Final = 7
 
 
 class OverflowBudget:
@@ -68,6 +74,7 @@ class OrderedBuffer:
         self._duplicate: StoredMessage | None = None
         """The message that a new consumer must deliver first, to prove that its replica has it."""
         self._consumer_sequence = 0
+        """How many messages the current consumer has delivered without a gap."""
         self.needs_consumer = asyncio.Event()
         """Set when the current consumer must be replaced; its further messages are ignored."""
         self.has_replicas = True
@@ -75,13 +82,16 @@ class OrderedBuffer:
         self.replicas_skipped = 0
         """Replicas abandoned in a row because they lack a message."""
         self.gap_message = ""
-        """Describes the first such replica, until it is logged."""
+        """What the first skipped replica lacked. `NatsConsumer` logs and clears it."""
         self._messages: deque[StoredMessage] = deque()
+        """The accepted messages that wait to be read."""
         self._byte_count = 0
+        """The size of the data in `_messages`."""
         self._arrived = asyncio.Event()
+        """Wakes `chunks` after a new message, an error or `close`."""
         self._overflow: deque[Message] = deque()
-        """What the consumer sent while the buffer was full. Its flow control request waits here
-        too, which applies backpressure to NATS.
+        """What the consumer sent while the buffer was full. Flow control requests wait here too,
+        without a response, which applies backpressure to NATS.
         """
         self._budget = budget
         self._is_dropping = False
@@ -98,8 +108,9 @@ class OrderedBuffer:
     def begin(self) -> dict[str, object]:
         """Expect a new consumer, and return the settings that say where it must start.
 
-        A stream that may rewind is resumed by time. If it was recreated meanwhile, a consumer that
-        resumed by sequence would deliver nothing until the new stream had reached that sequence.
+        A stream that may rewind is resumed by time. If the stream was recreated meanwhile, a
+        consumer that resumed by sequence would deliver nothing until the new stream had reached
+        that sequence. Any other stream is resumed at the last message, which is thus read again.
         """
         self._active.clear()
         self._clear_overflow()
@@ -144,6 +155,7 @@ class OrderedBuffer:
     @property
     def is_full(self) -> bool:
         """Whether messages must be read before more are received."""
+        # After dropping messages, the buffer stays full until all that it kept has been read.
         if self._is_dropping and not self._overflow:
             return bool(self._messages)
         return self._byte_count >= self._bytes_max
@@ -175,6 +187,7 @@ class OrderedBuffer:
         return chunk
 
     def _refill(self) -> None:
+        """Fill the room that a chunk has left: from the overflow, or else by a new consumer."""
         while self._overflow and not self.is_full:
             message = self._overflow.popleft()
             self._budget.bytes_left += _size_of(message)
@@ -201,6 +214,7 @@ class OrderedBuffer:
             self._is_dropping = True
 
     def _handle(self, message: Message) -> None:
+        """Accept the next message of the stream, or request a new consumer if there is a gap."""
         self.note_activity()
         self._active.set()
         if not message.reply.startswith("$JS.ACK."):
@@ -209,18 +223,23 @@ class OrderedBuffer:
         stored, consumer_sequence = _stored_message(message)
         if consumer_sequence != self._consumer_sequence + 1:
             self._abandon_consumer(stored.sequence)
-        elif self._duplicate is not None:
-            if (stored.sequence, stored.at_ns) == (self._duplicate.sequence, self._duplicate.at_ns):
-                self._consumer_sequence = 1
-                self._duplicate = None
-            else:
-                self._abandon_replica(f"message {self._duplicate.sequence}, which was read before,")
+            return
+        if self._duplicate is not None:
+            self._check_duplicate(stored, self._duplicate)
+            return
+        expected = 1 if self.last is None else self.last.sequence + 1
+        if self._may_rewind or stored.sequence == expected:
+            self._accept(stored)
         else:
-            expected = 1 if self.last is None else self.last.sequence + 1
-            if not self._may_rewind and stored.sequence != expected:
-                self._abandon_replica(f"messages {expected} to {stored.sequence - 1}")
-            else:
-                self._accept(stored)
+            self._abandon_replica(f"messages {expected} to {stored.sequence - 1}")
+
+    def _check_duplicate(self, first: StoredMessage, duplicate: StoredMessage) -> None:
+        """Skip a new consumer's first message if it is the expected duplicate."""
+        if first.sequence == duplicate.sequence and first.at_ns == duplicate.at_ns:
+            self._consumer_sequence = 1
+            self._duplicate = None
+        else:
+            self._abandon_replica_without(duplicate)
 
     def _accept(self, stored: StoredMessage) -> None:
         self.replicas_skipped = 0
@@ -230,27 +249,34 @@ class OrderedBuffer:
         self._byte_count += len(stored.data)
         self._arrived.set()
 
-    def _abandon_consumer(self, found: object) -> None:
-        """Request a new consumer. Log the gap once, not for every message after it."""
+    def _abandon_consumer(self, noticed_at: int | str) -> None:
+        """Request a new consumer after a loss in transit. Log the gap only once.
+
+        `noticed_at` names what arrived after the gap: a stream sequence, or a heartbeat.
+        """
         if not self.needs_consumer.is_set():
             _log.warning(
                 "%s: messages before %s were lost in transit, reading them again",
                 self._stream,
-                found,
+                noticed_at,
             )
         self.needs_consumer.set()
+
+    def _abandon_replica_without(self, duplicate: StoredMessage) -> None:
+        self._abandon_replica(f"message {duplicate.sequence}, which was read before,")
 
     def _abandon_replica(self, missing: str) -> None:
         """Request a consumer on another replica, or end the iteration after too many attempts.
 
-        After a bit flip, nats-server may drop the rest of that file, fetch only newer messages from
-        its peers, and report itself healthy.
+        After a bit flip, nats-server may drop the rest of the damaged file, fetch only newer
+        messages from its peers, and report itself healthy.
         """
         if self.needs_consumer.is_set() or self.error is not None:
             return
         self.replicas_skipped += 1
         gap_message = f"{self._stream}: {missing} can't be read from this server's copy"
-        if self.replicas_skipped >= (self._replica_attempts_max if self.has_replicas else 1):
+        attempts_max = self._replica_attempts_max if self.has_replicas else 1
+        if self.replicas_skipped >= attempts_max:
             self.fail(
                 FatalBrokerError(
                     f"{gap_message}, tried {self.replicas_skipped} times: "
@@ -265,14 +291,18 @@ class OrderedBuffer:
 
     def _control(self, message: Message) -> None:
         """Respond to flow control, and compare the heartbeat's delivery count with ours."""
-        if stalled := message.reply or message.header("Nats-Consumer-Stalled"):
+        # A flow control request has a reply subject. While the consumer waits for the response,
+        # its heartbeats repeat that subject in a header.
+        flow_control_subject = message.reply or message.header("Nats-Consumer-Stalled")
+        if flow_control_subject:
             with suppress(nats.errors.Error):  # the next heartbeat asks again
-                self._client.send(stalled)
-        sent = message.header("Nats-Last-Consumer")
-        if sent and int(sent) > self._consumer_sequence:
+                self._client.send(flow_control_subject)
+        sent_count = message.header("Nats-Last-Consumer")
+        if sent_count and int(sent_count) > self._consumer_sequence:
             self._abandon_consumer("a heartbeat")
-        elif sent == "0" and self._duplicate is not None:
-            self._abandon_replica(f"message {self._duplicate.sequence}, which was read before,")
+        elif sent_count == "0" and self._duplicate is not None:
+            # The consumer is idle and has sent nothing, so its replica ends before the duplicate.
+            self._abandon_replica_without(self._duplicate)
 
 
 def _size_of(message: Message) -> int:
@@ -282,9 +312,11 @@ def _size_of(message: Message) -> int:
 def _stored_message(message: Message) -> tuple[StoredMessage, int]:
     """Return a delivered message and its consumer sequence."""
     tokens = message.reply.split(".")
-    at = 5 if len(tokens) == _PLAIN_ACK_TOKENS else 7
-    sequence, at_ns = int(tokens[at]), int(tokens[at + 2])
+    at = _PLAIN_STREAM_SEQ_AT if len(tokens) == _PLAIN_ACK_TOKENS else _LONG_STREAM_SEQ_AT
+    sequence = int(tokens[at])
+    consumer_sequence = int(tokens[at + 1])
+    at_ns = int(tokens[at + 2])
     note = message.header(NOTE) if message.header_block else ""
-    fields = sequence, at_ns, message.subject, message.data
-    stored = NotedMessage(*fields, note) if note else StoredMessage(*fields)
-    return stored, int(tokens[at + 1])
+    if note:
+        return NotedMessage(sequence, at_ns, message.subject, message.data, note), consumer_sequence
+    return StoredMessage(sequence, at_ns, message.subject, message.data), consumer_sequence

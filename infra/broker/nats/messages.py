@@ -23,10 +23,13 @@ from infra.broker.port import DisconnectedError, NoResponseError, StoredMessage,
 _log = logging.getLogger(__name__)
 
 _API_RETRY_S: Final = 0.5
-"""A cluster drops requests during an election, so they are retried to reach the new leader."""
+"""Timeout of one attempt at an API request. A cluster drops requests during an election, so they
+are retried to reach the new leader.
+"""
 _EXPECTED_REVISION: Final = "Nats-Expected-Last-Subject-Sequence"
 _TTL: Final = "Nats-TTL"
 _NO_RESPONDERS: Final = "503"
+"""The status with which NATS replies to a request whose subject has no subscriber."""
 
 
 class NatsSubscription:
@@ -49,13 +52,15 @@ class NatsMessages:
         self._api_timeout_s = api_timeout_s
         self._reconnect_timeout_s = reconnect_timeout_s
         self._reconnected = asyncio.Event()
-        self._responses: set[asyncio.Task[None]] = set()
+        self._responding: set[asyncio.Task[None]] = set()
+        """The running handlers of `serve`. The event loop refers to tasks only weakly."""
         self._closed = asyncio.Event()
         self._bug: Exception | None = None
+        """The exception of a `subscribe` handler, which `closed` re-raises."""
         self._loop = asyncio.get_running_loop()
         self._inbox = ""
         self._requests: dict[str, asyncio.Future[Message | None]] = {}
-        """Reply subject → the future response, or None after the timeout."""
+        """The requests in flight, by reply subject. Each gets its response, or None on timeout."""
 
     async def _listen_for_responses(self) -> None:
         self._inbox = self._client.new_inbox()
@@ -101,7 +106,7 @@ class NatsMessages:
         def received(message: Message) -> None:
             try:
                 handler(message.data)
-            except Exception as bug:  # noqa: BLE001  # the client would only call `_on_error`
+            except Exception as bug:  # noqa: BLE001  # otherwise it would only be logged
                 self._bug = bug
                 self._closed.set()
 
@@ -114,7 +119,8 @@ class NatsMessages:
         inboxes = reply_inboxes(subject)
 
         async def respond(message: Message) -> None:
-            # NATS lets clients name any reply subject, even one that only this role may publish to.
+            # A client may name any reply subject, even one that the client itself may not publish
+            # to. Responding there would lend it our permissions, so respond only to inboxes.
             if not message.reply.startswith(inboxes):
                 return
             try:
@@ -128,8 +134,8 @@ class NatsMessages:
 
         def received(message: Message) -> None:
             task = asyncio.create_task(respond(message))
-            self._responses.add(task)
-            task.add_done_callback(self._responses.discard)
+            self._responding.add(task)
+            task.add_done_callback(self._responding.discard)
 
         return NatsSubscription(await self._client.listen(subject, received, queue=queue))
 
@@ -145,7 +151,8 @@ class NatsMessages:
         if self._reconnect_timeout_s:
             await self._wait_for_reconnect()
         reply = f"{self._inbox}.{new_token()}"
-        future = self._requests[reply] = self._loop.create_future()
+        future: asyncio.Future[Message | None] = self._loop.create_future()
+        self._requests[reply] = future
         timer = self._loop.call_later(timeout_s, self._resolve, reply, None)
         try:
             self._client.send(subject, data, reply, headers)
@@ -225,14 +232,25 @@ class NatsMessages:
                 response = await self.request(f"$JS.API.{verb}", data, timeout_s=retry_s)
             except NoResponseError as failure:
                 attempts_left -= 1
-                if not attempts_left or not isinstance(failure.__cause__, TimeoutError):
+                if not attempts_left or not timed_out(failure):
                     raise
             else:
                 decoded: dict[str, Any] = msgspec.json.decode(response)
                 return decoded
 
 
+def timed_out(failure: NoResponseError) -> bool:
+    """Return whether a request failed because no response arrived in time."""
+    return isinstance(failure.__cause__, TimeoutError)
+
+
+def had_no_responders(failure: NoResponseError) -> bool:
+    """Return whether a request failed because NATS knows no subscriber of its subject."""
+    return isinstance(failure.__cause__, nats.errors.NoRespondersError)
+
+
 def _data_of(response: Message | None) -> bytes:
+    """Return a response's data. The errors become the cause of `request`'s NoResponseError."""
     if response is None:
         raise nats.errors.TimeoutError
     if response.status == _NO_RESPONDERS:

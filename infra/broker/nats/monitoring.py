@@ -1,11 +1,11 @@
 """Checks NATS servers through their monitoring endpoints: fsync, health and lost messages.
 
-A wallet on three servers keeps running without one of them, so its status has to report a failing
-server.
+A wallet on three servers keeps running without one of them, so the wallet's status has to report a
+failing server.
 
 A server with corrupt files may start without some stored messages, fetch only newer ones from its
-peers, and report itself healthy. If it later leads the stream, the others replicate its gaps. Only
-its monitoring endpoint reveals them.
+peers, and report itself healthy. If that server later leads the stream, the others replicate its
+gaps. Only its monitoring endpoint reveals the gaps.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ import urllib.parse
 import urllib.request
 from collections.abc import Collection, MutableMapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -37,7 +37,6 @@ WATCHDOG_PORT: Final = 6223
 REPORT_BYTES_MAX: Final = 65_536
 
 _TIMEOUT_S: Final = 2.0
-_LOST_MESSAGES: Final = "lost messages of"
 _DURATION_PART: Final = re.compile(r"([\d.]+)([^\d.]+)")
 _UNITS_US: Final = {"ns": 1e-3, "µs": 1, "ms": 1e3, "s": 1e6, "m": 60e6, "h": 3_600e6}
 _DIRECT_OPENER: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -69,8 +68,10 @@ async def check_sync_always(monitor_urls: str, replicas: int = 1) -> list[str]:
             f"EWALLET_NATS_MONITOR_URL names {len(urls)} servers and EWALLET_REPLICAS is "
             f"{replicas}: name the monitoring address of every server, separated by commas."
         )
-    responses = await asyncio.gather(*(_syncs_always(url) for url in urls))
-    unreachable = [url for url, responded in zip(urls, responses, strict=True) if not responded]
+    are_verified = await asyncio.gather(*(_syncs_always(url) for url in urls))
+    unreachable = [
+        url for url, is_verified in zip(urls, are_verified, strict=True) if not is_verified
+    ]
     if len(unreachable) == len(urls):
         raise BrokerError(
             f"{monitor_urls} does not tell whether the server syncs always. Set "
@@ -81,9 +82,10 @@ async def check_sync_always(monitor_urls: str, replicas: int = 1) -> list[str]:
 
 
 async def _syncs_always(monitor_url: str) -> bool:
-    """Return whether a server's JetStream responds. Raise FatalBrokerError unless it always syncs.
+    """Return True if a server always syncs, and False if its JetStream doesn't respond.
 
-    `/varz` won't do: if its first request precedes JetStream's start, it never shows the setting.
+    Raise FatalBrokerError if the server doesn't always sync. This reads `/jsz`, because `/varz`
+    never shows the setting if it was first requested before JetStream had started.
     """
     url = f"{monitor_url.rstrip('/')}/jsz"
     if not url.startswith("http://"):
@@ -121,79 +123,133 @@ async def watch_health(
     `interval_s` is the time between two checks of a server.
     """
     urls = [url.strip() for url in monitor_urls.split(",")]
-    await asyncio.gather(
-        *(
-            _watch(url, urls, problems, servers, interval_s, syncs=url not in unreachable)
-            for url in urls
-        )
-    )
+    watches = []
+    for url in urls:
+        peers = [other.rstrip("/") for other in urls if other != url]
+        watch = _ServerWatch(url, peers, problems, interval_s)
+        watches.append(watch.run(servers, is_sync_verified=url not in unreachable))
+    await asyncio.gather(*watches)
 
 
-async def _watch(
-    url: str,
-    urls: Collection[str],
-    problems: MutableMapping[str, str],
-    servers: MutableMapping[str, NatsServer],
-    interval_s: float,
-    *,
-    syncs: bool,
-) -> None:
-    location = urllib.parse.urlsplit(url)
-    peers = [each.rstrip("/") for each in urls if each != url]
-    healthy_s = time.monotonic()
-    fields = {"role": "nats", "component": url}
-    while True:
-        syncs = syncs or await _syncs_always(url)
-        problem = await asyncio.to_thread(_diagnose, url.rstrip("/"), peers)
-        if problem != problems.get(url):  # one late response is no outage
-            if _LOST_MESSAGES in (problem or problems[url]):  # replicas differ while one lags
-                await asyncio.sleep(interval_s)
-            problem = await asyncio.to_thread(_diagnose, url.rstrip("/"), peers)
-        if problem is not None and problem != problems.get(url):
-            event = "changed" if url in problems else "missing"
-            _log.warning("%s", problem, extra={"fields": {"event": event, **fields}})
-            problems[url] = problem
-            if _LOST_MESSAGES in problem:
-                count_fault(Fault.LOST_MESSAGES)
-        elif problem is None and problems.pop(url, None) is not None:
-            duration_s = round(time.monotonic() - healthy_s)
+class _Problem(NamedTuple):
+    """Why a server is unhealthy."""
+
+    text: str
+    """What is wrong and what to do, for operators."""
+    has_lost_messages: bool = False
+
+
+class _ServerWatch:
+    """Checks one server, and logs each change of its health."""
+
+    def __init__(
+        self,
+        url: str,
+        peers: Collection[str],
+        problems: MutableMapping[str, str],
+        interval_s: float,
+    ) -> None:
+        self._url = url
+        """The monitoring address as it was configured, which is the server's key in `problems`."""
+        self._base_url = url.rstrip("/")
+        self._location = urllib.parse.urlsplit(url)
+        self._peers = peers
+        self._problems = problems
+        self._interval_s = interval_s
+        self._reports_lost_messages = False
+        """Whether the server's entry in `problems` is about lost messages."""
+        self._healthy_at_s = time.monotonic()
+        self._log_fields = {"role": "nats", "component": url}
+
+    async def run(
+        self, servers: MutableMapping[str, NatsServer], *, is_sync_verified: bool
+    ) -> None:
+        """Check until cancelled. See `watch_health`."""
+        while True:
+            if not is_sync_verified:
+                is_sync_verified = await _syncs_always(self._url)
+            problem = await self._confirmed_problem()
+            if problem is None:
+                self._report_healthy()
+            else:
+                self._report(problem)
+            servers[self._location.netloc] = await self._measure(is_healthy=problem is None)
+            await asyncio.sleep(self._interval_s)
+
+    async def _confirmed_problem(self) -> _Problem | None:
+        """Diagnose the server, twice if its health has changed: one late response is no outage."""
+        problem = await asyncio.to_thread(_diagnose, self._base_url, self._peers)
+        if problem is None:
+            has_changed = self._url in self._problems
+            concerns_lost_messages = self._reports_lost_messages
+        else:
+            has_changed = problem.text != self._problems.get(self._url)
+            concerns_lost_messages = problem.has_lost_messages
+        if not has_changed:
+            return problem
+        if concerns_lost_messages:
+            # Replicas also differ while one of them lags, so give it time to catch up.
+            await asyncio.sleep(self._interval_s)
+        return await asyncio.to_thread(_diagnose, self._base_url, self._peers)
+
+    def _report(self, problem: _Problem) -> None:
+        if problem.text == self._problems.get(self._url):
+            return
+        event = "changed" if self._url in self._problems else "missing"
+        _log.warning("%s", problem.text, extra={"fields": {"event": event, **self._log_fields}})
+        self._problems[self._url] = problem.text
+        self._reports_lost_messages = problem.has_lost_messages
+        if problem.has_lost_messages:
+            count_fault(Fault.LOST_MESSAGES)
+
+    def _report_healthy(self) -> None:
+        if self._url in self._problems:
+            del self._problems[self._url]
+            self._reports_lost_messages = False
+            duration_s = round(time.monotonic() - self._healthy_at_s)
+            fields = {"event": "returned", **self._log_fields, "duration_s": duration_s}
             _log.info(
                 "The NATS server at %s works again after %d s.",
-                url,
+                self._url,
                 duration_s,
-                extra={"fields": {"event": "returned", **fields, "duration_s": duration_s}},
+                extra={"fields": fields},
             )
-        if problem is None:
-            healthy_s = time.monotonic()
-        disk = await asyncio.to_thread(_storage, url.rstrip("/"))
-        round_trips = await asyncio.to_thread(_round_trips, url.rstrip("/"))
+        self._healthy_at_s = time.monotonic()
+
+    async def _measure(self, *, is_healthy: bool) -> NatsServer:
+        """Return the server's figures for the wallet's status."""
+        disk = await asyncio.to_thread(_storage, self._base_url)
+        round_trips = await asyncio.to_thread(_round_trips, self._base_url)
+        host = self._location.hostname
         fsync_us = None
-        if peers and location.hostname:  # a single server has no watchdog
-            fsync_us = await asyncio.to_thread(read_fsync_us, location.hostname, WATCHDOG_PORT)
-        servers[location.netloc] = NatsServer(problem is None, disk, round_trips, fsync_us)
-        await asyncio.sleep(interval_s)
+        if self._peers and host:  # a single server has no watchdog
+            fsync_us = await asyncio.to_thread(read_fsync_us, host, WATCHDOG_PORT)
+        return NatsServer(is_healthy, disk, round_trips, fsync_us)
 
 
-def _diagnose(url: str, peers: Collection[str]) -> str | None:
-    """Return what is wrong with a server and what to do, or None if it is healthy. Blocks."""
+def _diagnose(url: str, peers: Collection[str]) -> _Problem | None:
+    """Return what is wrong with a server, or None if it is healthy. Blocks."""
     try:
         fetch(f"{url}/healthz")
         damaged = damaged_journals(url, peers)
     except urllib.error.HTTPError as error:
-        return (
+        return _Problem(
             f"The NATS server at {url} is not healthy: {_reason(error)}. If this persists, check "
             "its disk: if it was full, free some space and restart the server."
         )
     except OSError:
-        return f"The NATS server at {url} is not responding. Start it before another one fails."
+        return _Problem(
+            f"The NATS server at {url} is not responding. Start it before another one fails."
+        )
     if not damaged:
         return None
-    return (
-        f"The NATS server at {url} {_LOST_MESSAGES} {', '.join(damaged)}, though it calls itself"
+    return _Problem(
+        f"The NATS server at {url} lost messages of {', '.join(damaged)}, though it calls itself"
         " healthy. While the other servers are intact, nothing is lost: stop it, keep a copy of"
         " its store, empty the store, start it again, and it copies everything from them. Stop or"
         " replace no other server before that. If every server has lost messages, empty no store:"
-        " restore the newest backup into a new folder or cluster."
+        " restore the newest backup into a new folder or cluster.",
+        has_lost_messages=True,
     )
 
 
@@ -204,7 +260,8 @@ def _storage(url: str) -> Disk | None:
     """
     try:
         jetstream = fetch(f"{url}/jsz")
-        size, used = int(jetstream["config"]["max_storage"]), int(jetstream["storage"])
+        size = int(jetstream["config"]["max_storage"])
+        used = int(jetstream["storage"])
     except (OSError, KeyError, TypeError, ValueError):
         return None
     return Disk(max(size - used, 0), size) if size > 0 else None
@@ -215,7 +272,7 @@ class _WatchdogReport(msgspec.Struct):
 
 
 def read_fsync_us(host: str, port: int) -> int | None:
-    """Return how long a watchdog finds that an fsync takes, or None if it doesn't say. Blocks."""
+    """Return the duration of an fsync as a watchdog reports it, or None without one. Blocks."""
     try:
         with (
             socket.create_connection((host, port), _TIMEOUT_S) as connection,
@@ -237,30 +294,40 @@ def _round_trips(url: str) -> dict[str, int]:
 def slowest_round_trips_us(routez: dict[str, Any]) -> dict[str, int]:
     """Return the longest round trip to each peer in a server's `/routez`.
 
-    A server has several routes to each peer, and times a ping on each every second. It writes
-    durations as Go does, such as "1m2.5s".
+    A server has several routes to each peer, and times a ping on each route every second.
     """
     slowest: dict[str, int] = {}
     for route in routez["routes"]:
-        parts = _DURATION_PART.findall(route.get("rtt", ""))
-        round_trip_us = round(sum(float(number) * _UNITS_US[unit] for number, unit in parts))
+        round_trip_us = _duration_us(route.get("rtt", ""))
         peer = route["remote_name"]
         slowest[peer] = max(slowest.get(peer, 0), round_trip_us)
     return slowest
 
 
+def _duration_us(go_duration: str) -> int:
+    """Return the microseconds of a duration as Go writes it.
+
+    >>> _duration_us("1m2.5s")
+    62500000
+    """
+    parts = _DURATION_PART.findall(go_duration)
+    return round(sum(float(number) * _UNITS_US[unit] for number, unit in parts))
+
+
 def damaged_journals(url: str, peers: Collection[str] = ()) -> list[str]:
     """Return the journals from which a server lost messages. Blocks. Raise OSError.
 
-    A lost beginning looks like a truncation, but a truncation is replicated. So a journal is also
-    damaged if all `peers` have more of it. One peer proves nothing, because it may lag.
+    A journal with a gap is damaged. A journal that has lost its beginning looks truncated instead.
+    But a real truncation is replicated, so a journal is also damaged if all `peers` have older
+    messages of it. One such peer proves nothing, because that peer may lag.
     """
     journals = _journals(url)
     damaged = {name for name, stream in journals.items() if has_gap(stream)}
-    with suppress(OSError):  # the peer's own check reports that
-        replicas = [_journals(peer) for peer in peers]
+    with suppress(OSError):  # an unreachable peer is reported by its own check
+        journals_by_peer = [_journals(peer) for peer in peers]
         for name, stream in journals.items():
-            if replicas and all(_has_more(each.get(name), stream) for each in replicas):
+            replicas = [peers_journals.get(name) for peers_journals in journals_by_peer]
+            if replicas and all(_has_more(replica, stream) for replica in replicas):
                 damaged.add(name)
     return sorted(damaged)
 
@@ -269,26 +336,32 @@ def _has_more(replica: dict[str, Any] | None, stream: dict[str, Any]) -> bool:
     """Return whether a replica has all of a stream's messages, and older ones too."""
     if replica is None or has_gap(replica):
         return False
-    theirs, ours = replica["state"], stream["state"]
+    theirs = replica["state"]
+    ours = stream["state"]
     return bool(theirs["first_seq"] < ours["first_seq"] and theirs["last_seq"] >= ours["last_seq"])
 
 
 def _journals(url: str) -> dict[str, dict[str, Any]]:
     """Return a server's view of each journal, by stream name. Blocks. Raise OSError."""
-    accounts = fetch(f"{url}/jsz?accounts=1&streams=1&config=1").get("account_details", [])
     return {
         stream["name"]: stream
-        for account in accounts
-        for stream in account.get("stream_detail", [])
+        for stream in fetch_streams(url)
         if stream["name"].startswith(JOURNAL_STREAM_PREFIX)
     }
+
+
+def fetch_streams(url: str) -> list[dict[str, Any]]:
+    """Return the state and configuration of each stream on a server. Blocks. Raise OSError."""
+    accounts = fetch(f"{url}/jsz?accounts=1&streams=1&config=1").get("account_details", [])
+    return [stream for account in accounts for stream in account.get("stream_detail", [])]
 
 
 def has_gap(stream: dict[str, Any]) -> bool:
     """Return whether messages are missing. Journals begin with 1, unless old ones are archived."""
     state = stream["state"]
-    archived = 0 if stream["config"]["deny_purge"] else max(state["first_seq"] - 1, 0)
-    return bool(archived + state["messages"] < state["last_seq"])
+    may_truncate = not stream["config"]["deny_purge"]
+    archived_count = max(state["first_seq"] - 1, 0) if may_truncate else 0
+    return bool(archived_count + state["messages"] < state["last_seq"])
 
 
 def _reason(error: urllib.error.HTTPError) -> str:

@@ -4,8 +4,8 @@ nats-py's own ordered consumer doesn't detect a stream that has lost messages, a
 control late. Its small protocol (NATS ADR-17) is therefore implemented here: count the delivered
 messages, and create a new push consumer after a gap or missed heartbeats.
 
-A push consumer reads one server's replica. This module replaces one that is silent or whose replica
-lags, and `OrderedBuffer` requests a replacement when a message is missing.
+A push consumer reads one server's replica. This module replaces a consumer that is silent or whose
+replica lags, and `OrderedBuffer` requests a replacement when a message is missing.
 """
 
 import asyncio
@@ -55,7 +55,10 @@ class NatsConsumer:
         restore: Restore | None,
         on_close: Callable[["NatsConsumer"], None],
     ) -> None:
-        """Consume a stream that must not vanish or rewind, unless `restore` can recreate it."""
+        """Consume a stream that must not vanish or rewind, unless `restore` can recreate it.
+
+        `message_now` reads one message by stream and sequence. `on_close` is called by `close`.
+        """
         self.stream = stream
         self._api = api
         self._limits = limits
@@ -77,10 +80,9 @@ class NatsConsumer:
             self._buffer.close()
             await self._consumer.unsubscribe()
             raise
-        works = [self._replace_consumers()]
+        self._tasks = [asyncio.create_task(self._replace_consumers())]
         if self._buffer.has_replicas:
-            works.append(self._detect_lag())
-        self._tasks = [asyncio.create_task(work) for work in works]
+            self._tasks.append(asyncio.create_task(self._detect_lag()))
         for task in self._tasks:
             task.add_done_callback(self._ended)
 
@@ -124,6 +126,7 @@ class NatsConsumer:
             await self._replace_consumer()
 
     async def _until_consumer_is_needed(self) -> None:
+        """Return once the buffer requests a new push consumer, or the current one is silent."""
         held_down_until_s = self._clock() + _HOLD_DOWN_S
         while True:
             may_fail_over = self._buffer.has_replicas and self._clock() > held_down_until_s
@@ -132,29 +135,30 @@ class NatsConsumer:
                 async with asyncio.timeout_at(self._buffer.active_at_s + silence_s):
                     await self._buffer.needs_consumer.wait()
             except TimeoutError:
-                await asyncio.sleep(0)  # handle what arrived while the loop was busy
-                if self._buffer.is_full:
-                    self._buffer.note_activity()  # backpressure also holds back heartbeats
-                if self._clock() < self._buffer.active_at_s + silence_s:
-                    continue
-                _log.warning("%s: no heartbeat for %g s, reconnecting", self.stream, silence_s)
-            return
+                if await self._has_been_silent_for(silence_s):
+                    _log.warning("%s: no heartbeat for %g s, reconnecting", self.stream, silence_s)
+                    return
+            else:
+                return
+
+    async def _has_been_silent_for(self, silence_s: float) -> bool:
+        await asyncio.sleep(0)  # handle what arrived while the loop was busy
+        if self._buffer.is_full:
+            self._buffer.note_activity()  # backpressure also holds back heartbeats
+        return self._clock() >= self._buffer.active_at_s + silence_s
 
     async def _replace_consumer(self) -> None:
+        """Replace the push consumer. Retry until that works, or a fatal error ends the buffer."""
         logged: type[BaseException] | None = None
         while True:
             try:
                 if self._restore is not None:
                     await self._restore()
                 if self._buffer.replicas_skipped:
-                    await asyncio.sleep(self._limits.retry_s)
-                    # Raises JournalTruncatedError if the message was moved to the archive.
-                    await self._message_now(self.stream, max(self._read_sequence, 1))
-                    if self._buffer.gap_message:
-                        _log.error("%s, reading another one", self._buffer.gap_message)
-                        self._buffer.gap_message = ""
+                    await self._prepare_next_replica()
                 await self._consumer.drop()
-                self._buffer.needs_consumer.clear()  # not before: the old one still delivers
+                # The old consumer delivers until it is dropped, and may set this flag again.
+                self._buffer.needs_consumer.clear()
                 await self._consumer.make(self._restore)
             except FatalBrokerError as error:
                 self._buffer.fail(error)
@@ -167,28 +171,41 @@ class NatsConsumer:
             else:
                 return
 
+    async def _prepare_next_replica(self) -> None:
+        """Pause after a replica lacked a message, and log the gap.
+
+        Raise JournalTruncatedError if the gap is no damage, but the result of a truncation.
+        """
+        await asyncio.sleep(self._limits.retry_s)
+        await self._message_now(self.stream, max(self._read_sequence, 1))  # only for its error
+        if self._buffer.gap_message:
+            _log.error("%s, reading another one", self._buffer.gap_message)
+            self._buffer.gap_message = ""
+
     async def _detect_lag(self) -> None:
         """Replace a push consumer that gets nothing although the stream's leader has more.
 
-        nats-server repairs a stalled replica only after 30 s, and its consumers keep sending
-        heartbeats until then. Checks back off exponentially while nothing is missing.
+        nats-server repairs a stalled replica only after 30 s, and that replica's consumers keep
+        sending heartbeats until then. Checks back off exponentially while nothing is missing.
         """
         pause_s = self._limits.lag_s
         while True:
             before = self._progress
             await asyncio.sleep(pause_s)
-            is_due = self._consumer.is_created and not self._buffer.is_full
-            if not is_due or self._progress != before:
+            can_receive = self._consumer.is_created and not self._buffer.is_full
+            if not can_receive or self._progress != before:
                 pause_s = self._limits.lag_s
                 continue
             try:
                 leader_has_more = await self._leader_has_more()
-            except BrokerError:  # no leader: replicas often lag after an election
+            except BrokerError:
+                # The stream has no leader. Replicas often lag after an election, so don't back off.
                 pause_s = self._limits.lag_s
                 continue
             if not leader_has_more:
                 pause_s = min(2 * pause_s, self._limits.lag_check_s_max)
                 continue
+            # The leader's next message may still be on its way, so allow for the tolerated lag.
             await asyncio.sleep(self._limits.lag_s)
             if self._progress == before:
                 _log.warning("%s: this server's copy lags, reading another one", self.stream)
@@ -201,17 +218,18 @@ class NatsConsumer:
 
     @property
     def _progress(self) -> tuple[int, int]:
-        """Changes with each message and with each consumer."""
+        """A value that changes with each message and each new push consumer, for comparisons."""
         return self._read_sequence, self._consumer.count
 
     async def _leader_has_more(self) -> bool:
         """Return whether a message follows the last one read. Raise BrokerError without a leader.
 
-        The stream's state would not tell: it counts messages that a queue has already dropped.
+        The stream's last sequence would not tell, because it also counts messages that a queue has
+        already dropped.
         """
-        read = self._read_sequence
-        body = {"seq": read + 1, "next_by_subj": ">"}
+        last = self._read_sequence
+        body = {"seq": last + 1, "next_by_subj": ">"}
         response = await self._api(
             f"STREAM.MSG.GET.{self.stream}", body, timeout_s=self._limits.lag_s
         )
-        return stored_message(response, f"{self.stream} after {read}") is not None
+        return stored_message(response, f"{self.stream} after {last}") is not None

@@ -13,8 +13,9 @@ from nats.aio.subscription import Subscription
 
 from infra.broker.nats.buffer import OrderedBuffer
 from infra.broker.nats.limits import ConsumerLimits
+from infra.broker.nats.messages import timed_out
 from infra.broker.nats.streams import JetStreamApi
-from infra.broker.nats.wire import Client
+from infra.broker.nats.wire import Client, new_token
 from infra.broker.port import BrokerError, NoResponseError
 
 HEARTBEAT_S: Final = 0.2
@@ -24,14 +25,14 @@ REQUEST_S: Final = 0.5
 _ATTEMPTS_MAX: Final = 16
 """Attempts to create a consumer. At `REQUEST_S` each, they outlast an election."""
 _CONSUMER_EXISTS: Final = 10148
-"""The cluster has accepted an earlier request for this consumer."""
+"""JetStream's error code if the cluster has accepted an earlier request for the same consumer."""
 
 
 class Restore(Protocol):
     """Recreates a transient stream if it was lost. See `Broker.restore_queue`."""
 
     async def __call__(self, *, discard: bool = False) -> None:
-        """With `discard`, replace it even if it responds. Raise BrokerError."""
+        """With `discard`, replace the stream even if it responds. Raise BrokerError."""
 
 
 def consumer_request(
@@ -39,8 +40,9 @@ def consumer_request(
 ) -> dict[str, Any]:
     """Return the request for a consumer that delivers to an inbox, from `start` on.
 
-    Each request has a random description, so the cluster rejects a retry immediately instead of
-    placing the consumer again, which would cost its servers ten times as much.
+    Each request has a random description, so a retry differs from the first request. The cluster
+    then rejects the retry immediately instead of placing the consumer again, which would cost its
+    servers ten times as much.
     """
     config = {
         "name": name,
@@ -74,21 +76,26 @@ class PushConsumer:
         self._stream = stream
         self._buffer = buffer
         self._limits = limits
-        self._name = client.new_inbox().rpartition(".")[2]
+        self._name_prefix = new_token()
         self.count = 0
         """Consumers that were requested so far."""
         self.is_created = False
         """Whether the current consumer is believed to be delivering."""
         self._timeout_s = limits.activity_timeout_s
-        """How long an accepted consumer may take to show activity."""
+        """How long an accepted consumer may take to show activity. It grows until one does."""
         self._subscription: Subscription | None = None
+
+    @property
+    def _name(self) -> str:
+        """The name of the current consumer."""
+        return f"{self._name_prefix}_{self.count}"
 
     async def make(self, restore: Restore | None) -> None:
         """Create a consumer. Raise BrokerError if the servers can't.
 
-        NATS may accept a consumer and place it on a dead or overloaded server, so one that shows no
-        activity is replaced, with exponential backoff. With a constant timeout, overloaded servers
-        would get more requests than they can handle and never recover.
+        NATS may accept a consumer and place it on a dead or overloaded server, so a consumer that
+        shows no activity is replaced, with exponential backoff. With a constant timeout, overloaded
+        servers would get more requests than they can handle and never recover.
 
         The stream's only replica may be on the failed server, so `restore` is awaited before each
         retry. A server whose disk has failed still accepts messages in memory, but creates no
@@ -115,15 +122,16 @@ class PushConsumer:
         self.count += 1
         start = self._buffer.begin()
         self._subscription = await self._client.listen(inbox, self._buffer.receive)
-        response = await self._request(f"{self._name}_{self.count}", inbox, start)
+        response = await self._request(self._name, inbox, start)
         error = response.get("error")
-        self._buffer.has_replicas = (
-            error is not None or "cluster" in response
-        )  # an error doesn't say
+        # An error doesn't say whether the stream is in a cluster, so assume that it is.
+        self._buffer.has_replicas = error is not None or "cluster" in response
         if error is None:
             return True
         if error.get("err_code") != _CONSUMER_EXISTS:
             raise BrokerError(f"{self._stream} can't be consumed: {error}")
+        # An earlier attempt was accepted, but its response never came. Only activity shows that a
+        # server has really created the consumer.
         return await self._buffer.is_active_within(self._timeout_s)
 
     async def _request(self, name: str, inbox: str, start: Mapping[str, object]) -> dict[str, Any]:
@@ -136,16 +144,18 @@ class PushConsumer:
                 return await self._api(verb, body, timeout_s=REQUEST_S)
             except NoResponseError as failure:
                 attempts_left -= 1
-                if not attempts_left or not isinstance(failure.__cause__, TimeoutError):
-                    # Omit the consumer's name, so that callers that retry log this only once.
-                    reason = str(failure).partition(": ")[2]
+                if not attempts_left or not timed_out(failure):
+                    # The message begins with the subject, which has the consumer's unique name.
+                    # Omit it, so that callers that retry see the same error and log it only once.
+                    _subject, _, reason = str(failure).partition(": ")
                     raise NoResponseError(
                         f"{self._stream} can't be consumed: {reason}"
                     ) from failure
 
     async def unsubscribe(self) -> None:
         """Abandon a consumer that may or may not exist. The server expires it."""
-        subscription, self._subscription = self._subscription, None
+        subscription = self._subscription
+        self._subscription = None
         if subscription is not None:
             with suppress(nats.errors.Error):
                 await subscription.unsubscribe()
@@ -154,13 +164,13 @@ class PushConsumer:
         """Delete the current consumer without waiting for a response.
 
         No server responds during an election, and a writer that is handing over must not wait for
-        one.
+        the election to end.
         """
         if self._subscription is None:
             return
         await self.unsubscribe()
-        name = f"{self._name}_{self.count}"
         with suppress(nats.errors.Error):
             self._client.send(
-                f"$JS.API.CONSUMER.DELETE.{self._stream}.{name}", reply=self._client.new_inbox()
+                f"$JS.API.CONSUMER.DELETE.{self._stream}.{self._name}",
+                reply=self._client.new_inbox(),
             )

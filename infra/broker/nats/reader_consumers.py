@@ -23,9 +23,12 @@ from infra.broker.nats.push_consumer import REQUEST_S, consumer_request
 from infra.broker.nats.streams import from_sequence
 from infra.broker.port import NoResponseError
 
+_INBOX_PREFIX: Final = READERS_INBOX.removesuffix(".")
+
+# Decoding a request validates it against these types.
 _Stream = Annotated[str, msgspec.Meta(pattern=rf"^{JOURNAL_STREAM_PREFIX}[0-9]+\Z")]
 _Name = Annotated[str, msgspec.Meta(pattern=r"^[0-9A-Za-z_-]+\Z")]
-_Inbox = Annotated[str, msgspec.Meta(pattern=rf"^{READERS_INBOX[:-1]}(\.[0-9A-Za-z_-]+)+\Z")]
+_Inbox = Annotated[str, msgspec.Meta(pattern=rf"^{_INBOX_PREFIX}(\.[0-9A-Za-z_-]+)+\Z")]
 _Sequence = Annotated[int, msgspec.Meta(ge=1)]
 
 
@@ -51,13 +54,15 @@ async def serve_reader_consumers(broker: NatsMessages, partitions: Iterable[int]
     Requests for other partitions go to their own writers, so no group depends on another.
     """
 
-    async def make(data: bytes) -> bytes | None:
+    async def create_consumer(data: bytes) -> bytes | None:
         try:
             request = _DECODER.decode(data)
         except msgspec.DecodeError as error:
             rejection = f"Invalid consumer request from a reader: {error}"
             return msgspec.json.encode({"error": {"description": rejection}})
-        stream, config = request.stream_name, request.config
+        # Only the validated fields are copied into the request that goes to NATS.
+        stream = request.stream_name
+        config = request.config
         start = from_sequence(config.opt_start_seq)
         body = consumer_request(stream, config.name, config.deliver_subject, start)
         subject = f"$JS.API.CONSUMER.CREATE.{stream}.{config.name}"
@@ -67,4 +72,5 @@ async def serve_reader_consumers(broker: NatsMessages, partitions: Iterable[int]
             return None  # the reader retries
 
     for partition in partitions:
-        await broker.serve(consumer_subject(journal_stream(partition)), make, queue=WRITER_QUEUE)
+        subject = consumer_subject(journal_stream(partition))
+        await broker.serve(subject, create_consumer, queue=WRITER_QUEUE)

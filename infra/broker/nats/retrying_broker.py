@@ -30,7 +30,7 @@ _T = TypeVar("_T")
 class RetryingBroker(NatsBroker):
     """Retries each read, `ensure_streams` and `put` for `reconnect_timeout_s`.
 
-    Appends are pipelined, so only their caller can resume them.
+    Appends are pipelined, so only their caller can resume them after a failure.
     """
 
     _is_forbidden = False
@@ -56,8 +56,11 @@ class RetryingBroker(NatsBroker):
         try:
             return await self._retried(attempt)
         except AppendRejectedError:
-            if attempts > 1 and (found := await self.value(subject)) and found.data == data:
-                return found.sequence
+            # If an earlier attempt was stored but not acknowledged, the key has our value.
+            if attempts > 1:
+                stored = await self.value(subject)
+                if stored is not None and stored.data == data:
+                    return stored.sequence
             raise
 
     async def value(self, subject: str) -> StoredMessage | None:
@@ -88,14 +91,16 @@ class RetryingBroker(NatsBroker):
         return await self._retried(partial(super()._stored_message, stream, sequence))
 
     async def _retried(self, request: Callable[[], Awaitable[_T]]) -> _T:
-        deadline, is_logged = self._loop.time() + self._reconnect_timeout_s, False
+        """Return a request's result, retrying the failures that may pass, until the deadline."""
+        deadline_s = self._loop.time() + self._reconnect_timeout_s
+        is_logged = False
         while True:
             try:
                 return await request()
             except (FatalBrokerError, AppendRejectedError):
                 raise
             except BrokerError as error:
-                if self._is_forbidden or self._loop.time() >= deadline:
+                if self._is_forbidden or self._loop.time() >= deadline_s:
                     raise
                 if not is_logged:
                     is_logged = True
@@ -103,5 +108,6 @@ class RetryingBroker(NatsBroker):
             await asyncio.sleep(_RETRY_S)
 
     async def _on_error(self, error: Exception) -> None:
-        self._is_forbidden |= "permissions violation" in str(error).lower()
+        if "permissions violation" in str(error).lower():
+            self._is_forbidden = True
         await super()._on_error(error)

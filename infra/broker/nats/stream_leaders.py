@@ -1,6 +1,6 @@
 """Finds the streams of a NATS cluster that have no leader, through its monitoring endpoints.
 
-Those respond without a quorum and need no permission, unlike JetStream's API.
+Unlike JetStream's API, these endpoints respond without a quorum and need no permission.
 """
 
 import asyncio
@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from contracts.messages.status import LeaderlessStream
-from infra.broker.nats.monitoring import fetch
+from infra.broker.nats.monitoring import fetch_streams
 
 _CHECK_INTERVAL_S: Final = 2.0
 
@@ -20,12 +20,12 @@ class StreamLeaderWatch:
         """`monitor_urls` is comma-separated."""
         self._urls = [url.strip().rstrip("/") for url in monitor_urls.split(",")]
         self.leaderless: list[LeaderlessStream] = []
-        """Those of the last two checks, so that a brief handover is not reported."""
+        """Streams that had no leader in both of the last two checks, so not just for a handover."""
 
     async def run(self) -> None:
         """Check until cancelled."""
         if len(self._urls) == 1:  # a single server holds no elections
-            await asyncio.Event().wait()
+            await asyncio.Event().wait()  # until cancelled
         previous: set[LeaderlessStream] = set()
         while True:
             views = await asyncio.gather(*(asyncio.to_thread(_streams, url) for url in self._urls))
@@ -38,16 +38,18 @@ class StreamLeaderWatch:
 def _streams(url: str) -> list[dict[str, Any]]:
     """Return a server's replicas, or none if it doesn't respond. Blocks."""
     try:
-        accounts = fetch(f"{url}/jsz?accounts=1&streams=1&config=1").get("account_details", [])
-    except OSError:  # `watch_health` reports that
+        return fetch_streams(url)
+    except OSError:  # `watch_health` reports the unreachable server
         return []
-    return [stream for account in accounts for stream in account.get("stream_detail", [])]
 
 
 def _leaderless(replicas: Sequence[dict[str, Any]]) -> set[LeaderlessStream]:
-    led = {each["name"] for each in replicas if each.get("cluster", {}).get("leader")}
-    return {
-        LeaderlessStream(each["name"], needs_all_servers=each["config"]["storage"] == "memory")
-        for each in replicas
-        if each["name"] not in led and each["config"]["num_replicas"] > 1
-    }
+    """Return the replicated streams of which no replica knows a leader."""
+    led = {replica["name"] for replica in replicas if replica.get("cluster", {}).get("leader")}
+    leaderless = set[LeaderlessStream]()
+    for replica in replicas:
+        if replica["name"] not in led and replica["config"]["num_replicas"] > 1:
+            # A replica in memory restarts with an empty Raft log: see `transient_streams`.
+            is_in_memory = replica["config"]["storage"] == "memory"
+            leaderless.add(LeaderlessStream(replica["name"], needs_all_servers=is_in_memory))
+    return leaderless

@@ -26,10 +26,14 @@ SERVER_VERSION_MIN: Final = (2, 12)
 CLUSTERED_SERVER_VERSION_MIN: Final = (2, 15, 1)
 """Older servers may keep placing a new queue on a dead server, for three minutes."""
 
+# JetStream's error codes, as in the `err_code` of a response.
 NO_MESSAGE: Final = 10037
 NO_SUCH_STREAM: Final = 10059
 WRONG_LAST_SEQUENCE: Final = 10071
 _NO_CLUSTER: Final = 10074
+
+_NS_PER_MS: Final = 1_000_000
+_NS_PER_S: Final = 1_000_000_000
 
 
 JetStreamApi = Callable[..., Awaitable[dict[str, Any]]]
@@ -63,10 +67,10 @@ def queue_config(partition: int) -> dict[str, Any]:
         "storage": "memory",
         "retention": "limits",
         "discard": "old",
-        "max_age": COMMAND_AGE_MS_MAX * 1_000_000,
+        "max_age": COMMAND_AGE_MS_MAX * _NS_PER_MS,
         "max_bytes": COMMAND_QUEUE_BYTES_MAX,
         "max_msg_size": FRAME_BYTES_MAX,
-        "duplicate_window": 100_000_000,  # unused; the minimum that the server accepts
+        "duplicate_window": 100 * _NS_PER_MS,  # unused; the minimum that the server accepts
         "num_replicas": 1,
         "allow_direct": False,
     }
@@ -75,8 +79,8 @@ def queue_config(partition: int) -> dict[str, Any]:
 def leases_config(replicas: int) -> dict[str, Any]:
     """Return the configuration of the bucket of leases: the last value of each key.
 
-    It is on disk only if it is replicated: see `infra.broker.nats.transient_streams`. Values may
-    have a time to live (allow_msg_ttl), so that former writers leave no keys behind.
+    The bucket is on disk only if it is replicated: see `infra.broker.nats.transient_streams`.
+    Values may have a time to live (allow_msg_ttl), so that former writers leave no keys behind.
     """
     return {
         "name": LEASES_STREAM,
@@ -118,16 +122,18 @@ async def ensure_durable_streams(
 ) -> None:
     """Check the wallet's bucket and the journals, and create them if the wallet is new.
 
-    Raise FatalBrokerError if a stream is misconfigured.
+    For `firsts`, see `Broker.ensure_streams`. Raise FatalBrokerError if a stream is misconfigured.
     """
     await ensure_stream(api, wallet_config(replicas))
     for partition in all_partitions(partition_count):
-        if is_new or not is_missing(await api(f"STREAM.INFO.{journal_stream(partition)}")):
-            config = journal_config(partition, replicas, may_truncate=has_archive)
-            if firsts and firsts[partition] > 1:
-                config["first_seq"] = firsts[partition]
-            info = await ensure_stream(api, config)
-            _check_journal(info["config"])
+        # An existing wallet's missing journal is lost. Recreating it would hide the loss.
+        if not is_new and is_missing(await api(f"STREAM.INFO.{journal_stream(partition)}")):
+            continue
+        config = journal_config(partition, replicas, may_truncate=has_archive)
+        if firsts and firsts[partition] > 1:
+            config["first_seq"] = firsts[partition]
+        info = await ensure_stream(api, config)
+        _check_journal(info["config"])
 
 
 def is_missing(response: dict[str, Any]) -> bool:
@@ -148,14 +154,14 @@ async def ensure_stream(api: JetStreamApi, config: dict[str, Any]) -> dict[str, 
 
 
 def checked_info(response: dict[str, Any], config: dict[str, Any]) -> dict[str, Any]:
-    """Return the response about a stream that should have `config`. See `ensure_stream`."""
+    """Check a response to STREAM.INFO or STREAM.CREATE as `ensure_stream` does, and return it."""
     if response.get("error", {}).get("err_code") == _NO_CLUSTER:
         raise FatalBrokerError(
             f"EWALLET_REPLICAS={config['num_replicas']} asks for more copies of each stream than "
             "one nats-server can keep: name a cluster in EWALLET_NATS_URL, or unset it."
         )
     info = stream_info(response, config["name"])
-    if not config["name"].startswith(QUEUE_STREAM_PREFIX):  # a queue works with any count
+    if not config["name"].startswith(QUEUE_STREAM_PREFIX):  # any replica count suits a queue
         _check_replicas(info["config"], config["num_replicas"])
     return info
 
@@ -168,38 +174,40 @@ def stream_info(response: dict[str, Any], stream: str) -> dict[str, Any]:
 
 
 def _check_journal(config: dict[str, Any]) -> None:
-    kept = config["storage"] == "file" and config["discard"] == "new" and not config.get("max_age")
-    if not (kept and config.get("deny_delete")):
+    is_on_disk = config["storage"] == "file"
+    keeps_old_messages = config["discard"] == "new" and not config.get("max_age")
+    if not (is_on_disk and keeps_old_messages and config.get("deny_delete")):
         raise FatalBrokerError(
             f"Stream {config['name']} is not configured as a journal (file storage, discard new, "
             "no max_age, deny_delete). Correct the stream."
         )
 
 
-def _check_replicas(found: dict[str, Any], replicas: int) -> None:
-    kept = found.get("num_replicas", 1)
-    if kept != replicas:
+def _check_replicas(config: dict[str, Any], replicas: int) -> None:
+    count = config.get("num_replicas", 1)
+    if count != replicas:
         raise FatalBrokerError(
-            f"Stream {found['name']} has {kept} replicas and EWALLET_REPLICAS is {replicas}. Set "
-            f"EWALLET_REPLICAS={kept}. Or, as an operator, delete {LEASES_STREAM}, and run `nats "
-            f"stream edit <stream> --replicas {replicas}` for {WALLET_STREAM} and each journal. "
-            "Then restart the readers."
+            f"Stream {config['name']} has {count} replicas and EWALLET_REPLICAS is {replicas}. "
+            f"Set EWALLET_REPLICAS={count}. Or, as an operator, delete {LEASES_STREAM}, and run "
+            f"`nats stream edit <stream> --replicas {replicas}` for {WALLET_STREAM} and each "
+            "journal. Then restart the readers."
         )
 
 
 def check_version(version: ServerVersion, replicas: int = 1) -> None:
     """Raise FatalBrokerError for a server that is too old, or whose version is unknown."""
     minimum = SERVER_VERSION_MIN if replicas == 1 else CLUSTERED_SERVER_VERSION_MIN
-    least = ".".join(map(str, minimum))
+    minimum_text = ".".join(map(str, minimum))
     try:
-        found = version.major, version.minor, version.patch
+        running = version.major, version.minor, version.patch
     except ValueError as error:
         raise FatalBrokerError(
-            f"nats-server's version {error}: install {least} or newer."
+            f"nats-server's version {error}: install {minimum_text} or newer."
         ) from None
-    if found < minimum:
+    if running < minimum:
+        running_text = ".".join(map(str, running))
         raise FatalBrokerError(
-            f"nats-server {'.'.join(map(str, found))} is too old: install {least} or newer."
+            f"nats-server {running_text} is too old: install {minimum_text} or newer."
         )
 
 
@@ -216,10 +224,14 @@ def stored_message(response: dict[str, Any], what: str) -> StoredMessage | None:
 
 
 def unix_ns(rfc3339: str) -> int:
-    """Return the Unix ns of "2026-01-02T03:04:05.123456789Z". datetime has only µs."""
+    """Return the Unix ns of a timestamp in UTC. datetime alone would keep only microseconds.
+
+    >>> unix_ns("1970-01-01T00:00:05.12345678Z")
+    5123456780
+    """
     whole, _, fraction = rfc3339.removesuffix("Z").partition(".")
     seconds = dt.datetime.fromisoformat(f"{whole}+00:00").timestamp()
-    return int(seconds) * 1_000_000_000 + int(fraction.ljust(9, "0") or 0)
+    return int(seconds) * _NS_PER_S + int(fraction.ljust(9, "0"))
 
 
 def from_sequence(sequence: int) -> dict[str, object]:
@@ -229,6 +241,6 @@ def from_sequence(sequence: int) -> dict[str, object]:
 
 def from_time(at_ns: int) -> dict[str, object]:
     """Return the settings of a consumer that skips the messages stored before this Unix time."""
-    seconds, fraction = divmod(at_ns, 1_000_000_000)
+    seconds, fraction = divmod(at_ns, _NS_PER_S)
     start = f"{dt.datetime.fromtimestamp(seconds, dt.UTC):%Y-%m-%dT%H:%M:%S}.{fraction:09}Z"
     return {"deliver_policy": "by_start_time", "opt_start_time": start}

@@ -1,12 +1,12 @@
 """The queues and the leases: streams that may be recreated empty, because senders resend.
 
-No replicated stream is in memory. Such a replica restarts with an empty Raft log, and NATS counts
-its vote only if all servers vote, so two servers of three would never elect a leader. A cluster
-therefore keeps the leases on disk, and each queue in the memory of one server. When that server is
-gone, the partition's leader deletes the queue, and NATS places the new one on another server.
+No replicated stream is in memory. A replica in memory restarts with an empty Raft log, and NATS
+counts its vote only if all servers vote, so two servers of three would never elect a leader. A
+cluster therefore keeps the leases on disk, and each queue in the memory of one server. When that
+server is gone, the partition's leader deletes the queue, and NATS places the new one elsewhere.
 
-Release 2.0 replicated both in memory, and rejects a queue with one replica. They stay like that
-until the upgrade is finalized.
+Release 2.0 replicated the queues and the leases in memory, and rejects a queue with one replica.
+So a wallet that is upgraded from 2.0 keeps that configuration until the upgrade is finalized.
 """
 
 import asyncio
@@ -14,14 +14,12 @@ import logging
 from contextlib import suppress
 from typing import Any, Final
 
-import nats.errors
-
 from contracts.limits import PARTITION_COUNT_MAX
 from contracts.partitions import all_partitions
 from contracts.subjects import LEASES_STREAM, SLOT_MAP_SUBJECT, WALLET_STREAM, queue_stream
 from contracts.versions import Version
 from infra.broker.nats.limits import API_TIMEOUT_S
-from infra.broker.nats.messages import NatsMessages
+from infra.broker.nats.messages import NatsMessages, had_no_responders, timed_out
 from infra.broker.nats.streams import (
     checked_info,
     ensure_stream,
@@ -36,8 +34,13 @@ from infra.broker.slot_map import cluster_version_in
 _log = logging.getLogger(__name__)
 
 _IN_MEMORY: Final = Version(2, 0)
-"""The cluster version whose queues and leases are replicated in memory. Older ones don't roll."""
-_PARTITIONS: Final = {queue_stream(each): each for each in all_partitions(PARTITION_COUNT_MAX)}
+"""The cluster version whose queues and leases are replicated in memory. There is no rolling
+upgrade from older versions.
+"""
+_PARTITIONS: Final = {
+    queue_stream(partition): partition for partition in all_partitions(PARTITION_COUNT_MAX)
+}
+"""The partition of each queue, by the queue's name."""
 _PROBE_HEADERS: Final = {"Nats-Expected-Stream": "none"}
 """A stream rejects a message with these headers, so a probe gets a response but stores nothing."""
 _REQUEST_S: Final = 0.5
@@ -57,7 +60,7 @@ class TransientStreams:
         self.has_unreplicated_queues = False
         """Whether the wallet is known to be a cluster whose queues have one replica."""
         self._servers: dict[str, str] = {}
-        """Queue → the name of its server, as of the last `restore`."""
+        """The name of each queue's server as of the last `restore`, by the queue's name."""
         self._discarded: set[str] = set()
         """The queues that the next `restore` replaces, even if they respond."""
 
@@ -87,8 +90,8 @@ class TransientStreams:
     async def _config(self, stream: str) -> dict[str, Any]:
         """Return the configuration that the cluster version calls for. Raise BrokerError.
 
-        Until the version has risen, it is read each time. With an old value, a writer could
-        recreate in memory what `convert_streams` has just deleted.
+        While the cluster version is 2.0, each call reads it again. With a cached version, a writer
+        could recreate in memory a stream that `convert_streams` has just deleted.
         """
         if self._replicas > 1 and not self.has_unreplicated_queues:
             slot_map = await self._connection.value(SLOT_MAP_SUBJECT)
@@ -101,22 +104,25 @@ class TransientStreams:
     async def _reach_or_replace(self, config: dict[str, Any]) -> dict[str, Any]:
         """Return the information of a queue that works. Raise BrokerError.
 
-        For 3 s after a server's death, NATS may place the new queue on that same server. Then its
-        creation gets no response, and the queue is replaced again. The timeout doubles each time,
-        so that a slow cluster can finish a creation too.
+        For 3 s after a server's death, NATS may place the new queue on that same server. Then the
+        request to create it gets no response, and the queue is replaced again. That request's
+        timeout doubles each time, so that a slow cluster can finish a creation too.
         """
-        stream, api = config["name"], self._connection.api
+        stream = config["name"]
+        api = self._connection.api
         creation_s = _REQUEST_S
         for _ in range(_ATTEMPTS_MAX):
+            # Keep the queue if it responds.
             if stream not in self._discarded:
                 try:
                     await self._probe(config["subjects"][-1])
                     return await ensure_stream(api, config)
                 except NoResponseError as failure:
-                    if isinstance(failure.__cause__, TimeoutError):
+                    if timed_out(failure):
                         continue  # the server may only be busy
-                    if not isinstance(failure.__cause__, nats.errors.NoRespondersError):
+                    if not had_no_responders(failure):
                         raise
+            # The queue was discarded, or it or its server is gone. Delete it, and create a new one.
             if not await _delete(self._connection, stream):
                 continue
             self._discarded.discard(stream)
@@ -142,26 +148,28 @@ class TransientStreams:
 
 async def unconverted_streams(connection: NatsMessages, partition_count: int) -> list[str]:
     """Return the streams that are still replicated in memory, as in 2.0. Raise BrokerError."""
-    found = []
-    for stream in (LEASES_STREAM, *map(queue_stream, all_partitions(partition_count))):
+    unconverted = []
+    queues = [queue_stream(partition) for partition in all_partitions(partition_count)]
+    for stream in (LEASES_STREAM, *queues):
         response = await connection.api(f"STREAM.INFO.{stream}")
         if is_missing(response):
             continue  # a writer creates it
         config = stream_info(response, stream)["config"]
         if config["storage"] == "memory" and config["num_replicas"] > 1:
-            found.append(stream)
-    return found
+            unconverted.append(stream)
+    return unconverted
 
 
 async def convert_streams(connection: NatsMessages, partition_count: int) -> None:
     """Replace the streams that are replicated in memory. NATS can't edit a stream's storage.
 
-    No process of 2.0 may run again. All servers must run, or NATS can't place the leases.
-    Raise BrokerError. After an interruption, call it again.
+    The caller must know that no process of release 2.0 will run again. All servers must be running,
+    or NATS can't place the leases. Raise BrokerError. After an interruption, call this again.
     """
     wallet = stream_info(await connection.api(f"STREAM.INFO.{WALLET_STREAM}"), WALLET_STREAM)
     replicas = wallet["config"]["num_replicas"]
-    # A writer that has just read the old cluster version may recreate a stream in memory.
+    # A writer that has just read the old cluster version may recreate a stream in memory, so repeat
+    # until no such stream is left.
     for _ in range(_ATTEMPTS_MAX):
         streams = await unconverted_streams(connection, partition_count)
         if not streams:
@@ -184,10 +192,10 @@ def _config_of(stream: str, replicas: int) -> dict[str, Any]:
 
 
 async def _delete(connection: NatsMessages, stream: str) -> bool:
-    """Return whether a stream was deleted, which takes NATS's metadata leader.
+    """Delete a stream, and return whether that worked. NATS needs a metadata leader for it.
 
-    Only the stream's server confirms a deletion. If it is gone, the metadata leader responds to a
-    second request that there is no such stream.
+    Only the stream's server confirms a deletion. If that server is gone, the metadata leader
+    responds to a second request that there is no such stream.
     """
     for timeout_s in (_DELETION_S, _REQUEST_S):
         with suppress(NoResponseError):

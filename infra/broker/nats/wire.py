@@ -34,7 +34,11 @@ from infra.broker.port import FatalBrokerError
 _CLOSING_S: Final = 0.2
 _CANCEL_AGAIN_S: Final = 0.1
 _WHITESPACE: Final = re.compile(r"\s")
-"""In a subject, it would end the protocol line and start another command."""
+"""Whitespace in a subject could end the protocol line, and start another command."""
+
+# The first line of a header block is "NATS/1.0", or has a status, as in "NATS/1.0 503".
+_AFTER_VERSION: Final = slice(8, 9)
+_STATUS: Final = slice(9, 12)
 
 
 class Message(Struct, frozen=True, gc=False):
@@ -49,12 +53,19 @@ class Message(Struct, frozen=True, gc=False):
     @property
     def status(self) -> str:
         """The three-digit status of a message from the server itself; otherwise empty."""
-        return self.header_block[9:12].decode() if self.header_block[8:9] == b" " else ""
+        if self.header_block[_AFTER_VERSION] != b" ":
+            return ""
+        return self.header_block[_STATUS].decode()
 
     def header(self, name: str) -> str:
-        """Return the value of a header, or an empty string."""
-        _, _, rest = self.header_block.partition(f"\r\n{name}:".encode())
-        return rest.partition(b"\r\n")[0].strip().decode(errors="replace")
+        r"""Return the value of a header, or an empty string.
+
+        >>> Message("subject", "", b"", b"NATS/1.0\r\nNote: slow\r\n\r\n").header("Note")
+        'slow'
+        """
+        _, _, after_name = self.header_block.partition(f"\r\n{name}:".encode())
+        value, _, _ = after_name.partition(b"\r\n")
+        return value.strip().decode(errors="replace")
 
 
 class Wire(TcpTransport):
@@ -92,7 +103,7 @@ class Wire(TcpTransport):
         self, uri: Any, ssl_context: ssl.SSLContext, buffer_size: int, connect_timeout: int
     ) -> None:
         """Encrypt the connection. nats-py would do it without flow control."""
-        del buffer_size  # the reader has it already
+        del buffer_size  # the existing StreamReader already has this limit
         if self._io_writer is not None:
             await self._io_writer.start_tls(
                 ssl_context,
@@ -105,8 +116,10 @@ class Wire(TcpTransport):
 
         With TLS, closing could take 30 s, or never finish after a failed handshake.
         """
-        # Forget the writer: once a wait for it is cancelled, all later ones raise CancelledError.
-        writer, self._io_writer = self._io_writer, None
+        # Once one `wait_closed` of a StreamWriter is cancelled, all later calls raise
+        # CancelledError. So forget the writer, and never wait for it twice.
+        writer = self._io_writer
+        self._io_writer = None
         if writer is None:
             return
         with suppress(TimeoutError):
@@ -133,6 +146,7 @@ class Client(nats.aio.client.Client):
         """By subscription id."""
         self._call_soon = asyncio.get_running_loop().call_soon
         self._is_write_due = False
+        """Whether `_write_pending` is scheduled."""
 
     def new_inbox(self) -> str:
         """Return an unguessable subject for this connection. nats-py's would hold a counter."""
@@ -147,8 +161,8 @@ class Client(nats.aio.client.Client):
     ) -> None:
         """Publish a message. All messages of one event loop iteration share a system call.
 
-        Raise nats.errors.Error if the connection is down or the message is invalid. It is then
-        neither sent nor buffered.
+        Raise nats.errors.Error if the connection is down or the message is invalid. The message is
+        then neither sent nor buffered.
         """
         if self._status != self.CONNECTED:
             raise nats.errors.Error("not connected")
@@ -156,23 +170,30 @@ class Client(nats.aio.client.Client):
             raise nats.errors.BadSubjectError
         if len(data) > self._max_payload:
             raise nats.errors.MaxPayloadError
+        # NATS's protocol, in which each line ends with CRLF:
+        #   PUB subject reply data_size, and the data
+        #   HPUB subject reply header_size total_size, the header lines, an empty line, and the data
         if headers:
             block = b"NATS/1.0\r\n"
             for name, value in headers.items():
+                # Collapse whitespace, so that a value can't inject another header.
                 block += f"{name}: {' '.join(value.split())}\r\n".encode()
-            size = len(block) + 2
-            head = f"HPUB {subject} {reply} {size} {size + len(data)}\r\n".encode() + block
+            header_size = len(block) + 2  # with the empty line
+            total_size = header_size + len(data)
+            head = f"HPUB {subject} {reply} {header_size} {total_size}\r\n".encode() + block
         else:
             head = f"PUB {subject} {reply} {len(data)}".encode()
         self._pending += (head, b"\r\n", data, b"\r\n")
-        self._pending_data_size += len(head) + len(data) + 4
+        self._pending_data_size += len(head) + len(data) + 4  # with both CRLFs
         if not self._is_write_due:
             self._is_write_due = True
             self._call_soon(self._write_pending)
 
     def _write_pending(self) -> None:
         self._is_write_due = False
-        pending, self._pending, self._pending_data_size = self._pending, [], 0
+        pending = self._pending
+        self._pending = []
+        self._pending_data_size = 0
         if pending and self._transport is not None:
             self._transport.writelines(pending)
 
@@ -183,7 +204,9 @@ class Client(nats.aio.client.Client):
 
         The handler's exceptions go to the error callback.
         """
-        self._handlers[self._sid + 1] = handler  # first: a message may arrive during the await
+        # A message may arrive before `subscribe` returns. So register the handler first, under the
+        # id that nats-py is about to assign.
+        self._handlers[self._sid + 1] = handler
         # Given neither a callback nor a future, nats-py creates an iterator with a reference cycle.
         return await self.subscribe(subject, queue=queue, future=asyncio.Future())
 
@@ -208,12 +231,12 @@ class Client(nats.aio.client.Client):
     async def _attempt_reconnect(self) -> None:
         """Run nats-py's reconnect loop, once the previous one has ended.
 
-        nats-py cancels a loop only once, which the loop may swallow. It would then compete with its
-        successor for the transport, or reopen a closed client.
+        nats-py cancels a loop only once, and the loop may swallow that cancellation. The surviving
+        loop would compete with its successor for the transport, or reopen a closed client.
         """
         await self._stop_reconnecting()
         self._reconnect_loop = asyncio.current_task()
-        self._status = self.RECONNECTING  # the previous loop may have changed it
+        self._status = self.RECONNECTING  # the previous loop may have changed the status
         await super()._attempt_reconnect()
 
     async def _stop_reconnecting(self) -> None:
@@ -228,7 +251,7 @@ class Client(nats.aio.client.Client):
     async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:  # noqa: FBT001, FBT002
         """Reject a server at a tls:// address that offers no TLS.
 
-        nats-py would send it the password in plain text, exposing it to an on-path attacker.
+        nats-py would send such a server the password in plain text, for an on-path attacker to see.
         """
         server = self._current_server
         is_plain = initial_connection and not info.get("tls_required")
@@ -240,8 +263,9 @@ class Client(nats.aio.client.Client):
 def new_token() -> str:
     """Return an unguessable token for a reply subject.
 
-    A reader sees the reply subjects of status requests. If they held a counter, an attacker with
-    a reader's password could respond ahead of NATS when a proxy reads the API keys.
+    A reader sees the reply subjects of status requests. If these subjects held a counter, an
+    attacker with a reader's password could predict the next one, and respond ahead of NATS when a
+    proxy reads the API keys.
     """
     return secrets.token_hex(11)
 
