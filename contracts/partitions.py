@@ -53,7 +53,8 @@ def parse_ranges(text: str) -> frozenset[int]:
         match = re.fullmatch("([0-9]{1,9})(?:-([0-9]{1,9}))?", part.strip())
         if match is None:
             raise ValueError("list partitions or ranges of them, such as 0-3 or 0,2,5-7")
-        first, last = int(match[1]), int(match[2] or match[1])
+        first = int(match[1])
+        last = int(match[2] or match[1])
         if not first <= last < PARTITION_COUNT_MAX:
             raise ValueError(f"have ascending ranges from 0 to {PARTITION_COUNT_MAX - 1}")
         found.update(range(first, last + 1))

@@ -153,7 +153,8 @@ class DecidedBatch(StrictStruct, frozen=True):
         With `rows`, it has only the events at these consecutive indexes.
         """
         rows = range(self.count) if rows is None else rows
-        batch, count = self.transfers, len(rows)
+        batch = self.transfers
+        count = len(rows)
         runs = [(rows.start, count)]
         if any(self.outcomes.stored):
             indexes = indexes_in(self.outcomes.stored)[rows.start : rows.stop]
@@ -311,7 +312,8 @@ def _packed(items: list[_Item]) -> Iterator[list[_Item]]:
         item_bytes = len(item[-1]) + _ITEM_OVERHEAD_BYTES_MAX
         if size and size + item_bytes > _PACKED_BYTES_MAX:
             yield items[start:at]
-            start, size = at, 0
+            start = at
+            size = 0
         size += item_bytes
     yield items[start:]
 

@@ -262,7 +262,8 @@ class Backup(History):
             raise self._damaged(None, 0, "the base has other partitions than the journals")
         if self.header.api_keys and not ends_with_split:  # no hash chain covers the header
             raise self._damaged(None, 0, "the file has API keys, although no split wrote it")
-        self.tips, self._checker = tips, checker
+        self.tips = tips
+        self._checker = checker
 
     def _read_up_to_frames(self, file: BinaryIO, on_chunk: Callable[[], None]) -> None:
         version = self._version_in(file.readline(_MAGIC_BYTES_MAX))

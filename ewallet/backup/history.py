@@ -253,7 +253,8 @@ class History(ABC):
             event_count += frame.content.count
             if until_ms is None or frame.tip.at_ms <= until_ms:
                 yield frame
-        self.tips, self.event_count = tips, event_count
+        self.tips = tips
+        self.event_count = event_count
         self.check_covers(until_ms)
         progress(1)
 

@@ -36,7 +36,9 @@ class Outboxes:
         """Add the next frame of a partition. Raise FatalError like `check` at a split."""
         if split_in(frame):
             self.check()
-            self._sent, self._received, self._settled = Counter(), Counter(), Counter()
+            self._sent = Counter()
+            self._received = Counter()
+            self._settled = Counter()
         elif isinstance(frame, DecidedBatch):
             for sent in sent_ranges(frame.outcomes):
                 self._sent[partition, sent.receiver] = sent.first_offset + len(sent.rows)

@@ -43,7 +43,8 @@ class FileOptions(Struct, frozen=True):
 
 def _parse_totals(totals: Iterable[tuple[str, str]], lookup: CurrencyLookup) -> dict[str, int]:
     """Return minor units by currency for (amount, currency) pairs. Raise click.BadParameter."""
-    parsed, hint = {}, "'--expect-total'"
+    parsed = {}
+    hint = "'--expect-total'"
     for amount, code in totals:
         currency = lookup(code.upper()) or ""
         minor = parse_amount(amount, currency) if currency else None

@@ -106,7 +106,8 @@ WHERE status = 'completed' GROUP BY ALL;
 """
 """A payment consumes its id for every payer, so the join needs no first payer."""
 
-_FINAL, _CURRENT = "final", "current"
+_FINAL = "final"
+_CURRENT = "current"
 """A table's two parts: rows that never change, and rows that each run replaces."""
 
 

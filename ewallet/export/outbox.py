@@ -28,7 +28,8 @@ class Outbox:
             rows = self.unsettled.popleft()
             if isinstance(rows, TransferRow):
                 if self.returned and (code := self.returned.pop(self.first_offset, None)):
-                    rows.status, rows.code = TransferStatus.REJECTED, code
+                    rows.status = TransferStatus.REJECTED
+                    rows.code = code
                 self.first_offset += 1
             else:
                 if len(rows) > count:

@@ -334,7 +334,7 @@ def resolve(host: str) -> list[tuple[socket.AddressFamily, str]]:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError as error:
         raise FatalError(f"The HTTP host {host!r} is not known: {error.strerror}") from error
-    pairs = []
+    pairs: list[tuple[socket.AddressFamily, str]] = []
     for family, _, _, _, (address, *_) in found:
         without_zone, _, _ = str(address).partition("%")  # as in fe80::1%eth0
         pairs.append((family, without_zone))

@@ -171,7 +171,8 @@ class Authenticator:
                 async with asyncio.timeout(self._refresh_s - RELOAD_PAUSE_S):
                     await self._reload_wanted.wait()
             self._reload_wanted.clear()
-            reloaded, self._next_reload = self._next_reload, asyncio.Event()
+            reloaded = self._next_reload
+            self._next_reload = asyncio.Event()
             with suppress(BrokerError, TimeoutError):
                 async with asyncio.timeout(self._refresh_s):
                     await self.load_keys(broker)

@@ -154,7 +154,8 @@ class Tokens:
 
     def _scopes(self, claims: dict[str, Any]) -> list[str]:
         """Return the granted scopes that have the configured prefix, without that prefix."""
-        configured, prefix = self._settings.scope_claims, self._settings.scope_prefix
+        configured = self._settings.scope_claims
+        prefix = self._settings.scope_prefix
         granted: list[str] = []
         for value in map(claims.get, configured or ["scope"]):
             if isinstance(value, str):
@@ -169,7 +170,8 @@ class Tokens:
             if self._clock() - self._loaded_at < self._pause_s:
                 return
             try:
-                self.keys, self.load_error = keys_in(await _read(self._settings.keys)), None
+                self.keys = keys_in(await _read(self._settings.keys))
+                self.load_error = None
             except JwksError as error:
                 self.load_error = str(error)
                 _log.warning(
@@ -220,7 +222,8 @@ async def _fetch(url: str) -> bytes:
     """Download a document, honouring `https_proxy` and `no_proxy`. Raise JwksError."""
     # Created each time, so that it trusts the authorities that SSL_CERT_FILE holds now.
     connector = aiohttp.TCPConnector(ssl=ssl.create_default_context())
-    timeout, proxy = aiohttp.ClientTimeout(total=_FETCH_S), None
+    timeout = aiohttp.ClientTimeout(total=_FETCH_S)
+    proxy = None
     try:
         async with aiohttp.ClientSession(connector=connector, timeout=timeout) as session:
             proxy = _forward_proxy(url)

@@ -140,9 +140,11 @@ class Connection(web.RequestHandler):
     def begin(self, request: web.BaseRequest) -> None:
         """Record the request that is about to be handled, and give its task the request id."""
         REQUEST_ID.set(self.app.request_log.id_of(request))
-        self._request, self._task = request, request.task
+        self._request = request
+        self._task = request.task
         if self.app.tracer is not None:
-            self._received_us, self._trace = self.app.tracer.now_us(), None
+            self._received_us = self.app.tracer.now_us()
+            self._trace = None
         if self._is_half_closed and self._awaits_body():
             self.force_close()
         previous_bytes = self._head_bytes + self._body.total_bytes
@@ -201,7 +203,8 @@ class Connection(web.RequestHandler):
 
     def sample(self, request: web.BaseRequest, *, is_trusted: bool) -> Timing | None:
         """Decide whether to trace a request, and return its timing if so. The first call counts."""
-        tracer, received_us = self.app.tracer, self._received_us
+        tracer = self.app.tracer
+        received_us = self._received_us
         if tracer is None or not received_us:
             return None
         self._received_us = 0
@@ -309,10 +312,14 @@ class Connection(web.RequestHandler):
         route: str | None,
         response: web.StreamResponse,
     ) -> None:
-        tracer, self._trace = self.app.tracer, None
+        tracer = self.app.tracer
+        self._trace = None
         assert tracer is not None
-        trace.method, trace.route, trace.scheme = request.method, route, request.scheme
-        trace.status, trace.request_id = response.status, REQUEST_ID.get()
+        trace.method = request.method
+        trace.route = route
+        trace.scheme = request.scheme
+        trace.status = response.status
+        trace.request_id = REQUEST_ID.get()
         if isinstance(response, WholeResponse) and response.problem is not None:
             trace.error_code = response.problem.kind.code
         trace.ended_us = tracer.now_us()
@@ -357,7 +364,8 @@ class Connection(web.RequestHandler):
         self._body = EMPTY_PAYLOAD
         self._data_received_cb = None
         self._count_received()
-        request, task = self._request, self._task
+        request = self._request
+        task = self._task
         if task is not None and self.listener is not None:
             self.listener.close()
             # Transfers already received still run, so keep the quota until they finish.

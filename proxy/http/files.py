@@ -66,7 +66,8 @@ def read_files() -> dict[str, File]:
         if path.is_file()
     }
     folder = f"/console/{_version(contents)}/"
-    console, reference = contents.pop("index.html"), contents.pop("docs/index.html")
+    console = contents.pop("index.html")
+    reference = contents.pop("docs/index.html")
     # Preload the modules, or each level of imports would cost another round trip.
     modules = [name for name in contents if name.endswith(".js") and not name.startswith("docs/")]
     links = "".join(f'<link rel="modulepreload" href="/console/{name}">\n' for name in modules)

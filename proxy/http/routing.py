@@ -72,7 +72,8 @@ class Routes:
 
         Unauthenticated and rejected requests yield to others first, so a flood can't starve them.
         """
-        connection, anonymous = request.protocol, self._app.callers.anonymous
+        connection = request.protocol
+        anonymous = self._app.callers.anonymous
         assert isinstance(connection, Connection)
         connection.begin(request)
         try:

@@ -107,8 +107,10 @@ class HttpServer(web.Server):
         self._app.callers.unidentified[handler] = None
 
     def _reject(self, transport: asyncio.Transport) -> None:
-        log, problem = self._app.request_log, Problem(TOO_MANY_CONNECTIONS)
-        request_id, response = log.new_id(), problem_response(problem)
+        log = self._app.request_log
+        problem = Problem(TOO_MANY_CONNECTIONS)
+        request_id = log.new_id()
+        response = problem_response(problem)
         response.add_request_id(request_id)
         log.record(response.status, problem, {"request_id": request_id})
         transport.write(response.serialize_with_close())

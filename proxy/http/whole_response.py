@@ -217,7 +217,8 @@ def json_response(status: int, body: Any, headers: HeaderLines = ()) -> WholeRes
 
 def problem_response(problem: Problem) -> WholeResponse:
     """Return an error response with a problem document."""
-    status, headers = problem.kind.status, [*problem.headers]
+    status = problem.kind.status
+    headers = [*problem.headers]
     if status in RETRYABLE_STATUSES:
         headers.append(("Retry-After", str(problem.retry_after_s)))
     if status == HTTPStatus.UNAUTHORIZED:

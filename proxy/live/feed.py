@@ -158,7 +158,8 @@ class Feed(Generic[L]):
         response: ChangesResponse,
     ) -> list[AccountMessage]:
         """Return the messages that backfill a gap. Listeners that have caught up become live."""
-        after, changed = gap.after_sequence or 0, self._changed.get(gap.account_id, 0)
+        after = gap.after_sequence or 0
+        changed = self._changed.get(gap.account_id, 0)
         if found is not None and found.is_replaced:
             return self._reject(watches, Missing.HISTORY)
         if after > response.sequence:
@@ -169,7 +170,9 @@ class Feed(Generic[L]):
             return self._reject(watches, Missing.ACCOUNT) if is_certain else []
         settings = structs.replace(found, changes=[], past_overdraft_limits_minor={})
         for watch in watches:
-            watch.after, watch.after_ms, watch.remaining = response.sequence, None, 0
+            watch.after = response.sequence
+            watch.after_ms = None
+            watch.remaining = 0
             if changed <= response.sequence:
                 watch.settings = settings
                 del self._waiting[watch]
@@ -215,7 +218,8 @@ class Feed(Generic[L]):
         """Move live subscriptions back to waiting. They have all changes up to `seen`."""
         for watch in watches:
             if watch.settings is not None:
-                watch.after, watch.settings = max(watch.after or 0, seen), None
+                watch.after = max(watch.after or 0, seen)
+                watch.settings = None
                 self._waiting[watch] = None
 
     def _is_present(self, watch: Watch[L]) -> bool:

@@ -165,7 +165,8 @@ def state_message(
     account_id: str, found: AccountChanges, response: ChangesResponse, *, is_conflated: bool
 ) -> StateMessage:
     """Describe the state of an account from a reader's response."""
-    at, balances = (response.sequence, response.at_ms), (found.posted_minor, found.held_minor)
+    at = (response.sequence, response.at_ms)
+    balances = (found.posted_minor, found.held_minor)
     newest = Change(account_id, *at, *balances, "", 0, Direction.SETTINGS)
     return {
         "type": "state",

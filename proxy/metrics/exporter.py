@@ -55,9 +55,11 @@ class Exporter:
         return await asyncio.shield(self._next)
 
     async def _collect(self) -> bytes:
-        loop, gateway = asyncio.get_running_loop(), self._gateway
+        loop = asyncio.get_running_loop()
+        gateway = self._gateway
         await asyncio.sleep(self._next_start_s - loop.time())  # noqa: TID251  # rate limit
-        self._next, self._next_start_s = None, loop.time() + _INTERVAL_S
+        self._next = None
+        self._next_start_s = loop.time() + _INTERVAL_S
         status = GatewayStatus([], [], is_connected=False)
         with suppress(TimeoutError):
             async with asyncio.timeout(_TIMEOUT_S):
@@ -70,7 +72,8 @@ class Exporter:
         return render(Scrape(partition_count, status, problems, self._now_ms()))
 
     def _report(self, *, with_metrics: bool) -> ProxyStatus:
-        gateway, counted = self._gateway, self._gateway.metrics
+        gateway = self._gateway
+        counted = self._gateway.metrics
         status = ProxyStatus(gateway.proxy_id, counted.completed, counted.rejected, counted.latency)
         if not with_metrics:
             return status

@@ -72,7 +72,8 @@ class _Table(NamedTuple):
             yield _Table(self.data, self._follow(start + 4 * index))
 
     def _position(self, field: int) -> int:
-        vtable, entry = self.start - _unpack("<i", self.data, self.start), 4 + 2 * field
+        vtable = self.start - _unpack("<i", self.data, self.start)
+        entry = 4 + 2 * field
         if entry >= _unpack("<H", self.data, vtable):
             return 0
         offset = _unpack("<H", self.data, vtable + entry)
@@ -122,7 +123,8 @@ def _messages(body: bytes) -> Iterator[_Table]:
 def _check_message(message: _Table, *, is_first: bool) -> None:
     if message.length(4):  # custom_metadata
         raise InvalidArrowError("a message has custom metadata, which only the schema may have")
-    kind, content = message.number(1, "B"), message.table(2)
+    kind = message.number(1, "B")
+    content = message.table(2)
     if kind not in ({_SCHEMA} if is_first else {_DICTIONARY_BATCH, _RECORD_BATCH}):
         raise InvalidArrowError("it is not a schema followed by record batches")
     if kind == _SCHEMA:

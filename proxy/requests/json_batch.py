@@ -84,7 +84,8 @@ def _decode_requests(body: bytes, *, is_lines: bool) -> list[TransferRequest] | 
         # JSON strings can't contain raw newlines, so matching counts mean one object per line.
         if not all(line[0] == ord("{") and line[-1] == ord("}") for line in lines):
             return None
-        body, count = b"[%b]" % b",".join(lines), len(lines)
+        body = b"[%b]" % b",".join(lines)
+        count = len(lines)
     try:
         requests = _REQUESTS.decode(body)
     except DECODE_ERRORS:

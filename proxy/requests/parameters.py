@@ -354,7 +354,8 @@ def entries_query(values: Values, owner: str | None) -> EntriesQuery:
 def holds_query(values: Values, owner: str | None) -> HoldsQuery:
     """Return the query for a page of holds. Raise Problem for another listing's token."""
     fields = dict(values)
-    is_closed, token = fields.pop("hold_status") == "closed", fields.pop("after_hold_id")
+    is_closed = fields.pop("hold_status") == "closed"
+    token = fields.pop("after_hold_id")
     if token is None:
         return HoldsQuery(**fields, owner=owner, is_closed=is_closed)
     if not is_closed and isinstance(token, str):

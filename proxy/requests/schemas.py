@@ -155,11 +155,13 @@ def parse_transfer_fast(
         request = _TRANSFERS.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
-    memo, keys = request.reference, REQUIRED_MEMBERS + bool(request.reference)
+    memo = request.reference
+    keys = REQUIRED_MEMBERS + bool(request.reference)
     if request.metadata is not UNSET:
         if metadata_problem(request.metadata):
             return None
-        memo, keys = memo_of(memo, request.metadata), keys + 1 + len(request.metadata)
+        memo = memo_of(memo, request.metadata)
+        keys = keys + 1 + len(request.metadata)
     if may_have_duplicate_keys(body, keys, (request,), (memo,)):
         return None
     if (currency := lookup(request.currency)) is None:
@@ -279,9 +281,12 @@ def parse_change(
     """
     members = members_of(body)
     values = _settings(ChangeAccountRequest, members, known.currency, iso_currency)
-    owner, limit_minor, status = values["owner"], values["overdraft_limit"], values["status"]
+    owner = values["owner"]
+    limit_minor = values["overdraft_limit"]
+    status = values["status"]
     # `values` has None both for null, which removes a limit, and for an omitted one.
-    given, limits = dict(members), None
+    given = dict(members)
+    limits = None
     if "max_balance" in given or "spending_limit" in given:
         limits = Limits(
             values["max_balance"] if "max_balance" in given else known.limits.max_balance_minor,

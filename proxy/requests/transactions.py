@@ -139,7 +139,8 @@ def parse_single_transfer(
     terms = _pop_terms(values, problems)
     if problems:
         raise Problem(INVALID_REQUEST, errors=problems[:_ERRORS_MAX])
-    transaction_id, hold_id = values.pop("transaction_id"), values.pop("hold_id")
+    transaction_id = values.pop("transaction_id")
+    hold_id = values.pop("hold_id")
     values["amount_minor"] = values.pop("amount")
     values["memo"] = pop_memo(values)
     if hold_id is None and terms is None:
@@ -226,6 +227,8 @@ def parse_hold(
     if currency is None and "currency" not in dict(members):
         return None
     values = valid_values(HoldRequest, members, currency, lookup)
-    expires_at_ms, currency = values["expires_at_ms"] or 0, values["currency"] or currency
-    memo, replaces = pop_memo(values), values["replaces"] or ""
+    expires_at_ms = values["expires_at_ms"] or 0
+    currency = values["currency"] or currency
+    memo = pop_memo(values)
+    replaces = values["replaces"] or ""
     return PlaceHold(*key, values["amount"], expires_at_ms, memo, caller, currency, replaces)

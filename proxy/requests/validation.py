@@ -79,7 +79,8 @@ def validate(
 
 @cache
 def _plan_of(schema: type[Struct]) -> _Plan:
-    known, rules = fields(schema), {**RULES, **JSON_RULES}
+    known = fields(schema)
+    rules = {**RULES, **JSON_RULES}
     return _Plan(
         {
             each.encode_name: _Field(each.name, rules[each.name], each.name in RULES)

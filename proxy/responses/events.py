@@ -217,11 +217,15 @@ def _account(
 
 
 def _transfer(event: PublicTransfer, kind: str) -> Fields:
-    status, code, coordination = "completed", None, None
+    status = "completed"
+    code = None
+    coordination = None
     if isinstance(event, events.TransferRejected):
-        status, code = "rejected", BY_REJECTION[event.reason].code
+        status = "rejected"
+        code = BY_REJECTION[event.reason].code
     elif isinstance(event, events.TransferStarted):
-        status, coordination = "started", COORDINATION_NAMES[event.coordination]
+        status = "started"
+        coordination = COORDINATION_NAMES[event.coordination]
     return {
         "type": f"transfer_{status}",
         "kind": kind,
@@ -242,7 +246,8 @@ def _transaction(
     """Describe a transaction. The API shows one with a single transfer as that transfer."""
     code = leg = None
     if isinstance(event, events.TransactionRejected):
-        code, leg = BY_REJECTION[event.reason].code, event.transfer_index
+        code = BY_REJECTION[event.reason].code
+        leg = event.transfer_index
     shared = {
         "transaction_id": event.transaction_id,
         "metadata": metadata_of(event.transfers[0].memo),
@@ -268,7 +273,8 @@ def _hold(event: events.HoldPlaced | events.HoldVoided | events.HoldExpired, mem
     expires_at = None
     optional: dict[str, object] = {}
     if isinstance(event, events.HoldPlaced):
-        name, memo = "hold_placed", event.memo
+        name = "hold_placed"
+        memo = event.memo
         expires_at = format_timestamp(event.expires_at_ms) if event.expires_at_ms else None
         if event.replaced:
             optional["replaces"] = event.replaced.hold_id

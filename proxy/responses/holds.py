@@ -92,7 +92,8 @@ class HoldPage(TypedDict):
 
 def hold_state(found: HoldResponse) -> Hold:
     """Describe a hold."""
-    currency, is_captured = found.currency, found.status is HoldStatus.CAPTURED
+    currency = found.currency
+    is_captured = found.status is HoldStatus.CAPTURED
     hold: Hold = {
         "account_id": found.account_id,
         "hold_id": found.hold_id,

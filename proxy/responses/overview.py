@@ -222,7 +222,8 @@ def partition_overviews(
             "accounts": each.accounts,
             "tip_hash": each.tip_hash,
         }
-        shown["unfinished"], shown["oldest_unfinished_at"] = each.unfinished, _oldest(each)
+        shown["unfinished"] = each.unfinished
+        shown["oldest_unfinished_at"] = _oldest(each)
     for reader in readers:
         for consumed in reader.partitions:
             found[consumed.partition]["readers"].append(

@@ -225,7 +225,8 @@ def transfer_record(
 
 
 def _recorded_fields(response: TransferResponse) -> TransferFields:
-    fields, record = transfer_fields(response), response.transaction
+    fields = transfer_fields(response)
+    record = response.transaction
     if record is None:
         return fields
     if record.hold_id:
@@ -297,7 +298,8 @@ def transfer_list(found: Sequence[TransferResponse], before: Rank | None) -> Tra
 
 
 def _summary(transfer: TransferResponse) -> TransferSummary:
-    reason, rank = transfer.rejection, transfer.rank
+    reason = transfer.rejection
+    rank = transfer.rank
     legs = [*map(leg_of, transfer.transaction.transfers)] if transfer.transaction else []
     return {
         **_recorded_fields(transfer),

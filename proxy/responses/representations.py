@@ -460,7 +460,8 @@ def transfer_pending(command: Transfer, final_at: str) -> TransferPending:
 
 def account_state(account_id: str, found: AccountResponse, now_ms: int) -> AccountState:
     """Describe an account. `now_ms` ends a spending window even if the journal is idle."""
-    currency, limit_minor = found.currency, found.overdraft_limit_minor
+    currency = found.currency
+    limit_minor = found.overdraft_limit_minor
     available_minor = found.posted_minor - found.held_minor + limit_minor
     spent = None
     if found.spent_minor is not None:
@@ -506,7 +507,8 @@ def add_entry_terms(
 
 def statement(query: EntriesQuery, response: EntriesResponse) -> Statement:
     """Describe a page of a statement."""
-    currency, token = response.currency, None
+    currency = response.currency
+    token = None
     if response.next_cursor is not None:
         token = str(PageToken(response.next_cursor, entries_listing(query)))
     entries: list[StatementEntry] = [

@@ -30,7 +30,8 @@ def balance_line(kind: str, at_ms: int | None, balance_minor: int, currency: str
 
 def entry_lines(query: StatementQuery, page: EntriesResponse) -> bytes:
     """Return a line for each entry. Texts that clients chose can't run as formulas."""
-    currency, code = page.currency, currency_code(page.currency)
+    currency = page.currency
+    code = currency_code(page.currency)
     return _lines(
         (
             format_timestamp(entry.at_ms),

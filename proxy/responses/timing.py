@@ -136,7 +136,8 @@ class Timing:
 
     def header(self) -> str:
         """Return `Server-Timing` for a single command, with durations in milliseconds up to now."""
-        now_us, (trip,) = self._now_us(), self.round_trips
+        now_us = self._now_us()
+        (trip,) = self.round_trips
         stages = [
             Stage("batch", self.received_us, trip.sent_us),
             Stage("wallet", trip.sent_us, trip.result_us),

@@ -68,7 +68,8 @@ class SpanExporter:
     def __init__(self, proxy_id: str) -> None:
         """Start the export thread. Raise FatalError if the SDK rejects its settings."""
         sdk_log = logging.getLogger("opentelemetry")
-        sdk_log.handlers, sdk_log.propagate = [_ExportLog(logging.WARNING)], False
+        sdk_log.handlers = [_ExportLog(logging.WARNING)]
+        sdk_log.propagate = False
         self._scope = InstrumentationScope("ewallet")
         self._resource = Resource.create(
             {"service.instance.id": proxy_id, "service.version": version("ewallet")}

@@ -164,10 +164,12 @@ class Branches:
         payers_partition = self._slots.partition_of(transfer.content.from_account_id)
         payees_partition = self._slots.partition_of(transfer.content.to_account_id)
         if event.step in CREDIT_STEPS:
-            own, other = payees_partition, payers_partition
+            own = payees_partition
+            other = payers_partition
             advance = _advance_payee
         else:
-            own, other = payers_partition, payees_partition
+            own = payers_partition
+            other = payees_partition
             advance = _advance_payer
 
         # Wait for the step's causes, in the other branch and in the coordinator.

@@ -165,7 +165,8 @@ class CutWriter:
         an error, nothing is tried until the next full cut.
         """
         timeline = self._timeline
-        oldest_kept, self._oldest_kept = self._oldest_kept, 0
+        oldest_kept = self._oldest_kept
+        self._oldest_kept = 0
         if oldest_kept <= 1:
             return
         # Without the permission, fail before a listing that would grow for ever.

@@ -84,7 +84,8 @@ class _Response(aiohttp.ClientResponse):
     """Keeps the status of a response that aiohttp's parser rejects, by tapping its first bytes."""
 
     async def start(self, connection: Connection) -> aiohttp.ClientResponse:
-        protocol, head = connection.protocol, bytearray()
+        protocol = connection.protocol
+        head = bytearray()
         assert protocol is not None  # noqa: S101  # it has just sent the request
         parse = protocol.data_received
 
@@ -124,9 +125,11 @@ class Receiver:
 
     async def deliver(self, event: Event) -> None:
         """Send an event until the response is 2xx. Raise EndpointGoneError."""
-        body, failures = msgspec.json.encode(event), 0
+        body = msgspec.json.encode(event)
+        failures = 0
         while failed := await self._attempt(event["id"], body):
-            (reason, retry_after), failures = failed, failures + 1
+            reason, retry_after = failed
+            failures += 1
             delay_s = retry_delay_s(failures, retry_after)
             _log.warning(
                 "%s (%s) was not delivered: %s. Attempt %d follows in %.1f s",
@@ -143,12 +146,14 @@ class Receiver:
             async with self._session.post(
                 self._url, data=body, headers=headers, allow_redirects=False
             ) as response:
-                status, retry_after = response.status, response.headers.get("Retry-After", "")
+                status = response.status
+                retry_after = response.headers.get("Retry-After", "")
                 with suppress(TimeoutError, aiohttp.ClientError, HttpProcessingError):
                     async with asyncio.timeout(_BODY_WAIT_S):
                         await response.content.readany()
         except _MalformedResponseError as error:
-            status, retry_after = error.status, ""
+            status = error.status
+            retry_after = ""
         except TimeoutError:
             return "the receiver did not respond in time", ""
         except aiohttp.ClientConnectorError as error:

@@ -147,7 +147,8 @@ async def _stored_snapshots(history: History, source: Mapping[str, Any]) -> Snap
     elif isinstance(history, WalletHistory):
         journals = await history.journal_names()
         settings = read_settings(ServerSettings, environment_of(Role.WRITER, source))
-        location, secret = settings.backup, settings.backup_secret
+        location = settings.backup
+        secret = settings.backup_secret
         if data_dir := marks_folder(source):
             await asyncio.to_thread(snapshots.add_data_folder, data_dir)
     else:

@@ -152,7 +152,8 @@ async def base_and_store(
     broker: Broker, settings: ServerSettings
 ) -> tuple[Base | None, SnapshotStore | None]:
     """Return a wallet's base and the store of its files, or (None, None). Raise BrokerError."""
-    location, secret = settings.backup, settings.backup_secret
+    location = settings.backup
+    secret = settings.backup_secret
     if location is None:
         return None, None
     try:

@@ -65,7 +65,8 @@ def report_of(result: Verification, *, has_readers: bool) -> Document:
     """Return the JSON document."""
     if result.findings:
         return {"verified": False, "findings": to_builtins(result.findings)}
-    tips, committed = result.tips, result.checkpoint_tips
+    tips = result.tips
+    committed = result.checkpoint_tips
     since = {"events": result.since_checkpoint.event_count, **_privileges(result.since_checkpoint)}
     through = format_timestamp(proven_ms(committed or tips))
     journals_through = format_timestamp(proven_ms(tips))
@@ -246,7 +247,8 @@ def report_text(result: Verification, report: Document, now_ms: int) -> str:
 
 
 def _lists(part: Document, when: str) -> Iterator[str]:
-    overdrafts, callers = part["overdrafts"], part["privileged_callers"]
+    overdrafts = part["overdrafts"]
+    callers = part["privileged_callers"]
     if count := overdrafts["count"]:
         title = f"{counted(count, 'overdraft')} granted{when}:"
         yield _largest_text(title, overdrafts, "granted", _GRANT_FIELDS)

@@ -89,7 +89,8 @@ class CsvReader:
             if "".join(cells).strip(_BLANK)
         )
         while batch := dict(islice(rows, BATCH_ROWS)):
-            numbers, columns = list(batch), list(zip(*batch.values(), strict=True))
+            numbers = list(batch)
+            columns = list(zip(*batch.values(), strict=True))
             self._check_unnamed(numbers, columns)
             self._check_split_amounts(numbers, columns)
             yield RawBatch(numbers, {name: columns[at] for name, at in self.header.indexes.items()})

@@ -69,7 +69,8 @@ async def open_account(app: App, request: Request) -> WholeResponse:
     `every-account`.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
-    account_id, caller = request.values["account_id"], request.identity.caller
+    account_id = request.values["account_id"]
+    caller = request.identity.caller
     command = await app.gateway.assets.parse(parse_account, account_id, body, caller)
     check_opening(command, request.identity)
     return await submit(app, request, command)
@@ -113,7 +114,8 @@ async def accounts(app: App, request: Request) -> WholeResponse:
     Without the `every-account` scope, only your own accounts are returned. With `at`, all pages
     show one consistent state; without it, each account shows its current balance.
     """
-    own, wanted = request.identity.owner, request.values["owner"]
+    own = request.identity.owner
+    wanted = request.values["owner"]
     if wanted not in {None, own}:
         check_reads_all(request.identity)
     query = accounts_query(request.values, own or wanted)

@@ -48,7 +48,8 @@ async def assets(app: App, request: Request) -> WholeResponse:
 
 async def asset(app: App, request: Request) -> WholeResponse:
     """Retrieve a custom asset."""
-    code, defined = request.values["code"], await _defined(app, request)
+    code = request.values["code"]
+    defined = await _defined(app, request)
     if code not in defined:
         raise Problem(problems.ASSET_NOT_FOUND)
     return json_response(200, asset_definition(code, defined[code]))

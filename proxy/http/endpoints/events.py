@@ -23,7 +23,8 @@ async def events(app: App, request: Request) -> WholeResponse:
     finds no events waits up to n seconds for one. The `every-account` scope is also required.
     """
     check_reads_all(request.identity)
-    feed, cursor = app.gateway.feed, request.values["cursor"]
+    feed = app.gateway.feed
+    cursor = request.values["cursor"]
     wait_ms = parse_preferences(request.http.headers.get("Prefer", "")).wait_ms or 0
     limit = request.values["limit"]
     if cursor == NOW:

@@ -36,7 +36,8 @@ async def download_statement(app: App, request: Request) -> StreamedResponse:
     `closing_balance`. Dates and times are in UTC, and both ends of the range are included. If the
     wallet fails during the download, it closes the connection before the last line.
     """
-    first_ms, last_ms = request.values["first_ms"], request.values["last_ms"]
+    first_ms = request.values["first_ms"]
+    last_ms = request.values["last_ms"]
     if None not in {first_ms, last_ms} and last_ms < first_ms:
         raise Problem(problems.INVALID_REQUEST, errors=[invalid("reversed_range").of("until")])
     account = AccountQuery(request.values["account_id"], owner=request.identity.owner)
