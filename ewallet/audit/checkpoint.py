@@ -65,19 +65,28 @@ def parse_checkpoint(text: str) -> Checkpoint:
     return checkpoint
 
 
-def is_before_base(checkpoint: Checkpoint, slots: SlotMap, tips: Mapping[int, Tip]) -> bool:
-    """Return whether a checkpoint ends before a base that has this slot map and these tips."""
-    partition_count = len(checkpoint) - 1  # one journal is the coordinator's
-    if partition_count in slots.former_counts:
+def is_before_base(
+    checkpoint: Checkpoint, base_slots: SlotMap, base_tips: Mapping[int, Tip]
+) -> bool:
+    """Return whether a checkpoint is older than a base, so that the history can't prove it."""
+    # Every split adds partitions. So if the checkpoint has a number of them that the wallet had
+    # left behind at the base, a split lies between the two, and the checkpoint came first.
+    if _partition_count(checkpoint) in base_slots.former_counts:
         return True
-    shared = checkpoint.keys() & tips.keys()
-    return any(checkpoint[each].sequence < tips[each].sequence for each in shared)
+    in_both = checkpoint.keys() & base_tips.keys()
+    return any(
+        checkpoint[partition].sequence < base_tips[partition].sequence for partition in in_both
+    )
 
 
-class Extension:
-    """Proves that journals extend a checkpoint: each must pass through its committed tip.
+def _partition_count(checkpoint: Checkpoint) -> int:
+    return len(checkpoint) - 1  # one journal is the coordinator's
 
-    They must do so while the wallet has the checkpoint's partitions. A later split continues them.
+
+class CheckpointProof:
+    """Follows a history, to prove that each journal passes through the tip in a checkpoint.
+
+    Call `advance` after every frame, and `findings` at the end.
     """
 
     def __init__(
@@ -85,31 +94,40 @@ class Extension:
     ) -> None:
         """`first_tips` are the tips at the base. The checkpoint must not be older."""
         self._checkpoint = checkpoint
-        self._partition_count = len(checkpoint) - 1
+        self._partition_count = _partition_count(checkpoint)
         self.passed: dict[int, Tip] = {}
-        """The committed tips that the journals have reached."""
+        """By partition, the checkpoint's tips that the journals have reached."""
         for partition in checkpoint:
             self.advance(partition, first_tips.get(partition, genesis(partition)), first_slots)
 
     def advance(self, partition: int, tip: Tip, slots: SlotMap) -> None:
         """Take a journal's next tip, and the slot map that is in force there."""
-        is_in_time = partition == COORDINATOR or slots.partition_count == self._partition_count
-        if is_in_time and self._checkpoint.get(partition) == (tip.sequence, tip.hash):
+        # A checkpoint lists all partitions of its time, so its tips count only between the same
+        # two splits. The coordinator is exempt: `History.frames` orders a split only against the
+        # account partitions, so a coordinator's frame may come on either side of it.
+        is_between_same_splits = slots.partition_count == self._partition_count
+        if partition != COORDINATOR and not is_between_same_splits:
+            return
+        if self._checkpoint.get(partition) == Commitment(tip.sequence, tip.hash):
             self.passed[partition] = tip
 
-    def precedes(self, partition: int, sequence: int) -> bool:
-        """Return whether the checkpoint precedes an event, as it does all of a later fork's."""
-        return partition not in self._checkpoint or sequence > self._checkpoint[partition].sequence
+    def is_after_checkpoint(self, partition: int, sequence: int) -> bool:
+        """Return whether an event happened after the checkpoint."""
+        if partition not in self._checkpoint:
+            return True  # a later split made this partition, so all its own events are later
+        return sequence > self._checkpoint[partition].sequence
 
     def findings(self, tips: Mapping[int, Tip], slots: SlotMap) -> list[Finding]:
-        """Return a finding for each journal that does not extend it, given how they end."""
+        """Return a finding for each journal that missed its tip, given how the history ends."""
         if self._partition_count not in slots.partition_counts:
             detail = (
                 f"this history never had the checkpoint's number of partitions,"
                 f" {self._partition_count}: it is older than a split, or is another wallet's"
             )
+            # No event is at fault. So the finding points at the start of the first journal that
+            # only one of the history and the checkpoint has.
             in_only_one = tips.keys() ^ self._checkpoint.keys()
-            return [Finding(min(in_only_one), 0, "checkpoint", detail)]
+            return [Finding(min(in_only_one), sequence=0, rule="checkpoint", detail=detail)]
         return [
             _finding(partition, committed.sequence, tips[partition].sequence)
             for partition, committed in self._checkpoint.items()
@@ -118,6 +136,7 @@ class Extension:
 
 
 def _finding(partition: int, committed: int, reached: int) -> Finding:
+    """Describe a journal that ends at sequence `reached`, and missed its tip at `committed`."""
     if reached < committed:
         detail = (
             f"the journal ends here, but the checkpoint reaches sequence {committed}: this history"

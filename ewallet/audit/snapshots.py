@@ -42,7 +42,7 @@ from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import read_chunks, read_snapshot
 from infra.storage.sorted_runs import KEY_BYTES, Records, Run
 from reader.core.snapshot import state_in
-from writer.core.accounts.idempotency import RECORD_BYTES, may_be_totals
+from writer.core.accounts.idempotency import RECORD_BYTES, IdempotencyStore, may_be_totals
 from writer.core.machine import Machine
 from writer.core.snapshot import dump_state, load_state
 
@@ -75,25 +75,70 @@ class _Stored(Struct, frozen=True):
     """A writer's idempotency records."""
 
 
+class _RecordSummary:
+    """Stands in for a partition's idempotency records, in little memory.
+
+    Most records never change, so one checksum covers them. The exception is the record of how much
+    of a payment has been refunded, which each refund supersedes. Sorted runs may or may not still
+    have its old versions, so no checksum could match. Such records are *tracked* instead: the
+    newest version of each is kept, and compared on its own.
+
+    Records don't state their kind, so each method tells the tracked ones by what its source offers.
+    Tracking a record that never changes is harmless: it is compared all the same.
+    """
+
+    def __init__(self) -> None:
+        self._checksum = 0
+        """Of all records that are not tracked."""
+        self._tracked: dict[bytes, bytes] = {}
+        """Fingerprint → newest record."""
+
+    def copy(self) -> "_RecordSummary":
+        summary = _RecordSummary()
+        summary._checksum = self._checksum
+        summary._tracked = dict(self._tracked)
+        return summary
+
+    def add_runs(self, runs: Sequence[Run]) -> None:
+        """Add a snapshot's records. Track all whose bytes could be a refunded amount."""
+        for records in _records_in(runs):
+            is_tracked = may_be_totals(records)
+            self._checksum += _checksum(_words(records[~is_tracked]))
+            fingerprints = list(sorted_runs.by_fingerprint(records[is_tracked]))
+            self._tracked |= sorted_runs.find(runs, fingerprints)
+
+    def take_from(self, store: IdempotencyStore) -> None:
+        """Move a store's new records here. Track the refunded amounts, which a flush puts last."""
+        records = store.begin_flush()
+        tracked_start = len(store.flushing)  # the memtable, which has all the other records
+        self._checksum += _checksum(_words(records[:tracked_start]))
+        self._tracked |= sorted_runs.by_fingerprint(records[tracked_start:])
+        store.finish_flush()
+
+    def matches(self, runs: Sequence[Run]) -> bool:
+        """Return whether a snapshot's runs have the same records."""
+        # Leave every version of the tracked records out of the checksum. A record begins with its
+        # fingerprint, whose first 64 bits are enough to recognise it.
+        tracked_first_words = _first_words(self._tracked)
+        stored_checksum = 0
+        for records in _records_in(runs):
+            words = _words(records)
+            is_tracked = np.isin(words[:, 0], tracked_first_words)
+            stored_checksum += _checksum(words[~is_tracked])
+        if stored_checksum % _CHECKSUM_MODULUS != self._checksum % _CHECKSUM_MODULUS:
+            return False
+        return sorted_runs.find(runs, list(self._tracked)) == self._tracked
+
+
 class _Replayed:
-    """One partition's state, with a checksum in place of its idempotency records."""
+    """One partition's state, with a summary in place of its idempotency records."""
 
     def __init__(self, machine: Machine, runs: Sequence[Run] = ()) -> None:
         """`runs` have the records of a machine that was loaded from a snapshot."""
         self._machine = machine
-        self._checksum = 0
-        """Of all records that were flushed, except those in `_totals`."""
-        self._totals: dict[bytes, bytes] = {}
-        """Fingerprint → newest record, for refunded totals and records that look like them.
-
-        A store may or may not still have a total's superseded records, so no checksum covers them.
-        """
+        self._records = _RecordSummary()
+        self._records.add_runs(runs)
         self._unflushed_events = 0
-        for records in _records_in(runs):
-            may_be_total = may_be_totals(records)
-            self._checksum += _checksum(_words(records[~may_be_total]))
-            fingerprints = list(sorted_runs.by_fingerprint(records[may_be_total]))
-            self._totals |= sorted_runs.find(runs, fingerprints)
 
     def apply(self, frame: Frame) -> None:
         self._machine.apply(frame.content, frame.tip)
@@ -106,8 +151,7 @@ class _Replayed:
         self._flush()
         load_state(fresh, dump_state(self._machine, stream_sequence=0))
         fork = _Replayed(fresh)
-        fork._checksum = self._checksum
-        fork._totals = dict(self._totals)
+        fork._records = self._records.copy()
         return fork
 
     def difference(self, stored: _Stored) -> str:
@@ -120,44 +164,28 @@ class _Replayed:
         if stored.digest != _state_digest(self._machine):
             return "another state"
         with suppress(CorruptFileError):  # a writer detects corrupt runs itself, and rebuilds them
-            if not self._has_records_of(stored.runs):
+            self._flush()
+            if not self._records.matches(stored.runs):
                 return "other idempotency records"
         return ""
 
-    def _has_records_of(self, runs: Sequence[Run]) -> bool:
-        """Return whether a snapshot's runs have the same idempotency records as the replay."""
-        self._flush()
-
-        # Compare all records but the totals by their checksum. A record begins with its
-        # fingerprint, so the first word tells whether it belongs to a total.
-        first_words_of_totals = _first_words(self._totals)
-        stored_checksum = 0
-        for records in _records_in(runs):
-            words = _words(records)
-            is_total = np.isin(words[:, 0], first_words_of_totals)
-            stored_checksum += _checksum(words[~is_total])
-        if stored_checksum % _CHECKSUM_MODULUS != self._checksum % _CHECKSUM_MODULUS:
-            return False
-
-        # Compare the totals by their newest records.
-        return sorted_runs.find(runs, list(self._totals)) == self._totals
-
     def _flush(self) -> None:
-        """Take the new records out of the machine's memory, into `_checksum` and `_totals`."""
-        outcomes = self._machine.rules.outcomes
-        records = outcomes.begin_flush()
-        totals_start = len(outcomes.flushing)  # the totals follow the memtable's records
-        self._checksum += _checksum(_words(records[:totals_start]))
-        self._totals |= sorted_runs.by_fingerprint(records[totals_start:])
-        outcomes.finish_flush()
+        """Take the new records out of the machine's memory, into the summary."""
+        self._records.take_from(self._machine.rules.outcomes)
         self._unflushed_events = 0
 
 
 class SnapshotAudit:
-    """Takes snapshots, and then the frames of a history, in the order of `History.frames`.
+    """Collects snapshots, replays a history, and compares each snapshot when its frame comes.
 
-    It ignores what no service would start from: a local snapshot that is corrupt or of another
-    version, and any whose frame the history lacks, as when it is older than the base.
+    Call the methods in this order, and then read `findings`:
+
+        1. `add_data_folder` and `add_backup`, for each place that has snapshots
+        2. `start`, once
+        3. `add_frame`, for every frame in the order of `History.frames`
+
+    The audit ignores what no service would start from: a local snapshot that is corrupt or of
+    another version, and any whose frame the history lacks, as when it is older than the base.
     """
 
     def __init__(self, first_slots: SlotMap, partition_count: int) -> None:
@@ -203,14 +231,18 @@ class SnapshotAudit:
                 if newest_first:
                     newest = newest_first[0]
                     self._download(store, newest, f"{location}/{newest.name}", partition, role)
+                # Only the newest is compared, but a service may fall back on an older one. So read
+                # the files of all, which reports any that fails authentication to `reject`.
                 store.scrub(newest_first)
 
     def _download(
         self, store: SnapshotStore, manifest: Manifest, name: str, partition: int, role: Role
     ) -> None:
         """Take a snapshot from a backup, unless its files are damaged."""
-        if role == "reader":  # only the last file is compared, which is the snapshot itself
-            manifest = replace(manifest, files=manifest.files[-1:])
+        if role == "reader":
+            # A manifest lists the snapshot last. A reader's other files are not compared.
+            snapshot_file_only = manifest.files[-1:]
+            manifest = replace(manifest, files=snapshot_file_only)
         with TemporaryDirectory() as folder:  # open files outlive the folder
             if store.download(manifest, Path(folder)):
                 self._add(name, Path(folder), partition, role)
@@ -231,7 +263,9 @@ class SnapshotAudit:
 
     def _add(self, name: str, folder: Path, partition: int, role: Role) -> None:
         """Read the snapshot in a folder, and keep it until the replay reaches its frame."""
-        with suppress(Exception):  # as in `infra.storage.snapshotter.restored`
+        # A service discards a snapshot whose loading raises anything at all, and rebuilds its state
+        # (`infra.storage.snapshotter.restored`). So such a snapshot can't be spent from.
+        with suppress(Exception):
             if role == "writer":
                 files, chunks = read_snapshot(folder)
                 machine = self._new_machine(partition)
@@ -246,7 +280,7 @@ class SnapshotAudit:
 
     def add_frame(self, frame: Frame) -> None:
         """Replay the next frame, and compare the snapshots that were taken after it."""
-        if not self._due:
+        if not self._due:  # no snapshot is left to compare, so the rest needs no replay
             return
         try:
             if frame.partition not in self._replayed:
@@ -255,7 +289,7 @@ class SnapshotAudit:
             self._compare(frame.partition, frame.tip)
         except Exception as error:  # noqa: BLE001  # the core assumes that frames obey the rules
             self._report(frame.partition, frame.tip, f"a writer can't replay this frame: {error!r}")
-            self._due.clear()
+            self._due.clear()  # ends the replay, whose state can't be trusted now
 
     def _compare(self, partition: int, tip: Tip) -> None:
         for stored in self._due.pop(tip.hash, ()):

@@ -36,7 +36,7 @@ from contracts.totals import Totals
 from ewallet.audit import batches
 from ewallet.audit.base import JOURNAL_FORMAT_AT_BASE, BaseState, load_base
 from ewallet.audit.books import Books
-from ewallet.audit.checkpoint import Checkpoint, Extension, is_before_base
+from ewallet.audit.checkpoint import Checkpoint, CheckpointProof, is_before_base
 from ewallet.audit.context import Context
 from ewallet.audit.findings import Finding, FindingError, MissingCauseError, ViolationError
 from ewallet.audit.keys import ConsumedKeys
@@ -215,9 +215,9 @@ class _Verifier:
         self._backlog = backlog
         self._read_again: set[int] = set()
         """The journals whose tips the second pass has reached."""
-        self._extension: Extension | None = None
+        self._proof: CheckpointProof | None = None
         if checkpoint is not None:
-            self._extension = Extension(checkpoint, base.slots, base.tips)
+            self._proof = CheckpointProof(checkpoint, base.slots, base.tips)
         self._privileges = Privileges()
         self._since_checkpoint = Privileges()
         self._formats = defaultdict(int, dict.fromkeys(base.tips, JOURNAL_FORMAT_AT_BASE))
@@ -236,8 +236,8 @@ class _Verifier:
             if not self._findings:
                 self._findings = self._without_cause() if self._waiting else self._split(frame)
         self._tips[partition] = frame.tip
-        if self._extension is not None:
-            self._extension.advance(partition, frame.tip, self._slots)
+        if self._proof is not None:
+            self._proof.advance(partition, frame.tip, self._slots)
         for privileges in self._privileges_of(partition, frame.content):
             privileges.event_count += frame.content.count
         if self._findings or split:
@@ -364,7 +364,7 @@ class _Verifier:
         )
 
     def _privileges_of(self, partition: int, frame: JournalFrame) -> tuple[Privileges, ...]:
-        if self._extension and self._extension.precedes(partition, frame.first_sequence):
+        if self._proof and self._proof.is_after_checkpoint(partition, frame.first_sequence):
             return self._privileges, self._since_checkpoint
         return (self._privileges,)
 
@@ -386,9 +386,9 @@ class _Verifier:
         if reused is not None and not any(each.rule == reused.rule for each in findings):
             findings.append(reused)
         result = Verification(findings, self._tips, books, totals, self._privileges)
-        if self._extension is not None:
-            result.findings += self._extension.findings(self._tips, self._slots)
-            result.checkpoint_tips = self._extension.passed
+        if self._proof is not None:
+            result.findings += self._proof.findings(self._tips, self._slots)
+            result.checkpoint_tips = self._proof.passed
             result.since_checkpoint = self._since_checkpoint
         return result
 

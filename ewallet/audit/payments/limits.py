@@ -7,6 +7,8 @@ only accepting more is. A payment that is in flight when a limit is set does not
                       accepted. If it fails or is released, that same window gets the amount back.
     maximum balance   A credit needs *room*. Room is taken by the posted balance, by credits that
                       are reserved, and by debits that may still be returned.
+
+Room is not headroom, which is measured against the largest balance that any account can have.
 """
 
 from collections import Counter, OrderedDict, defaultdict
