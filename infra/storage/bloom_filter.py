@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 from contracts.arrays import Numbers, run_starts
 
 Keys = NDArray[np.uint64]
+"""Sort keys: the first 8 bytes of each fingerprint as a big-endian integer."""
 Words = NDArray[np.uint64]
 
 SORT_KEY_BYTES: Final = 8

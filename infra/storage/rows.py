@@ -14,11 +14,14 @@ A granule holds up to 255 rows, as a list or as a table. These are their parts, 
              f            the `struct` format of a row
              n * size     the rows, which all have that format's size
 
-A table holds consecutive rows that share a timestamp. It is much faster to write than a list,
-because no Python object is created per row.
+A row's sequence is that of its event. In a list, sequences never decrease, but they may skip an
+event that has no row, and several rows may share one.
 
-A granule lies within one block of its file, unless its only row is larger. Looking up a row
-therefore reads and verifies one block.
+A table holds rows with consecutive sequences and one timestamp. It is much faster to write than a
+list, because no Python object is created per row.
+
+A *block* is the unit in which `checked_file` reads and verifies a file: CONTENT_BYTES, about 4 KiB.
+A granule lies within one block, unless its only row is larger, so looking up a row reads one block.
 """
 
 import struct
@@ -67,6 +70,12 @@ _IMPLIED_FIELDS: Final = 2
 """A table doesn't store the first two fields of its rows: the sequence and the timestamp."""
 _INTEGER_FORMATS: Final = {1: "b", 2: "h", 4: "i", 8: "q"}
 """Size in bytes → `struct` format of a signed integer."""
+_INTEGER_RANGES: Final[dict[type[np.signedinteger[Any]], range]] = {
+    np.int8: range(-(2**7), 2**7),
+    np.int16: range(-(2**15), 2**15),
+    np.int32: range(-(2**31), 2**31),
+}
+"""The values of each integer type that is narrower than int64, narrowest first."""
 _INTEGER_KIND: Final = "i"
 _STRING_KIND: Final = "S"
 """NumPy's `dtype.kind` of byte strings, which are padded with zeros to one width."""
@@ -91,7 +100,11 @@ class _RowHead(Struct, array_like=True, gc=False):
 _Data = bytes | bytearray
 
 StoredRow = _Data | list[Any]
-"""A row as read from a file: a `Row` as MessagePack, or the fields of a table's row."""
+"""A row as read from a file: a `Row` as MessagePack, or the fields of a table's row.
+
+`isinstance(stored, list)` tells them apart. MessagePack begins with the tag of the row's class. A
+table stores no tag, so its user must put only one class in tables: see `reader.core.rows.row_of`.
+"""
 
 
 class SequencedRow(NamedTuple):
@@ -118,7 +131,7 @@ class Table:
         narrow_columns = [*map(_narrowed, columns)]
         self.format = " ".join(map(_format_of, narrow_columns)).encode()
         """The `struct` format of a row's fields."""
-        self.fields: NDArray[Any] = _interleaved(narrow_columns)
+        self.fields: NDArray[Any] = _as_structured(narrow_columns)
         """One element per row, which holds that row's fields."""
         self.data = self.fields.view(np.uint8).data
         """The same memory as bytes: the rows as a granule stores them."""
@@ -254,18 +267,23 @@ class _EncodedRows:
     def end_of_list(self, start: int, room: int) -> int:
         """Return the end of the longest list from row `start` whose rows fit in `room` bytes.
 
-        The list has at least one row, even if that is too large.
+        The list has at least one row, even if that is too large. Here, each row takes 8 bytes:
+
+        >>> encoded = _EncodedRows([Row(1, 0), Row(2, 0), Row(3, 0)])
+        >>> [encoded.end_of_list(0, room) for room in (7, 15, 16, 99)]
+        [1, 1, 2, 3]
         """
         # The sequences in one list may differ only in their low byte.
         last_sequence = self._sequences[start] | _LOW_BYTE
         end_max = bisect_right(self._sequences, last_sequence, start)
         end_max = min(end_max, start + _GRANULE_ROWS_MAX)
 
-        # A binary search counts how many of the rows after the first fit too.
-        end_min = start + 1
-        later_ends = range(end_min + 1, end_max + 1)
+        # The list grows with its end, so a binary search counts the ends at which it still fits.
+        # `key` computes the size only for the few ends that the search visits.
+        possible_ends = range(start + 1, end_max + 1)
         limit = self._listed_bytes_before(start) + room
-        return end_min + bisect_right(later_ends, limit, key=self._listed_bytes_before)
+        fitting_rows = bisect_right(possible_ends, limit, key=self._listed_bytes_before)
+        return start + max(fitting_rows, 1)
 
     def as_list(self, start: int, end: int) -> bytes:
         """Return the granule with the rows in [start, end)."""
@@ -282,6 +300,7 @@ class _EncodedRows:
         return b"".join(parts)
 
     def _listed_bytes_before(self, index: int) -> int:
+        """Return how many bytes all rows before an index would take in a list."""
         return self._offsets[index] + index * _LIST_ROW_BYTES
 
 
@@ -314,18 +333,22 @@ def _narrowed(column: NDArray[Any]) -> NDArray[Any]:
     3
     """
     if column.dtype.kind == _INTEGER_KIND:
-        # NumPy picks a signed type only for a negative number. A signed type holds n exactly if it
-        # holds ~n, which is -n - 1, so the maximum is mirrored to the negative side.
-        hardest_to_fit = min(column.min(), ~column.max())
-        return column.astype(np.min_scalar_type(hardest_to_fit))
+        return column.astype(_narrowest_integer_type(int(column.min()), int(column.max())))
     width = np.strings.str_len(column).max(initial=1)
     return column.astype(f"{_STRING_KIND}{width}")
 
 
-def _interleaved(columns: Sequence[NDArray[Any]]) -> NDArray[Any]:
+def _narrowest_integer_type(lowest: int, highest: int) -> type[np.signedinteger[Any]]:
+    for integer_type, values in _INTEGER_RANGES.items():
+        if lowest in values and highest in values:
+            return integer_type
+    return np.int64
+
+
+def _as_structured(columns: Sequence[NDArray[Any]]) -> NDArray[Any]:
     """Turn columns into a structured array, in which the fields of each row lie side by side.
 
-    >>> _interleaved([np.array([1, 2, 3]), np.array([b"a", b"b", b"c"])]).tolist()
+    >>> _as_structured([np.array([1, 2, 3]), np.array([b"a", b"b", b"c"])]).tolist()
     [(1, b'a'), (2, b'b'), (3, b'c')]
     """
     field_types = ",".join(column.dtype.str for column in columns)
@@ -374,6 +397,8 @@ def row_until(data: _Data, at: int, first_sequence: int, first_ms: int, sequence
     sequence_max = first_sequence | _LOW_BYTE
     low_byte = sequence & _LOW_BYTE if sequence < sequence_max else _LOW_BYTE
     low_bytes_end = body_at + row_count
+    # `rfind` is only a fast path: the bisection alone would find the same row, which is the last
+    # of those that share the sequence.
     low_byte_at = data.rfind(low_byte, body_at, low_bytes_end)
     if low_byte_at < 0:  # the event has no row, so take the last row before it
         low_byte_at = bisect_right(data, low_byte, body_at, low_bytes_end) - 1

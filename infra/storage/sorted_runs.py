@@ -25,7 +25,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from infra.storage import bloom_filter
-from infra.storage.bloom_filter import SORT_KEY_BYTES
+from infra.storage.bloom_filter import SORT_KEY_BYTES, Keys
 from infra.storage.checked_file import CheckedFile, CorruptFileError, write_file
 from infra.storage.fingerprint_table import ABSENT, FEW_KEYS, FingerprintTable
 from infra.storage.sparse_index import every_nth, sample_count
@@ -52,8 +52,6 @@ _SCALAR_KEYS_MAX: Final = 8
 
 Records = NDArray[np.uint8]
 """Shape (count, width): one row of bytes per record."""
-Keys = NDArray[np.uint64]
-"""Sort keys: the first 8 bytes of each fingerprint as a big-endian integer."""
 FingerprintList = Sequence[bytes] | NDArray[np.void]
 
 
