@@ -91,7 +91,7 @@ class AccountLifecycle:
         record = self._outcomes.get_unless_new(key)
         if record is None:  # the account was opened without a memo
             return not command.memo
-        return record.content == self._outcomes.content_of(command.memo)
+        return record.content == self._outcomes.content_of_fields(command.memo)
 
     def _new_memo(self, command: ChangeAccount) -> str | None:
         """Return the memo that a change sets; None if it has none, or an earlier copy set it."""
@@ -99,7 +99,7 @@ class AccountLifecycle:
             return None
         (key,) = self.change_keys(command)
         record = self._outcomes.get(key)
-        if record is not None and record.content == self._outcomes.content_of(command.memo):
+        if record is not None and record.content == self._outcomes.content_of_fields(command.memo):
             return None
         return command.memo
 
@@ -153,7 +153,7 @@ class AccountLifecycle:
         if event.memo is not None:
             self._record_memo(event.account_id, before.sequence, event.memo, sequence)
         if before.owner != event.owner:
-            self._owners.add(event.account_id, before.owner, sequence, in_flight)
+            self._owners.record_owner_change(event.account_id, before.owner, sequence, in_flight)
             self._owner_counts.add(before.owner, -1)
             self._owner_counts.add(event.owner, +1)
             self._layer.holds.change_owner(event.account_id, before.owner, event.owner)
@@ -161,7 +161,7 @@ class AccountLifecycle:
 
     def _record_memo(self, account_id: str, after_sequence: int, memo: str, sequence: int) -> None:
         fingerprint = self._outcomes.account_memo_fingerprint(account_id, after_sequence)
-        self._outcomes.put(fingerprint, sequence, self._outcomes.content_of(memo), None)
+        self._outcomes.put(fingerprint, sequence, self._outcomes.content_of_fields(memo), None)
 
     def restore(self) -> None:
         """Rebuild what `open` derives from the accounts, after a snapshot or a split."""

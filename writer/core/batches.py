@@ -163,7 +163,7 @@ def _extend_account_table(partition: Partition) -> None:
     start = len(partition.account_table)
     new_ids = partition.accounts.account_ids[start : start + _INDEXED_PER_BATCH]
     if new_ids:
-        partition.account_table.add(fingerprints.accounts(new_ids))
+        partition.account_table.add(fingerprints.of_unvalidated_account_ids(new_ids))
 
 
 def _resolve(

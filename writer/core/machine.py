@@ -68,7 +68,7 @@ from writer.core.rules import (
 from writer.core.waits import Envelope, Waits
 
 _CONTROL_MESSAGES: Final = frozenset({Acknowledgement, Tick, Ping, Pong})
-"""The messages that have no caller and never wait. `Machine._decide_control` decides them."""
+"""The messages that `Machine._decide_control` decides. None is about a single payment."""
 
 
 class QueuedFrame(Struct, frozen=True):

@@ -161,7 +161,7 @@ class Partition:
         layer.owners.partition = number
         layer.owners.slots = slots
         layer.reservations.outbox_debits.clear()  # the previous engines' outboxes
-        self.lifecycle = AccountLifecycle(layer, self._owner_limits.accounts)
+        self.lifecycle = AccountLifecycle(layer, self._owner_limits.accounts_max)
         self.outboxes = Outboxes(layer, self._outbox_capacity)
         self.inboxes = Inboxes(layer)
         self.branches = Branches(layer)
@@ -391,7 +391,9 @@ class Partition:
         # account that left keeps its number, under a fingerprint that no id has.
         if self.accounts.departed:
             assert self.outcomes.fingerprints is not None, "a journal begins with an epoch"
-            fingerprints = self.outcomes.fingerprints.accounts(self.accounts.account_ids)
+            fingerprints = self.outcomes.fingerprints.of_unvalidated_account_ids(
+                self.accounts.account_ids
+            )
             departed_numbers = list(self.accounts.departed.values())
             self.account_table.add(_with_inverted_rows(fingerprints, departed_numbers))
 

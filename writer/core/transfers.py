@@ -45,7 +45,7 @@ class Transfers:
 
     def _decide_unauthorised(self, command: Transfer) -> Event | Awaits:
         """Forbid a transfer, unless the payer's former owner retries one of its own."""
-        if not self._layer.owners.owned_when_made(command.caller, key_of(command)):
+        if not self._layer.owners.was_former_owner_at_request(command.caller, key_of(command)):
             return TransferForbidden()
         return self._decide_duplicate(command) or TransferForbidden()
 

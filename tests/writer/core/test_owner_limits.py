@@ -12,7 +12,7 @@ from writer.core.accounts.ownership import OwnerLimits
 from writer.core.machine import Machine, QueuedFrame
 from writer.core.snapshot import load_state
 
-LIMITS = OwnerLimits(accounts=2, holds=3)
+LIMITS = OwnerLimits(accounts_max=2, holds_max=3)
 
 
 def opening(account_id: str, owner: str) -> OpenAccount:

@@ -167,7 +167,7 @@ def test_an_old_payment_can_be_refunded_up_to_what_is_left() -> None:
 
 
 def test_an_owners_limit_counts_only_the_accounts_that_stayed() -> None:
-    world = Cores(1, owner_limits=OwnerLimits(accounts=2))
+    world = Cores(1, owner_limits=OwnerLimits(accounts_max=2))
     world.command(*(OpenAccount(each, "USD", 0, "shop") for each in (ANN, BOB)))
     world.split(2)
     third = world.account("x", 0)

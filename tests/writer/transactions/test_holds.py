@@ -112,7 +112,7 @@ def test_an_account_has_a_limited_number_of_open_holds() -> None:
 
 
 def test_an_owner_has_a_quota_of_a_partitions_holds() -> None:
-    market = Market(1, owner_limits=OwnerLimits(holds_quota=20))
+    market = Market(1, owner_limits=OwnerLimits(holds_quota_when_alone=20))
     market.run(market.transfer("bank amy 100"))
 
     def placed(name: str) -> int:

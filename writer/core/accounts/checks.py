@@ -75,9 +75,9 @@ class Checks:
         payee_id = transfer.to_account_id
         reservations = self._reservations
         if reservations.locks:  # only 2PC locks accounts
-            for account_id in (payer_id, payee_id):
-                if blocked := reservations.blocked(account_id):
-                    return blocked
+            blocked = self._wait_for_either_lock(payer_id, payee_id)
+            if blocked:
+                return blocked
         if payer_id == payee_id:
             return Rejection.SAME_ACCOUNT
 
@@ -87,6 +87,13 @@ class Checks:
         if payer_reason is None and payee_reason is None and not reservations.shortfalls.payers:
             return None  # both sides pass, and no waiting debit can have a claim to the funds
         return self._wait_or_decide(debit, _first_rejection(payer_reason, payee_reason))
+
+    def _wait_for_either_lock(self, payer_id: str, payee_id: str) -> Blocked | None:
+        """Return the wait for the payer's lock, else for the payee's; None if neither is locked."""
+        for account_id in (payer_id, payee_id):
+            if blocked := self._reservations.blocked(account_id):
+                return blocked
+        return None
 
     def debit(
         self,

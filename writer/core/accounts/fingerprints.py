@@ -8,6 +8,27 @@ with the same fingerprint. With the key, a birthday attack would find such a pai
 and the second transfer would receive the first one's response. Without it, each attempt costs a
 request and succeeds with probability 2^-48.
 
+These are the inputs. Ids are padded with zeros to 64 bytes. Keys and contents each have their own
+half of the secret key, so an input of one group can't collide with one of the other.
+
+    key of a        bytes  input
+    transfer          128  payer's id, transaction id
+    hold              132  account id, hold id, "hold"
+    account's memo    132  account id, sequence in decimal padded like an id, "memo"
+    refunded total    256  the original's payer and transaction id, the refund's payer and payee
+
+    content of a    bytes  input
+    transfer           96  payee's id, currency, amount, fingerprint of the memo or zeros
+    anything else     any  a MessagePack array, whose first byte can't begin an id
+
+No two kinds may ever have the same input. Give a new kind of key its own length or its own suffix.
+
+**Never change an existing layout,** nor a constant in it, such as ID_LENGTH_MAX. Stored idempotency
+records hold only fingerprints. With a new layout for keys, a retry would miss its record and pay
+twice. With one for contents, it would be rejected as a conflict. Increasing the snapshot's tag is
+no way out, because no replay can rebuild the records of a base (ADR 57).
+`test_stored_fingerprints_never_change` in tests/writer/core/test_fingerprints.py pins each layout.
+
 CMAC splits a message into blocks of 16 bytes, and chains them through AES (a CBC-MAC):
 
     state = 0
@@ -42,12 +63,20 @@ _FINGERPRINT_BYTES: Final = _BLOCK_BYTES
 CONTENT_BYTES: Final = 6
 """A content fingerprint is cut to this length."""
 _CURRENCY_BYTES: Final = 8
+assert ID_LENGTH_MAX % _BLOCK_BYTES == 0, "batches process an id as whole blocks"
+assert _CURRENCY_BYTES == _BLOCK_BYTES // 2, "batches write a currency as half a block"
 
 _IDEMPOTENCY_KEY: Final = struct.Struct(f"{ID_LENGTH_MAX}s{ID_LENGTH_MAX}s")
-"""MAC input for an idempotency key. Fixed-width fields keep the encoding unambiguous."""
+"""MAC input for an idempotency key. Fixed-width fields keep the encoding unambiguous.
+
+Batches build the same bytes from two `_id_blocks`.
+"""
 _CONTENT: Final = struct.Struct(f"<{ID_LENGTH_MAX}s{_CURRENCY_BYTES}sq{_FINGERPRINT_BYTES}s")
 """MAC input for a transfer's content: payee, currency, amount and memo. A memo can be long, so its
 fingerprint stands in. The currency is cut to 8 bytes, which hold the whole code of any asset.
+
+Batches build this input without the struct, in `of_batch` and `_content_suffixes`. Both ways must
+agree bit for bit, which `test_batch_fingerprints_equal_those_of_single_transfers` checks.
 """
 _CACHE_SIZE: Final = 2_048
 """Size of the fingerprint caches. Most keys are looked up and then inserted."""
@@ -158,47 +187,44 @@ class TransferFingerprints:
         self._memo = lru_cache(_CACHE_SIZE)(self._memo_of)
         """Returns the fingerprint of a memo."""
 
-    def content(
+    def of_transfer_content(
         self, to_account_id: str, amount_minor: int, currency: str, memo: str = ""
     ) -> bytes:
-        """Return the content fingerprint, which a duplicate must match."""
+        """Return a transfer's content fingerprint, which a duplicate must match."""
         of_memo = self._memo(memo) if memo else b""
         text = _CONTENT.pack(to_account_id.encode(), currency.encode(), amount_minor, of_memo)
         return self._contents.of(text)[:CONTENT_BYTES]
 
-    def content_of(self, encoded: bytes) -> bytes:
-        """Return the content fingerprint of a MessagePack array.
-
-        The input of `content` begins with an id, and no id begins like an array, so they differ.
-        """
+    def of_encoded_content(self, encoded: bytes) -> bytes:
+        """Return the content fingerprint of a MessagePack array, such as a hold's fields."""
         return self._contents.of(encoded)[:CONTENT_BYTES]
 
     def of_hold(self, account_id: str, hold_id: str) -> bytes:
-        """Return the fingerprint of a hold's key. Its input is longer than any transfer key's."""
+        """Return the fingerprint of a hold's key."""
         return self._keys.of(_IDEMPOTENCY_KEY.pack(account_id.encode(), hold_id.encode()) + b"hold")
 
     def of_account_memo(self, account_id: str, after_sequence: int) -> bytes:
-        """Return the fingerprint of the key of an account's memo. No hold has the same input."""
+        """Return the fingerprint of the key of an account's memo."""
         key = _IDEMPOTENCY_KEY.pack(account_id.encode(), b"%d" % after_sequence)
         return self._keys.of(key + b"memo")
 
     def of_refunds(self, original: tuple[str, str], accounts: tuple[str, str]) -> bytes:
-        """Return the fingerprint of a payment's key and two account ids: the longest input."""
+        """Return the fingerprint of the key of a payment's refunds between two accounts."""
         packed_key = _IDEMPOTENCY_KEY.pack(*map(str.encode, original))
         packed_accounts = _IDEMPOTENCY_KEY.pack(*map(str.encode, accounts))
         return self._keys.of(packed_key + packed_accounts)
 
-    def accounts(self, ids: list[str]) -> Words:
+    def of_unvalidated_account_ids(self, ids: list[str]) -> Words:
         r"""Return fingerprints of account ids, whose characters only a proxy has checked.
 
         In a NumPy byte string, "a\0" equals "a", so one account could receive the other's money.
         Ids that NumPy can't represent therefore count as "", which no batch can name.
         """
         valid_ids = [id_ if id_.isascii() and "\0" not in id_ else "" for id_ in ids]
-        return self.of_accounts(np.array(valid_ids, np.bytes_))
+        return self._of_valid_account_ids(np.array(valid_ids, np.bytes_))
 
-    def of_accounts(self, ids: Texts) -> Words:
-        """Return fingerprints of validated account ids.
+    def _of_valid_account_ids(self, ids: Texts) -> Words:
+        """Return fingerprints of validated account ids. Others need `of_unvalidated_account_ids`.
 
         An account's fingerprint is the state after its id, with which each of its keys begins.
         """
@@ -206,7 +232,7 @@ class TransferFingerprints:
 
     def of_keys(self, account_ids: Texts, transaction_ids: Texts) -> NDArray[np.void]:
         """Return `of_key` for each pair of validated ids."""
-        payer_states = self.of_accounts(account_ids)
+        payer_states = self._of_valid_account_ids(account_ids)
         rows = np.arange(len(payer_states))
         keys = self._keys.of_all(payer_states, rows, _id_blocks(transaction_ids))
         return keys.view(_WHOLE_BLOCK).ravel()
@@ -230,6 +256,7 @@ class TransferFingerprints:
         suffixes = np.empty((2, len(columns.payees), _WORDS_PER_BLOCK), np.uint64)
         money_block, memo_block = suffixes  # views, through which `suffixes` is filled
         currency = transfers.currency.encode()[:_CURRENCY_BYTES]
+        # The block's two words are the struct's `8s` and `q`, on a little-endian machine.
         money_block[:, 0] = int.from_bytes(currency, "little")
         money_block[:, 1] = columns.amounts_minor
         if transfers.memos:

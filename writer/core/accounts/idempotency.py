@@ -7,7 +7,10 @@ and passes the records in, so the core does no I/O.
     recent ── gather ──▶ memtable ── begin_flush ──▶ flushing ── finish_flush ──▶ only on disk
                              └───────── prefetch ───────┴──▶ known ◀── from the sorted runs
 
-A lookup reads only `recent` and `known`. A record is 29 bytes, and there are three kinds:
+Looking up an outcome or a tombstone reads only `recent` and `known`. Totals bypass `recent` and the
+memtable: until they are on disk, they have dicts of their own, which `total` reads before `known`.
+
+A record is 29 bytes, and there are three kinds:
 
                  16 bytes          6 bytes              6 bytes               1 byte
     outcome      key fingerprint   deciding sequence    content fingerprint   0 or a Rejection
@@ -83,7 +86,7 @@ class Tombstone(Struct, frozen=True):
     """Index of the transfer that failed; 0 if it was posted."""
 
 
-class Originals(NamedTuple):
+class FirstOutcomes(NamedTuple):
     """For each of some transfers, the outcome of the earlier transfer that it duplicates."""
 
     sequences: Numbers
@@ -152,7 +155,7 @@ class IdempotencyStore:
 
     def content(self, transfer: HasContent) -> bytes:
         """Return the content fingerprint, which a duplicate must match."""
-        return self._fingerprints().content(
+        return self._fingerprints().of_transfer_content(
             transfer.to_account_id, transfer.amount_minor, transfer.currency, transfer.memo
         )
 
@@ -172,9 +175,9 @@ class IdempotencyStore:
         """
         return self._fingerprints().of_account_memo(account_id, after_sequence)
 
-    def content_of(self, *fields: object) -> bytes:
+    def content_of_fields(self, *fields: object) -> bytes:
         """Return the content fingerprint of a transaction's or a hold's fields."""
-        return self._fingerprints().content_of(msgpack.encode(fields))
+        return self._fingerprints().of_encoded_content(msgpack.encode(fields))
 
     def get(self, fingerprint: bytes) -> IdempotencyRecord | None:
         """Return the record with a key fingerprint, or None if there is none.
@@ -259,14 +262,14 @@ class IdempotencyStore:
         records["content"] = _leading_bytes(fingerprints.contents, _RECORD["content"])
         return fingerprints.accounts, records
 
-    def find_duplicates(self, records: Records) -> Originals:
+    def find_duplicates(self, records: Records) -> FirstOutcomes:
         """Return the outcomes of the transfers that these duplicate. Prefetch their keys first."""
         keys = records["key"].tolist()
-        originals = records_in(b"".join(self.known.get(key, _NO_RECORD) for key in keys))
-        high_bits = originals["high_sequence"].astype(np.int64) << _LOW_SEQUENCE_BITS
-        sequences = high_bits | originals["low_sequence"]
-        has_same_content = originals["content"] == records["content"]
-        return Originals(np.where(has_same_content, sequences, 0), originals["outcome"])
+        earlier = records_in(b"".join(self.known.get(key, _NO_RECORD) for key in keys))
+        high_bits = earlier["high_sequence"].astype(np.int64) << _LOW_SEQUENCE_BITS
+        sequences = high_bits | earlier["low_sequence"]
+        has_same_content = earlier["content"] == records["content"]
+        return FirstOutcomes(np.where(has_same_content, sequences, 0), earlier["outcome"])
 
     def insert_batch(self, records: Records, sequences: Numbers, codes: NDArray[np.uint8]) -> None:
         """Fill in the outcomes of a batch's records, in place, and add the records.

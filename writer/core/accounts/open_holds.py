@@ -56,9 +56,9 @@ class OpenHolds:
         """Open holds by account id."""
         self._owner_counts = Counter[str]()
         """Open holds by owner. All unowned accounts share the empty name."""
-        self._owner_holds_max = owner_limits.holds
+        self._owner_holds_max = owner_limits.holds_max
         """The operator's limit, or 0. Unowned accounts are exempt."""
-        self._owner_quota = owner_limits.holds_quota
+        self._owner_quota = owner_limits.holds_quota_when_alone
         self.capturing: set[HoldKey] = set()
         """The holds whose capture is undecided."""
         self._expiries: list[tuple[int, HoldKey]] = []

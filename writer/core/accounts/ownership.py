@@ -22,14 +22,21 @@ _OwnerChange = tuple[int, str]
 
 
 class OwnerLimits(Struct, frozen=True):
-    """What one owner may have in a partition. Only new requests are checked."""
+    """What one owner may have in a partition. Only new requests are checked.
 
-    accounts: int = 0
+    A new hold must be within both `holds_max` and the quota, as `OpenHolds` checks.
+    """
+
+    accounts_max: int = 0
     """Accounts in any status, since a closed one takes as much memory; 0 for no limit."""
-    holds: int = 0
-    """Open holds on the owner's accounts; 0 for no limit."""
-    holds_quota: int = OWNER_HOLDS_MAX
-    """The open holds that an owner gets if no other has any (`occupancy`). This always applies."""
+    holds_max: int = 0
+    """The operator's fixed limit on the open holds of an owner's accounts; 0 for no limit."""
+    holds_quota_when_alone: int = OWNER_HOLDS_MAX
+    """The open holds that an owner gets while no other owner has any.
+
+    The quota shrinks as others place holds, by the rule of `writer.core.occupancy.has_room`. It
+    always applies, and all unowned accounts share one.
+    """
 
 
 NO_OWNER_LIMITS: Final = OwnerLimits()
@@ -67,8 +74,17 @@ class Owners:
         self._outcomes = outcomes
         self._owner_changes: dict[str, list[_OwnerChange]] = {}
         """By account id, the oldest first."""
-        self._starters: dict[IdempotencyKey, str] = {}
-        """The owner at the start of each transfer that was unfinished when the owner changed."""
+        self._owners_at_start: dict[IdempotencyKey, str] = {}
+        """The owner at the start of each transfer that was unfinished when the owner changed.
+
+        Usually the sequence of a transfer's outcome tells who owned the payer. Here it would not:
+
+            sequence 10   Ann owns the account, and starts a transfer to another partition
+            sequence 11   Bob becomes the owner
+            sequence 12   the transfer ends, and its outcome is recorded
+
+        The outcome dates from Bob's time, or doesn't exist yet, but the transfer is Ann's to retry.
+        """
 
     def is_here(self, account_id: str) -> bool:
         """Return whether an account belongs to this partition, whether or not it was opened."""
@@ -81,32 +97,40 @@ class Owners:
         number = self._accounts.numbers.get(account_id)
         return number is not None and self._accounts.current_owner(number) == caller.name
 
-    def owned_when_made(self, caller: Caller | None, key: IdempotencyKey) -> bool:
-        """Return whether the caller owned the payer when a key was used, and has lost it since."""
+    def was_former_owner_at_request(self, caller: Caller | None, key: IdempotencyKey) -> bool:
+        """Return whether the caller owned the payer when a key was used, and has lost it since.
+
+        This is False if the owner has not changed since then. `may_debit` covers the current owner.
+        """
         payer_id, _ = key
         if caller is None or payer_id not in self._owner_changes:
             return False
         outcome = self._outcomes.find(*key)
-        if key in self._starters:
-            return self._starters[key] == caller.name
+        if key in self._owners_at_start:
+            return self._owners_at_start[key] == caller.name
         if outcome is None:  # the key is unused, or its transfer began under the current owner
             return False
         # The owner did not change while the transfer was unfinished, so its outcome dates it.
         return self._former_owner_at(payer_id, outcome.first_sequence) == caller.name
 
-    def owned_at(self, caller: Caller | None, account_id: str, sequence: int) -> bool:
+    def was_former_owner_at(self, caller: Caller | None, account_id: str, sequence: int) -> bool:
         """Return whether the caller owned an account at a sequence, and has lost it since."""
         return caller is not None and self._former_owner_at(account_id, sequence) == caller.name
 
-    def add(
-        self, account_id: str, owner: str, sequence: int, unfinished: Iterable[IdempotencyKey]
+    def record_owner_change(
+        self,
+        account_id: str,
+        former_owner: str,
+        sequence: int,
+        unfinished: Iterable[IdempotencyKey],
     ) -> None:
         """Record that an owner lost an account, given the partition's unfinished transfers."""
-        self._owner_changes.setdefault(account_id, []).append((sequence, owner))
+        self._owner_changes.setdefault(account_id, []).append((sequence, former_owner))
         for key in unfinished:
             payer_id, _ = key
             if payer_id == account_id:
-                self._starters.setdefault(key, owner)
+                # A transfer that outlasts several changes keeps its first owner.
+                self._owners_at_start.setdefault(key, former_owner)
 
     def _former_owner_at(self, account_id: str, sequence: int) -> str | None:
         """Return who owned an account at a sequence; None if its owner has not changed since."""
@@ -117,11 +141,11 @@ class Owners:
 
     def dump_state(self) -> bytes:
         """Return the snapshot chunk."""
-        return msgpack.encode((self._owner_changes, [*self._starters.items()]))
+        return msgpack.encode((self._owner_changes, [*self._owners_at_start.items()]))
 
     def load_state(self, chunk: bytes) -> None:
         """Restore the output of `dump_state`."""
-        self._owner_changes, starters = msgpack.decode(
+        self._owner_changes, owners_at_start = msgpack.decode(
             chunk, type=tuple[dict[str, list[_OwnerChange]], list[tuple[IdempotencyKey, str]]]
         )
-        self._starters = dict(starters)
+        self._owners_at_start = dict(owners_at_start)

@@ -242,7 +242,7 @@ class Transactions:
 
     def _decide_unauthorised(self, command: Transaction) -> Event | Awaits:
         """Forbid a transaction, unless the first payer's former owner retries one of its own."""
-        if not self._owners.owned_when_made(command.caller, key_of(command)):
+        if not self._owners.was_former_owner_at_request(command.caller, key_of(command)):
             return TransferForbidden()
         return self._decide_duplicate(command) or TransferForbidden()
 
@@ -350,7 +350,7 @@ class Transactions:
         transfers = transaction.transfers
         terms = transaction.terms
         if terms is None:
-            return self._outcomes.content_of(transfers, hold_id)
+            return self._outcomes.content_of_fields(transfers, hold_id)
         if isinstance(terms, Refund):
             terms = terms.uncited()
         elif isinstance(terms, Force):
@@ -359,7 +359,7 @@ class Transactions:
             terms = Force()
         elif type(terms) is UpTo:
             transfers = (replace(transfers[0], amount_minor=terms.requested_minor),)
-        return self._outcomes.content_of(transfers, hold_id, terms)
+        return self._outcomes.content_of_fields(transfers, hold_id, terms)
 
     def _others(self, rounds: list[Round]) -> list[int]:
         """Return the other partitions that have a share, in ascending order."""

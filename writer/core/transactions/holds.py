@@ -142,7 +142,9 @@ class Holds:
         """Return whether the caller is a former owner, who had the account when the id was used."""
         if record is None:
             return False
-        return self._owners.owned_at(command.caller, command.account_id, record.first_sequence)
+        return self._owners.was_former_owner_at(
+            command.caller, command.account_id, record.first_sequence
+        )
 
     def _placed_by(self, command: PlaceHold) -> PlacedBy:
         if command.caller is None:
@@ -263,7 +265,7 @@ class Holds:
             fields.append(replaces)
         if is_placed_by_owner:
             fields.append(is_placed_by_owner)
-        return self._outcomes.content_of(*fields)
+        return self._outcomes.content_of_fields(*fields)
 
     # --- evolve ---
 

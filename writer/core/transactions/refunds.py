@@ -78,16 +78,13 @@ class Refunds:
             free_minor = allowance_minor - usage.in_flight_minor
             if needed_minor > free_minor:
                 must_wait = True
-            exempt_minor = self._exempt_minor(transfers, refund, index, usage)
-            if exempt_minor > 0 and usage.in_flight_minor:
-                # If the exempt part doesn't cover both, what the payer spends depends on them.
-                debit_minor = net_debit_minor(transfers, transfers[index].from_account_id)
-                if exempt_minor < usage.in_flight_minor + debit_minor:
-                    must_wait = True
+            if usage.in_flight_minor and self._competes_for_exempt(transfers, refund, index, usage):
+                must_wait = True
 
             # Wait for the refunds that are ahead in the queue, if the order makes a difference.
             wanted_minor = needed_minor + self.queues.needed_by_others_minor(request, bound)
-            is_contested = wanted_minor > free_minor or exempt_minor > 0
+            is_scarce = wanted_minor > free_minor
+            is_contested = is_scarce or self._exempt_minor(transfers, refund, index, usage) > 0
             if is_contested and not self.queues.is_turn_of(request, bound):
                 must_wait = True
         return AwaitsRefund(request) if must_wait else None
@@ -98,6 +95,17 @@ class Refunds:
         for index, bound in self._bounds(transfers, refund):
             needs[bound] = needs.get(bound, 0) + transfers[index].amount_minor
         return needs
+
+    def _competes_for_exempt(
+        self, transfers: Transfers, refund: Refund, index: int, usage: _Usage
+    ) -> bool:
+        """Return whether the exempt part is too small for both a transfer and those in flight.
+
+        What the transfer's payer spends then depends on the outcome of the refunds in flight.
+        """
+        exempt_minor = self._exempt_minor(transfers, refund, index, usage)
+        debit_minor = net_debit_minor(transfers, transfers[index].from_account_id)
+        return 0 < exempt_minor < usage.in_flight_minor + debit_minor
 
     def _exempt_minor(self, transfers: Transfers, refund: Refund, index: int, usage: _Usage) -> int:
         """Return what is left of a transfer's exempt part; 0 if no spending limit applies."""
