@@ -198,18 +198,18 @@ class Gateway:
         A duplicate transfer or transaction returns its original outcome. `timing` records the
         timestamps of the stages. Raise Problem if nothing was sent.
         """
-        if not isinstance(command, PAYMENTS):  # only payments have metrics, and need a replay
-            return await self._commands.enqueue(command, wait_ms, timing).waiter
-
         started_s = perf_counter()
         try:
             if isinstance(command, Transfer):
                 held = self._commands.enqueue(command, wait_ms, timing)
-            else:
+            elif isinstance(command, Transaction):
                 held = await self._enqueue_transaction(command, wait_ms, timing)
+            else:  # only payments have metrics, and need a replay
+                return await self._commands.enqueue(command, wait_ms, timing).waiter
             result = await held.waiter
         except Problem:
-            self.metrics.failed += 1
+            if isinstance(command, PAYMENTS):
+                self.metrics.failed += 1
             raise
 
         if result is not None and result.duplicate:
