@@ -3,6 +3,7 @@
 import asyncio
 import os
 from collections.abc import Callable
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -176,8 +177,12 @@ def test_a_split_that_is_done_or_impossible_changes_nothing(
     assert message in result.stderr
 
 
-@pytest.mark.slow  # the command waits 5 s for the lock
-async def test_a_running_wallet_is_not_split(tmp_path: Path) -> None:
+async def test_a_running_wallet_is_not_split(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The command has no option for how long it waits for the lock.
+    lock_soon = partial(lock_folder, grace_s=0.01)
+    monkeypatch.setattr("ewallet.cli.operator.split.lock_folder", lock_soon)
     lock = await lock_folder(old_wallet(tmp_path))
     words = ["split", "--partitions=4", f"--data-dir={tmp_path}"]
     result = await asyncio.to_thread(CliRunner().invoke, main, words)
