@@ -4,7 +4,7 @@ The example in each docstring runs as a test. Integer sums wrap around at 64 bit
 if its final value fits, even when an interim value does not.
 """
 
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 from numpy.typing import NDArray
@@ -26,6 +26,19 @@ def distinct(values: NDArray[np.integer]) -> NDArray[np.intp]:
     return np.flatnonzero(np.bincount(values))
 
 
+def repeats(values: NDArray[np.integer]) -> NDArray[np.integer]:
+    """Return each value once for every time that it recurs, in ascending order.
+
+    >>> repeats(np.array([7, 3, 7])).tolist()
+    [7]
+    """
+    # Sorting makes equal values neighbours.
+    ascending = np.sort(values)
+    equals_previous = ascending[1:] == ascending[:-1]
+    repeated: NDArray[np.integer] = ascending[1:][equals_previous]
+    return repeated
+
+
 def run_starts(values: NDArray[np.integer]) -> NDArray[np.intp]:
     """Return the row at which each run of equal values starts.
 
@@ -35,6 +48,24 @@ def run_starts(values: NDArray[np.integer]) -> NDArray[np.intp]:
     is_start = np.ones(len(values), np.bool_)
     is_start[1:] = values[1:] != values[:-1]
     return np.flatnonzero(is_start)
+
+
+def zero_unless(is_kept: Mask, values: Numbers) -> Numbers:
+    """Return a copy of the values, with 0 where the mask is false.
+
+    >>> zero_unless(np.array([True, False, True]), np.array([10, 5, 4])).tolist()
+    [10, 0, 4]
+    """
+    return values * is_kept
+
+
+def interleaved(first: NDArray[Any], second: NDArray[Any]) -> NDArray[Any]:
+    """Return one column that alternates between the values of two.
+
+    >>> interleaved(np.array([1, 2, 3]), np.array([10, 20, 30])).tolist()
+    [1, 10, 2, 20, 3, 30]
+    """
+    return np.stack([first, second], axis=1).ravel()
 
 
 def sums_by_account(accounts: NDArray[np.integer], amounts: Numbers, account_count: int) -> Numbers:

@@ -7,8 +7,16 @@ decided batch leaves out the deferred transfers, and its transfer n has the firs
 
 All transfers of a batch share one currency and one caller, and their payers are in one partition.
 Those whose payee is elsewhere go into the outbox. The payee's partition records them, again as
-columns, in a `ReceivedRange`. Numeric columns are little-endian: "<u4" is NumPy's name for unsigned
-32-bit integers in that order, and "<i8" for signed 64-bit ones.
+columns, in a `ReceivedRange`.
+
+Three kinds of integer occur wherever batches are handled:
+
+    row      a transfer's position in the batch. Arrays "per transfer" are indexed by row.
+    index    an account's position in the batch. Arrays "per account" are indexed by it.
+    number   an account's position in the partition, under which its balance is kept.
+
+The columns `payers` and `payees` hold indexes. So if `is_remote` is a mask per account,
+`is_remote[payees]` is a mask per transfer, which says whether its payee is remote.
 """
 
 from collections.abc import Iterator, Sequence
@@ -43,7 +51,24 @@ SENT: Final = 254
 """Outcome code of a transfer that was debited and is in the outbox. Its outcome follows later."""
 DUPLICATE: Final = 255
 """Outcome code of a transfer that was already decided."""
+CODE_COUNT: Final = 256
+"""The number of possible outcome codes, because a code is one byte."""
 
+NO_ACCOUNT: Final = -1
+"""Stands for the number of an account that was never opened, or is in another partition."""
+
+# How the numeric columns are encoded. In NumPy's notation, "<" is little-endian, "u" is unsigned,
+# "i" is signed, and the digit is the size in bytes.
+ACCOUNT_INDEX_DTYPE: Final = np.dtype("<u4")  # TransferBatch.payers and .payees
+AMOUNT_DTYPE: Final = np.dtype("<i8")  # TransferBatch.amounts_minor
+ID_END_DTYPE: Final = np.dtype("<u4")  # TransferBatch.id_ends
+SEQUENCE_DTYPE: Final = np.dtype("<i8")  # Outcomes.first_sequences
+ACCOUNT_NUMBER_DTYPE: Final = np.dtype("<i4")  # Outcomes.accounts
+RECEIVER_DTYPE: Final = np.dtype("<u2")  # Outcomes.receivers
+OFFSET_DTYPE: Final = np.dtype("<i8")  # Outcomes.first_offsets
+
+Codes = NDArray[np.uint8]
+"""Outcome codes: COMPLETED (which is 0), SENT, DEFERRED, DUPLICATE or a `Rejection` value."""
 Texts = NDArray[np.bytes_]
 """Byte strings, padded with zero bytes to the longest length, rounded up to a multiple of 4."""
 _Content = tuple[str, str, int, str, str]
@@ -122,16 +147,16 @@ def columns_of(transfers: TransferBatch) -> Columns:
         raise InvalidBatchError("a currency that is not ASCII")
 
     account_ids = accounts_of(transfers)
-    payers = np.frombuffer(transfers.payers, "<u4").astype(np.int64)
-    payees = np.frombuffer(transfers.payees, "<u4").astype(np.int64)
+    payers = np.frombuffer(transfers.payers, ACCOUNT_INDEX_DTYPE).astype(np.int64)
+    payees = np.frombuffer(transfers.payees, ACCOUNT_INDEX_DTYPE).astype(np.int64)
     if max(payers.max(), payees.max()) >= len(account_ids):
         raise InvalidBatchError("an account index that is out of range")
 
-    amounts_minor = np.frombuffer(transfers.amounts_minor, "<i8").astype(np.int64)
+    amounts_minor = np.frombuffer(transfers.amounts_minor, AMOUNT_DTYPE).astype(np.int64)
     if amounts_minor.min() < 1:
         raise InvalidBatchError("an amount below 1")
 
-    id_ends = np.frombuffer(transfers.id_ends, "<u4").astype(np.int64)
+    id_ends = np.frombuffer(transfers.id_ends, ID_END_DTYPE).astype(np.int64)
     transaction_ids = _ids_in(transfers.transaction_ids, _lengths_between(id_ends))
     return Columns(account_ids, payers, payees, amounts_minor, transaction_ids)
 
@@ -188,20 +213,42 @@ def _ids_in(text: str, lengths: Numbers) -> Texts:
     return texts_in(text.encode(), lengths)
 
 
-def subset_of(transfers: TransferBatch, columns: Columns, rows: Numbers) -> TransferBatch:
-    """Return a batch of the transfers at these indexes, with only their accounts and no caller."""
-    # Keep the accounts that these transfers use, and give them consecutive indexes.
-    payers = columns.payers[rows]
-    payees = columns.payees[rows]
-    is_used = np.zeros(len(columns.account_ids), np.bool_)
+class UsedAccounts(NamedTuple):
+    """The accounts that some transfers use, listed anew for a batch of only those transfers."""
+
+    old_indexes: Numbers
+    """Per account of the new batch, its index in the old list. Ascending."""
+    payers: bytes
+    """`TransferBatch.payers` of the new batch."""
+    payees: bytes
+    """`TransferBatch.payees` of the new batch."""
+
+
+def used_accounts(payers: Numbers, payees: Numbers, account_count: int) -> UsedAccounts:
+    """Keep the accounts that these transfers use, and give them consecutive indexes.
+
+    >>> used = used_accounts(np.array([4, 1, 4]), np.array([1, 3, 3]), account_count=5)
+    >>> used.old_indexes.tolist()
+    [1, 3, 4]
+    >>> np.frombuffer(used.payers, ACCOUNT_INDEX_DTYPE).tolist()
+    [2, 0, 2]
+    """
+    is_used = np.zeros(account_count, np.bool_)
     is_used[payers] = True
     is_used[payees] = True
-    used_accounts = np.flatnonzero(is_used)
-    new_indexes = np.empty(len(is_used), "<u4")
-    new_indexes[used_accounts] = np.arange(len(used_accounts))
+    old_indexes = np.flatnonzero(is_used)
+    new_indexes = np.empty(account_count, ACCOUNT_INDEX_DTYPE)  # by old index
+    new_indexes[old_indexes] = np.arange(len(old_indexes))
+    return UsedAccounts(
+        old_indexes, payers=new_indexes[payers].tobytes(), payees=new_indexes[payees].tobytes()
+    )
 
+
+def subset_of(transfers: TransferBatch, columns: Columns, rows: Numbers) -> TransferBatch:
+    """Return a batch of the transfers in these rows, with only their accounts and no caller."""
+    used = used_accounts(columns.payers[rows], columns.payees[rows], len(columns.account_ids))
     transaction_ids = columns.transaction_ids.take(rows)
-    id_ends = np.cumsum(np.char.str_len(transaction_ids), dtype="<u4")
+    id_ends = np.cumsum(np.char.str_len(transaction_ids), dtype=ID_END_DTYPE)
     memos: tuple[str, ...] = ()
     if transfers.memos:
         memos = tuple(map(transfers.memos.__getitem__, rows.tolist()))
@@ -210,10 +257,10 @@ def subset_of(transfers: TransferBatch, columns: Columns, rows: Numbers) -> Tran
         first_number=transfers.first_number,
         caller=None,
         currency=transfers.currency,
-        account_ids=_joined_by_spaces(columns.account_ids.take(used_accounts)),
-        payers=new_indexes[payers].tobytes(),
-        payees=new_indexes[payees].tobytes(),
-        amounts_minor=columns.amounts_minor[rows].astype("<i8").tobytes(),
+        account_ids=_joined_by_spaces(columns.account_ids.take(used.old_indexes)),
+        payers=used.payers,
+        payees=used.payees,
+        amounts_minor=columns.amounts_minor[rows].astype(AMOUNT_DTYPE).tobytes(),
         transaction_ids=_without_padding(transaction_ids).decode(),
         id_ends=id_ends.tobytes(),
         memos=memos,
@@ -246,32 +293,30 @@ def transfers_of(transfers: TransferBatch) -> list[Transfer]:
     return commands_of(transfers, columns_of(transfers), range(transfers.count))
 
 
-def commands_of(
-    transfers: TransferBatch, columns: Columns, indexes: Sequence[int]
-) -> list[Transfer]:
-    """Return the transfers at the given indexes of a batch as commands."""
+def commands_of(transfers: TransferBatch, columns: Columns, rows: Sequence[int]) -> list[Transfer]:
+    """Return the transfers in the given rows of a batch as commands."""
     return [
         Transfer(*content, memo=memo, caller=transfers.caller)
-        for content, memo in _contents_of(transfers, columns, indexes)
+        for content, memo in _contents_of(transfers, columns, rows)
     ]
 
 
 def _contents_of(
-    transfers: TransferBatch, columns: Columns, indexes: Sequence[int]
+    transfers: TransferBatch, columns: Columns, rows: Sequence[int]
 ) -> Iterator[tuple[_Content, str]]:
-    """Yield the content and the memo of each transfer at the given indexes of a batch."""
-    rows = np.fromiter(indexes, np.int64, len(indexes))
+    """Yield the content and the memo of each transfer in the given rows of a batch."""
+    row_array = np.fromiter(rows, np.int64, len(rows))
     contents = zip(
-        _decoded(columns.account_ids[columns.payers[rows]]),
-        _decoded(columns.account_ids[columns.payees[rows]]),
-        columns.amounts_minor[rows].tolist(),
+        _decoded(columns.account_ids[columns.payers[row_array]]),
+        _decoded(columns.account_ids[columns.payees[row_array]]),
+        columns.amounts_minor[row_array].tolist(),
         [transfers.currency] * len(rows),
-        _decoded(columns.transaction_ids[rows]),
+        _decoded(columns.transaction_ids[row_array]),
         strict=True,
     )
     if not transfers.memos:
         return zip(contents, [""] * len(rows), strict=True)
-    memos = [transfers.memos[index] for index in indexes]
+    memos = [transfers.memos[row] for row in rows]
     return zip(contents, memos, strict=True)
 
 
@@ -322,15 +367,15 @@ class Outcomes(StrictStruct, frozen=True):
         return is_replayed.tobytes()
 
 
-def codes_of(transfers: TransferBatch, outcomes: Outcomes) -> NDArray[np.uint8]:
+def codes_of(transfers: TransferBatch, outcomes: Outcomes) -> Codes:
     """Return the outcome code of each transfer of a batch, as a read-only array."""
     return np.frombuffer(outcomes.codes or bytes(transfers.count), np.uint8)
 
 
-def indexes_in(bitmap: bytes) -> Numbers:
-    """Return the indexes of the bits that are set in `Outcomes.stored`.
+def rows_in(bitmap: bytes) -> Numbers:
+    """Return the rows whose bits are set in `Outcomes.stored`.
 
-    >>> indexes_in(bytes([0b1011_0000])).tolist()
+    >>> rows_in(bytes([0b1011_0000])).tolist()
     [0, 2, 3]
     """
     bits = np.unpackbits(np.frombuffer(bitmap, np.uint8))
@@ -343,7 +388,7 @@ class SentRange(NamedTuple):
     receiver: int
     first_offset: int
     rows: Numbers
-    """Their indexes in the batch, ascending."""
+    """Their rows in the batch, ascending."""
 
 
 def sent_ranges(outcomes: Outcomes) -> list[SentRange]:
@@ -352,9 +397,9 @@ def sent_ranges(outcomes: Outcomes) -> list[SentRange]:
         return []
     codes = np.frombuffer(outcomes.codes, np.uint8)
     sent_rows = np.flatnonzero(codes == SENT)
-    receivers = np.frombuffer(outcomes.receivers, "<u2")  # one for each of `sent_rows`
+    receivers = np.frombuffer(outcomes.receivers, RECEIVER_DTYPE)  # one for each of `sent_rows`
     distinct_receivers = distinct(receivers).tolist()
-    first_offsets = np.frombuffer(outcomes.first_offsets, "<i8").tolist()
+    first_offsets = np.frombuffer(outcomes.first_offsets, OFFSET_DTYPE).tolist()
     return [
         SentRange(receiver, first_offset, sent_rows[receivers == receiver])
         for receiver, first_offset in zip(distinct_receivers, first_offsets, strict=True)
@@ -370,10 +415,10 @@ class ReceivedRange(StrictStruct, frozen=True):
     transfers: TransferBatch
     """Its sender id, request number and caller have no meaning."""
     outcomes: Outcomes
-    """Only `codes` (COMPLETED or a `Rejection` value) and `accounts` (-1 for the payers)."""
+    """Only `codes` (COMPLETED or a `Rejection` value) and `accounts` (NO_ACCOUNT for payers)."""
 
     def events(self, rows: range) -> Iterator[CreditApplied | CreditRejected]:
-        """Yield the events of the transfers at these indexes. Raise InvalidBatchError."""
+        """Yield the events of the transfers in these rows. Raise InvalidBatchError."""
         codes = self.outcomes.codes or bytes(self.transfers.count)
         contents = _contents_of(self.transfers, columns_of(self.transfers), rows)
         for row, (content, memo) in zip(rows, contents, strict=True):
@@ -433,21 +478,21 @@ def _utf8_lengths(data: bytes, character_counts: Numbers) -> Numbers:
 
 
 def numbers_of(outcomes: Outcomes) -> Numbers:
-    """Return the number of each account in a decided batch, or -1 if it was never opened.
+    """Return the number of each account in a decided batch, or NO_ACCOUNT.
 
     A partition numbers its accounts from 0 in the order they were opened.
     """
-    return np.frombuffer(outcomes.accounts, "<i4").astype(np.int64)
+    return np.frombuffer(outcomes.accounts, ACCOUNT_NUMBER_DTYPE).astype(np.int64)
 
 
 def events_of(transfers: TransferBatch, outcomes: Outcomes, rows: range) -> Iterator[Event]:
-    """Yield the events at consecutive indexes of a decided batch. Raise InvalidBatchError."""
+    """Yield the events in consecutive rows of a decided batch. Raise InvalidBatchError."""
     codes = outcomes.codes or bytes(transfers.count)
     contents = _contents_of(transfers, columns_of(transfers), rows)
     outbox_positions = _outbox_positions(outcomes, rows)
     # Only duplicates have a first sequence, so skip those of the duplicates before `rows`.
     duplicates_before = codes.count(DUPLICATE, 0, rows.start)
-    all_first_sequences = np.frombuffer(outcomes.first_sequences, "<i8")
+    all_first_sequences = np.frombuffer(outcomes.first_sequences, SEQUENCE_DTYPE)
     first_sequences = map(int, all_first_sequences[duplicates_before:])
 
     for row, (content, memo) in zip(rows, contents, strict=True):

@@ -23,7 +23,7 @@ from contracts.messages.batches import (
     ReceivedRange,
     TransferBatch,
     events_of,
-    indexes_in,
+    rows_in,
 )
 from contracts.messages.changes import ChangeFrame
 from contracts.messages.commands import Caller, Command, Id, Timestamp
@@ -150,23 +150,23 @@ class DecidedBatch(StrictStruct, frozen=True):
     def expanded(self, rows: range | None = None) -> EventFrame:
         """Return the equivalent frame with one event per transfer. Raise InvalidBatchError.
 
-        With `rows`, it has only the events at these consecutive indexes.
+        With `rows`, it has only the events in these consecutive rows.
         """
         rows = range(self.count) if rows is None else rows
         batch = self.transfers
         count = len(rows)
         runs = [(rows.start, count)]
         if any(self.outcomes.stored):
-            indexes = indexes_in(self.outcomes.stored)[rows.start : rows.stop]
-            runs = [(index, 1) for index in indexes.tolist()]
+            request_rows = rows_in(self.outcomes.stored)[rows.start : rows.stop]
+            runs = [(row, 1) for row in request_rows.tolist()]
         return EventFrame(
             epoch=self.epoch,
             first_sequence=self.first_sequence + rows.start,
             prev_hash=self.prev_hash,
             command_sequence=self.command_sequence,
             sources=[
-                Source(batch.sender_id, batch.first_number + index, self.at_ms, length)
-                for index, length in runs
+                Source(batch.sender_id, batch.first_number + row, self.at_ms, length)
+                for row, length in runs
             ],
             events=list(events_of(batch, self.outcomes, rows)),
             callers=(batch.caller,) if batch.caller else (),

@@ -594,6 +594,10 @@ class TotalsResponse(Struct, frozen=True, array_like=True, tag=21):
     """Currency → `contracts.totals.encode_totals`, for each currency that had an account."""
 
 
+FUNDS_DTYPE: Final = "<i8"
+"""How a `FundsResponse` encodes amounts: as little-endian signed 64-bit integers."""
+
+
 class FundsResponse(Struct, frozen=True, array_like=True, tag=11):
     """One little-endian 64-bit number per account of a `FundsQuery`, capped at 2^63 - 1.
 

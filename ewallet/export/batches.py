@@ -2,7 +2,7 @@
 
 They are the rows that `ewallet.export.tables` would add for the batch's events one by one, except
 that `clearing` gets only their sum. Unless its docstring says otherwise, an array here has one item
-per transfer of the batch, and `rows` are indexes of those transfers.
+per transfer of the batch, and `rows` are positions of those transfers.
 """
 
 from typing import Any, Final, NamedTuple
@@ -12,14 +12,17 @@ import pyarrow as pa
 from numpy.typing import NDArray
 
 from contracts import postings
-from contracts.arrays import Mask, Numbers
+from contracts.arrays import Numbers, interleaved, zero_unless
 from contracts.coordination import Coordination
 from contracts.messages import events
 from contracts.messages.batches import (
+    ACCOUNT_INDEX_DTYPE,
+    AMOUNT_DTYPE,
     COMPLETED,
     DEFERRED,
     DUPLICATE,
     SENT,
+    Codes,
     Outcomes,
     TransferBatch,
     codes_of,
@@ -38,10 +41,6 @@ _NO_ROW_YET: Final = [SENT, DEFERRED, DUPLICATE, *KEY_NOT_CONSUMED]
 
 A SENT transfer gets its row when its outbox is settled. The others did not consume a new key.
 """
-
-# How a `TransferBatch` stores its columns: as little-endian integers.
-_ACCOUNT_INDEX: Final = np.dtype("<u4")
-_AMOUNT: Final = np.dtype("<i8")
 
 _FIRST_OFFSET: Final = bytes(4)
 """Arrow locates strings by 32-bit offsets: this zero, followed by the end of each string."""
@@ -75,8 +74,8 @@ def add_decided(state: State, partition: int, frame: DecidedBatch) -> None:
         state.outboxes[partition, sent.receiver].unsettled.append(unsettled)
 
     # A completed transfer has an entry for each of its accounts, and a sent one only for its payer.
-    completed_minor = _zero_unless(codes == COMPLETED, columns.amounts_minor)
-    sent_minor = _zero_unless(codes == SENT, columns.amounts_minor)
+    completed_minor = zero_unless(codes == COMPLETED, columns.amounts_minor)
+    sent_minor = zero_unless(codes == SENT, columns.amounts_minor)
     debits, credits_ = postings.batch_postings(columns.payers, columns.payees, completed_minor)
     sent_debits_minor = postings.outbox_changes(events.TransferSent, sent_minor)
     entries = columns.entries(
@@ -91,9 +90,7 @@ def add_decided(state: State, partition: int, frame: DecidedBatch) -> None:
     state.post_clearing(in_transit_minor, batch.currency, frame.at_ms, partition)
 
 
-def _finished_transfers(
-    columns: "_BatchColumns", codes: NDArray[np.uint8], caller: str
-) -> pa.RecordBatch:
+def _finished_transfers(columns: "_BatchColumns", codes: Codes, caller: str) -> pa.RecordBatch:
     """Return the rows of the transfers that a decided batch completed or rejected."""
     has_row = ~np.isin(codes, _NO_ROW_YET)
     rows = np.flatnonzero(has_row)
@@ -124,7 +121,7 @@ def add_received(state: State, partition: int, frame: ReceivedBatch) -> None:
         first_sequence += batch.count
 
         is_applied = codes_of(batch, received.outcomes) == COMPLETED
-        applied_minor = _zero_unless(is_applied, columns.amounts_minor)
+        applied_minor = zero_unless(is_applied, columns.amounts_minor)
         credits_minor = postings.outbox_changes(events.CreditApplied, applied_minor)
         entries = columns.entries(
             to_payers_minor=np.zeros_like(credits_minor),
@@ -138,24 +135,15 @@ def add_received(state: State, partition: int, frame: ReceivedBatch) -> None:
         state.post_clearing(in_transit_minor, batch.currency, frame.at_ms, partition)
 
 
-def _zero_unless(is_kept: Mask, amounts_minor: Numbers) -> Numbers:
-    """Return the amounts where a mask is true, and 0 in the other rows.
-
-    >>> _zero_unless(np.array([True, False, True]), np.array([10, 5, 4])).tolist()
-    [10, 0, 4]
-    """
-    return amounts_minor * is_kept
-
-
 def _state_indexes(state: State, partition: int, outcomes: Outcomes) -> Numbers:
     """Return, for each account of a batch, its index in `state.accounts`.
 
     An account that the partition does not have gets an arbitrary value. No entry uses that value,
     because the partition posts nothing to such an account.
     """
-    account_numbers = numbers_of(outcomes)  # -1 for an account that the partition does not have
+    account_numbers = numbers_of(outcomes)  # NO_ACCOUNT for one that the partition does not have
     index_by_number = np.frombuffer(state.indexes_by_number[partition], np.int64)
-    if len(index_by_number) == 0:  # even the index -1 would be out of range
+    if len(index_by_number) == 0:  # even NO_ACCOUNT, which is -1, would be out of range
         return account_numbers
     return index_by_number[account_numbers]
 
@@ -182,11 +170,11 @@ class _BatchColumns:
         self._first_sequence = first_sequence
         self._account_ids = _split_at_spaces(batch.account_ids)
         """The batch's accounts: one item per distinct account, not per transfer."""
-        self.payers = np.frombuffer(batch.payers, _ACCOUNT_INDEX)
+        self.payers = np.frombuffer(batch.payers, ACCOUNT_INDEX_DTYPE)
         """Indexes into the batch's accounts."""
-        self.payees = np.frombuffer(batch.payees, _ACCOUNT_INDEX)
+        self.payees = np.frombuffer(batch.payees, ACCOUNT_INDEX_DTYPE)
         """Indexes into the batch's accounts."""
-        self.amounts_minor = np.frombuffer(batch.amounts_minor, _AMOUNT)
+        self.amounts_minor = np.frombuffer(batch.amounts_minor, AMOUNT_DTYPE)
         self._transaction_ids = _transaction_ids(batch)
         self._memos = pa.array(batch.memos, pa.string()) if batch.memos else None
 
@@ -277,8 +265,8 @@ def _entries_of(debits: PostingColumn, credits_: PostingColumn) -> _Entries:
     ([0, 1, 1], [1, 0, 2])
     """
     # Interleave the columns, so that transfer n has its debit at 2n and its credit at 2n + 1.
-    accounts = np.column_stack((debits.accounts, credits_.accounts)).ravel()
-    amounts_minor = np.column_stack((debits.posted_minor, credits_.posted_minor)).ravel()
+    accounts = interleaved(debits.accounts, credits_.accounts)
+    amounts_minor = interleaved(debits.posted_minor, credits_.posted_minor)
     positions = np.flatnonzero(amounts_minor)
     opposite_positions = positions ^ 1  # flipping the lowest bit swaps 2n and 2n + 1
     return _Entries(

@@ -19,8 +19,9 @@ A transfer is released when no earlier pending transfer holds a conflicting lock
 do precede it in the same frame. The planner uses only lower bounds of the funds, so a plan is also
 correct for a retry, in which any of the transfers may already have been decided.
 
-A transfer is identified by its row: its index in the request. An account is identified by its index
-in `Transfers.account_ids`. `batch_split` explains lanes, and `batch_sender` drives the planner.
+A transfer is identified by its row: its position in the request. An account is identified by its
+index in `Transfers.account_ids`. `batch_split` explains lanes, and `batch_sender` drives the
+planner.
 """
 
 from typing import Final, NamedTuple
@@ -28,7 +29,7 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from contracts.arrays import Mask, Numbers, running_sums, sums_by_account
+from contracts.arrays import Mask, Numbers, repeats, running_sums, sums_by_account
 from contracts.messages.batches import COMPLETED, DUPLICATE
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from proxy.gateway.batch_split import BatchOutcomes, Lanes
@@ -469,10 +470,7 @@ def _number_repeats(values: NDArray[np.uint64]) -> Numbers:
     >>> _number_repeats(np.array([70, 30, 70])).tolist()
     [0, -1, 0]
     """
-    # Sorting makes equal values neighbours.
-    ascending = np.sort(values)
-    equals_previous = ascending[1:] == ascending[:-1]
-    repeated = np.unique(ascending[1:][equals_previous])
+    repeated = np.unique(repeats(values))
     if len(repeated) == 0:
         return np.full(len(values), _UNIQUE)
 

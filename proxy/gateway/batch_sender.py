@@ -21,6 +21,7 @@ from contracts.limits import (
     OUTCOMES_QUERY_KEYS_MAX,
 )
 from contracts.messages.queries import (
+    FUNDS_DTYPE,
     FundsQuery,
     FundsResponse,
     OutcomesQuery,
@@ -52,9 +53,6 @@ _LOOKUP_KEYS_MAX: Final = 16 * OUTCOMES_QUERY_KEYS_MAX
 """Keys that are looked up at a time to skip the decided part of a retry."""
 _CHEAP_REPLAYS_MIN: Final = 256
 """A wave with this many replays is cheaper than looking up their keys."""
-
-_WIRE_INT64: Final = np.dtype("<i8")
-"""The amounts in a `FundsResponse` are little-endian."""
 
 
 class BatchSender:
@@ -93,7 +91,7 @@ class BatchSender:
                 limit.reschedule(0)
 
 
-class _Sending(NamedTuple):
+class _WaveInFlight(NamedTuple):
     """A wave that is being sent."""
 
     rows: Numbers
@@ -167,15 +165,15 @@ class _Submission:
             self._changed.clear()
 
             wave = self._next_wave(planner, horizon)
-            sending = self._send(wave)
-            planner.is_sent[sending.rows] = True
+            in_flight = self._send(wave)
+            planner.is_sent[in_flight.rows] = True
             wave_count += 1
             # Planning takes time for each transfer that it considers, so look only a little further
             # ahead than this wave reached.
-            horizon = max(_HORIZON_MIN, 2 * len(sending.rows))
+            horizon = max(_HORIZON_MIN, 2 * len(in_flight.rows))
 
-            if sending.tasks:
-                await asyncio.wait(sending.tasks, timeout=_WAVE_WAIT_S)
+            if in_flight.tasks:
+                await asyncio.wait(in_flight.tasks, timeout=_WAVE_WAIT_S)
             elif self._running:
                 await self._wait_for_progress()
             else:
@@ -222,16 +220,16 @@ class _Submission:
         planner.record(rows, self.outcomes)
         return int(np.count_nonzero(self.outcomes.replayed[rows]))
 
-    def _send(self, wave: Wave) -> _Sending:
+    def _send(self, wave: Wave) -> _WaveInFlight:
         """Start to send a wave, with one task per lane."""
         lanes = list(self._lanes.split(wave.rows, wave.is_chained))
         if not lanes:
-            return _Sending(rows=np.empty(0, np.int64), tasks=[])
+            return _WaveInFlight(rows=np.empty(0, np.int64), tasks=[])
         tasks = [
             self._start(self._delivery.send(lane, self.outcomes, self._timing)) for lane in lanes
         ]
         rows = np.concatenate([lane.rows for lane in lanes])
-        return _Sending(rows, tasks)
+        return _WaveInFlight(rows, tasks)
 
     def _start(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         task = self._tasks.create_task(work)
@@ -298,9 +296,9 @@ class _Submission:
         self._is_visible[accounts] |= np.frombuffer(response.is_visible, np.bool_)
         self._lanes.note_owned(self._is_visible)
         funds = Funds(
-            available_minor=np.frombuffer(response.available_minor, _WIRE_INT64),
-            headroom_minor=np.frombuffer(response.headroom_minor, _WIRE_INT64),
-            allowance_minor=np.frombuffer(response.allowance_minor, _WIRE_INT64),
+            available_minor=np.frombuffer(response.available_minor, FUNDS_DTYPE),
+            headroom_minor=np.frombuffer(response.headroom_minor, FUNDS_DTYPE),
+            allowance_minor=np.frombuffer(response.allowance_minor, FUNDS_DTYPE),
         )
         planner.end_read(read, funds)
 

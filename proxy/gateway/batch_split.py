@@ -7,7 +7,8 @@ A lane holds the transfers that can share a frame. There are two kinds of frames
 - A command frame has an individual command for each transfer. It carries the transfers that need
   the coordinator, and those of a lane that is too short for a batch frame.
 
-A transfer is identified by its row: its index in the request.
+A transfer is identified by its row: its position in the request. An account is identified by its
+index, as in `contracts.messages.batches`.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -27,13 +28,17 @@ from contracts.limits import (
     COMMAND_FRAME_COMMANDS_MAX,
 )
 from contracts.messages.batches import (
+    AMOUNT_DTYPE,
     COMPLETED,
     DEFERRED,
     DUPLICATE,
+    ID_END_DTYPE,
     SENT,
+    Codes,
     Texts,
     TransferBatch,
-    indexes_in,
+    rows_in,
+    used_accounts,
 )
 from contracts.messages.frames import COMMAND_FRAME, TRANSFER_BATCH, CommandFrame
 from contracts.messages.results import BatchResult, Result
@@ -41,7 +46,7 @@ from contracts.slot_map import SlotMap
 from proxy.gateway.admission import Admission
 from proxy.problems import BY_REJECTION
 from proxy.requests.columns import Transfers
-from proxy.responses.outcomes import PENDING, Codes, code_of
+from proxy.responses.outcomes import PENDING, code_of
 
 Frame = TransferBatch | CommandFrame
 Part = tuple[Numbers, Frame]
@@ -58,10 +63,6 @@ _FRAME_BYTES_MAX: Final = BATCH_FRAME_BYTES_MAX - 9
 _FILL_FACTOR: Final = 0.95
 """Leaves slack in a frame whose size is estimated, because transfers differ in size."""
 _ENCODER: Final = Encoder()
-
-_WIRE_UINT32: Final = np.dtype("<u4")
-_WIRE_INT64: Final = np.dtype("<i8")
-"""The numeric columns of a batch frame are little-endian."""
 
 _RESULT_CODES: Final = bytes((COMPLETED, SENT, DEFERRED, *BY_REJECTION))
 """The outcome codes that a `BatchResult` may contain."""
@@ -301,14 +302,9 @@ def batch_frames_of(
 
 def batch_frame_of(transfers: Transfers, rows: Numbers, sender_id: str) -> TransferBatch:
     """Build a batch frame of the given transfers. Its first number is assigned when sent."""
-    # A frame lists only the accounts that it involves, and refers to them by their place there.
-    payers = transfers.payers[rows]
-    payees = transfers.payees[rows]
-    is_involved = np.zeros(len(transfers.account_ids), np.bool_)
-    is_involved[payers] = True
-    is_involved[payees] = True
-    places = _places_among_selected(is_involved)
-    account_ids = transfers.account_ids[is_involved].tolist()
+    # A frame lists only the accounts that it involves, so their indexes differ from the request's.
+    used = used_accounts(transfers.payers[rows], transfers.payees[rows], len(transfers.account_ids))
+    account_ids = transfers.account_ids.take(used.old_indexes).tolist()
 
     currency = transfers.currencies[rows[0]]
     transaction_ids, id_ends = _joined(transfers.transaction_ids.take(rows))
@@ -319,24 +315,13 @@ def batch_frame_of(transfers: Transfers, rows: Numbers, sender_id: str) -> Trans
         caller=transfers.caller,
         currency=transfers.currency_codes[currency],
         account_ids=" ".join(account_ids),
-        payers=places[payers].astype(_WIRE_UINT32).tobytes(),
-        payees=places[payees].astype(_WIRE_UINT32).tobytes(),
-        amounts_minor=transfers.amounts_minor[rows].astype(_WIRE_INT64).tobytes(),
+        payers=used.payers,
+        payees=used.payees,
+        amounts_minor=transfers.amounts_minor[rows].astype(AMOUNT_DTYPE).tobytes(),
         transaction_ids=transaction_ids,
-        id_ends=id_ends.astype(_WIRE_UINT32).tobytes(),
+        id_ends=id_ends.astype(ID_END_DTYPE).tobytes(),
         memos=tuple(memos) if any(memos) else (),
     )
-
-
-def _places_among_selected(is_selected: Mask) -> Numbers:
-    """Return the index that each selected entry has once the others are removed.
-
-    The values for the other entries mean nothing.
-
-    >>> _places_among_selected(np.array([True, False, True])).tolist()
-    [0, 0, 1]
-    """
-    return np.cumsum(is_selected) - 1
 
 
 def _joined(texts: Texts) -> tuple[str, Numbers]:
@@ -384,7 +369,7 @@ class BatchOutcomes:
 
         # A result describes only the transfers that the writer stored. It deferred the others.
         # Empty fields are shorthand: all transfers were stored, all completed, none is a replay.
-        stored = indexes_in(result.stored) if result.stored else slice(None)
+        stored = rows_in(result.stored) if result.stored else slice(None)
         codes = np.full(len(rows), DEFERRED, np.uint8)
         codes[stored] = np.frombuffer(result.codes, np.uint8) if result.codes else COMPLETED
 
@@ -415,7 +400,7 @@ def _is_well_formed(result: BatchResult, count: int) -> bool:
     """Return whether a result can belong to a frame of `count` transfers."""
     stored_count = count
     if result.stored:
-        stored = indexes_in(result.stored)
+        stored = rows_in(result.stored)
         if (stored >= count).any():
             return False
         stored_count = len(stored)

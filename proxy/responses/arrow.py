@@ -11,13 +11,11 @@ import orjson
 import pyarrow as pa
 from numpy.typing import NDArray
 
+from contracts.messages.batches import CODE_COUNT
 from proxy.responses.outcomes import BY_CODE, OutcomeColumns
 
 _OUTCOMES: Final = tuple(BY_CODE.values())
 """Every outcome that a row can have."""
-
-_CODE_COUNT: Final = 256
-"""An outcome code is one byte."""
 
 _DETAILS: Final = orjson.dumps(
     {outcome["code"]: outcome["detail"] for outcome in _OUTCOMES if "code" in outcome}
@@ -27,7 +25,7 @@ _DETAILS: Final = orjson.dumps(
 
 def _positions_by_code() -> NDArray[np.int8]:
     """Return a lookup table from an outcome code to the position of its outcome in `_OUTCOMES`."""
-    positions = np.zeros(_CODE_COUNT, np.int8)
+    positions = np.zeros(CODE_COUNT, np.int8)
     for position, code in enumerate(BY_CODE):
         positions[code] = position
     return positions

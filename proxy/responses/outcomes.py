@@ -10,10 +10,9 @@ from typing import Annotated, Final, Literal, NamedTuple, NotRequired, TypedDict
 
 import numpy as np
 from msgspec import Meta
-from numpy.typing import NDArray
 
 from contracts.arrays import Mask
-from contracts.messages.batches import COMPLETED
+from contracts.messages.batches import COMPLETED, Codes
 from contracts.messages.results import Result
 from proxy.problems import (
     BY_REJECTION,
@@ -28,11 +27,8 @@ from proxy.requests.schemas import TransferRequest
 _ERRORS_MAX: Final = len(TransferRequest.__struct_fields__)
 """Field errors reported per transfer, so that a small request cannot cause a huge response."""
 
-
-Codes = NDArray[np.uint8]
-"""One code per transfer: COMPLETED, PENDING, INVALID, or the number of its `Rejection`."""
-
-# Only the proxy has these two codes. From a writer, the same numbers mean SENT and DEFERRED.
+# In the proxy, `Codes` hold COMPLETED, PENDING, INVALID, or the number of a `Rejection`.
+# Only the proxy has the two codes below. From a writer, the same numbers mean SENT and DEFERRED.
 PENDING: Final = 254
 """The transfer's outcome is not known yet."""
 INVALID: Final = 253

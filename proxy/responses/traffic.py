@@ -11,11 +11,11 @@ from msgspec import Meta
 
 from contracts.arrays import Numbers
 from contracts.histogram import BOUNDS_US, BUCKETS, Histogram
-from contracts.messages.batches import COMPLETED
+from contracts.messages.batches import COMPLETED, Codes
 from contracts.messages.status import ProxyStatus
 from contracts.rejections import Rejection
 from proxy.problems import BY_REJECTION
-from proxy.responses.outcomes import PENDING, Codes
+from proxy.responses.outcomes import PENDING
 
 
 class TransferMetrics:

@@ -5,6 +5,7 @@ transfer, are built when a lookup, a flush or a subscriber to changes first need
 
 A column has one value per transfer, unless its description says otherwise. The transfer at
 *position* n of the columns is the event with the sequence `first_sequence + n`.
+`contracts.messages.batches` calls that position a row, but here a row is a stored record.
 """
 
 from abc import ABC, abstractmethod
@@ -17,13 +18,20 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from contracts.arrays import Mask, Numbers, run_starts, running_sums
+from contracts.arrays import Mask, Numbers, interleaved, run_starts, running_sums, zero_unless
 from contracts.identifiers import IdempotencyKey
 from contracts.memos import PAIR_SEPARATOR
 from contracts.messages.batches import (
+    ACCOUNT_INDEX_DTYPE,
+    ACCOUNT_NUMBER_DTYPE,
+    AMOUNT_DTYPE,
+    CODE_COUNT,
     COMPLETED,
     DEFERRED,
     DUPLICATE,
+    ID_END_DTYPE,
+    NO_ACCOUNT,
+    RECEIVER_DTYPE,
     SENT,
     ReceivedRange,
     Texts,
@@ -49,30 +57,78 @@ from reader.core.fingerprints import (
     records_of,
 )
 from reader.core.row_sizes import BATCH_TRANSFER_BYTES, TERM_BYTES
-from reader.core.rows import HOLDS, NO_ACCOUNT, OUTCOMES, SEARCH_TERMS, RejectionRow, TransferRow
+from reader.core.rows import OUTCOMES, SEARCH_TERMS, RejectionRow, TransferRow, is_statement_key
 from reader.core.search_terms import id_terms, memo_terms
 
-_CODE_COUNT: Final = 256
-"""An outcome code is one byte."""
-_HAS_ROW: Final = ~np.isin(np.arange(_CODE_COUNT), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUMED])
+_HAS_ROW: Final = ~np.isin(np.arange(CODE_COUNT), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUMED])
 """Outcome code → whether that outcome consumes its idempotency key, and so produces a row."""
 _SLICE_ROWS: Final = 32
 """A batch is stored in slices of this many transfers. Those that all moved money become tables."""
 
 # For the estimate of a batch's memory:
 _PADDING_BYTES_MAX: Final = 256
-"""A column pads every memo to the longest. With more padding per row, memos are kept in a list."""
+"""A column pads every memo to the longest. With more padding per row, the memos are ragged."""
 _OBJECT_BYTES: Final = 48
-"""What a memo in a list takes besides its text."""
+"""What a ragged memo takes besides its text."""
 _NUMBERS_BYTES: Final = 48
 """The numbers and masks of one transfer."""
 
-# How `TransferBatch` and `Outcomes` encode their columns:
-_ACCOUNT_INDEX_TYPE: Final = np.dtype("<u4")
-_ACCOUNT_NUMBER_TYPE: Final = np.dtype("<i4")
-_AMOUNT_TYPE: Final = np.dtype("<i8")
-_ID_END_TYPE: Final = np.dtype("<i4")
-_PARTITION_TYPE: Final = np.dtype("<u2")
+_ROW_FIELDS: Final = TransferRow.__struct_fields__
+_COLUMN_NAMES: Final = _ROW_FIELDS[_ROW_FIELDS.index("payer") :]
+"""The fields for which a `Table` needs columns, in order. It supplies the sequence and the time."""
+
+_NamedColumns = dict[str, NDArray[Any]]
+"""Name of a field of `TransferRow` → its column."""
+
+
+class _MemoColumn:
+    """The memos of a frame's transfers, in UTF-8.
+
+    They are normally padded to the longest, as a `Table` needs them. If a few are so long that
+    padding the others would waste memory, the column is *ragged*: each memo is a `bytes` object.
+    """
+
+    def __init__(self, batches: Sequence[TransferBatch], transfer_count: int) -> None:
+        self._transfer_count = transfer_count
+        self.has_memos: Final = any(batch.memos for batch in batches)
+        self.is_ragged = False
+        self.size_bytes = 0
+        """Estimated memory, with that of the memos' search terms."""
+        self._memos: NDArray[Any] = np.empty(0, "S1")
+        """One per transfer, or none unless `has_memos`."""
+        if self.has_memos:
+            self._keep(np.concatenate([_padded_memos(batch) for batch in batches]))
+
+    def _keep(self, padded: Texts) -> None:
+        """Keep the memos padded or ragged, and estimate their memory."""
+        characters = padded.view(np.uint8)
+        text_bytes = int(np.count_nonzero(characters))  # the padding is zeros
+        padding_bytes = padded.nbytes - text_bytes
+        pair_count = int(np.count_nonzero(characters == ord(PAIR_SEPARATOR)))
+        term_bytes = TERM_BYTES * pair_count
+        self.is_ragged = padding_bytes > _PADDING_BYTES_MAX * len(padded)
+        if self.is_ragged:
+            self._memos = padded.astype(object)
+            self.size_bytes = text_bytes + _OBJECT_BYTES * len(padded) + term_bytes
+        else:
+            self._memos = padded
+            self.size_bytes = 2 * padded.nbytes + term_bytes  # twice, because a table copies them
+
+    def for_table(self) -> Texts:
+        """Return the column for a `Table`. It has only empty strings if the memos are ragged."""
+        if self.has_memos and not self.is_ragged:
+            return self._memos
+        return np.zeros(self._transfer_count, "S1")
+
+    def text_at(self, position: int) -> str:
+        """Return one transfer's memo. Requires `has_memos`."""
+        memo: bytes = self._memos[position]
+        return memo.decode()
+
+    def take(self, positions: Numbers) -> list[bytes]:
+        """Return the memos of some transfers. Requires `has_memos`."""
+        memos: list[bytes] = self._memos.take(positions).tolist()
+        return memos
 
 
 class ColumnarRows(ABC):
@@ -93,32 +149,13 @@ class ColumnarRows(ABC):
         """Whether a transfer produces a row."""
         self._is_posted = is_posted
         """Whether a transfer moved money. Each that did has a row."""
-        self._memos: Texts | None = None
-        """The memos as a column. None if no transfer has one, or if they are ragged."""
-        self._ragged_memos: list[bytes] = []
-        """The memos as a list, if a few are much longer than the others. Otherwise empty."""
-
         count = len(has_row)
-        size_bytes = _NUMBERS_BYTES * count
-        size_bytes += sum(len(batch.account_ids) + len(batch.transaction_ids) for batch in batches)
-        if any(batch.memos for batch in batches):
-            memos = np.concatenate([_memos(batch) for batch in batches])
-            size_bytes += self._keep_memos(memos)
+        self._memos = _MemoColumn(batches, count)
+
+        id_bytes = sum(len(batch.account_ids) + len(batch.transaction_ids) for batch in batches)
+        size_bytes = _NUMBERS_BYTES * count + id_bytes + self._memos.size_bytes
         self.size_bytes: Final = max(size_bytes, BATCH_TRANSFER_BYTES * count)
         """Estimated memory: see `reader.core.row_sizes`."""
-
-    def _keep_memos(self, memos: Texts) -> int:
-        """Keep the memos as a column or as a list, and return the bytes that they take."""
-        characters = memos.view(np.uint8)
-        text_bytes = int(np.count_nonzero(characters))  # the padding is zeros
-        padding_bytes = memos.nbytes - text_bytes
-        pair_count = int(np.count_nonzero(characters == ord(PAIR_SEPARATOR)))
-        term_bytes = TERM_BYTES * pair_count
-        if padding_bytes > _PADDING_BYTES_MAX * len(memos):
-            self._ragged_memos = memos.tolist()
-            return text_bytes + _OBJECT_BYTES * len(memos) + term_bytes
-        self._memos = memos
-        return 2 * memos.nbytes + term_bytes  # twice, because `_table` copies the column
 
     # --- lookups ---
 
@@ -138,20 +175,20 @@ class ColumnarRows(ABC):
         """Return the first sequence if the batch was decided after `at_ms`, otherwise None."""
         return self.first_sequence if self._at_ms > at_ms else None
 
-    def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
-        """Return up to `count` sequences under `key` in (after, before), newest first."""
-        if key < HOLDS or key == OUTCOMES:  # the keys below HOLDS are accounts' numbers
+    def sequences(self, index_key: int, after: int, before: int, count: int) -> list[int]:
+        """Return up to `count` sequences under `index_key` in (after, before), newest first."""
+        if is_statement_key(index_key) or index_key == OUTCOMES:
             entries = self._sorted_index
-        elif key >= SEARCH_TERMS:
+        elif index_key >= SEARCH_TERMS:
             entries = self._sorted_search_index
         else:  # a batch has no rows about holds, settings, settlements or totals
             return []
-        low, high = index_range(key, self.first_sequence, after, before)
+        low, high = index_range(index_key, self.first_sequence, after, before)
         return sequences_in(entries, low, high, count, self.first_sequence)
 
     @abstractmethod
     def find_keys(self, wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
-        """Return the sequences of the keys found here. `wanted` maps fingerprints to keys."""
+        """Return the sequences of the idempotency keys found here. `wanted` is by fingerprint."""
 
     @cached_property
     def _sorted_index(self) -> memoryview:
@@ -171,7 +208,7 @@ class ColumnarRows(ABC):
 
         A table has no gaps, and holds only transfers that moved money.
         """
-        if self._ragged_memos:  # `_table` lacks these memos
+        if self._memos.is_ragged:  # `_table` lacks these memos
             positions = np.flatnonzero(self._has_row)
             if len(positions):
                 yield map(self._row, positions.tolist())
@@ -193,7 +230,7 @@ class ColumnarRows(ABC):
 
     @abstractmethod
     def index(self) -> Numbers:
-        """Return the index entries, shape (2, entries): row keys, then their sequences."""
+        """Return the index entries, shape (2, entries): index keys, then their sequences."""
 
     @abstractmethod
     def search_index(self) -> Numbers:
@@ -204,7 +241,7 @@ class ColumnarRows(ABC):
     @property
     def transfers(self) -> Iterator[TransferRow]:
         """Yield the rows of the transfers that moved money."""
-        if self._ragged_memos:
+        if self._memos.is_ragged:  # `_table` lacks these memos
             positions = np.flatnonzero(self._is_posted)
             return map(self._transfer_row, positions.tolist())
         return compress(self._table.rows(TransferRow), self._is_posted.tolist())
@@ -216,25 +253,21 @@ class ColumnarRows(ABC):
     def _transfer_row(self, position: int) -> TransferRow:
         """Return a transfer as a `TransferRow`, whatever its outcome."""
         row = TransferRow(*self._table.row(position))
-        if self._ragged_memos:
-            return replace(row, memo=self._ragged_memos[position].decode())
+        if self._memos.is_ragged:  # `_table` lacks these memos
+            return replace(row, memo=self._memos.text_at(position))
         return row
 
     @cached_property
     def _table(self) -> Table:
         """The fields of a `TransferRow` for every transfer, even for those that moved no money."""
         check_may_block()
-        return Table(self.first_sequence, self._at_ms, self._columns())
-
-    def _memo_column(self) -> Texts:
-        """Return the memos for `_table`: empty strings if there are none, or if they are ragged."""
-        if self._memos is None:
-            return np.zeros(len(self._has_row), "S1")
-        return self._memos
+        columns = self._columns()
+        ordered_columns = [columns[name] for name in _COLUMN_NAMES[: len(columns)]]
+        return Table(self.first_sequence, self._at_ms, ordered_columns)
 
     @abstractmethod
-    def _columns(self) -> Sequence[NDArray[Any]]:
-        """Return the fields of `TransferRow` in order, from `payer` on. Defaults may be omitted."""
+    def _columns(self) -> _NamedColumns:
+        """Return the columns of `_COLUMN_NAMES`. The last ones may be left to their defaults."""
 
 
 class DecidedRows(ColumnarRows):
@@ -259,7 +292,8 @@ class DecidedRows(ColumnarRows):
         self._batch = batch
         self._fingerprints = fingerprints
         self._receivers = decided.outcomes.receivers
-        """The payee's partition for each transfer that was sent. Empty if none was."""
+        """The payee's partition for each transfer that was sent."""
+        self._is_any_sent = bool(self._receivers)
 
         # One value per account of the batch:
         self._account_numbers = account_numbers
@@ -268,7 +302,7 @@ class DecidedRows(ColumnarRows):
         # One value per transfer:
         self._payer_indexes = _payer_indexes(batch)
         self._payee_indexes = _payee_indexes(batch)
-        self._amounts = np.frombuffer(batch.amounts_minor, _AMOUNT_TYPE)
+        self._amounts = np.frombuffer(batch.amounts_minor, AMOUNT_DTYPE)
         self._codes = codes_of(batch, decided.outcomes)
         self._is_completed = self._codes == COMPLETED
         """Whether a transfer debited its payer and credited its payee, both in this partition."""
@@ -303,28 +337,29 @@ class DecidedRows(ColumnarRows):
 
     def _local_postings(self) -> tuple[PostingColumn, PostingColumn]:
         """Return new columns of debits and credits, with 0 for a transfer that is not completed."""
-        amounts = _zero_unless(self._is_completed, self._amounts)
+        amounts = zero_unless(self._is_completed, self._amounts)
         return batch_postings(self._payer_indexes, self._payee_indexes, amounts)
 
     def _balances_after(self) -> tuple[Numbers, Numbers]:
         """Return the payer's and the payee's posted balance after each transfer."""
         debits, credits_ = self._local_postings()
-        payer_changes = debits.posted_minor
-        if self._receivers:
-            sent_amounts = _zero_unless(self._is_sent, self._amounts)
-            payer_changes += outbox_changes(TransferSent, sent_amounts)
+        if self._is_any_sent:
+            sent_amounts = zero_unless(self._is_sent, self._amounts)
+            payer_changes = debits.posted_minor + outbox_changes(TransferSent, sent_amounts)
+        else:
+            payer_changes = debits.posted_minor
 
         # An account may both pay and receive, so put all postings in the order in which a loop
         # would apply them: the first transfer's debit, its credit, the second's debit, and so on.
-        accounts = _interleaved(debits.accounts, credits_.accounts)
-        changes = _interleaved(payer_changes, credits_.posted_minor)
+        accounts = interleaved(debits.accounts, credits_.accounts)
+        changes = interleaved(payer_changes, credits_.posted_minor)
         balances = self._balances_before.take(accounts) + running_sums(accounts, changes)
         return _deinterleaved(balances)
 
     # --- idempotency keys ---
 
     def find_keys(self, wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
-        """Return the sequences of the keys found here. `wanted` maps fingerprints to keys."""
+        """Return the sequences of the idempotency keys found here. `wanted` is by fingerprint."""
         consumed = self._sequence_by_fingerprint
         return {
             key: consumed[fingerprint]
@@ -355,20 +390,20 @@ class DecidedRows(ColumnarRows):
         return records_of(sums, sequences)
 
     def index(self) -> Numbers:
-        """Return the index entries, shape (2, entries): row keys, then their sequences."""
+        """Return the index entries, shape (2, entries): index keys, then their sequences."""
         # A transfer that moved money is in its payer's statement.
         debit_positions = np.flatnonzero(self._is_posted)
-        payer_keys = self._account_numbers[self._payer_indexes[debit_positions]]
+        payer_index_keys = self._account_numbers[self._payer_indexes[debit_positions]]
         # A transfer that completed within this partition is in its payee's statement too.
         credit_positions = np.flatnonzero(self._is_completed)
-        payee_keys = self._account_numbers[self._payee_indexes[credit_positions]]
+        payee_index_keys = self._account_numbers[self._payee_indexes[credit_positions]]
         # Every row, even a rejection, is listed among the partition's outcomes.
         outcome_positions = np.flatnonzero(self._has_row)
-        outcome_keys = np.full(len(outcome_positions), OUTCOMES)
+        outcome_index_keys = np.full(len(outcome_positions), OUTCOMES)
 
-        keys = np.concatenate([payer_keys, payee_keys, outcome_keys])
+        index_keys = np.concatenate([payer_index_keys, payee_index_keys, outcome_index_keys])
         positions = np.concatenate([debit_positions, credit_positions, outcome_positions])
-        return np.stack([keys, self.first_sequence + positions])
+        return np.stack([index_keys, self.first_sequence + positions])
 
     def search_index(self) -> Numbers:
         """Return the index entries of the search terms, in the same shape as `index`."""
@@ -376,13 +411,9 @@ class DecidedRows(ColumnarRows):
         sequences = self.first_sequence + positions
         transaction_ids = _transaction_ids(self._batch).take(positions)
         by_id = id_terms(self._fingerprints, transaction_ids, sequences)
-        if self._ragged_memos:
-            memos = list(compress(self._ragged_memos, self._has_row.tolist()))
-        elif self._memos is not None:
-            memos = self._memos.take(positions).tolist()
-        else:
+        if not self._memos.has_memos:
             return by_id
-        by_memo = memo_terms(self._fingerprints, memos, sequences)
+        by_memo = memo_terms(self._fingerprints, self._memos.take(positions), sequences)
         return np.concatenate([by_id, by_memo], axis=1)
 
     # --- rows ---
@@ -394,31 +425,32 @@ class DecidedRows(ColumnarRows):
         payer_id = self._account_ids[self._payer_indexes[position]]
         payee_id = self._account_ids[self._payee_indexes[position]]
         return RejectionRow(
-            row.sequence,
-            row.at_ms,
-            payer_id.decode(),
-            payee_id.decode(),
-            row.transaction_id,
-            row.memo,
-            row.amount_minor,
-            self._batch.currency,
-            int(self._codes[position]),
-            row.payer_balance_minor,
+            sequence=row.sequence,
+            at_ms=row.at_ms,
+            payer_id=payer_id.decode(),
+            payee_id=payee_id.decode(),
+            transaction_id=row.transaction_id,
+            memo=row.memo,
+            amount_minor=row.amount_minor,
+            currency=self._batch.currency,
+            reason=int(self._codes[position]),
+            balance_minor=row.payer_balance_minor,
         )
 
-    def _columns(self) -> Sequence[NDArray[Any]]:
+    def _columns(self) -> _NamedColumns:
         payer_balances, payee_balances = self._balances_after()
-        columns: list[NDArray[Any]] = [
-            self._account_numbers[self._payer_indexes],
-            self._account_numbers[self._payee_indexes],
-            _transaction_ids(self._batch),
-            self._memo_column(),
-            self._amounts,
-            payer_balances,
-            payee_balances,
-        ]
-        if self._receivers:
-            columns += [self._remote_id_column(), self._receiver_column()]
+        columns: _NamedColumns = {
+            "payer": self._account_numbers[self._payer_indexes],
+            "payee": self._account_numbers[self._payee_indexes],
+            "transaction_id": _transaction_ids(self._batch),
+            "memo": self._memos.for_table(),
+            "amount_minor": self._amounts,
+            "payer_balance_minor": payer_balances,
+            "payee_balance_minor": payee_balances,
+        }
+        if self._is_any_sent:
+            columns["remote_id"] = self._remote_id_column()
+            columns["receiver"] = self._receiver_column()
         return columns
 
     def _remote_id_column(self) -> Texts:
@@ -430,7 +462,7 @@ class DecidedRows(ColumnarRows):
     def _receiver_column(self) -> NDArray[np.int16]:
         """Return each payee's partition, or 0 if the transfer was not sent."""
         receivers = np.zeros(len(self._is_sent), np.int16)
-        receivers[self._is_sent] = np.frombuffer(self._receivers, _PARTITION_TYPE)
+        receivers[self._is_sent] = np.frombuffer(self._receivers, RECEIVER_DTYPE)
         return receivers
 
     @cached_property
@@ -459,7 +491,7 @@ class ReceivedRows(ColumnarRows):
         payees_by_range = [_payee_numbers(part) for part in ranges]
         self._payee_numbers: Numbers = np.concatenate(payees_by_range, dtype=np.int64)
         encoded_amounts = b"".join(batch.amounts_minor for batch in batches)
-        self._amounts = np.frombuffer(encoded_amounts, _AMOUNT_TYPE)
+        self._amounts = np.frombuffer(encoded_amounts, AMOUNT_DTYPE)
         self._balances_before = balances_of(self._payee_numbers, posted_minor)
         """The payee's posted balance before the whole frame."""
 
@@ -475,7 +507,7 @@ class ReceivedRows(ColumnarRows):
 
     def _balances_after(self) -> Numbers:
         """Return the payee's posted balance after each credit."""
-        applied_amounts = _zero_unless(self._is_posted, self._amounts)
+        applied_amounts = zero_unless(self._is_posted, self._amounts)
         changes = outbox_changes(CreditApplied, applied_amounts)
         return self._balances_before + running_sums(self._payee_numbers, changes)
 
@@ -488,32 +520,30 @@ class ReceivedRows(ColumnarRows):
         return NO_RECORDS
 
     def index(self) -> Numbers:
-        """Return the index entries, shape (2, entries): row keys, then their sequences."""
+        """Return the index entries, shape (2, entries): index keys, then their sequences."""
         positions = np.flatnonzero(self._is_posted)
-        payee_keys = self._payee_numbers.take(positions)
-        return np.stack([payee_keys, self.first_sequence + positions])
+        payee_index_keys = self._payee_numbers.take(positions)
+        return np.stack([payee_index_keys, self.first_sequence + positions])
 
     def search_index(self) -> Numbers:
         """Return no entries: only the payer's partition lists a payment."""
         return NO_KEYS
 
-    def _columns(self) -> Sequence[NDArray[Any]]:
+    def _columns(self) -> _NamedColumns:
         # The payers are in other partitions, so a row has their ids, but no number or balance.
         count = len(self._payee_numbers)
-        payer_numbers = np.full(count, NO_ACCOUNT, np.int8)
-        payer_balances = np.zeros(count, np.int8)
-        remote_ids = np.concatenate([_payer_ids(batch) for batch in self._batches])
-        transaction_ids = np.concatenate([_transaction_ids(batch) for batch in self._batches])
-        return [
-            payer_numbers,
-            self._payee_numbers,
-            transaction_ids,
-            self._memo_column(),
-            self._amounts,
-            payer_balances,
-            self._balances_after(),
-            remote_ids,
-        ]
+        payer_ids = [accounts_of(batch).take(_payer_indexes(batch)) for batch in self._batches]
+        transaction_ids = [_transaction_ids(batch) for batch in self._batches]
+        return {
+            "payer": np.full(count, NO_ACCOUNT, np.int8),
+            "payee": self._payee_numbers,
+            "transaction_id": np.concatenate(transaction_ids),
+            "memo": self._memos.for_table(),
+            "amount_minor": self._amounts,
+            "payer_balance_minor": np.zeros(count, np.int8),
+            "payee_balance_minor": self._balances_after(),
+            "remote_id": np.concatenate(payer_ids),
+        }
 
 
 # --- operations on columns ---
@@ -528,29 +558,11 @@ def balances_of(numbers: Numbers, posted_minor: Numbers) -> Numbers:
     if not len(posted_minor):
         return np.zeros(len(numbers), np.int64)
     balances = posted_minor.take(numbers)  # NO_ACCOUNT is -1, and so takes the last balance
-    return _zero_unless(numbers != NO_ACCOUNT, balances)
-
-
-def _zero_unless(is_kept: Mask, values: Numbers) -> Numbers:
-    """Return a copy of the values, with 0 where the mask is false.
-
-    >>> _zero_unless(np.array([True, False, True]), np.array([10, 5, 4])).tolist()
-    [10, 0, 4]
-    """
-    return values * is_kept
-
-
-def _interleaved(first: NDArray[Any], second: NDArray[Any]) -> NDArray[Any]:
-    """Return one column that alternates between the values of two.
-
-    >>> _interleaved(np.array([1, 2, 3]), np.array([10, 20, 30])).tolist()
-    [1, 10, 2, 20, 3, 30]
-    """
-    return np.stack([first, second], axis=1).ravel()
+    return zero_unless(numbers != NO_ACCOUNT, balances)
 
 
 def _deinterleaved(values: Numbers) -> tuple[Numbers, Numbers]:
-    """Undo `_interleaved`. Each column is a contiguous copy.
+    """Undo `interleaved`. Each column is a contiguous copy.
 
     >>> [column.tolist() for column in _deinterleaved(np.array([1, 10, 2, 20, 3, 30]))]
     [[1, 2, 3], [10, 20, 30]]
@@ -579,33 +591,30 @@ def _merged_slices(is_posted: Mask, slice_rows: int) -> list[tuple[int, int]]:
 
 
 def _payer_indexes(batch: TransferBatch) -> NDArray[np.uint32]:
-    return np.frombuffer(batch.payers, _ACCOUNT_INDEX_TYPE)
+    return np.frombuffer(batch.payers, ACCOUNT_INDEX_DTYPE)
 
 
 def _payee_indexes(batch: TransferBatch) -> NDArray[np.uint32]:
-    return np.frombuffer(batch.payees, _ACCOUNT_INDEX_TYPE)
-
-
-def _payer_ids(batch: TransferBatch) -> Texts:
-    return accounts_of(batch).take(_payer_indexes(batch))
+    return np.frombuffer(batch.payees, ACCOUNT_INDEX_DTYPE)
 
 
 def _payee_numbers(received: ReceivedRange) -> NDArray[np.int32]:
-    account_numbers = np.frombuffer(received.outcomes.accounts, _ACCOUNT_NUMBER_TYPE)
+    account_numbers = np.frombuffer(received.outcomes.accounts, ACCOUNT_NUMBER_DTYPE)
     return account_numbers.take(_payee_indexes(received.transfers))
 
 
 def _transaction_ids(batch: TransferBatch) -> Texts:
-    ends = np.frombuffer(batch.id_ends, _ID_END_TYPE)
+    # Viewing the ends as signed keeps the lengths at 32 bits, like the zero that is prepended.
+    ends = np.frombuffer(batch.id_ends, ID_END_DTYPE).view("<i4")
     lengths = np.diff(ends, prepend=np.int32(0))
     return texts_in(batch.transaction_ids.encode(), lengths)
 
 
-def _memos(batch: TransferBatch) -> Texts:
+def _padded_memos(batch: TransferBatch) -> Texts:
     memos, _lengths = memos_of(batch)
     return memos
 
 
 def _without_memos(batch: TransferBatch) -> TransferBatch:
-    """Drop the memos. `ColumnarRows` keeps them as a column, in a quarter of the memory."""
+    """Drop the memos. `_MemoColumn` keeps them, in a quarter of the memory."""
     return replace(batch, memos=())

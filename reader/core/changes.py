@@ -9,10 +9,11 @@ from typing import Final
 
 from contracts.accounts import Accounts
 from contracts.coordination import Step
+from contracts.messages.batches import NO_ACCOUNT
 from contracts.messages.changes import Change, Direction, Kind
 from contracts.messages.queries import Entry, HoldStatus
 from contracts.postings import TO_PAYEE, TO_PAYER
-from reader.core.rows import NO_ACCOUNT, EntryRow, Hold, Line, LinesRow, StepRow, TransferRow
+from reader.core.rows import EntryRow, Hold, Line, LinesRow, StepRow, TransferRow
 
 _DEBIT: Final = Direction.DEBIT
 _CREDIT: Final = Direction.CREDIT

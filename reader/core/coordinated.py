@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from contracts.accounts import Accounts
 from contracts.coordination import CREDIT_STEPS, Coordination
 from contracts.identifiers import IdempotencyKey
+from contracts.messages.batches import NO_ACCOUNT
 from contracts.messages.events import (
     StepRejected,
     StepTaken,
@@ -26,7 +27,6 @@ from reader.core.context import Applier, Context, WaitingRequests
 from reader.core.memtable import Memtable
 from reader.core.rows import (
     HOLDS,
-    NO_ACCOUNT,
     OUTCOMES,
     State,
     StepKind,

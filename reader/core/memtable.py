@@ -65,7 +65,7 @@ class EventRows:
         """The rows' sequences, extended by `rows_at`. They are faster to search than the rows."""
         self._terms = _TermIndex(0, np.empty(0, np.int64))
         self.sequences_of: defaultdict[int, list[int]] = defaultdict(list)
-        """Row key → sequences of its rows, ascending."""
+        """Index key → sequences of its rows, ascending."""
         self.sequence_by_key: dict[IdempotencyKey, int] = {}
         """Idempotency key of an outcome or a credit step → its sequence."""
 
@@ -152,7 +152,7 @@ class EventRows:
         return records_of(self._fingerprints.of_keys(keys), sequences)
 
     def index(self) -> Numbers:
-        """Return the index entries, shape (2, entries): row keys, then their sequences."""
+        """Return the index entries, shape (2, entries): index keys, then their sequences."""
         return _flattened(self.sequences_of)
 
     def search_index(self, pause: Callable[[], object]) -> Numbers:

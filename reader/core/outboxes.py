@@ -18,7 +18,7 @@ import numpy as np
 from contracts.accounts import Accounts
 from contracts.arrays import Numbers
 from contracts.coordination import Coordination
-from contracts.messages.batches import COMPLETED, sent_ranges
+from contracts.messages.batches import COMPLETED, NO_ACCOUNT, sent_ranges
 from contracts.messages.events import (
     CreditApplied,
     CreditRejected,
@@ -35,7 +35,6 @@ from reader.core.changes import changes_of
 from reader.core.context import Applier, Context, Results, ignore
 from reader.core.memtable import Memtable
 from reader.core.rows import (
-    NO_ACCOUNT,
     OUTCOMES,
     SETTLEMENTS,
     OutboxState,

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from contracts.assets import Asset
 from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
+from contracts.messages.batches import NO_ACCOUNT
 from contracts.messages.changes import Direction, EntryTerms, Kind, entry_terms
 from contracts.messages.commands import NO_LIMITS, Limits, LinkedTransfer, Terms
 from contracts.messages.queries import HoldStatus, Pair
@@ -26,7 +27,7 @@ from reader.core.lineage import Cursor, Lineage
 BEFORE_ANY_TIME: Final = -1
 """Stands in for the newest event's timestamp while there are no events."""
 
-# Row keys. The index maps each key to the sequences of its rows, and a row may have several keys.
+# Index keys. The index maps each key to the sequences of its rows, and a row may have several keys.
 # The rows of an account's statement have the account's number as their key. Each other kind of key
 # has a range of its own, which begins at one of these constants.
 HOLDS: Final = 1 << 28
@@ -44,8 +45,10 @@ TOTALS: Final = OUTCOMES + (1 << 16)
 SEARCH_TERMS: Final = 1 << 30
 """Plus a fingerprint: the rows under OUTCOMES that have a term of `reader.core.search_terms`."""
 
-NO_ACCOUNT: Final = -1
-"""Number of an account that is in another partition, or was never opened."""
+
+def is_statement_key(index_key: int) -> bool:
+    """Return whether an index key is an account's number, under which its statement is indexed."""
+    return index_key < HOLDS
 
 
 class TimestampRow(Row, frozen=True, tag=1):

@@ -1,4 +1,4 @@
-"""Search terms: the row keys under which a payment is found by its id, reference or metadata.
+"""Search terms: the index keys under which a payment is found by its id, reference or metadata.
 
 They make the index of a segment an inverted index. A term is a 30-bit keyed fingerprint, so a
 caller can't force collisions, but chance does cause some: every hit is checked against its row.
@@ -118,7 +118,7 @@ def _terms_of_ids(fingerprints: KeyFingerprints, ids: Texts) -> Numbers:
 
 
 def _terms(sums: NDArray[np.uint64]) -> Numbers:
-    """Return the row key for each sum: SEARCH_TERMS plus the sum's upper bits.
+    """Return the index key for each sum: SEARCH_TERMS plus the sum's upper bits.
 
     The upper bits of a multilinear hash are the strong ones.
 

@@ -17,7 +17,9 @@ from msgspec.structs import replace
 from contracts.arrays import Numbers
 from contracts.cursors import EventCursor
 from contracts.limits import AMOUNT_MINOR_MAX, PAGE_ENTRIES_MAX
+from contracts.messages.batches import NO_ACCOUNT
 from contracts.messages.queries import (
+    FUNDS_DTYPE,
     AccountQuery,
     AccountResponse,
     AccountsQuery,
@@ -38,7 +40,7 @@ from contracts.totals import encode_totals
 from reader.core.changes import entries_of
 from reader.core.directory import Account
 from reader.core.projection import Projection
-from reader.core.rows import HOLDS, NO_ACCOUNT, EntryRow, size_in_rows
+from reader.core.rows import HOLDS, EntryRow, size_in_rows
 from reader.queries.history import History
 from reader.queries.lookups import FILTERED_ROWS_MAX, LOOKUP_ROWS_MAX, Lookup, Scan
 
@@ -47,9 +49,6 @@ _REWIND_SEARCHES: Final = 2
 
 _MISSING_HEADROOM_MINOR: Final = 2**62
 """The headroom of an account that is missing or not visible: see `FundsResponse`."""
-
-_FUNDS_TYPE: Final = np.dtype("<i8")
-"""How a `FundsResponse` encodes amounts."""
 
 
 class AccountQueryHandler:
@@ -165,9 +164,9 @@ class AccountQueryHandler:
         is_visible[visible] = True
 
         # Start with the values for a missing account, and fill in those of the visible ones.
-        available = np.zeros(count, _FUNDS_TYPE)
-        headroom = np.full(count, _MISSING_HEADROOM_MINOR, _FUNDS_TYPE)
-        allowance = np.full(count, AMOUNT_MINOR_MAX, _FUNDS_TYPE)
+        available = np.zeros(count, FUNDS_DTYPE)
+        headroom = np.full(count, _MISSING_HEADROOM_MINOR, FUNDS_DTYPE)
+        allowance = np.full(count, AMOUNT_MINOR_MAX, FUNDS_DTYPE)
         available[visible], headroom[visible] = accounts.funds_and_headroom(numbers[visible])
 
         if accounts.current_limits:

@@ -3,9 +3,9 @@
 Each lookup searches the memtable first and the segments second. Rows only ever move in that
 direction, so a lookup from any thread misses none.
 
-Most lookups take two steps: they ask the index for the sequences under a row key (see
+Most lookups take two steps: they ask the index for the sequences under a key (see
 `reader.core.rows`), and then read the rows with those sequences. An `account` is an account's
-number, which is also the row key of its statement.
+number, which is also the index key of its statement.
 """
 
 from bisect import bisect_left
@@ -447,7 +447,7 @@ def store(
     Rows of single events are slow to process, so `pause` is called between slices of them.
     """
     rows: list[Rows] = []
-    entries = [NO_KEYS]  # blocks of index entries, each of shape (2, n): row keys, then sequences
+    entries = [NO_KEYS]  # blocks of entries, each of shape (2, n): index keys, then sequences
     for part in parts:
         if isinstance(part, EventRows):
             rows.append(part.stored_rows(pause))

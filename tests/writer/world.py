@@ -11,7 +11,7 @@ from contracts.chain import Chained
 from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import OUTBOX_TRANSFERS_MAX, STEP_RESPONSE_TICKS_MAX
-from contracts.messages.batches import indexes_in
+from contracts.messages.batches import rows_in
 from contracts.messages.commands import (
     AccountStatus,
     ChangeAccount,
@@ -123,7 +123,7 @@ class Cores:
         assert decision is not None, "no account is locked"
         assert decision.data is not None, "every batch gets a result"
         events = self._written(partition, decision)
-        indexes = indexes_in(DECIDED_BATCH.decode(decision.data).outcomes.stored)
+        indexes = rows_in(DECIDED_BATCH.decode(decision.data).outcomes.stored)
         if not len(indexes):
             return events
         stored_events = dict(zip(indexes.tolist(), events, strict=False))

@@ -12,14 +12,7 @@ A batch never waits. Where the ordinary rules would make a transfer wait for a s
 transfer is DEFERRED. So is every later transfer whose outcome may depend on it, and any whose key
 is in flight. The proxy resends deferred transfers, perhaps many times, so the journal omits them.
 
-Three kinds of integer occur here:
-
-    row      a transfer's position in the batch. Arrays "per transfer" are indexed by row.
-    index    an account's position in the batch. Arrays "per account" are indexed by it.
-    number   an account's position in the partition, under which its balance is kept.
-
-The columns `payers` and `payees` hold indexes. So if `is_remote` is a mask per account,
-`is_remote[payees]` is a mask per transfer, which says whether its payee is remote.
+`contracts.messages.batches` explains a transfer's *row*, and an account's *index* and *number*.
 """
 
 from collections.abc import Iterator
@@ -30,13 +23,20 @@ from msgspec import Struct
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from contracts.arrays import Mask, Numbers, distinct
+from contracts.arrays import Mask, Numbers, distinct, repeats
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.batches import (
+    ACCOUNT_NUMBER_DTYPE,
+    CODE_COUNT,
     COMPLETED,
     DEFERRED,
     DUPLICATE,
+    NO_ACCOUNT,
+    OFFSET_DTYPE,
+    RECEIVER_DTYPE,
     SENT,
+    SEQUENCE_DTYPE,
+    Codes,
     Columns,
     Outcomes,
     SentRange,
@@ -62,24 +62,12 @@ from writer.core.outbox.outbox import Range
 from writer.core.partition import Partition
 from writer.core.rules import caller_name
 
-Codes = NDArray[np.uint8]
-"""Outcome codes: COMPLETED (which is 0), SENT, DEFERRED, DUPLICATE or a `Rejection` value."""
-
-NO_NUMBER: Final = -1
-"""Stands for the number of an account that was never opened, or is in another partition."""
-
-# How the columns of `Outcomes` are encoded in the journal.
-NUMBER_DTYPE: Final = "<i4"
-_PARTITION_DTYPE: Final = "<u2"
-_SEQUENCE_DTYPE: Final = "<i8"
-_OFFSET_DTYPE: Final = "<i8"
-
 _SEND: Final = OUTBOX_MOVES[TransferSent]
 
 _INDEXED_PER_BATCH: Final = 65_536
 """Accounts added to `account_table` per batch. After a restart, millions may be waiting."""
 
-_ALL_CODES: Final = np.arange(256)
+_ALL_CODES: Final = np.arange(CODE_COUNT)
 _HAS_RECORD: Final = ~np.isin(_ALL_CODES, [DUPLICATE, DEFERRED, SENT, *KEY_NOT_CONSUMED])
 """By outcome code, whether it is the final outcome of a new idempotency key."""
 
@@ -90,7 +78,7 @@ class Batch(NamedTuple):
     transfers: TransferBatch
     columns: Columns
     numbers: Numbers
-    """Per account, its number or NO_NUMBER."""
+    """Per account, its number or NO_ACCOUNT."""
     homes: Numbers
     """Per account, its partition. Empty in a replay."""
     records: Records
@@ -172,14 +160,14 @@ def _resolve(
     """Return `Batch.numbers` and `Batch.homes` for the accounts of a batch."""
     numbers = partition.account_table.find(account_fingerprints)
     homes = np.full(len(numbers), partition.number)
-    missed = np.flatnonzero(numbers == NO_NUMBER)
+    missed = np.flatnonzero(numbers == NO_ACCOUNT)
     if len(missed):
         homes[missed] = partition.slots.partitions_of(account_ids[missed])
         # The table may lack this partition's newest accounts, so look those up by id.
         missed_here = missed[homes[missed] == partition.number]
         numbers_by_id = partition.accounts.numbers
         for index in missed_here.tolist():
-            numbers[index] = numbers_by_id.get(account_ids[index].decode(), NO_NUMBER)
+            numbers[index] = numbers_by_id.get(account_ids[index].decode(), NO_ACCOUNT)
     return numbers, homes
 
 
@@ -310,7 +298,7 @@ def _are_safe_in_any_order(partition: Partition, batch: Batch) -> Mask:
     paid_minor = -net_changes([debits], account_count)
     received_minor = net_changes([credits_], account_count)
 
-    local = np.flatnonzero(batch.numbers != NO_NUMBER)
+    local = np.flatnonzero(batch.numbers != NO_ACCOUNT)
     is_safe[local] = partition.layer.checks.certainly_fine(
         batch.numbers[local],
         batch.transfers.currency,
@@ -344,7 +332,7 @@ def _post(partition: Partition, batch: Batch, *, is_completed: Mask, is_sent: Ma
         )
 
 
-class _Original(Struct, frozen=True, gc=False):
+class _FirstUse(Struct, frozen=True, gc=False):
     """The first transfer in a batch that has a certain new idempotency key."""
 
     row: int
@@ -379,7 +367,7 @@ class _OneByOne:
         """Per transfer, the sequence of its event if this object defers no earlier transfer."""
         self._deferred_count = 0
         """The transfers that this object has deferred. Each lowers the later sequences by one."""
-        self._originals: dict[bytes, _Original] = {}
+        self._first_uses: dict[bytes, _FirstUse] = {}
         """By key fingerprint."""
         self._uncertain: set[int] = set()
         """Indexes of the accounts whose balances depend on a deferred transfer."""
@@ -387,15 +375,15 @@ class _OneByOne:
     def decide(self, row: int, command: Transfer) -> None:
         """Decide the transfer in a row, and post it if it is accepted."""
         key = self._keys[row]
-        original = self._originals.get(key)
-        if original is None:
+        first_use = self._first_uses.get(key)
+        if first_use is None:
             sequence = self._sequences.item(row) - self._deferred_count
             # A debit that lacks funds will wait for its payer's debits up to the previous event.
             self._partition.layer.reservations.shortfalls.sequence = sequence - 1
             code = self._decide_new(row, command)
-            self._originals[key] = _Original(row, sequence, code)
+            self._first_uses[key] = _FirstUse(row, sequence, code)
         else:
-            code = self._decide_repeated_key(row, original)
+            code = self._decide_repeated_key(row, first_use)
         self._verdicts.codes[row] = code
         if code == DEFERRED:
             self._deferred_count += 1
@@ -435,17 +423,17 @@ class _OneByOne:
         layer.accounts.post_transfer(payer_number, batch.numbers.item(payee), amount_minor)
         return COMPLETED
 
-    def _decide_repeated_key(self, row: int, original: _Original) -> int:
+    def _decide_repeated_key(self, row: int, first_use: _FirstUse) -> int:
         """Return the code of a transfer whose key occurred earlier in the batch."""
-        if original.code == DEFERRED:
+        if first_use.code == DEFERRED:
             return DEFERRED
         contents = self._batch.records["content"]
-        if contents[original.row] != contents[row]:
+        if contents[first_use.row] != contents[row]:
             return Rejection.IDEMPOTENCY_CONFLICT
-        if original.code == SENT:  # the original has no outcome until it is settled
+        if first_use.code == SENT:  # the first use has no outcome until it is settled
             return DEFERRED
-        self._verdicts.first_sequences[row] = original.sequence
-        self._verdicts.first_codes[row] = original.code
+        self._verdicts.first_sequences[row] = first_use.sequence
+        self._verdicts.first_codes[row] = first_use.code
         return DUPLICATE
 
     def _defer(self, payer: int, payee: int) -> int:
@@ -499,11 +487,11 @@ def _conclude(
 
     outcomes = Outcomes(
         codes=encoded_codes(stored_codes),
-        first_sequences=first_sequences.astype(_SEQUENCE_DTYPE).tobytes(),
+        first_sequences=first_sequences.astype(SEQUENCE_DTYPE).tobytes(),
         first_codes=first_codes.tobytes(),
-        accounts=stored.numbers.astype(NUMBER_DTYPE).tobytes(),
-        receivers=sent_to.astype(_PARTITION_DTYPE).tobytes(),
-        first_offsets=np.array(first_offsets, _OFFSET_DTYPE).tobytes(),
+        accounts=stored.numbers.astype(ACCOUNT_NUMBER_DTYPE).tobytes(),
+        receivers=sent_to.astype(RECEIVER_DTYPE).tobytes(),
+        first_offsets=np.array(first_offsets, OFFSET_DTYPE).tobytes(),
         stored=stored_bitmap,
     )
     # The outboxes get the transfers as they are journaled, so that a replay has the same state.
@@ -595,12 +583,12 @@ def lists_an_account_twice(numbers: Numbers) -> bool:
 
     Sums by index would then understate what the account pays and receives.
 
-    >>> lists_an_account_twice(np.array([7, NO_NUMBER, NO_NUMBER]))
+    >>> lists_an_account_twice(np.array([7, NO_ACCOUNT, NO_ACCOUNT]))
     False
     >>> lists_an_account_twice(np.array([7, 3, 7]))
     True
     """
-    return len(_repeated(numbers[numbers != NO_NUMBER])) > 0
+    return len(repeats(numbers[numbers != NO_ACCOUNT])) > 0
 
 
 def may_overflow(amounts_minor: Numbers) -> bool:
@@ -621,25 +609,13 @@ def encoded_codes(codes: Codes) -> bytes:
     return codes.tobytes() if codes.any() else b""
 
 
-def _repeated(values: NDArray[np.integer]) -> NDArray[np.integer]:
-    """Return each value once for every time that it recurs.
-
-    >>> _repeated(np.array([7, 3, 7])).tolist()
-    [7]
-    """
-    ordered = np.sort(values)
-    equals_previous = ordered[1:] == ordered[:-1]
-    repeated: NDArray[np.integer] = ordered[1:][equals_previous]
-    return repeated
-
-
 def _occur_once(values: NDArray[np.integer]) -> Mask:
     """Return, per row, whether no other row has the same value.
 
     >>> _occur_once(np.array([7, 3, 7])).tolist()
     [False, True, False]
     """
-    repeated = _repeated(values)
+    repeated = repeats(values)
     if len(repeated) == 0:
         return np.ones(len(values), np.bool_)
     return np.isin(values, repeated, invert=True)

@@ -14,7 +14,12 @@ import numpy as np
 
 from contracts.arrays import Mask, Numbers, distinct, sums_by_account
 from contracts.messages.batches import (
+    ACCOUNT_INDEX_DTYPE,
+    ACCOUNT_NUMBER_DTYPE,
+    AMOUNT_DTYPE,
     COMPLETED,
+    NO_ACCOUNT,
+    Codes,
     Columns,
     Outcomes,
     ReceivedRange,
@@ -27,21 +32,10 @@ from contracts.messages.frames import ReceivedBatch
 from contracts.messages.steps import CreditRange
 from contracts.postings import OUTBOX_MOVES
 from contracts.rejections import Rejection
-from writer.core.batches import (
-    NO_NUMBER,
-    NUMBER_DTYPE,
-    Codes,
-    encoded_codes,
-    lists_an_account_twice,
-    may_overflow,
-)
+from writer.core.batches import encoded_codes, lists_an_account_twice, may_overflow
 from writer.core.partition import Partition
 
 _RECEIVE: Final = OUTBOX_MOVES[CreditApplied]
-
-# How the columns of a `TransferBatch` are encoded.
-_INDEX_DTYPE: Final = "<u4"
-_AMOUNT_DTYPE: Final = "<i8"
 
 
 def receive(partition: Partition, credits_: CreditRange, columns: Columns) -> ReceivedRange | None:
@@ -73,7 +67,9 @@ def receive(partition: Partition, credits_: CreditRange, columns: Columns) -> Re
             else:
                 codes[row] = reason
 
-    outcomes = Outcomes(codes=encoded_codes(codes), accounts=numbers.astype(NUMBER_DTYPE).tobytes())
+    outcomes = Outcomes(
+        codes=encoded_codes(codes), accounts=numbers.astype(ACCOUNT_NUMBER_DTYPE).tobytes()
+    )
     received = ReceivedRange(credits_.sender, credits_.first_offset, transfers, outcomes)
     _advance_inbox(partition, received, codes)
     return received
@@ -85,8 +81,8 @@ def replay(partition: Partition, frame: ReceivedBatch) -> None:
         transfers = received.transfers
         numbers = numbers_of(received.outcomes)  # per account
         codes = codes_of(transfers, received.outcomes)
-        payees = np.frombuffer(transfers.payees, _INDEX_DTYPE)
-        amounts_minor = np.frombuffer(transfers.amounts_minor, _AMOUNT_DTYPE)
+        payees = np.frombuffer(transfers.payees, ACCOUNT_INDEX_DTYPE)
+        amounts_minor = np.frombuffer(transfers.amounts_minor, AMOUNT_DTYPE)
 
         is_applied = codes == COMPLETED
         credited_payees = numbers[payees[is_applied]]
@@ -95,13 +91,13 @@ def replay(partition: Partition, frame: ReceivedBatch) -> None:
 
 
 def _payee_numbers(partition: Partition, columns: Columns) -> Numbers:
-    """Return, per account, its number if it is a payee that was opened here, else NO_NUMBER."""
+    """Return, per account, its number if it is a payee that was opened here, else NO_ACCOUNT."""
     numbers_by_id = partition.accounts.numbers
     payee_indexes = distinct(columns.payees)
     payee_ids = columns.account_ids[payee_indexes].tolist()
-    numbers = np.full(len(columns.account_ids), NO_NUMBER)
+    numbers = np.full(len(columns.account_ids), NO_ACCOUNT)
     numbers[payee_indexes] = [
-        numbers_by_id.get(payee_id.decode(), NO_NUMBER) for payee_id in payee_ids
+        numbers_by_id.get(payee_id.decode(), NO_ACCOUNT) for payee_id in payee_ids
     ]
     return numbers
 
@@ -114,7 +110,7 @@ def _can_receive_all(
     if may_overflow(columns.amounts_minor) or lists_an_account_twice(numbers):
         return is_safe  # the sums below would be wrong
     received_minor = sums_by_account(columns.payees, columns.amounts_minor, len(numbers))
-    local = np.flatnonzero(numbers != NO_NUMBER)
+    local = np.flatnonzero(numbers != NO_ACCOUNT)
     is_safe[local] = partition.layer.checks.certainly_fine(
         numbers[local],
         currency,

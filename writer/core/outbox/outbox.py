@@ -29,7 +29,7 @@ from msgspec import Struct, msgpack
 from contracts.arrays import Numbers
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import OUTBOX_BYTES_MAX, OUTBOX_TRANSFERS_MAX, RESEND_TICKS
-from contracts.messages.batches import TransferBatch, columns_of, commands_of
+from contracts.messages.batches import AMOUNT_DTYPE, TransferBatch, columns_of, commands_of
 from contracts.messages.commands import Transfer
 from contracts.messages.events import Event, OutboxSettled, TransferReturned, TransferSent
 from contracts.messages.steps import Acknowledgement, Credit, CreditRange, Probe, Resend
@@ -50,8 +50,6 @@ _ROW_BYTES: Final = 128
 """What a single transfer counts towards OUTBOX_BYTES_MAX, besides its memo."""
 _CHUNK_ENTRIES: Final = 1_024
 """Entries per chunk of a snapshot."""
-_AMOUNT_DTYPE: Final = "<i8"
-"""How a `TransferBatch` encodes its amounts."""
 
 
 class _Row(Struct, frozen=True, array_like=True, gc=False, tag=0):
@@ -134,7 +132,7 @@ class Range(Struct, frozen=True, array_like=True, tag=1):
     @property
     def amounts_minor(self) -> Numbers:
         """The amounts of its transfers as an array."""
-        return np.frombuffer(self.transfers.amounts_minor, _AMOUNT_DTYPE)
+        return np.frombuffer(self.transfers.amounts_minor, AMOUNT_DTYPE)
 
     def in_flight(self, fingerprint: bytes) -> InFlight:
         """Return the state of the key of one of its transfers."""
