@@ -1,13 +1,16 @@
 """Run the long checks of a release, and write their results to docs/release-checks.md.
 
 Without arguments, run every check that has not passed for this version, so that a second run
-resumes the first. Named checks run even if they have passed. A failure doesn't stop the others.
+resumes the first. Named checks run even if they have passed. A failure doesn't stop the others,
+and its output and the services' logs are kept in a folder that no later run overwrites.
 Exits with 0 if every selected check has passed.
 """
 
 import argparse
 import json
 import re
+import shlex
+import shutil
 import subprocess
 import sys
 import time
@@ -48,6 +51,7 @@ CHECKS: Final = {
     "availability": Check("make availability"),
     "liveness": Check("make liveness"),
     "stale-reads": Check("make stale-reads"),
+    "soak-control": Check('make chaos OPTIONS="--minutes 15 --faults"'),
     "soak": Check("make chaos", quoted_lines=57),
     "kubernetes": Check("make k8s", quoted_lines=19),
     "cost": Check("make cost", quoted_lines=18),
@@ -77,14 +81,27 @@ def _run(name: str) -> None:
     print(f"{name}: running, with its output in {log}", flush=True)
     result = Result("**unfinished**", _commit(), f"{datetime.now(UTC):%Y-%m-%d}")
     began_s = time.monotonic()
+    began_unix_s = time.time()
     with log.open("w") as output:
         _record(name, result)  # stands if this process is killed
-        command = CHECKS[name].command.split()
+        command = shlex.split(CHECKS[name].command)
         run = subprocess.run(command, stdout=output, stderr=subprocess.STDOUT, check=False)
     outcome = "passed" if run.returncode == 0 else "**failed**"
     minutes = (time.monotonic() - began_s) / 60
     _record(name, result._replace(outcome=outcome, minutes=f"{minutes:.1f}"))
     print(f"{name}: {outcome.strip('*')}", flush=True)
+    if run.returncode != 0:
+        _keep_evidence(name, log, began_unix_s)
+
+
+def _keep_evidence(name: str, log: Path, began_unix_s: float) -> None:
+    """Copy a failed check's output, and the reports and the services' logs that it wrote."""
+    folder = FOLDER / f"{name}-failed-{datetime.now(UTC):%Y%m%d-%H%M%S}"
+    folder.mkdir()
+    reports = [path for path in Path().glob("*-report.*") if path.stat().st_mtime >= began_unix_s]
+    for path in (log, *reports):
+        shutil.copy(path, folder)
+    print(f"{name}: its logs are in {folder}", flush=True)
 
 
 def _commit() -> str:
