@@ -4,6 +4,7 @@ It reports bad seconds as `make availability` defines them, each process's memor
 lag. During each fault, further clients use all commit protocols, abandon transfers and race for
 holds; their responses must fit one order. At the end, the books must be exact, the servers'
 journals identical, a rebuilt read model must agree, and the cluster and its backup must verify.
+Some faults begin while another host is down, and the wallet must recover without that host.
 A failed step is reported at once and fails the run, but the run continues.
 """
 
@@ -19,7 +20,7 @@ import sys
 import time
 import traceback
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import cycle
 from pathlib import Path
@@ -40,7 +41,7 @@ from tests.e2e.clients.audit import check_load, check_order
 from tests.e2e.clients.costs import terminal
 from tests.e2e.clients.load import Load, PacedBank, connected, loaded
 from tests.e2e.cluster import gateway, missing_for_docker
-from tests.e2e.faults import KINDS, RUN_S_MAX, fill_disk, inflict, random_pair, together
+from tests.e2e.faults import KINDS, RUN_S_MAX, Fault, fill_disk, inflict, random_pair, together
 from tests.e2e.journals import assert_all_whole_and_equal
 from tests.polling import until
 from tests.s3.seaweed import running_seaweed
@@ -55,6 +56,22 @@ FAULTS: Final = (
     "full-disk",
     "random-pair",
 )
+MAY_OVERLAP: Final = frozenset(
+    {
+        "kill-services",
+        "pause-services",
+        "kill-nats",
+        "power-loss",
+        "stall-disk",
+        "slow-disk",
+        "starve-nats",
+        "stall-all-disks",
+        "kill-backup",
+        "pause-backup",
+        "pause-bucket",
+    }
+)
+"""Every second one of these begins while another host is down. The rest need all containers."""
 SAMPLE_S: Final = 10.0
 AFTER_S: Final = 10.0
 """A fault lasts for an election timeout after all services are ready again."""
@@ -88,6 +105,7 @@ class Run:
         self._samples: list[Sample] = []
         self._stored = Counter[str]()
         self._verdicts: list[str] = []
+        self._overlaps = cycle((True, False))
         self.failures: list[str] = []
 
     @property
@@ -180,16 +198,28 @@ class Run:
 
     async def _inject(self, episode: Episode, load: Load) -> None:
         """Inject a fault, add its victims to its name, and return once it has ended."""
-        hosts = self._hosts
         fault = episode.fault
-        lasting_s = self._arguments.seconds
         host = self._rng.choice(HOSTS[:2])  # the third has only a NATS server
         pair = random_pair(self._rng)
         if fault == "random-pair":
             episode.fault = together(pair)
         elif fault in HOST_FAULTS and fault not in ("roll-nats", "stall-all-disks"):
             episode.fault = f"{fault} on host {host}"
-        self._say(f"{episode.fault} begins")
+        with ExitStack() as outage:
+            if fault in MAY_OVERLAP and next(self._overlaps):
+                other = self._rng.choice([each for each in HOSTS if each != host])
+                episode.fault += f", while host {other} is down"
+                self._say(f"host {other} loses power")
+                await asyncio.to_thread(outage.enter_context, self._hosts.powered_off(other))
+                await load.settle()
+            self._say(f"{episode.fault} begins")
+            await self._hold_fault(fault, host, pair, load)
+            await load.settle()
+            await asyncio.to_thread(outage.close)
+
+    async def _hold_fault(self, fault: str, host: int, pair: Sequence[Fault], load: Load) -> None:
+        hosts = self._hosts
+        lasting_s = self._arguments.seconds
         match fault:
             case "kill-backup":
                 await asyncio.to_thread(hosts.stop_hard, "backup")
@@ -337,7 +367,7 @@ def _arguments() -> argparse.Namespace:
     add("--rate", type=int, default=100, help="requests of the mix per second")
     add("--every", type=float, default=300, help="seconds from one fault to the next")
     add("--seconds", type=float, default=30, help="how long a fault is held")
-    add("--faults", nargs="+", choices=FAULTS, default=FAULTS)
+    add("--faults", nargs="*", choices=FAULTS, default=FAULTS, help="name none for a control run")
     add("--seed", type=int, default=secrets.randbelow(10**6))
     add("--snapshot-events", type=int, default=10_000, help="a tenth of the wallet's default")
     add(
