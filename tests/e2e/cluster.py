@@ -379,10 +379,10 @@ class Cluster:
         lines = self.logs_since(self._checked_unix_s).splitlines()
         self._quarantines |= {line: None for line in lines if QUARANTINED in line}
 
-    def verify(self, checkpoint: str = "") -> None:
+    def verify(self, checkpoint: str = "", writer: str = "writer-1") -> None:
         """Run `ewallet verify` in a writer's container, and fail unless it exits with 0."""
         options = ["--checkpoint", "/dev/stdin"] if checkpoint else []
-        command = ("docker", "compose", "exec", "-T", "writer-1", "ewallet", "verify", *options)
+        command = ("docker", "compose", "exec", "-T", writer, "ewallet", "verify", *options)
         self._run(*command, stdin=checkpoint, timeout_s=START_S_MAX)
 
     def backup_secret(self) -> str:

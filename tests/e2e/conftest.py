@@ -108,6 +108,12 @@ async def session(
         await asyncio.to_thread(cluster.verify)
 
 
+@pytest.fixture
+def reported_costs(pytestconfig: pytest.Config) -> list[tuple[str, Cost]]:
+    """Return the rows of the final table, to which a test with a cluster of its own may add."""
+    return pytestconfig.stash.setdefault(_COSTS, [])
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run a test with a cluster of its own before the shared one starts and competes for CPU."""

@@ -4,21 +4,16 @@ import asyncio
 import secrets
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Final
 
 import pytest
 
 from contracts.versions import RELEASE
+from tests.e2e.availability.hosts import services_on
+from tests.e2e.availability.schedule import ScheduledBank, loaded_on_schedule
 from tests.e2e.clients.audit import check
-from tests.e2e.clients.load import (
-    CLIENTS,
-    LATENCY,
-    STOPPED,
-    UNREACHABLE,
-    Load,
-    PacedBank,
-    connected,
-    loaded,
-)
+from tests.e2e.clients.costs import Cost
+from tests.e2e.clients.load import LATENCY, STOPPED, UNREACHABLE, Load, connected
 from tests.e2e.cluster import (
     TAG,
     WORKING_TREE,
@@ -27,12 +22,16 @@ from tests.e2e.cluster import (
     missing_for_docker,
 )
 from tests.e2e.faults import RUN_S_MAX
+from tests.e2e.logs import keep_logs
 from tests.polling import until
 from tests.previous_release import extract_previous_release
 from tests.s3.seaweed import new_prefix
 from tests.system.bank import open_accounts
 
 pytestmark = [pytest.mark.e2e, pytest.mark.server]
+
+AFTER_S: Final = 10.0
+"""A step's bad seconds are counted for an election timeout after it."""
 
 
 @pytest.fixture
@@ -61,50 +60,54 @@ def old_cluster(previous: Checkout) -> Iterator[Cluster]:
         cluster.down(forget=True)
 
 
-async def replace(
-    cluster: Cluster, load: Load, *services: str, errors: frozenset[str] = LATENCY
-) -> None:
-    """Replace services, by default all, and check that clients see only these errors."""
-    cost = load.bank.count(f"{', '.join(services)} replaced by {cluster.checkout.tag}")
+async def end_step(load: Load) -> None:
+    async with asyncio.timeout(RUN_S_MAX):
+        await load.settle()
+    await asyncio.sleep(AFTER_S)
+
+
+async def replace(cluster: Cluster, load: Load, *services: str) -> None:
+    """Replace services, by default all, as the guide says."""
     await asyncio.to_thread(cluster.replace, *services)
-    await load.settle()
-    assert cost.seen <= errors, services
+    await end_step(load)
 
 
 async def run_in(cluster: Cluster, service: str, *command: str) -> str:
     return await asyncio.to_thread(cluster.run_in, service, *command)
 
 
-async def roll(cluster: Cluster, load: Load, checkout: Checkout) -> None:
+async def roll(cluster: Cluster, load: Load, checkout: Checkout, step: str) -> None:
+    cost = load.bank.count(step)
     cluster.checkout = checkout
     before = await asyncio.to_thread(cluster.containers)
-    await replace(cluster, load, errors=UNREACHABLE | STOPPED)
+    await replace(cluster, load)
+    assert cost.seen <= UNREACHABLE | STOPPED
     assert not before & await asyncio.to_thread(cluster.containers)
 
 
 async def finalize(cluster: Cluster, load: Load) -> None:
-    cost = load.bank.count("finalized")
+    cost = load.bank.count("finalize")
     await run_in(cluster, "writer-1", "ewallet", "upgrade", "finalize")
-    await load.settle()
+    await end_step(load)
     assert cost.seen == LATENCY
     status = await run_in(cluster, "writer-1", "ewallet", "upgrade", "status")
     assert status.startswith(f"cluster version {RELEASE}\n")
     assert "No upgrade is under way" in status
 
 
-async def serve_with_two_servers(cluster: Cluster, load: Load) -> None:
-    """Kill one NATS server and restart another, which stops a wallet of 2.0."""
-    load.bank.count("nats-1 killed, and nats-2 restarted")
-    await asyncio.to_thread(cluster.stop_hard, "nats-1", "nats-2")
+async def serve_without_a_host(cluster: Cluster, load: Load) -> None:
+    """Kill one host and restart another's NATS server, which stops a wallet of 2.0."""
+    load.bank.count("kill host 1 for good")
+    await asyncio.to_thread(cluster.stop_hard, *services_on(1))
+    await end_step(load)
+    load.bank.count("kill and start nats-2 as well")
+    await asyncio.to_thread(cluster.stop_hard, "nats-2")
     await asyncio.to_thread(cluster.start, "nats-2")
-    before = len(load.bank.reported)
-    async with asyncio.timeout(RUN_S_MAX):
-        await load.bank.reach(before + 10 * CLIENTS)
-    await asyncio.to_thread(cluster.start, "nats-1")
-    await asyncio.to_thread(cluster.await_ready)
+    await end_step(load)
 
 
 async def replace_readers_with_a_slow_rebuild(cluster: Cluster, load: Load) -> None:
+    cost = load.bank.count("replace readers, one of which rebuilds")
     peer = await run_in(cluster, "reader-2", "hostname")
     before = await asyncio.to_thread(cluster.containers)
     await run_in(cluster, "reader-1", "touch", "/data/hold")
@@ -114,27 +117,45 @@ async def replace_readers_with_a_slow_rebuild(cluster: Cluster, load: Load) -> N
         await load.settle()
         assert await run_in(cluster, "reader-2", "hostname") == peer
         await run_in(cluster, "reader-1", "rm", "-r", "/data/history", "/data/hold")
+    assert cost.seen == LATENCY
+
+
+async def upgrade(
+    cluster: Cluster, load: Load, previous: Checkout, bucket_access: dict[str, str]
+) -> None:
+    """Roll, roll back, roll again and finalize. The last roll also moves the backup to a bucket."""
+    load.bank.count("the previous release, without a fault")
+    await end_step(load)
+    await roll(cluster, load, WORKING_TREE, "roll")
+    assert "is not used" not in cluster.logs_since(0), "services keep their files"
+    await replace_readers_with_a_slow_rebuild(cluster, load)
+    await roll(cluster, load, previous, "roll back")
+    cluster.files = (*cluster.files, "deploy/backup.yml")
+    cluster.variables = bucket_access | {"EWALLET_BACKUP": str(new_prefix())}
+    await roll(cluster, load, WORKING_TREE, "roll again")
+    await finalize(cluster, load)
 
 
 async def test_a_cluster_rolls_forward_and_back_and_is_cured_by_finalization(
-    old_cluster: Cluster, previous: Checkout, bucket_access: dict[str, str]
+    old_cluster: Cluster,
+    previous: Checkout,
+    bucket_access: dict[str, str],
+    reported_costs: list[tuple[str, Cost]],
 ) -> None:
-    """The last roll also moves the backup to a bucket."""
     cluster = old_cluster
-    books = PacedBank(cluster.url)
+    books = ScheduledBank(cluster.url, pause_s=0.5)
     await open_accounts(cluster.url)
     async with connected() as session:
-        async with loaded(books, session) as load:
-            await roll(cluster, load, WORKING_TREE)
-            assert "is not used" not in cluster.logs_since(0), "services keep their files"
-            await replace_readers_with_a_slow_rebuild(cluster, load)
-            await roll(cluster, load, previous)
-            cluster.files = (*cluster.files, "deploy/backup.yml")
-            cluster.variables = bucket_access | {"EWALLET_BACKUP": str(new_prefix())}
-            await roll(cluster, load, WORKING_TREE)
-            await finalize(cluster, load)
-            await serve_with_two_servers(cluster, load)
-        await check(session, books)
+        try:
+            async with loaded_on_schedule(books, session) as load:
+                await upgrade(cluster, load, previous, bucket_access)
+                await serve_without_a_host(cluster, load)
+            await check(session, books)
+        finally:
+            reported_costs += books.costs[1:]  # the first row is the load's start
+            keep_logs(cluster, books, "the upgrade", Path("e2e-report"))
+    cluster.verify(writer="writer-2")
     cluster.await_snapshots()
-    cluster.verify()
+    cluster.start(*services_on(1))
+    cluster.await_ready()
     assert cluster.left_to_do() == []

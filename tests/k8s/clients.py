@@ -16,17 +16,20 @@ from typing import Final
 import aiohttp
 
 from ewallet_client import AsyncWalletClient, UnknownOutcomeError
+from tests.e2e.availability.schedule import ScheduledBank, loaded_on_schedule
 from tests.e2e.clients.audit import check
 from tests.e2e.clients.costs import Cost
-from tests.e2e.clients.load import REQUEST_S_MAX, Load, PacedBank, loaded
+from tests.e2e.clients.load import REQUEST_S_MAX, Load
 from tests.k8s.cluster import HANG_S, Cluster
 from tests.system.bank import ACCOUNTS
 
 APPLICATIONS: Final = [f"application-{number}" for number in range(8)]
 """Their accounts. Each pays all the others in turn."""
 CONNECT_S_MAX: Final = 3.0
-PAUSE_S: Final = 0.4
+PAUSE_S: Final = 0.8
 """Between a client's requests. The whole cluster may have to share two cores."""
+RATE: Final = 20
+"""Requests per second of the open-loop load, which measures the bad seconds."""
 
 
 @dataclass
@@ -34,7 +37,7 @@ class Clients:
     """All clients of one cluster, and what they have been told."""
 
     cluster: Cluster
-    bank: PacedBank
+    bank: ScheduledBank
     costs: list[tuple[str, Cost]] = field(default_factory=list)
     """What each event cost the applications, for which a call with its retries is one request."""
     balances: Counter[str] = field(default_factory=Counter)
@@ -69,7 +72,10 @@ class Clients:
             for account in APPLICATIONS:
                 await client.open_account(account, "USD", "1000.00")
             self.costs.append(("nothing", Cost()))
-            async with loaded(self.bank, session) as load, asyncio.TaskGroup() as tasks:
+            async with (
+                loaded_on_schedule(self.bank, session) as load,
+                asyncio.TaskGroup() as tasks,
+            ):
                 work = Work(load, self.calls)
                 for account in APPLICATIONS:
                     tasks.create_task(self._run_application(client, account, work))

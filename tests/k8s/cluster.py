@@ -137,6 +137,10 @@ class Cluster:
         values = json.dumps(self.values)
         self._helm("upgrade", "--install", "wallet", self._chart, "-f-", *options, stdin=values)
 
+    def roll_back(self) -> None:
+        """Return to the release's previous revision, and wait until that has rolled out."""
+        self._helm("rollback", "wallet")
+
     def _helm(self, *arguments: str | Path, stdin: str = "") -> None:
         options = f"--namespace={self.namespace}", "--wait", f"--timeout={HANG_S}s"
         _run("helm", *arguments, *options, stdin=stdin)
@@ -154,8 +158,9 @@ class Cluster:
         self._await(lambda pods: len(pods) == count and all(map(_is_ready, pods)))
 
     def ewallet(self, *arguments: str) -> str:
-        """Run a command in a writer's pod, and return its output. Fail unless it exits with 0."""
-        return self.kubectl("exec", "wallet-writer-a-0", "--", "ewallet", *arguments)
+        """Run a command in a ready writer's pod, and return its output. Fail if it fails."""
+        writer = min(pod["metadata"]["name"] for pod in self._pods("writer") if _is_ready(pod))
+        return self.kubectl("exec", writer, "--", "ewallet", *arguments)
 
     def pod_ids(self) -> set[str]:
         return {pod["metadata"]["uid"] for pod in self._get("pods")["items"]}
@@ -193,6 +198,15 @@ class Cluster:
         finally:
             _run_variable("K8S_RECONNECT", node)
 
+    def restart_a_nats_server(self, lost_node: str) -> None:
+        """Delete a NATS pod on another node than the lost one, and wait for its replacement."""
+        pod = next(each for each in self._pods("nats") if each["spec"]["nodeName"] != lost_node)
+        name = pod["metadata"]["name"]
+        self.kubectl("delete", "pod", name, "--grace-period=1")
+        self._await(
+            lambda pods: any(_is_ready(each) for each in pods if each["metadata"]["name"] == name)
+        )
+
     def await_noticed(self, node: str) -> None:
         """Wait until Kubernetes has marked the pods of a lost node as not ready."""
         self._await(
@@ -203,6 +217,10 @@ class Cluster:
 
     def kubectl(self, *arguments: str) -> str:
         return _run("kubectl", "--namespace", self.namespace, *arguments)
+
+    def _pods(self, component: str) -> list[Any]:
+        selector = f"--selector=app.kubernetes.io/component={component}"
+        return list(self._get("pods", selector)["items"])
 
     def _get(self, *what: str) -> Any:
         return json.loads(self.kubectl("get", *what, "--output=json"))

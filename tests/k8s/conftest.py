@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
+from tests.e2e.availability.schedule import ScheduledBank
 from tests.e2e.clients.costs import terminal
-from tests.e2e.clients.load import PacedBank
-from tests.k8s.clients import PAUSE_S, Clients
+from tests.k8s.clients import PAUSE_S, RATE, Clients
 from tests.k8s.cluster import Cluster
 
 _CLIENTS = pytest.StashKey[list[Clients]]()
@@ -14,7 +14,7 @@ _CLIENTS = pytest.StashKey[list[Clients]]()
 
 @pytest.fixture(scope="module")
 def clients(cluster: Cluster, pytestconfig: pytest.Config) -> Clients:
-    clients = Clients(cluster, PacedBank(cluster.url, pause_s=PAUSE_S))
+    clients = Clients(cluster, ScheduledBank(cluster.url, pause_s=PAUSE_S, rate=RATE))
     pytestconfig.stash.setdefault(_CLIENTS, []).append(clients)
     return clients
 

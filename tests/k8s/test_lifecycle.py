@@ -8,6 +8,7 @@ import asyncio
 import re
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack
 from typing import Final
 
 import pytest
@@ -59,25 +60,46 @@ async def upgrade_status(cluster: Cluster) -> str:
     return await asyncio.to_thread(cluster.ewallet, "upgrade", "status")
 
 
-async def test_the_previous_release_rolls_under_load_and_is_finalized(
+async def test_the_previous_release_rolls_forward_and_back_under_load_and_is_finalized(
     cluster: Cluster, clients: Clients
 ) -> None:
     cluster.build()
-    pods = cluster.pod_ids()
+    rolls = {"roll": cluster.upgrade, "roll back": cluster.roll_back, "roll again": cluster.upgrade}
     async with clients.at_work() as work:
-        _, rolling = clients.count("the previous release is upgraded")
-        await asyncio.to_thread(cluster.upgrade)
+        clients.count("the previous release, without a fault")
         await work.settle()
+        for step, roll in rolls.items():
+            pods = await asyncio.to_thread(cluster.pod_ids)
+            _, retried = clients.count(step)
+            await asyncio.to_thread(roll)
+            await work.settle()
+            assert not retried.errors, step
+            assert not pods & await asyncio.to_thread(cluster.pod_ids), step
         status = await upgrade_status(cluster)
         assert status.startswith(f"cluster version {OLDEST_COMPATIBLE}\n")
 
-        _, finalizing = clients.count("the upgrade is finalized")
+        _, retried = clients.count("finalize")
         await asyncio.to_thread(cluster.ewallet, "upgrade", "finalize")
         await work.settle()
-    assert not rolling.errors
-    assert not finalizing.errors
-    assert not pods & cluster.pod_ids()
+    assert not retried.errors
     assert (await upgrade_status(cluster)).startswith(f"cluster version {RELEASE}\n")
+
+
+async def test_two_nodes_then_carry_the_wallet_even_if_one_restarts_its_nats_server(
+    cluster: Cluster, clients: Clients
+) -> None:
+    """The lost node returns only after the books have been checked."""
+    node = cluster.busiest_node()
+    with ExitStack() as lost:
+        async with clients.at_work() as work:
+            clients.count("cut a node off for good")
+            lost.enter_context(cluster.cut_off(node))
+            await asyncio.to_thread(cluster.await_noticed, node)
+            await work.settle()
+            clients.count("restart another node's NATS server")
+            await asyncio.to_thread(cluster.restart_a_nats_server, node)
+            await work.settle()
+    cluster.await_ready()
 
 
 async def test_the_bucket_and_its_secret_restore_a_deleted_namespace(

@@ -2,7 +2,8 @@
 
 import asyncio
 import time
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import cycle
 from random import Random
@@ -10,12 +11,10 @@ from typing import Final
 
 import aiohttp
 
-from tests.e2e.clients.load import PacedBank
+from tests.e2e.clients.load import Load, PacedBank, loaded
 from tests.system.bank import ACCOUNTS, RETRY_S
 from tests.system.market import send_until_decided
 
-RATE: Final = 40
-"""Requests per second."""
 GOOD_S: Final = 1.0
 """A request is bad unless it has a definite response this long after it was due."""
 
@@ -24,13 +23,15 @@ GOOD_S: Final = 1.0
 class ScheduledBank(PacedBank):
     """Clients that retry every request until its response is definite."""
 
+    rate: int = 40
+    """Requests per second."""
     waits_s: dict[int, float] = field(default_factory=dict)
     """By the number of each finished request of the current load, how long it took."""
 
     @property
     def bad_seconds(self) -> list[int]:
         """The seconds of the current load in which a bad request was due."""
-        return sorted({number // RATE for number, s in self.waits_s.items() if s > GOOD_S})
+        return sorted({number // self.rate for number, s in self.waits_s.items() if s > GOOD_S})
 
     async def run_schedule(self, session: aiohttp.ClientSession) -> None:
         """Send requests until `is_over`, and wait for their responses."""
@@ -40,13 +41,17 @@ class ScheduledBank(PacedBank):
         mix = [kind for other in others for kind in (self.read_balance, other)]
 
         async def send(number: int, due_s: float) -> None:
+            cost = self.cost  # a second counts towards the fault during which it began
+            cost.seconds.add(number // self.rate)
             await mix[number % len(mix)](session, f"{self.prefix}-{number}")
             self.waits_s[number] = time.monotonic() - due_s
+            if self.waits_s[number] > GOOD_S:
+                cost.bad_seconds.add(number // self.rate)
 
         async with asyncio.TaskGroup() as requests:
             number = 0
             while not self.is_over:
-                due_s = began_s + number / RATE
+                due_s = began_s + number / self.rate
                 await asyncio.sleep(due_s - time.monotonic())
                 requests.create_task(send(number, due_s))
                 number += 1
@@ -84,3 +89,14 @@ class ScheduledBank(PacedBank):
 
     async def pay(self, session: aiohttp.ClientSession, name: str) -> None:
         await self.make_transfer(session, name, "choreography", Random(name))
+
+
+@asynccontextmanager
+async def loaded_on_schedule(
+    bank: ScheduledBank, session: aiohttp.ClientSession
+) -> AsyncIterator[Load]:
+    """Like `loaded`, with the open-loop load beside it, so that each fault has its bad seconds."""
+    async with loaded(bank, session) as load, asyncio.TaskGroup() as tasks:
+        tasks.create_task(bank.run_schedule(session))
+        yield load
+        bank.is_over = True

@@ -15,6 +15,7 @@ HEADINGS = (
     "longest stall",
     "longest read",
     "lost",
+    "bad seconds",
 )
 
 
@@ -36,6 +37,10 @@ class Cost:
     """Transfers whose record contradicts the response to their client."""
     errors: Counter[str] = field(default_factory=Counter)
     """How requests ended that brought no outcome, or one that the fault caused."""
+    seconds: set[int] = field(default_factory=set)
+    """The seconds of an open-loop load in which requests were due. Empty without such a load."""
+    bad_seconds: set[int] = field(default_factory=set)
+    """Those in which one was due that had no definite response in time."""
 
     @property
     def seen(self) -> set[str]:
@@ -52,12 +57,15 @@ class Cost:
             f"{self.longest_s:.1f} s",
             f"{self.longest_read_s:.1f} s",
             str(self.lost),
+            f"{len(self.bad_seconds)} of {len(self.seconds)}" if self.seconds else "",
         )
 
 
 def terminal(costs: Sequence[tuple[str, Cost]]) -> list[str]:
     """Return the lines of the table for a terminal, with the errors that clients got."""
     rows = [HEADINGS, *(cost.cells(fault) for fault, cost in costs)]
+    if not any(cost.seconds for _, cost in costs):
+        rows = [row[:-1] for row in rows]  # no bad seconds were measured
     widths = [max(len(cell) for cell in column) for column in zip(*rows, strict=True)]
     errors = ["errors", *(_format_errors(cost.errors) for _, cost in costs)]
     return [
