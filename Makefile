@@ -249,6 +249,16 @@ scale: $(DEV)         ## throughput of 1, 2 and 4 groups with the same CPU quota
 	$(BIN)/python -m bench.scale
 	$(BIN)/python -m bench.document
 
+.PHONY: cluster-cost
+PREVIOUS := .tools/previous
+cluster-cost: $(DEV)  ## what a payment costs with three replicas, beside the previous release; needs root and perf
+	rm -rf $(PREVIOUS)
+	mkdir -p $(PREVIOUS)
+	$(BIN)/python -m tests.previous_release $(PREVIOUS)
+	$(MAKE) -C $(PREVIOUS) $(RUN) PYTHON=$(abspath $(BIN))/python
+	$(BIN)/python -m bench.cluster --baseline $(PREVIOUS)/$(BIN)/ewallet
+	$(BIN)/python -m bench.document
+
 .PHONY: aged
 aged: $(DEV)          ## disk, queries, replays and recovery of wallets with a long history
 	$(BIN)/python -m bench.history

@@ -56,6 +56,7 @@ CHECKS: Final = {
     "kubernetes": Check("make k8s", quoted_lines=19),
     "cost": Check("make cost", quoted_lines=18),
     "bench": Check("make bench"),
+    "cluster-cost": Check("make cluster-cost"),
     "scale": Check("make scale"),
     "aged": Check("make aged"),
 }

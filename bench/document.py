@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from bench.loads.workloads import WORKLOADS
+from bench.reports.cluster import CLUSTER_HEAD, PaymentCost, cluster_row
 from bench.reports.comparison import (
     PEER,
     Summary,
@@ -123,6 +124,10 @@ def _latency(run: str, summaries: Sequence[Load]) -> dict[str, str]:
     return {"latency": f"{plot}\n\n{run}\n\n{markdown(LATENCY_HEAD, latency_rows(summaries))}"}
 
 
+def _cluster(run: str, summaries: Sequence[PaymentCost]) -> dict[str, str]:
+    return {"cluster": f"{run}\n\n{markdown(CLUSTER_HEAD, map(cluster_row, summaries))}"}
+
+
 def _fairness(run: str, summaries: Sequence[Impact]) -> dict[str, str]:
     return {"fairness": f"{run}\n\n{markdown(FAIRNESS_HEAD, map(fairness_row, summaries))}"}
 
@@ -207,6 +212,7 @@ KINDS: Final = {
         },
     ),
     "latency": Kind(Load, _latency, {"latency": latency_plot}),
+    "cluster": Kind(PaymentCost, _cluster, {}),
     "fairness": Kind(Impact, _fairness, {}),
     "sharding": Kind(Cost, _sharding, {}),
     "scale": Kind(Step, _scale, {"scale": scale_plot}),
