@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import tarfile
 from collections.abc import Collection, Iterator
 from pathlib import Path
@@ -9,7 +10,7 @@ from typing import Any, Final
 
 import pytest
 
-from contracts.versions import RELEASE
+from contracts.versions import OLDEST_COMPATIBLE, RELEASE, Version
 from ewallet.backup.file import Backup
 from ewallet.host.data_folder import DataFolder
 from ewallet_client import RejectedError, WalletClient
@@ -18,12 +19,15 @@ from tests.polling import until
 from tests.system.bank import STALL_S_MAX
 from tests.system.commands import ewallet
 from tests.system.embedded_stack import Stack
-from tests.system.releases.record import FOLDER, PAIRS, SNAPSHOT_EVENTS, Exchange, exchange
+from tests.system.releases.record import FILLER, FOLDER, PAIRS, SNAPSHOT_EVENTS, Exchange, exchange
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 _PRESENT_STATE: Final = re.compile(r"/accounts/\w+(/entries\?.*)?")
 """The paths whose responses say where the journal ends, which every start moves."""
+_NAMING_PARTITIONS: Final = ("partition", "to_partition", "sequences")
+"""The fields that a split changes."""
+_BASES: Final = sorted(each.name.removesuffix(".tar.xz") for each in FOLDER.glob("*-base.tar.xz"))
 
 
 @pytest.fixture
@@ -66,8 +70,8 @@ def check_responses(url: str, recorded: dict[str, Any], ignored: Collection[str]
         assert like(old.response, new.response, ignored) == old.response, old.path
 
 
-def check_new_payments(client: WalletClient, recorded: dict[str, Any]) -> None:
-    """Capture the old holds, refund the old payments, and read on from the old cursor."""
+def check_new_payments(client: WalletClient) -> None:
+    """Capture the old holds, and refund the old payments."""
     for payer, payee in PAIRS:
         client.transfer(payer, payee, "5.00", "USD", "new-capture", hold_id="open")
         assert client.account(payer)["held"] == "0.00"
@@ -76,6 +80,19 @@ def check_new_payments(client: WalletClient, recorded: dict[str, Any]) -> None:
         client.transfer(payee, payer, "10.00", "USD", "new-refund", refund_of=original)
         with pytest.raises(RejectedError, match="refund_exceeded"):
             client.transfer(payee, payer, "0.01", "USD", "another-refund", refund_of=original)
+
+
+def check_old_refunds(client: WalletClient) -> None:
+    """Check that the refund of 1.00 of each capture of 3.00 counts. Older recordings have none."""
+    for payer, payee in PAIRS:
+        original: RefundOf = {"from_account_id": payer, "transaction_id": "capture"}
+        with pytest.raises(RejectedError, match="refund_exceeded"):
+            client.transfer(payee, payer, "2.01", "USD", "refund-too-much", refund_of=original)
+        client.transfer(payee, payer, "2.00", "USD", "refund-the-rest", refund_of=original)
+
+
+def check_feed(client: WalletClient, recorded: dict[str, Any]) -> None:
+    """Read on from the old cursor: the old events come first, and then the new payments."""
     page = client.events(recorded["cursor"], limit=500)
     events: list[Any] = page["events"]
     while page["has_more"]:
@@ -89,6 +106,7 @@ def check_new_payments(client: WalletClient, recorded: dict[str, Any]) -> None:
         assert like(old, by_id.pop(old["id"])) == old
     completed = [each for each in by_id.values() if each["type"].endswith("_completed")]
     names = sorted(each["transaction_id"] for each in completed)
+    names = [each for each in names if not each.startswith(FILLER)]
     assert names == len(PAIRS) * ["new-capture"] + len(PAIRS) * ["new-refund"]
 
 
@@ -99,7 +117,8 @@ def check_wallet(stack: Stack, release: Path, partitions: int, ignored: Collecti
     assert status["cluster_version"] == str(RELEASE), "`ewallet up` finalizes by itself"
     with WalletClient(stack.url, key=recorded["key"], timeout_s=STALL_S_MAX) as client:
         assert len({client.account(payer)["partition"] for payer, _ in PAIRS}) == partitions
-        check_new_payments(client, recorded)
+        check_new_payments(client)
+        check_feed(client, recorded)
     verified = stack.verify("--checkpoint", release / "checkpoint")
     assert verified.returncode == 0, verified.stdout
 
@@ -143,8 +162,7 @@ def replayed_at_start(log: Path) -> list[int]:
 def test_a_wallet_is_split_without_being_upgraded_first(old_wallet: Stack, release: Path) -> None:
     ewallet("split", "--partitions", 4, "--data-dir", old_wallet.data)
     assert backed_up(old_wallet, release / "split.backup").header.cluster_version == RELEASE
-    naming_partitions = "partition", "to_partition", "sequences"
-    check_wallet(old_wallet, release, partitions=4, ignored=naming_partitions)
+    check_wallet(old_wallet, release, partitions=4, ignored=_NAMING_PARTITIONS)
 
 
 def test_an_old_backup_is_restored_and_verified(release: Path, stack: Stack) -> None:
@@ -202,3 +220,33 @@ def test_a_continuous_backup_of_1_2_is_verified_and_restored(release: Path, stac
     ewallet("verify", "--backup", location, "--checkpoint", release / "checkpoint", **settings)
     ewallet("restore", location, "--supersede", "--data-dir", stack.data, **settings)
     check_archived_past(stack.configure(**settings), release)
+
+
+@pytest.mark.parametrize("release", ["2.0.0-truncated"], indirect=True)
+def test_a_wallet_that_2_0_truncated_into_its_default_backup_keeps_its_past(
+    old_wallet: Stack, release: Path
+) -> None:
+    shutil.rmtree(DataFolder(old_wallet.data).history / "0-reader")  # rebuilt from the backup
+    check_wallet(old_wallet, release, partitions=2, ignored=())
+    assert "older history is stored only there" in old_wallet.output
+    key = json.loads((release / "responses.json").read_text())["key"]
+    with WalletClient(old_wallet.url, key=key, timeout_s=STALL_S_MAX) as client:
+        check_old_refunds(client)
+
+
+@pytest.mark.parametrize("release", _BASES, indirect=True)
+def test_a_wallet_starts_from_the_base_of_any_release(old_wallet: Stack, release: Path) -> None:
+    recorded = json.loads((release / "responses.json").read_text())
+    check_responses(old_wallet.start().url, recorded, _NAMING_PARTITIONS)
+    with WalletClient(old_wallet.url, key=recorded["key"], timeout_s=STALL_S_MAX) as client:
+        assert client.events().get("history_begins_at")
+        check_new_payments(client)
+        check_old_refunds(client)
+    verified = old_wallet.verify("--checkpoint", release / "checkpoint")
+    assert verified.returncode == 0, verified.stdout
+
+
+def test_the_base_of_the_previous_release_is_recorded() -> None:
+    """See "Making a release" in docs/reference/compatibility.md. Bases exist since 2.1."""
+    version = max(OLDEST_COMPATIBLE, Version(2, 1))
+    assert f"{version}.0-base" in _BASES

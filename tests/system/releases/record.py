@@ -1,8 +1,14 @@
-"""Record a wallet for the upgrade tests: python -m tests.system.releases.record PROGRAM.
+"""Record wallets for the upgrade tests: python -m tests.system.releases.record PROGRAM [KIND ...].
 
-PROGRAM is the `ewallet` of an installed release. The recording, `<version>.tar.xz`, holds what that
-program wrote: a data folder, a backup, a checkpoint and its HTTP responses. It is never replaced.
-Its API key is valid only in that data folder.
+PROGRAM is the `ewallet` of an installed release. A recording holds what that program wrote: a data
+folder, a checkpoint and its HTTP responses. Its API key is valid only in that data folder. Once a
+release is out, its recordings are never replaced. By default, this records `plain` and `base`, and
+skips one that exists.
+
+- `plain`, in `<version>.tar.xz`, also has a backup file.
+- `truncated`, in `<version>-truncated.tar.xz`, has its old frames only in its default backup.
+- `base`, in `<version>-base.tar.xz`, was split in four, lost its backup, and got a base. The files
+  of its writer and reader are left out, so it can start only from the base's snapshots.
 
 `<version>-archive.tar.xz` has a wallet of 1.x that made 18,000 transfers from `a` to `b`, so that
 NATS truncated one part, with its archive. That of 1.2 is also its continuous backup.
@@ -14,11 +20,14 @@ import sys
 import tarfile
 from collections.abc import Iterator
 from http.client import HTTPConnection
+from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple
 
 from bench.rig.wallet import SCOPES, wallet
+from infra.broker.nats.monitoring import fetch
+from tests.polling import until
 
 FOLDER: Final = Path(__file__).parent
 ACCOUNTS: Final = ("alice", "bob", "carol", "dave", "erin", "ivan", "grace", "heidi")
@@ -28,11 +37,22 @@ PAIRS: Final = tuple(zip(ACCOUNTS, (*ACCOUNTS[1:], ACCOUNTS[0]), strict=True))
 
 SNAPSHOT_EVENTS: Final = 40
 
-_KEPT: Final = (
-    *("data/nats", "data/history", "data/high-water-marks"),
-    *("backup", "checkpoint", "responses.json"),
-)
-"""Not the logs and the server's configuration, which name this machine's paths."""
+FILLER: Final = "filler"
+"""The prefix of the accounts and the transfers that only fill the journals."""
+
+_PARTITIONS: Final = 2
+_FILLER_BATCHES: Final = 9
+"""Each has about 1.1 MB. NATS truncates once a journal has a part of 8 MiB, and 1 MB more."""
+_FILLER_BATCH_TRANSFERS: Final = 1_000
+_FILLER_MEMO: Final = {"reference": "\N{MONEY BAG}" * 140, "metadata": {"text": "x" * 500}}
+
+_ALWAYS_KEPT: Final = ("data/nats", "data/high-water-marks", "checkpoint", "responses.json")
+_KEPT: Final = {
+    "plain": (*_ALWAYS_KEPT, "data/history", "backup"),
+    "truncated": (*_ALWAYS_KEPT, "data/history", "data/backup", "data/backup-secret"),
+    "base": (*_ALWAYS_KEPT, "data/backup", "data/backup-secret"),
+}
+"""By kind. Not the logs and the server's configuration, which name this machine's paths."""
 
 
 class Exchange(NamedTuple):
@@ -94,6 +114,9 @@ def _payments() -> Iterator[tuple[str, Any]]:
         yield "/transfer", _leg(payer, payee, "900.00") | {"transaction_id": "too-much"}
         capture = {"transaction_id": "capture", "hold_id": "captured"}
         yield "/transfer", _leg(payer, payee, "3.00") | capture
+        original = {"from_account_id": payer, "transaction_id": "capture"}
+        refund = {"transaction_id": "refund", "refund_of": original}
+        yield "/transfer", _leg(payee, payer, "1.00") | refund
         legs = [_leg(payer, payee, "2.00"), _leg(payee, "bank", "0.10")]
         yield "/transactions", {"transaction_id": f"purchase-{payer}", "transfers": legs}
 
@@ -109,15 +132,46 @@ def _reads(at: str) -> Iterator[str]:
             yield f"/accounts/{each}/holds/{name}"
 
 
-def _responses(url: str, key: str) -> dict[str, Any]:
+def _filler_pairs(url: str, key: str) -> Iterator[list[str]]:
+    """Open accounts, and yield two of each partition."""
+    accounts: list[list[str]] = [[] for _ in range(_PARTITIONS)]
+    terms = {"currency": "EUR", "overdraft_limit": "1000000.00"}
+    numbers = count()
+    while min(map(len, accounts)) < 2:
+        account_id = f"{FILLER}-{next(numbers)}"
+        opened = exchange(url, key, "PUT", f"/accounts/{account_id}", terms)
+        accounts[opened.response["partition"]].append(account_id)
+    return (each[:2] for each in accounts)
+
+
+def fill_journals(url: str, key: str, prefix: str = FILLER) -> None:
+    """Add so much to each partition's journal that NATS may truncate all that it had before."""
+    for payer, payee in _filler_pairs(url, key):
+        transfer = _leg(payer, payee, "1.00", "EUR") | _FILLER_MEMO
+        for batch in range(_FILLER_BATCHES):
+            names = (f"{prefix}-{batch}-{each}" for each in range(_FILLER_BATCH_TRANSFERS))
+            transfers = [transfer | {"transaction_id": each} for each in names]
+            assert exchange(url, key, "POST", "/transfers", transfers).status == 200
+
+
+def first_sequences(monitor_url: str) -> list[int]:
+    """Return the stream sequence at which each partition's journal begins in NATS."""
+    (account,) = fetch(f"{monitor_url}/jsz?streams=1")["account_details"]
+    states = {each["name"]: each["state"] for each in account["stream_detail"]}
+    return [states[f"EVT_{each}"]["first_seq"] for each in range(_PARTITIONS)]
+
+
+def _responses(url: str, key: str, *, fills_journals: bool) -> dict[str, Any]:
     def get(path: str) -> Any:
         return exchange(url, key, "GET", path).response
 
     setup = [exchange(url, key, *each) for each in _setup()]
     cursor, at = get("/events?cursor=now")["cursor"], get("/totals")["at"]
     payments = [exchange(url, key, "POST", *each) for each in _payments()]
-    reads = [exchange(url, key, "GET", each) for each in _reads(at)]
     feed = get(f"/events?limit=500&cursor={cursor}")
+    if fills_journals:
+        fill_journals(url, key)
+    reads = [exchange(url, key, "GET", each) for each in _reads(at)]
     assert {each.status for each in setup + reads} == {200, 201}
     assert {each.status for each in payments} == {200, 201, 422}
     assert not feed["has_more"]
@@ -136,29 +190,50 @@ def _anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
     return member
 
 
-def record(program: Path, folder: Path) -> None:
-    """Run the program's wallet in an empty folder, and write the recording."""
+def record(program: Path, folder: Path, kind: str) -> None:
+    """Run the program's wallet in an empty folder, and write the recording unless it exists."""
 
     def run(*words: str | Path) -> str:
         return subprocess.check_output([program, *words], text=True)
 
+    version = run("--version").split()[-1]
+    name = version if kind == "plain" else f"{version}-{kind}"
+    target = FOLDER / f"{name}.tar.xz"
+    if target.exists():
+        return
     data = f"--data-dir={folder / 'data'}"
     settings = {
         "EWALLET_AUTH": "1",
         "EWALLET_PROXIES": "1",
         "EWALLET_SNAPSHOT_EVENTS": str(SNAPSHOT_EVENTS),
     }
-    with wallet(folder, 2, program, **settings) as running:
+    is_truncated = kind == "truncated"
+    if is_truncated:
+        settings["EWALLET_JOURNAL_KEEP"] = "1MB"
+    with wallet(folder, _PARTITIONS, program, **settings) as running:
         scopes = (f"--scope={each}" for each in (*SCOPES, "every-account"))
         key = run("keys", "create", "shop", *scopes, data).strip()
-        (folder / "responses.json").write_text(json.dumps(_responses(running.base_url, key)))
+        responses = _responses(running.base_url, key, fills_journals=is_truncated)
+        (folder / "responses.json").write_text(json.dumps(responses))
+        if is_truncated:
+            monitor_url = running.monitor_url
+            assert monitor_url
+            until(lambda: first_sequences(monitor_url), lambda firsts: min(firsts) > 1)
         (folder / "checkpoint").write_text(run("checkpoint", data))
-        run("backup", "export", folder / "backup", data)
-    with tarfile.open(FOLDER / f"{run('--version').split()[-1]}.tar.xz", "x:xz") as archive:
-        for name in _KEPT:
-            archive.add(folder / name, name, filter=_anonymous)
+        if kind == "plain":
+            run("backup", "export", folder / "backup", data)
+    if kind == "base":
+        run("split", "--partitions=4", data)  # afterwards, only the backup has the old frames
+        with wallet(folder, 4, program, **settings):
+            (folder / "data/backup").rename(folder / "lost")
+            assert "history now begins" in run("backup", "base", "--accept-loss", data)
+            (folder / "checkpoint").write_text(run("checkpoint", data))
+    with tarfile.open(target, "x:xz") as archive:
+        for kept in _KEPT[kind]:
+            archive.add(folder / kept, kept, filter=_anonymous)
 
 
 if __name__ == "__main__":
-    with TemporaryDirectory() as temporary:
-        record(Path(sys.argv[1]).absolute(), Path(temporary))
+    for wanted in sys.argv[2:] or ("plain", "base"):
+        with TemporaryDirectory() as temporary:
+            record(Path(sys.argv[1]).absolute(), Path(temporary), wanted)
