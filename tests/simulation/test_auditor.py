@@ -157,8 +157,9 @@ def closed_hold_voided(event: Event, _partition: int) -> Event | None:
 
 
 def hold_expired_early(event: Event, _partition: int) -> Event | None:
-    if isinstance(event, HoldVoided):
-        return HoldExpired(event.account_id, event.hold_id, event.amount_minor, event.currency)
+    """Few runs void a hold on request, but most void one by replacing it."""
+    if isinstance(event, HoldPlaced) and (hold := event.replaced):
+        return HoldExpired(event.account_id, hold.hold_id, hold.amount_minor, event.currency)
     return None
 
 
