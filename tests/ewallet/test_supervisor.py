@@ -182,7 +182,8 @@ async def test_a_fatal_error_after_a_restart_stops_everything(stage: Stage) -> N
 async def test_an_optional_child_neither_delays_nor_stops_the_others(
     stage: Stage, behaviour: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    optional = Child(replace(stage.child("a", behaviour).program, optional=True))
+    program = replace(stage.child("a", behaviour).program, optional=True)
+    optional = Child(program, stop_grace_s=5.0)  # a stop waits that long for it to get ready
     running = stage.supervise(optional, stage.child("b"))
     await until(lambda: running.done() or (stage.was_ready and "started a" in stage.trace()))
     if behaviour != "hang":
