@@ -82,6 +82,8 @@ $(PYC): $(DEV)
 
 # `make test` runs the quick tests, and `make test-slow` the others that need only Python.
 SLOW   = slow or faults
+# Each worker takes seconds to collect all modules, and only a few have tests marked `elections`.
+ELECTIONS = $(shell grep -rlw --include 'test_*.py' elections tests)
 PYTEST = $(NICE) $(BIN)/pytest --ignore tests/browser --dist loadgroup --durations 10
 
 test: $(DEV)          ## `make lint` and the quick tests: about four minutes on two cores
@@ -95,7 +97,7 @@ test: $(DEV)          ## `make lint` and the quick tests: about four minutes on 
 # worker per core. pytest exits with 5 if TESTS selects none of them.
 test-slow: $(PYC)     ## the slow tests, or a part of them: make test-slow TESTS="not server"
 	$(PYTEST) --numprocesses $(WORKERS) -m "not e2e and not external and not elections and ($(SLOW)) and ($(TESTS))"
-	$(PYTEST) --numprocesses $(CORES) -m "elections and ($(TESTS))" || [ $$? = 5 ]
+	$(PYTEST) --numprocesses $(CORES) -m "elections and ($(TESTS))" $(ELECTIONS) || [ $$? = 5 ]
 
 test-all: test        ## every test that needs only Python
 	$(MAKE) --no-print-directory test-slow
