@@ -21,12 +21,15 @@ RUN: Final = Path(__file__).parent.parent / ".ci" / "run"
 DEADLINE_S: Final = 60.0
 
 MAKE: Final = 'echo "make $*" >>$CALLS; [ "$*" != "$FAILS" ]'
-LAST: Final = "--jobs 2 --output-sync e2e-kills test-slow TESTS=not server NICE=nice WORKERS=auto"
+LAST: Final = (
+    "--jobs 2 --output-sync e2e-kills test-slow TESTS=not server and not nightly "
+    "NICE=nice WORKERS=auto"
+)
 """The arguments of the call that needs a Docker engine."""
 PHASES: Final = [
     "make install",
     "make test",
-    "make --jobs 2 --output-sync test-slow typescript TESTS=server",
+    "make --jobs 2 --output-sync test-slow typescript TESTS=server and not nightly",
     f"make {LAST}",
 ]
 DOCKER: Final = '[ -n "${DOCKER_HOST:-}" ]'

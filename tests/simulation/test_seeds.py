@@ -51,7 +51,8 @@ def test_a_wallet_among_faults_passes_the_audit(seed: int, lineage: tuple[int, .
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seed",
-    [540_611, 540_902, 2_000_408],
+    # The last seed found a bug in the simulation itself.
+    [540_611, 540_902, pytest.param(2_000_408, marks=pytest.mark.nightly)],
     ids=[
         "only a duplicate in a batch has a memo",
         "a split finds a damaged, unfinished part",
@@ -64,6 +65,7 @@ def test_a_seed_that_found_a_bug_is_clean(seed: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_a_few_seeds_are_clean_and_take_different_courses() -> None:
     outcomes = run_seeds(range(6, 9), processes=1)
     assert [each.failure for each in outcomes if each.failure] == []

@@ -102,6 +102,7 @@ def await_cut(location: Path) -> None:
     until(newest_ms, lambda taken_ms: taken_ms > now_ms)
 
 
+@pytest.mark.nightly
 def test_a_wallet_outlives_its_old_data_folder_and_the_loss_of_its_backup(
     stacks: list[Stack], tmp_path: Path
 ) -> None:

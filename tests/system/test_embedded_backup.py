@@ -52,6 +52,7 @@ def test_a_wallet_serves_without_its_backup_folder_and_a_clean_stop_loses_nothin
     assert "-7.25" in balances
 
 
+@pytest.mark.nightly
 def test_a_stranger_a_copy_an_empty_wallet_and_a_replaced_one_never_take_the_backup_over(
     stack: Stack, tmp_path: Path
 ) -> None:

@@ -17,6 +17,7 @@ from tests.system.embedded_stack import Stack
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
+@pytest.mark.nightly
 def test_a_backup_is_rehearsed_restored_into_a_cluster_and_split_there(
     stack: Stack, tmp_path: Path
 ) -> None:

@@ -51,7 +51,8 @@ generation.mode = "positive" # wrong items are rejected one by one, in a 200
 include-path-regex = "/coalesced$"
 enabled = false # they take only lines of JSON
 """
-PHASES: Final = ("Examples", "Coverage", "Fuzzing", "Stateful")
+SYSTEMATIC_PHASES: Final = ("Examples", "Coverage")
+RANDOM_PHASES: Final = ("Fuzzing", "Stateful")
 
 
 def ewallet(wallet: Stack, line: str) -> Result:
@@ -358,7 +359,14 @@ def test_a_draining_proxy_keeps_serving_and_closes_each_connection_after_its_res
             proxy.kill()
 
 
-def test_the_wallet_keeps_what_its_openapi_document_promises(wallet: Stack, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "phases",
+    [SYSTEMATIC_PHASES, pytest.param(SYSTEMATIC_PHASES + RANDOM_PHASES, marks=pytest.mark.nightly)],
+    ids=["systematic", "random too"],
+)
+def test_the_wallet_keeps_what_its_openapi_document_promises(
+    phases: tuple[str, ...], wallet: Stack, tmp_path: Path
+) -> None:
     """Check that every generated request gets a response that the document describes."""
     (tmp_path / "schemathesis.toml").write_text(SETTINGS)
     run = subprocess.run(
@@ -367,7 +375,7 @@ def test_the_wallet_keeps_what_its_openapi_document_promises(wallet: Stack, tmp_
             "run",
             f"{wallet.url}/openapi.json",
             f"--checks={','.join(CHECKS)}",
-            f"--phases={','.join(PHASES).lower()}",
+            f"--phases={','.join(phases).lower()}",
             "--max-examples=5",
             "--request-timeout=15",
             "--seed=20310203",
@@ -381,5 +389,5 @@ def test_the_wallet_keeps_what_its_openapi_document_promises(wallet: Stack, tmp_
         check=False,
     )
     assert run.returncode == 0, run.stdout[-20_000:] + run.stderr
-    skipped = [phase for phase in PHASES if f"✅ {phase}" not in run.stdout]
+    skipped = [phase for phase in phases if f"✅ {phase}" not in run.stdout]
     assert skipped == [], run.stdout
