@@ -415,7 +415,7 @@ class ReceivedRange(StrictStruct, frozen=True):
     transfers: TransferBatch
     """Its sender id, request number and caller have no meaning."""
     outcomes: Outcomes
-    """Only `codes` (COMPLETED or a `Rejection` value) and `accounts` (NO_ACCOUNT for payers)."""
+    """Only `codes` (COMPLETED or a `Rejection` value) and `accounts` (-1 for the payers)."""
 
     def events(self, rows: range) -> Iterator[CreditApplied | CreditRejected]:
         """Yield the events of the transfers in these rows. Raise InvalidBatchError."""
