@@ -54,9 +54,13 @@ def test_an_outcome_is_found_before_during_and_after_a_flush() -> None:
 
 def test_distinct_keys_and_contents_have_distinct_fingerprints() -> None:
     assert FINGERPRINTS.of_key("a", "b-c") != FINGERPRINTS.of_key("a-b", "c")
-    assert FINGERPRINTS.of_transfer_content("a1", 1, "USD") != FINGERPRINTS.content("a", 11, "USD")
-    assert FINGERPRINTS.of_transfer_content("a", 1, "USD") != FINGERPRINTS.content(
+    assert FINGERPRINTS.of_transfer_content("a1", 1, "USD") != FINGERPRINTS.of_transfer_content(
+        "a", 11, "USD"
+    )
+    assert FINGERPRINTS.of_transfer_content("a", 1, "USD") != FINGERPRINTS.of_transfer_content(
         "a", 1, "USD", "rent"
     )
     assert FINGERPRINTS.of_key("a", "b") != OTHERS.of_key("a", "b")
-    assert FINGERPRINTS.of_transfer_content("a", 1, "USD") != OTHERS.content("a", 1, "USD")
+    assert FINGERPRINTS.of_transfer_content("a", 1, "USD") != OTHERS.of_transfer_content(
+        "a", 1, "USD"
+    )
