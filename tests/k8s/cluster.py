@@ -20,6 +20,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
@@ -164,6 +165,13 @@ class Cluster:
 
     def pod_ids(self) -> set[str]:
         return {pod["metadata"]["uid"] for pod in self._get("pods")["items"]}
+
+    def logs_since(self, unix_s: float) -> str:
+        """Return the log lines of the present pods since a Unix time, with their times."""
+        since = datetime.fromtimestamp(unix_s, UTC).isoformat(timespec="seconds")
+        options = ("--all-containers", "--prefix", "--timestamps", "--ignore-errors", "--tail=-1")
+        ours = "--selector=app.kubernetes.io/instance=wallet"
+        return self.kubectl("logs", ours, f"--since-time={since}", *options)
 
     def secret(self, name: str) -> dict[str, str]:
         entries = self._get(f"secret/{name}")["data"]

@@ -1,11 +1,15 @@
 """The clients of each module's `cluster`, and tables of what each event cost them."""
 
+import time
+from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.e2e.availability.schedule import ScheduledBank
 from tests.e2e.clients.costs import terminal
+from tests.e2e.logs import is_unexplained
 from tests.k8s.clients import PAUSE_S, RATE, Clients
 from tests.k8s.cluster import Cluster
 
@@ -17,6 +21,23 @@ def clients(cluster: Cluster, pytestconfig: pytest.Config) -> Clients:
     clients = Clients(cluster, ScheduledBank(cluster.url, pause_s=PAUSE_S, rate=RATE))
     pytestconfig.stash.setdefault(_CLIENTS, []).append(clients)
     return clients
+
+
+@pytest.fixture(autouse=True)
+def kept_logs(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Keep the pods' logs if a test with clients fails, or if its clients stall for long."""
+    if "clients" not in request.fixturenames:
+        yield
+        return
+    clients: Clients = request.getfixturevalue("clients")
+    began_unix_s = time.time()
+    known = len(clients.bank.costs)
+    failures = request.session.testsfailed
+    yield
+    has_stalled = any(is_unexplained(cost) for _, cost in clients.bank.costs[known:])
+    if has_stalled or request.session.testsfailed > failures:
+        logs = clients.cluster.logs_since(began_unix_s)
+        Path(f"e2e-report.{began_unix_s:.0f}.log").write_text(f"{request.node.name}\n{logs}")
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
