@@ -97,7 +97,7 @@ async def test_they_work_with_one_server_dead_and_another_restarted(
 async def test_a_paused_queue_is_replaced_and_its_commands_are_never_delivered(
     cluster: NatsCluster, broker: NatsBroker
 ) -> None:
-    await broker.offer(COMMANDS, b"stored")
+    await retried(lambda: broker.offer(COMMANDS, b"stored"))
     paused = await leader_of(QUEUE, broker)
     cluster.pause(paused)
     await broker.publish(COMMANDS, b"in a socket")
@@ -121,7 +121,7 @@ async def test_a_server_announces_its_shutdown_and_the_queue_moves(
 
 
 async def test_a_working_queue_is_replaced_only_on_request(broker: NatsBroker) -> None:
-    await broker.offer(COMMANDS, b"old")
+    await retried(lambda: broker.offer(COMMANDS, b"old"))
     await broker.restore_queue(QUEUE)
     assert await broker.last_sequence(QUEUE) == 1
     await broker.restore_queue(QUEUE, discard=True)
@@ -132,7 +132,7 @@ async def test_a_consumer_continues_in_a_new_queue_that_has_fewer_messages(
     broker: NatsBroker,
 ) -> None:
     for _ in range(3):
-        await broker.offer(COMMANDS, b"old")
+        await retried(lambda: broker.offer(COMMANDS, b"old"))
     last = await broker.stored_message(QUEUE, 3)
     await broker.restore_queue(QUEUE, discard=True)
     await retried(lambda: broker.offer(COMMANDS, b"new"))
@@ -146,7 +146,7 @@ async def test_a_queue_that_responds_but_starts_no_consumer_is_replaced(
     broker: NatsBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A server whose disk has failed no longer applies the metadata log."""
-    await broker.offer(COMMANDS, b"old")
+    await retried(lambda: broker.offer(COMMANDS, b"old"))
     request = broker.request
 
     async def failing(subject: str, data: bytes, **options: Any) -> bytes:
