@@ -24,7 +24,7 @@ from contracts.subjects import (
     journal_subject,
     queue_stream,
 )
-from infra.broker.port import StoredMessage
+from infra.broker.port import NoResponseError, StoredMessage
 from infra.runtime.process import FatalError, signal_ready
 from simulation.broker.broker import MemoryBroker
 from tests.writer.one_partition import DEADLINE_S, OPENINGS, LoneLeadership, OnePartition, transfer
@@ -335,3 +335,22 @@ async def test_a_journal_whose_end_never_arrives_is_consumed_again(
     async with asyncio.timeout(DEADLINE_S), world.writer("w", connection, kind=LoneLeadership):
         await world.send(*OPENINGS)
         await world.until(AccountOpened, 2)
+
+
+async def test_a_writer_that_cannot_reach_nats_does_not_log_every_attempt(
+    world: OnePartition, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    connection = world.server.connect()
+    last_sequence = connection.last_sequence
+    failures = [NoResponseError("not connected")] * 4
+
+    async def unreachable_at_first(stream: str) -> int:
+        if failures:
+            raise failures.pop()
+        return await last_sequence(stream)
+
+    monkeypatch.setattr(connection, "last_sequence", unreachable_at_first)
+    async with asyncio.timeout(DEADLINE_S), world.writer("w", connection, kind=LoneLeadership):
+        await world.send(*OPENINGS)
+        await world.until(AccountOpened, 2)
+    assert 1 <= caplog.text.count("rebuilding after NoResponseError") < 4

@@ -21,6 +21,8 @@ from writer.service.standby import Standby
 _log = logging.getLogger(__name__)
 
 _REBUILD_DELAY_S: Final = 0.1
+_REPEAT_LOG_S: Final = 10.0
+"""The least time between two log lines about the same failure."""
 
 
 class PartitionWriter:
@@ -35,6 +37,8 @@ class PartitionWriter:
         self._standby = Standby(context)
         self._leader: Leader | None = None
         """Set from the beginning of an epoch to its end."""
+        self._logged_failure = ""
+        self._logged_at_s = 0.0
         self.is_leading = asyncio.Event()
         self.is_stopping = False
         """Whether the process is about to exit, so that a leader should not stand by again."""
@@ -99,7 +103,7 @@ class PartitionWriter:
             raise
         except (BrokerError, CorruptFileError) as error:
             # The error is logged as text, because a retained log record would keep it alive.
-            _log.warning("%s: rebuilding after %s", partition_title(self.partition), repr(error))
+            self._log_failure(repr(error))
             # The frames of the traceback refer back to the error. That reference cycle would keep
             # the leader's buffers alive for good.
             traceback.clear_frames(error.__traceback__)
@@ -112,6 +116,16 @@ class PartitionWriter:
             await self._stop_leading()
             self._leadership.release()
         await asyncio.sleep(_REBUILD_DELAY_S)  # noqa: TID251  # backoff for a struggling broker
+
+    def _log_failure(self, failure: str) -> None:
+        """Log why the state is rebuilt. While NATS is unreachable, every attempt fails alike."""
+        now_s = asyncio.get_running_loop().time()
+        is_repeat = failure == self._logged_failure and now_s < self._logged_at_s + _REPEAT_LOG_S
+        if is_repeat:
+            return
+        self._logged_failure = failure
+        self._logged_at_s = now_s
+        _log.warning("%s: rebuilding after %s", partition_title(self.partition), failure)
 
     async def _lead_once(self) -> None:
         """Stand by, then lead until leadership is withdrawn."""
