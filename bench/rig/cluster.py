@@ -23,6 +23,10 @@ from infra.broker.nats.monitoring import fetch
 
 REPLICAS: Final = 3
 _HOST: Final = "127.0.0.1"
+_BALANCING_SECONDS: Final = 12
+"""Ten seconds after the start, the first writer hands a partition over to the second. That delays
+one request by half a second, which would be the p99 of a short load.
+"""
 _ELECTION_SECONDS_MAX: Final = 60
 _OWN_CODE: Final = {"PYTHONPATH": ""}
 """An inherited path could make another release's program import this checkout's code."""
@@ -91,6 +95,7 @@ def cluster(folder: Path, program: Path) -> Iterator[Running]:
         for service in _SERVICES:
             settings = _settings(service, folder, servers, http_port)
             start(service.name, [program, *service.command.split()], r"(?m)^ready\b", **settings)
+        time.sleep(_BALANCING_SECONDS)
         yield Running(
             base_url=f"http://{_HOST}:{http_port}",
             root_pids=tuple(pids),
