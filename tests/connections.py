@@ -12,7 +12,7 @@ DEADLINE_S: Final = 60.0
 """Only there to end a hung test."""
 
 _SLOW_START: Final = ConnectionLimits(connect_timeout_s=DEADLINE_S)
-PATIENT: Final = ConnectionLimits(
+LONG_TIMEOUTS: Final = ConnectionLimits(
     connect_timeout_s=DEADLINE_S, api_timeout_s=DEADLINE_S, offer_timeout_s=DEADLINE_S
 )
 """Lets requests wait for a slow server too. Services would soon give up, and retry."""
@@ -33,4 +33,4 @@ async def connected(
         await broker.close()
 
 
-connected_patiently: Final = partial(connected, limits=PATIENT)
+connected_with_long_timeouts: Final = partial(connected, limits=LONG_TIMEOUTS)

@@ -16,7 +16,7 @@ from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.limits import ConnectionLimits
 from infra.broker.port import Broker
 from simulation.broker.broker import MemoryServer
-from tests.connections import DEADLINE_S, PATIENT, connected
+from tests.connections import DEADLINE_S, LONG_TIMEOUTS, connected
 from tests.single_server import single_server
 
 Connect = Callable[[], Awaitable[Broker]]
@@ -71,7 +71,9 @@ async def in_network_model(_folder: Path) -> AsyncIterator[Connect]:
 
 
 @asynccontextmanager
-async def over_nats(folder: Path, limits: ConnectionLimits = PATIENT) -> AsyncIterator[Connect]:
+async def over_nats(
+    folder: Path, limits: ConnectionLimits = LONG_TIMEOUTS
+) -> AsyncIterator[Connect]:
     with single_server(folder / "nats", syncs_always=False) as server:
         async with AsyncExitStack() as connections:
 

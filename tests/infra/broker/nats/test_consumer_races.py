@@ -17,7 +17,7 @@ from contracts.subjects import (
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.limits import ConsumerLimits
 from infra.broker.port import BrokerError, NoResponseError
-from tests.connections import DEADLINE_S, PATIENT
+from tests.connections import DEADLINE_S, LONG_TIMEOUTS
 from tests.infra.broker.implementations import over_nats
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
@@ -43,7 +43,7 @@ async def test_a_queue_with_a_new_leader_is_read_from_its_start_if_it_lost_messa
     tmp_path: Path,
 ) -> None:
     """Its consumer would wait until the old sequences are reached again."""
-    limits = replace(PATIENT, consumer=ConsumerLimits(silence_s=1_000))
+    limits = replace(LONG_TIMEOUTS, consumer=ConsumerLimits(silence_s=1_000))
     async with over_nats(tmp_path, limits) as connect:
         broker = await connect()
         assert isinstance(broker, NatsBroker)
@@ -112,7 +112,7 @@ async def test_consumer_creation_backs_off_and_finally_gives_up(
 ) -> None:
     """Otherwise overloaded servers would never recover."""
     quick = ConsumerLimits(activity_timeout_s=0.01, activity_timeout_s_max=0.08)
-    async with over_nats(tmp_path, replace(PATIENT, consumer=quick)) as connect:
+    async with over_nats(tmp_path, replace(LONG_TIMEOUTS, consumer=quick)) as connect:
         broker = await connect()
         assert isinstance(broker, NatsBroker)
         await broker.ensure_streams(1)

@@ -9,7 +9,7 @@ import pytest
 from contracts.subjects import journal_stream
 from infra.broker.nats.monitoring import damaged_journals
 from infra.broker.port import Consumer, FatalBrokerError
-from tests.connections import DEADLINE_S, connected_patiently
+from tests.connections import DEADLINE_S, connected_with_long_timeouts
 from tests.single_server import single_server
 from tests.written_journal import FRAMES, write_journal
 
@@ -29,7 +29,7 @@ async def test_archived_messages_are_not_missing(tmp_path: Path) -> None:
             write_journal, store, partition, frames, settings=settings, truncate_to=first
         )
     with single_server(store) as (url, monitor_url):
-        async with connected_patiently(url):
+        async with connected_with_long_timeouts(url):
             assert await asyncio.to_thread(damaged_journals, monitor_url) == []
 
 
@@ -62,7 +62,7 @@ async def test_nothing_after_lost_messages_is_read_and_the_loss_is_reported(
         write_journal, store, 0, FRAMES, settings={"deny_delete": False}, delete=lost
     )
     with single_server(store) as (url, monitor_url):
-        async with connected_patiently(url) as broker:
+        async with connected_with_long_timeouts(url) as broker:
             assert await asyncio.to_thread(damaged_journals, monitor_url) == [journal_stream(0)]
             consumer = await broker.consume(journal_stream(0), after=None)
             read: list[int] = []
@@ -78,5 +78,5 @@ async def test_an_intact_journal_reports_no_loss(tmp_path: Path) -> None:
     store = tmp_path / "store"
     await asyncio.to_thread(write_journal, store, 0, FRAMES)
     with single_server(store) as (url, monitor_url):
-        async with connected_patiently(url):
+        async with connected_with_long_timeouts(url):
             assert await asyncio.to_thread(damaged_journals, monitor_url) == []

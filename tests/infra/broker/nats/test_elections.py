@@ -25,7 +25,7 @@ from infra.broker.nats.streams import NO_MESSAGE
 from infra.broker.port import APPEND_S_MAX, AppendTimeoutError, BrokerError, NoResponseError
 from infra.broker.slot_map import read_slot_map
 from proxy.access.keys import make_key, read_keys
-from tests.connections import connected_patiently
+from tests.connections import connected_with_long_timeouts
 from tests.nats_cluster import RETRY_S, SERVERS, NatsCluster, clustered, leader_of
 from writer.bootstrap import provide
 
@@ -52,7 +52,7 @@ async def leader(cluster: NatsCluster) -> int:
     """The number of the server that leads the journal, while all servers run."""
     await asyncio.to_thread(cluster.restore)
     urls = ",".join(cluster.nats_urls("writer"))
-    async with connected_patiently(urls, replicas=SERVERS) as broker:
+    async with connected_with_long_timeouts(urls, replicas=SERVERS) as broker:
         await provide(broker, 1)
         await append(broker, b"0")
         return await leader_of(STREAM, broker)
@@ -65,7 +65,7 @@ async def broker(
     """A connection to the other servers, with a timeout for appends."""
     urls = [url for number, url in enumerate(cluster.nats_urls("writer")) if number != leader]
     options = {"replicas": SERVERS, "append_timeout_s": request.param}
-    async with connected_patiently(",".join(urls), **options) as broker:
+    async with connected_with_long_timeouts(",".join(urls), **options) as broker:
         yield broker
 
 

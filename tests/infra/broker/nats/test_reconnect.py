@@ -15,7 +15,7 @@ from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.limits import ConnectionLimits
 from infra.broker.port import BrokerError, NoResponseError
 from tests.client.relay import Relay, run_relay
-from tests.connections import DEADLINE_S, PATIENT, connected, connected_patiently
+from tests.connections import DEADLINE_S, LONG_TIMEOUTS, connected, connected_with_long_timeouts
 from tests.infra.broker.implementations import over_nats
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
@@ -26,7 +26,7 @@ CONNECTIONS = 20
 RETRY_S = 0.01
 ITERATIONS = 60
 """More iterations of the event loop than a reconnect takes."""
-NO_BACKOFF = replace(PATIENT, reconnect_pause_s=0)
+NO_BACKOFF = replace(LONG_TIMEOUTS, reconnect_pause_s=0)
 """Makes the progress of a reconnect depend on loop iterations rather than time."""
 
 
@@ -52,7 +52,7 @@ def urls(relays: list[Relay]) -> str:
 
 async def test_after_a_loss_another_server_is_tried_first(tmp_path: Path) -> None:
     """A paused server does not respond, and each attempt takes seconds."""
-    async with lines(tmp_path, 2) as relays, connected_patiently(urls(relays)):
+    async with lines(tmp_path, 2) as relays, connected_with_long_timeouts(urls(relays)):
         used, spare = sorted(relays, key=lambda each: -each.accepted)
         for _ in range(LOSSES):
             await lose(used, spare)
@@ -62,7 +62,7 @@ async def test_after_a_loss_another_server_is_tried_first(tmp_path: Path) -> Non
 async def test_connections_are_spread_over_the_servers(tmp_path: Path) -> None:
     async with lines(tmp_path, 2) as relays:
         for _ in range(CONNECTIONS):
-            async with connected_patiently(urls(relays)):
+            async with connected_with_long_timeouts(urls(relays)):
                 pass
         assert all(each.accepted for each in relays)
 
@@ -71,7 +71,7 @@ async def test_a_closed_connection_is_not_logged_as_lost(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Otherwise that is the last line in the log of each process that was stopped."""
-    async with lines(tmp_path, 1) as relays, connected_patiently(urls(relays)):
+    async with lines(tmp_path, 1) as relays, connected_with_long_timeouts(urls(relays)):
         pass
     assert "is lost" not in caplog.text
 
@@ -100,7 +100,10 @@ async def lose(used: Relay, spare: Relay) -> None:
 
 async def test_a_consumer_closed_while_disconnected_stays_closed(tmp_path: Path) -> None:
     """Otherwise its consumer would live as long as the connection."""
-    async with lines(tmp_path, 1) as (relay,), connected_patiently(urls([relay])) as broker:
+    async with (
+        lines(tmp_path, 1) as (relay,),
+        connected_with_long_timeouts(urls([relay])) as broker,
+    ):
         subscribed = broker._client._subs  # noqa: SLF001  # the server reports only counts
         kept = await broker.consume(queue_stream(0), after=None, may_rewind=True)
         before = len(subscribed)
@@ -163,7 +166,10 @@ async def test_a_connection_recovers_from_a_loss_at_any_point_of_a_reconnect(
 
 @pytest.mark.usefixtures("_no_logged_errors")
 async def test_a_cancelled_flush_does_not_break_the_connection(tmp_path: Path) -> None:
-    async with lines(tmp_path, 1) as (relay,), connected_patiently(urls([relay])) as broker:
+    async with (
+        lines(tmp_path, 1) as (relay,),
+        connected_with_long_timeouts(urls([relay])) as broker,
+    ):
         flush = asyncio.create_task(broker._client.flush())  # noqa: SLF001  # as in a reconnect
         await asyncio.sleep(0)
         flush.cancel()
@@ -174,7 +180,7 @@ async def test_a_command_waits_for_a_lost_connection_and_a_service_does_not(tmp_
     async with (
         lines(tmp_path, 1) as (relay,),
         command.connected("test", {"nats_url": urls([relay])}) as command_broker,
-        connected_patiently(urls([relay])) as service_broker,
+        connected_with_long_timeouts(urls([relay])) as service_broker,
     ):
         relay.is_silent = True
         relay.cut()
@@ -195,7 +201,7 @@ async def test_a_command_waits_for_a_lost_connection_and_a_service_does_not(tmp_
 async def test_a_request_fails_if_the_connection_stays_down(tmp_path: Path) -> None:
     async with (
         lines(tmp_path, 1) as (relay,),
-        connected_patiently(urls([relay]), reconnect_timeout_s=RETRY_S) as broker,
+        connected_with_long_timeouts(urls([relay]), reconnect_timeout_s=RETRY_S) as broker,
     ):
         relay.is_silent = True
         relay.cut()
@@ -209,7 +215,7 @@ async def test_a_stall_of_the_process_does_not_use_up_the_retries_of_a_request(
     timeout_s = 8
     async with (
         lines(tmp_path, 1) as (relay,),
-        connected_patiently(urls([relay]), reconnect_timeout_s=DEADLINE_S) as broker,
+        connected_with_long_timeouts(urls([relay]), reconnect_timeout_s=DEADLINE_S) as broker,
     ):
         relay.is_silent = True
         request = asyncio.create_task(broker.api("INFO", timeout_s=timeout_s))

@@ -17,7 +17,7 @@ from contracts.subjects import (
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import BrokerError, FatalBrokerError
 from infra.broker.slot_map import ensure_slot_map, read_slot_map
-from tests.connections import connected_patiently
+from tests.connections import connected_with_long_timeouts
 from tests.infra.broker.implementations import over_nats
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
@@ -31,7 +31,7 @@ async def connections(tmp_path: Path) -> AsyncIterator[tuple[NatsBroker, NatsBro
         assert isinstance(single, NatsBroker)
         address = single._client.connected_url  # noqa: SLF001  # no public accessor
         assert address is not None
-        async with connected_patiently(address.geturl(), replicas=3) as triple:
+        async with connected_with_long_timeouts(address.geturl(), replicas=3) as triple:
             yield single, triple
 
 

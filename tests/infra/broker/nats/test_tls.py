@@ -10,7 +10,7 @@ from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.limits import ConnectionLimits
 from infra.broker.port import BrokerError, FatalBrokerError
 from tests.certificates import make_certificate
-from tests.connections import connected_patiently
+from tests.connections import connected_with_long_timeouts
 from tests.nats_cluster import SERVERS, clustered
 from writer.bootstrap import provide
 
@@ -30,7 +30,7 @@ async def test_a_cluster_rotates_its_certificates_without_downtime(tmp_path: Pat
         urls = ",".join(cluster.nats_urls("writer"))
 
         def trusting(ca_file: Path) -> AbstractAsyncContextManager[NatsBroker]:
-            return connected_patiently(urls, replicas=SERVERS, ca_file=str(ca_file))
+            return connected_with_long_timeouts(urls, replicas=SERVERS, ca_file=str(ca_file))
 
         async with trusting(old) as broker:
             await provide(broker, 1)  # on three servers, so these speak to each other

@@ -16,7 +16,7 @@ from contracts.subjects import (
 )
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import BrokerError, Consumer
-from tests.connections import connected_patiently
+from tests.connections import connected_with_long_timeouts
 from tests.nats_cluster import RETRY_S, SERVERS, NatsCluster, clustered, leader_of
 from writer.bootstrap import provide
 
@@ -42,7 +42,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NatsCluster]:
 async def broker(cluster: NatsCluster) -> AsyncIterator[NatsBroker]:
     """A writer's connection to three healthy servers, which have an empty queue."""
     await asyncio.to_thread(cluster.restore)
-    async with connected_patiently(
+    async with connected_with_long_timeouts(
         ",".join(cluster.nats_urls("writer")), replicas=SERVERS
     ) as connection:
         await provide(connection, 1)
