@@ -136,6 +136,7 @@ class PartitionWriter:
         self._leader = leader
         if not await leader.begin(self._standby.received_ns):
             return
+        self._logged_failure = ""  # every loss of the lead is logged
         self.is_leading.set()
         self._leadership.settled.set()
         await leader.run()
