@@ -33,6 +33,7 @@ from typing import Final
 import aiohttp
 
 from tests.e2e.availability.host_faults import FAULTS as HOST_FAULTS
+from tests.e2e.availability.host_faults import ON_REQUEST
 from tests.e2e.availability.hosts import HOSTS, new_disk
 from tests.e2e.chaos.backed_up import BackedUpHosts
 from tests.e2e.chaos.mix import Mix
@@ -45,10 +46,11 @@ from tests.e2e.faults import KINDS, RUN_S_MAX, Fault, fill_disk, inflict, random
 from tests.e2e.journals import assert_all_whole_and_equal
 from tests.polling import until
 from tests.s3.seaweed import running_seaweed
-from tests.system.bank import open_accounts
+from tests.system.bank import ACCOUNTS, open_accounts
+from tests.system.market import TRADERS
 
 FAULTS: Final = (
-    *(name for name in HOST_FAULTS if name not in ("control", "saturate")),
+    *(name for name in HOST_FAULTS if name not in {"control", *ON_REQUEST}),
     "kill-backup",
     "pause-backup",
     "pause-bucket",
@@ -72,6 +74,8 @@ MAY_OVERLAP: Final = frozenset(
     }
 )
 """Every second one of these begins while another host is down. The rest need all containers."""
+FIRST_FAULT: Final = "kill-nats"
+"""Every run begins with the hardest overlap: the quorum is lost, and must form without a host."""
 SAMPLE_S: Final = 10.0
 AFTER_S: Final = 10.0
 """A fault lasts for an election timeout after all services are ready again."""
@@ -134,7 +138,7 @@ class Run:
 
     async def go(self) -> None:
         """Run the mix and the faults until the time is up, then check everything."""
-        await open_accounts(self._hosts.url)
+        await open_accounts(self._hosts.url, [*ACCOUNTS, *TRADERS])
         await self._mix.open_accounts()
         await asyncio.sleep(AFTER_S)
         self._began_s = time.monotonic()
@@ -161,7 +165,9 @@ class Run:
         """Begin a fault in the middle of each interval. None repeats before all have occurred."""
         ends_s = 60 * self._arguments.minutes
         due_s = self._arguments.every / 2
-        for fault in cycle(self._rng.sample(self._arguments.faults, len(self._arguments.faults))):
+        faults = self._rng.sample(self._arguments.faults, len(self._arguments.faults))
+        faults.sort(key=lambda fault: fault != FIRST_FAULT)
+        for fault in cycle(faults):
             if max(due_s, self._now_s) >= ends_s:
                 break
             await asyncio.sleep(due_s - self._now_s)
@@ -215,6 +221,7 @@ class Run:
             self._say(f"{episode.fault} begins")
             await self._hold_fault(fault, host, pair, load)
             await load.settle()
+            await self._mix.await_service()
             await asyncio.to_thread(outage.close)
 
     async def _hold_fault(self, fault: str, host: int, pair: Sequence[Fault], load: Load) -> None:
@@ -296,6 +303,8 @@ class Run:
             "a rebuilt reader agrees": self._check_rebuilt_reader,
             "no quarantine": lambda: asyncio.to_thread(hosts.check_no_quarantine),
         }
+        if not self._arguments.faults:
+            checks["no bad second without a fault"] = self._check_control
         await self._keep_logs()
         for name, check in checks.items():
             with self._step(name):
@@ -307,6 +316,9 @@ class Run:
 
     async def _check_responses(self) -> None:
         assert not self._mix.wrong, "\n".join(self._mix.wrong[:20])
+
+    async def _check_control(self) -> None:
+        assert not self._mix.bad_seconds, "This machine can't carry the load. Halve --rate."
 
     def _verify_backup(self) -> str:
         checkpoint = self._hosts.run_in("writer-1", "ewallet", "checkpoint")

@@ -26,6 +26,8 @@ _IN_FLIGHT_MAX: Final = 1_000
 """Further requests wait in the client, and that time counts. Docker's proxy for a published port
 exits if it runs out of file descriptors.
 """
+_PROBES: Final = 12
+"""Enough random payments to involve each of four partitions."""
 _BECAUSE_OF_FAULT: Final = UNDONE | {"expiry_in_past"}
 
 
@@ -87,6 +89,13 @@ class Mix:
                 if self.is_over:
                     break
                 requests.create_task(send(number))
+
+    async def await_service(self) -> None:
+        """Return once new payments have been accepted, and balances have shown them."""
+        for _ in range(_PROBES):
+            while not await self._transfer():
+                pass
+            await self._balance()
 
     async def _send(
         self, method: str, path: str, body: Document | None = None
