@@ -127,7 +127,8 @@ async def upgrade(
     load.bank.count("the previous release, without a fault")
     await end_step(load)
     await roll(cluster, load, WORKING_TREE, "roll")
-    assert "is not used" not in cluster.logs_since(0), "services keep their files"
+    logs = await asyncio.to_thread(cluster.logs_since, 0)
+    assert "is not used" not in logs, "services keep their files"
     await replace_readers_with_a_slow_rebuild(cluster, load)
     await roll(cluster, load, previous, "roll back")
     cluster.files = (*cluster.files, "deploy/backup.yml")

@@ -180,7 +180,7 @@ async def measure(hosts: Hosts, arguments: argparse.Namespace) -> None:
     """Run all trials, round by round. The report is rewritten after each."""
     await open_accounts(hosts.url, [*ACCOUNTS, *TRADERS, *BATCH_ACCOUNTS], "1000.00")
     await asyncio.sleep(AFTER_S)  # like every later trial, the first finds a settled cluster
-    books = ScheduledBank(hosts.url, abandon_probability=0)
+    books = ScheduledBank(hosts.url)
     trials = defaultdict[str, list[Trial]](list)
     async with connected() as session:
         for fault in arguments.faults * arguments.trials:

@@ -166,7 +166,7 @@ async def _operate_without_a_host(
 async def check_liveness(hosts: Hosts, seeds: range, report: Path) -> None:
     """Run a round for each seed. Keep the logs of those that fail beside `report`."""
     await open_accounts(hosts.url, ACCOUNTS, "1000.00")
-    books = ScheduledBank(hosts.url, abandon_probability=0)
+    books = ScheduledBank(hosts.url)
     failed = []
     async with connected() as session:
         for seed in seeds:

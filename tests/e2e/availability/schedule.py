@@ -23,6 +23,8 @@ GOOD_S: Final = 1.0
 class ScheduledBank(PacedBank):
     """Clients that retry every request until its response is definite."""
 
+    abandon_probability: float = 0
+    """An abandoned transfer would count as a quick response."""
     rate: int = 40
     """Requests per second."""
     waits_s: dict[int, float] = field(default_factory=dict)
