@@ -1,7 +1,9 @@
 """If a writer is killed while it writes its files, the next one recovers and nothing is lost."""
 
 import asyncio
+import os
 import re
+import signal
 from collections.abc import Callable
 
 import aiohttp
@@ -34,8 +36,9 @@ async def test_a_writer_killed_while_it_writes_its_files_loses_nothing(stack: St
         cut_short = 0
         async with asyncio.timeout(DEADLINE_S):
             while cut_short < CUT_SHORT:
+                writer = stack.pids("writer")[0]  # finding it takes longer than writing a file
                 await until(lambda: bool(list(folder.glob("*.new"))))
-                stack.kill("writer")
+                os.kill(writer, signal.SIGKILL)
                 cut_short += bool(list(folder.glob("*.new")))
                 await until(lambda: not list(folder.glob("*.new")))  # the next writer tidies up
                 await bank.reach(len(bank.reported) + CLIENTS)
