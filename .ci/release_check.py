@@ -43,7 +43,17 @@ class Result(NamedTuple):
 
 _FIRST_SEED: Final = int(VERSION.replace(".", "")) * 10_000
 """Each release gets fresh seeds."""
-_PHASES: Final = ("browser", "s3", "nginx", "chart", "monitoring", "go-java", "packages", "cluster")
+_PHASES: Final = (
+    "nightly",
+    "browser",
+    "s3",
+    "nginx",
+    "chart",
+    "monitoring",
+    "go-java",
+    "packages",
+    "cluster",
+)
 CHECKS: Final = {
     "gate": Check(".ci/run", quoted_lines=5),
     **{phase: Check(f".ci/run {phase}") for phase in _PHASES},
@@ -81,21 +91,20 @@ def _run(name: str) -> None:
     log = FOLDER / f"{name}.log"
     print(f"{name}: running, with its output in {log}", flush=True)
     result = Result("**unfinished**", _commit(), f"{datetime.now(UTC):%Y-%m-%d}")
-    began_s = time.monotonic()
     began_unix_s = time.time()
     with log.open("w") as output:
         _record(name, result)  # stands if this process is killed
         command = shlex.split(CHECKS[name].command)
         run = subprocess.run(command, stdout=output, stderr=subprocess.STDOUT, check=False)
     outcome = "passed" if run.returncode == 0 else "**failed**"
-    minutes = (time.monotonic() - began_s) / 60
+    minutes = (time.time() - began_unix_s) / 60
     _record(name, result._replace(outcome=outcome, minutes=f"{minutes:.1f}"))
     print(f"{name}: {outcome.strip('*')}", flush=True)
     if run.returncode != 0:
-        _keep_evidence(name, log, began_unix_s)
+        _keep_logs(name, log, began_unix_s)
 
 
-def _keep_evidence(name: str, log: Path, began_unix_s: float) -> None:
+def _keep_logs(name: str, log: Path, began_unix_s: float) -> None:
     """Copy a failed check's output, and the reports and the services' logs that it wrote."""
     folder = FOLDER / f"{name}-failed-{datetime.now(UTC):%Y%m%d-%H%M%S}"
     folder.mkdir()
