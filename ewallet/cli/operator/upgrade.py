@@ -32,7 +32,7 @@ def upgrade() -> None:
     """Check and finalize a cluster's rolling upgrade.
 
     Until it is finalized, the new release writes only what the previous one reads, and you can roll
-    back. A new wallet, `ewallet up` and an upgrade with a stop don't need this.
+    back. A new wallet, `ewallet up`, and a cluster that comes from 1.x don't need this.
     """
 
 
