@@ -85,15 +85,15 @@ def _run(settings: Settings, baseline: Path | None) -> None:
     description = machine.describe(settings.folder or Path(tempfile.gettempdir()))
     if description["filesystem"] == "tmpfs":
         print("The data is on tmpfs, where fsync is free: set BENCH_FOLDER to a disk.")
-    wallets = _list_wallets(baseline)
+    wallets = _wallets_to_measure(baseline)
     versions: dict[str, str] = {}
     rounds: dict[str, list[PaymentCost]] = {name: [] for name in wallets}
     for round_number in range(1, settings.rounds + 1):
         for name in random.sample(list(wallets), len(wallets)):
             print(f"round {round_number} of {settings.rounds}: {name}", flush=True)
             rounds[name].append(_measure(name, wallets[name], settings, versions))
-    costs = [cost for its_rounds in rounds.values() for cost in its_rounds]
-    summaries = [median_cost(its_rounds) for its_rounds in rounds.values()]
+    costs = [cost for wallet_rounds in rounds.values() for cost in wallet_rounds]
+    summaries = [median_cost(wallet_rounds) for wallet_rounds in rounds.values()]
     print(f"\nEach round\n{table(CLUSTER_HEAD, map(cluster_row, costs))}")
     print(f"\nMedians\n{table(CLUSTER_HEAD, map(cluster_row, summaries))}")
     if baseline is not None:
@@ -108,7 +108,7 @@ def _run(settings: Settings, baseline: Path | None) -> None:
         print(f"\nWritten to {path}")
 
 
-def _list_wallets(baseline: Path | None) -> dict[str, Start]:
+def _wallets_to_measure(baseline: Path | None) -> dict[str, Start]:
     """Return how to start each wallet, by the name of its row."""
     release = _release_of(PROGRAM)
     wallets: dict[str, Start] = {}

@@ -28,7 +28,7 @@ _BALANCING_SECONDS: Final = 12
 one request by half a second, which would be the p99 of a short load.
 """
 _ELECTION_SECONDS_MAX: Final = 60
-_OWN_CODE: Final = {"PYTHONPATH": ""}
+_NO_PYTHONPATH: Final = {"PYTHONPATH": ""}
 """An inherited path could make another release's program import this checkout's code."""
 
 
@@ -108,7 +108,7 @@ def _configure(program: Path, secrets: Path) -> dict[str, Any]:
     """Write the cluster's secrets, and return the configuration that its servers share."""
     hosts = ",".join([_HOST] * REPLICAS)
     argv: list[str | Path] = [program, "cluster-config", secrets, "--servers", hosts]
-    environment = os.environ | _OWN_CODE | {"EWALLET_PARTITIONS": "1"}
+    environment = os.environ | _NO_PYTHONPATH | {"EWALLET_PARTITIONS": "1"}
     ended = subprocess.run(argv, env=environment, capture_output=True, text=True, check=False)
     if ended.returncode:
         raise BenchError(f"`{program} cluster-config` failed:\n{ended.stderr}")
@@ -138,7 +138,7 @@ def _settings(
     """Return the environment of a service."""
     secrets = folder / "secrets" / service.role
     settings = {
-        **_OWN_CODE,
+        **_NO_PYTHONPATH,
         "EWALLET_PARTITIONS": "1",
         "EWALLET_NATS_URL": ",".join(f"nats://{_HOST}:{each.client_port}" for each in servers),
         "EWALLET_NATS_PASSWORD_FILE": str(secrets / "nats-password"),

@@ -4,13 +4,12 @@ import asyncio
 import secrets
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
 
 import pytest
 
 from contracts.versions import RELEASE
 from tests.e2e.availability.hosts import services_on
-from tests.e2e.availability.schedule import ScheduledBank, loaded_on_schedule
+from tests.e2e.availability.schedule import AFTER_S, ScheduledBank, loaded_on_schedule
 from tests.e2e.clients.audit import check
 from tests.e2e.clients.costs import Cost
 from tests.e2e.clients.load import LATENCY, STOPPED, UNREACHABLE, Load, connected
@@ -29,9 +28,6 @@ from tests.s3.seaweed import new_prefix
 from tests.system.bank import open_accounts
 
 pytestmark = [pytest.mark.e2e, pytest.mark.server]
-
-AFTER_S: Final = 10.0
-"""A step's bad seconds are counted for an election timeout after it."""
 
 
 @pytest.fixture
@@ -137,7 +133,7 @@ async def upgrade(
     await finalize(cluster, load)
 
 
-async def test_a_cluster_rolls_forward_and_back_and_is_cured_by_finalization(
+async def test_a_cluster_rolls_forward_and_back_and_survives_a_lost_host_once_finalized(
     old_cluster: Cluster,
     previous: Checkout,
     bucket_access: dict[str, str],

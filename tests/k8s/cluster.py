@@ -159,7 +159,7 @@ class Cluster:
         self._await(lambda pods: len(pods) == count and all(map(_is_ready, pods)))
 
     def ewallet(self, *arguments: str) -> str:
-        """Run a command in a ready writer's pod, and return its output. Fail if it fails."""
+        """Run a command in a ready writer's pod, and return its output. It must exit with 0."""
         writer = min(pod["metadata"]["name"] for pod in self._pods("writer") if _is_ready(pod))
         return self.kubectl("exec", writer, "--", "ewallet", *arguments)
 

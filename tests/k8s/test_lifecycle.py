@@ -85,7 +85,7 @@ async def test_the_previous_release_rolls_forward_and_back_under_load_and_is_fin
     assert (await upgrade_status(cluster)).startswith(f"cluster version {RELEASE}\n")
 
 
-async def test_two_nodes_then_carry_the_wallet_even_if_one_restarts_its_nats_server(
+async def test_two_nodes_keep_serving_after_one_restarts_its_nats_server(
     cluster: Cluster, clients: Clients
 ) -> None:
     """The lost node returns only after the books have been checked."""

@@ -247,6 +247,6 @@ def test_a_wallet_starts_from_the_base_of_any_release(old_wallet: Stack, release
 
 
 def test_the_base_of_the_previous_release_is_recorded() -> None:
-    """See "Making a release" in docs/reference/compatibility.md. Bases exist since 2.1."""
+    """See "Making a release" in CONTRIBUTING.md. Bases exist since 2.1."""
     version = max(OLDEST_COMPATIBLE, Version(2, 1))
     assert f"{version}.0-base" in _BASES

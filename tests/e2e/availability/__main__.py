@@ -30,7 +30,7 @@ from contracts.subjects import journal_stream
 from tests.e2e.availability.host_faults import BATCH_ACCOUNTS, FAULTS, MAY_TAKE_OUT, ON_REQUEST
 from tests.e2e.availability.hosts import HOSTS, Hosts, new_disk
 from tests.e2e.availability.liveness import check_liveness
-from tests.e2e.availability.schedule import ScheduledBank
+from tests.e2e.availability.schedule import AFTER_S, ScheduledBank
 from tests.e2e.availability.stale_reads import CASES, count_stale_reads
 from tests.e2e.clients.audit import check_load, check_order
 from tests.e2e.clients.load import UNDONE, connected
@@ -43,8 +43,6 @@ from tests.system.market import TRADERS
 from tests.system.watcher import Watcher
 
 BEFORE_S: Final = 1.0
-AFTER_S: Final = 10.0
-"""The load continues for an election timeout after all services are ready again."""
 _ROUND_TRIP: Final = re.compile(r'_round_trip_seconds\{(.*peer="([^"]+)".*)\} (\S+)')
 _FSYNC: Final = re.compile(r'_fsync_seconds\{server="([^"]+):\d+"\} (\S+)')
 

@@ -17,6 +17,8 @@ from tests.system.market import send_until_decided
 
 GOOD_S: Final = 1.0
 """A request is bad unless it has a definite response this long after it was due."""
+AFTER_S: Final = 10.0
+"""Bad seconds still count for this long after a fault, which is an election timeout."""
 
 
 @dataclass

@@ -35,6 +35,7 @@ import aiohttp
 from tests.e2e.availability.host_faults import FAULTS as HOST_FAULTS
 from tests.e2e.availability.host_faults import ON_REQUEST
 from tests.e2e.availability.hosts import HOSTS, new_disk
+from tests.e2e.availability.schedule import AFTER_S
 from tests.e2e.chaos.backed_up import BackedUpHosts
 from tests.e2e.chaos.mix import Mix
 from tests.e2e.chaos.report import Episode, Sample, fault_table, memory_table
@@ -73,12 +74,10 @@ MAY_OVERLAP: Final = frozenset(
         "pause-bucket",
     }
 )
-"""Every second one of these begins while another host is down. The rest need all containers."""
+"""Every other injection of these begins while another host is down. The rest need all hosts."""
 FIRST_FAULT: Final = "kill-nats"
 """Every run begins with the hardest overlap: the quorum is lost, and must form without a host."""
 SAMPLE_S: Final = 10.0
-AFTER_S: Final = 10.0
-"""A fault lasts for an election timeout after all services are ready again."""
 CHECK_S_MAX: Final = 1_200.0
 """Hang guard."""
 _LAG: Final = re.compile(r"^ewallet_backup_lag_seconds (.+)$", re.MULTILINE)

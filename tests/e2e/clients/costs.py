@@ -40,7 +40,7 @@ class Cost:
     seconds: set[int] = field(default_factory=set)
     """The seconds of an open-loop load in which requests were due. Empty without such a load."""
     bad_seconds: set[int] = field(default_factory=set)
-    """Those in which one was due that had no definite response in time."""
+    """The seconds in which a request was due that got no definite response in time."""
 
     @property
     def seen(self) -> set[str]:

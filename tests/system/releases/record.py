@@ -144,17 +144,17 @@ def _filler_pairs(url: str, key: str) -> Iterator[list[str]]:
     return (each[:2] for each in accounts)
 
 
-def fill_journals(url: str, key: str, prefix: str = FILLER) -> None:
+def _fill_journals(url: str, key: str) -> None:
     """Add so much to each partition's journal that NATS may truncate all that it had before."""
     for payer, payee in _filler_pairs(url, key):
         transfer = _leg(payer, payee, "1.00", "EUR") | _FILLER_MEMO
         for batch in range(_FILLER_BATCHES):
-            names = (f"{prefix}-{batch}-{each}" for each in range(_FILLER_BATCH_TRANSFERS))
+            names = (f"{FILLER}-{batch}-{each}" for each in range(_FILLER_BATCH_TRANSFERS))
             transfers = [transfer | {"transaction_id": each} for each in names]
             assert exchange(url, key, "POST", "/transfers", transfers).status == 200
 
 
-def first_sequences(monitor_url: str) -> list[int]:
+def _first_sequences(monitor_url: str) -> list[int]:
     """Return the stream sequence at which each partition's journal begins in NATS."""
     (account,) = fetch(f"{monitor_url}/jsz?streams=1")["account_details"]
     states = {each["name"]: each["state"] for each in account["stream_detail"]}
@@ -170,7 +170,7 @@ def _responses(url: str, key: str, *, fills_journals: bool) -> dict[str, Any]:
     payments = [exchange(url, key, "POST", *each) for each in _payments()]
     feed = get(f"/events?limit=500&cursor={cursor}")
     if fills_journals:
-        fill_journals(url, key)
+        _fill_journals(url, key)
     reads = [exchange(url, key, "GET", each) for each in _reads(at)]
     assert {each.status for each in setup + reads} == {200, 201}
     assert {each.status for each in payments} == {200, 201, 422}
@@ -218,7 +218,7 @@ def record(program: Path, folder: Path, kind: str) -> None:
         if is_truncated:
             monitor_url = running.monitor_url
             assert monitor_url
-            until(lambda: first_sequences(monitor_url), lambda firsts: min(firsts) > 1)
+            until(lambda: _first_sequences(monitor_url), lambda firsts: min(firsts) > 1)
         (folder / "checkpoint").write_text(run("checkpoint", data))
         if kind == "plain":
             run("backup", "export", folder / "backup", data)
