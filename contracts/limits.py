@@ -189,7 +189,7 @@ FIRST_RESEND_AFTER_MS: Final = 500
 """The first interval of a single request is shorter: a NATS leader handover loses a few frames."""
 
 QUEUE_OUTAGE_MS_MAX: Final = 15_000
-"""Once a queue has accepted no command for this long, proxies reject new ones immediately."""
+"""Once a queue, or the quorum of NATS, has been gone for this long, proxies reject commands."""
 
 SEQUENCE_WAIT_MS: Final = 10_000
 """How long a read waits for a sequence that its reader has not reached yet."""

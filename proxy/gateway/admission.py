@@ -4,6 +4,7 @@ Such a command is rejected before it is sent, so it does not consume its idempot
 """
 
 from collections.abc import Iterable, Sequence
+from typing import Final
 
 from contracts.messages.commands import (
     Caller,
@@ -16,7 +17,12 @@ from contracts.messages.commands import (
 from contracts.messages.status import WriterStatus
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
+from contracts.subjects import LEASES_STREAM
 from proxy.gateway.held import Route, partitions_of, route_of
+
+_NO_QUORUM: Final = (
+    "Too few NATS servers are working to store anything. Nothing was sent. Retry in a few seconds."
+)
 
 
 def _takes_memory(command: Command) -> bool:
@@ -26,12 +32,44 @@ def _takes_memory(command: Command) -> bool:
     return isinstance(command, OpenAccount | PlaceHold)
 
 
+class QuorumDetector:
+    """Tells from successive status reports whether NATS has lost its quorum.
+
+    The queues can't tell: each lives on one server, and accepts commands for as long as that runs.
+    """
+
+    def __init__(self, outage_ms_max: int) -> None:
+        """An outage that is shorter than `outage_ms_max` may be an election."""
+        self._outage_ms_max = outage_ms_max
+        self._outage_began_ms: int | None = None
+
+    def observe(self, writers: Sequence[WriterStatus], now_ms: int) -> bool:
+        """Return whether no lease has been stored for too long, and another stream is down too."""
+        if not writers or any(writer.has_quorum for writer in writers):
+            self._outage_began_ms = None
+            return False
+        if self._outage_began_ms is None:
+            self._outage_began_ms = now_ms
+        if now_ms - self._outage_began_ms < self._outage_ms_max:
+            return False
+        # If only the leases are down, the present leaders may still execute commands.
+        leaderless = {stream.name for writer in writers for stream in writer.leaderless_streams}
+        return bool(leaderless - {LEASES_STREAM})
+
+
 class Admission:
     """The routes that are unavailable according to the writers' status reports."""
 
-    def __init__(self, writers: Sequence[WriterStatus] = (), *, is_full: bool = False) -> None:
+    def __init__(
+        self,
+        writers: Sequence[WriterStatus] = (),
+        *,
+        is_full: bool = False,
+        has_lost_quorum: bool = False,
+    ) -> None:
         """`is_full` means that a writer or reader is nearly out of memory."""
         self._is_out_of_memory = is_full
+        self._has_lost_quorum = has_lost_quorum
 
         quarantined = set[int]()
         available = set[int]()
@@ -54,12 +92,17 @@ class Admission:
 
     def __bool__(self) -> bool:
         """Return whether any command would be rejected."""
-        return bool(self._quarantined or self._full_routes or self._is_out_of_memory)
+        return bool(
+            self._has_lost_quorum
+            or self._quarantined
+            or self._full_routes
+            or self._is_out_of_memory
+        )
 
     def command_reason(self, command: Command, slots: SlotMap) -> str | None:
         """Return the error detail if a command must be rejected, else None."""
         if isinstance(command, Transaction):  # it needs neither an outbox nor the coordinator
-            return self._quarantine_reason(partitions_of(command, slots))
+            return self._outage_reason(partitions_of(command, slots))
         if self._is_out_of_memory and _takes_memory(command):
             return (
                 "The wallet has no memory for more accounts or holds, or their metadata. Nothing"
@@ -70,7 +113,7 @@ class Admission:
     def reason(self, route: Route, caller: Caller | None) -> str | None:
         """Return the error detail if a caller may send no command on this route, else None."""
         payer, payee, is_coordinated = route
-        if reason := self._quarantine_reason((payer, payee)):
+        if reason := self._outage_reason((payer, payee)):
             return reason
         if is_coordinated and COORDINATOR in self._quarantined:
             return (
@@ -85,8 +128,10 @@ class Admission:
             )
         return None
 
-    def _quarantine_reason(self, partitions: Iterable[int]) -> str | None:
-        """Return the error detail if any of these partitions is quarantined, else None."""
+    def _outage_reason(self, partitions: Iterable[int]) -> str | None:
+        """Return the error detail if any of these partitions is out of service, else None."""
+        if self._has_lost_quorum:
+            return _NO_QUORUM
         for partition in partitions:
             if partition in self._quarantined:
                 return (

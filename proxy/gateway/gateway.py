@@ -66,7 +66,7 @@ from infra.broker.port import Broker
 from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.monitor import Monitor
 from proxy.gateway.account_currencies import AccountCurrencies
-from proxy.gateway.admission import Admission
+from proxy.gateway.admission import Admission, QuorumDetector
 from proxy.gateway.assets import AssetCache
 from proxy.gateway.batch_delivery import Delivery
 from proxy.gateway.batch_sender import BatchSender
@@ -158,6 +158,7 @@ class Gateway:
         )
         self._status_request: asyncio.Task[GatewayStatus] | None = None
         """The status request in progress."""
+        self._quorum = QuorumDetector(limits.queue_outage_ms_max)
         self._roster: Roster = {}
         """The writers and readers that have been seen, for the log of outages."""
 
@@ -485,7 +486,10 @@ class Gateway:
     async def _collect_status(self) -> GatewayStatus:
         """Request every status, and update admission control and the roster from the reports."""
         status = await self.request_status(b"", _STATUS_WAIT_S)
-        self._commands.admission = Admission(status.writers, is_full=status.is_full)
+        has_lost_quorum = self._quorum.observe(status.writers, int(self._loop.time() * 1_000))
+        self._commands.admission = Admission(
+            status.writers, is_full=status.is_full, has_lost_quorum=has_lost_quorum
+        )
         self._roster = enrol(self._roster, status, self._loop.time())
         return status
 

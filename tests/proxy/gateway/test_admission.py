@@ -17,13 +17,15 @@ from contracts.messages.commands import (
 )
 from contracts.messages.status import (
     FullDestination,
+    LeaderlessStream,
     WriterCoordinator,
     WriterPartition,
     WriterStatus,
 )
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
-from proxy.gateway.admission import Admission
+from contracts.subjects import LEASES_STREAM, journal_stream
+from proxy.gateway.admission import Admission, QuorumDetector
 from proxy.gateway.held import route_of
 from tests.memos import LARGEST_MEMO
 
@@ -122,3 +124,40 @@ def test_a_partition_that_another_writer_can_lead_admits_commands() -> None:
     assert not Admission([rejecting, WriterStatus("b", [led(1)], [COORDINATED])])
     assert not Admission([rejecting, WriterStatus("b", [], [], standing_by=[1, COORDINATOR])])
     assert not Admission()
+
+
+def test_without_a_quorum_every_command_is_rejected() -> None:
+    admission = Admission([WriterStatus("w", [], [])], has_lost_quorum=True)
+    assert admission
+    for command in (OpenAccount(NAMES[0], "USD", 0), pay(0, 0), pay(0, 1, TCC), split(0, 1, 2)):
+        assert "Too few NATS servers" in (reason(admission, command) or "")
+
+
+def without_leaders(*streams: str) -> WriterStatus:
+    leaderless = [LeaderlessStream(each, needs_all_servers=False) for each in streams]
+    return WriterStatus("w", [], [], leaderless_streams=leaderless)
+
+
+STORING = WriterStatus("s", [], [], has_quorum=True)
+STUCK = without_leaders(LEASES_STREAM, journal_stream(0))
+WITHOUT_LEASES = without_leaders(LEASES_STREAM)
+
+
+@pytest.mark.parametrize(
+    ("reports", "is_lost"),
+    [
+        pytest.param([[STUCK], [STUCK]], False, id="an election"),
+        pytest.param([[STUCK], [STUCK], [STUCK]], True, id="an outage"),
+        pytest.param([[STUCK], [STUCK], [STUCK], [STORING]], False, id="a recovery"),
+        pytest.param([[STUCK], [STORING], [STUCK], [STUCK]], False, id="two elections"),
+        pytest.param([[STUCK, STORING]] * 3, False, id="one writer is cut off"),
+        pytest.param([[], [], [STUCK]], False, id="no writer had responded"),
+        pytest.param([[WITHOUT_LEASES]] * 3, False, id="only the leases are down"),
+    ],
+)
+def test_the_quorum_is_lost_once_nothing_is_stored_for_longer_than_an_election(
+    reports: list[list[WriterStatus]], *, is_lost: bool
+) -> None:
+    detector = QuorumDetector(outage_ms_max=2)
+    verdicts = [detector.observe(writers, now_ms) for now_ms, writers in enumerate(reports)]
+    assert verdicts[-1] is is_lost
