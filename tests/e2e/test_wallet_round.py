@@ -13,8 +13,8 @@ from tests.system.bank import RETRY_S
 pytestmark = [pytest.mark.e2e, pytest.mark.server]
 
 PROTOCOLS = ("choreography", "orchestration", "tcc", "2pc")
-PAYEES = [f"round-{number}" for number in range(8)]
-"""Accounts in four partitions, before and after a split; some of them with the treasury."""
+PAYEES = [f"round-{number}" for number in (*range(8), 42)]
+"""The last one stays in the treasury's partition, even after the other tests' splits into 16."""
 ENTRY_S_MAX = 60.0
 """Hang guard."""
 
