@@ -1,8 +1,10 @@
 """The writer's loop on an in-memory broker: it resumes after any fault with an intact journal."""
 
 import asyncio
+import logging
 import sys
 import weakref
+from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -354,3 +356,44 @@ async def test_a_writer_that_cannot_reach_nats_does_not_log_every_attempt(
         await world.send(*OPENINGS)
         await world.until(AccountOpened, 2)
     assert 1 <= caplog.text.count("rebuilding after NoResponseError") < 4
+
+
+async def until(holds: Callable[[], bool]) -> None:
+    while not holds():  # noqa: ASYNC110  # has to be polled
+        await asyncio.sleep(0.01)
+
+
+async def test_a_standby_that_takes_over_during_an_election_does_not_replay_again(
+    world: OnePartition, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO)
+    connection = world.server.connect()
+    last_sequence = connection.last_sequence
+    failures: list[NoResponseError] = []
+
+    async def electing(stream: str) -> int:
+        if failures:
+            raise failures.pop()
+        return await last_sequence(stream)
+
+    monkeypatch.setattr(connection, "last_sequence", electing)
+    async with asyncio.timeout(DEADLINE_S), world.writer("w", connection):
+        leadership = world.leaderships["w"]
+        await world.send(*OPENINGS)
+        await world.until(AccountOpened, 2)
+        await world.take_back("w")
+        await until(lambda: leadership.is_ready)
+        caplog.clear()
+
+        failures += [NoResponseError("EVT_0 has no leader")] * 3
+        leadership.grant()
+        await until(lambda: not leadership.is_ready)
+        assert not leadership.granted.is_set(), "another writer may try"
+        await until(lambda: leadership.is_ready)
+        assert not failures
+
+        leadership.grant()
+        await until(lambda: leadership.epoch == 2)
+        await world.send(transfer("t1"))
+        await world.until(TransferCompleted, 1)
+    assert "replayed" not in caplog.text

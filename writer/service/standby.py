@@ -6,14 +6,14 @@ writer's high-water mark.
 
 import asyncio
 import logging
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
 from infra.broker.high_water_mark import HighWaterMark
-from infra.broker.port import BrokerError, Consumer, StoredMessage
+from infra.broker.port import BrokerError, Consumer, FatalBrokerError, StoredMessage
 from infra.broker.verifier import ChainVerifier, foreign_journal_error
 from infra.runtime.journal_check import check_mark, is_anchored, journal_end
 from infra.runtime.local_snapshots import needs_backup
@@ -28,6 +28,11 @@ _NEW_S: Final = 10.0
 """How long after catching up other writers are still preferred. This prevents flapping: a writer
 that always fails would otherwise regain the partition at once and displace a healthy leader.
 """
+_OUTAGE_S_MAX: Final = 60.0
+"""How long a standby keeps its state while NATS can't answer. Then it starts from its snapshot."""
+_RETRY_S: Final = 0.1
+
+_T = TypeVar("_T")
 
 
 class Standby:
@@ -100,23 +105,15 @@ class Standby:
             # Catch up. Frames from the archive are trusted only once a frame in NATS has continued
             # their chain, so read on until the replay is anchored there.
             await self._reach(end, replaying)
-            while not await self._is_anchored(machine):
-                await self._reach(await self._end_now(), replaying)
+            while not await self._retry(partial(self._is_anchored, machine), replaying):
+                await self._catch_up(replaying)
             if not machine.has_all_splits:
                 raise foreign_journal_error(self._partition, machine.tip.sequence)
             machine.rules.check()
             _log.info("%s: replayed %s frames", self._name, end - start)
             await self._snapshot_if_behind_nats()
             self.has_caught_up = True
-
-            # Stand by until leadership is granted: as a new writer at first, then as any other.
-            self._leadership.note(is_ready=True, is_new=True)
-            await _unless_ended(replaying, self._leadership.granted.wait(), timeout_s=_NEW_S)
-            self._leadership.note(is_ready=True, is_new=False)
-            await _unless_ended(replaying, self._leadership.granted.wait())
-
-            # Replay whatever the previous leader has appended until now.
-            await self._reach(await self._end_now(), replaying)
+            await self._stand_by(replaying)
         finally:
             self._leadership.note(is_ready=False, is_new=False)
             replaying.cancel()
@@ -126,6 +123,48 @@ class Standby:
         if not await self._is_anchored(machine):
             raise BrokerError(f"{self._name}: another writer has archived what was replayed")
         return machine, self._position.reached
+
+    async def _stand_by(self, replaying: asyncio.Task[None]) -> None:
+        """Return once leadership is granted, and the previous leader's last frames are replayed."""
+        granted = self._leadership.granted
+        while True:
+            # Wait as a new writer at first, then as any other.
+            self._leadership.note(is_ready=True, is_new=True)
+            await _unless_ended(replaying, granted.wait(), timeout_s=_NEW_S)
+            self._leadership.note(is_ready=True, is_new=False)
+            await _unless_ended(replaying, granted.wait())
+
+            await self._catch_up(replaying)
+            if granted.is_set():
+                return
+
+    async def _catch_up(self, replaying: asyncio.Task[None]) -> None:
+        await self._reach(await self._retry(self._end_now, replaying), replaying)
+
+    async def _retry(self, query: Callable[[], Awaitable[_T]], replaying: asyncio.Task[None]) -> _T:
+        """Repeat a query to NATS until it succeeds, and let other writers lead meanwhile.
+
+        A leader often fails because NATS is electing, so its standby takes over just then. To
+        raise would discard the machine, and clients would wait for a replay after the election.
+        """
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + _OUTAGE_S_MAX
+        is_first_failure = True
+        while True:
+            try:
+                return await query()
+            except FatalBrokerError:
+                raise
+            except BrokerError as error:
+                if loop.time() >= deadline_s:
+                    raise
+                if is_first_failure:
+                    _log.warning("%s: waiting for NATS after %s", self._name, repr(error))
+                    self._leadership.note(is_ready=False, is_new=True)
+                    self._leadership.resign()
+                    is_first_failure = False
+            delay = asyncio.sleep(_RETRY_S)  # noqa: TID251  # poll: a new leader is not announced
+            await _unless_ended(replaying, delay)
 
     async def _replay_all(self, machine: Machine, chain: ChainVerifier, consumer: Consumer) -> None:
         """Apply the journal's frames as they arrive, until cancelled or the consumer is closed."""
