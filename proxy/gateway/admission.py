@@ -20,9 +20,7 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import LEASES_STREAM
 from proxy.gateway.held import Route, partitions_of, route_of
 
-_NO_QUORUM: Final = (
-    "Too few NATS servers are working to store anything. Nothing was sent. Retry in a few seconds."
-)
+_NO_QUORUM: Final = "NATS has no quorum. Nothing was sent. Retry in a few seconds."
 
 
 def _takes_memory(command: Command) -> bool:
@@ -42,19 +40,23 @@ class QuorumDetector:
         """An outage that is shorter than `outage_ms_max` may be an election."""
         self._outage_ms_max = outage_ms_max
         self._outage_began_ms: int | None = None
+        self.has_lost_quorum = False
+        """Whether no lease has been stored for too long, and another stream is down too."""
 
-    def observe(self, writers: Sequence[WriterStatus], now_ms: int) -> bool:
-        """Return whether no lease has been stored for too long, and another stream is down too."""
-        if not writers or any(writer.has_quorum for writer in writers):
+    def observe(self, writers: Sequence[WriterStatus], now_ms: int) -> None:
+        """Update `has_lost_quorum` from the reports of one poll."""
+        if not writers:
+            return  # silence is no evidence either way
+        if any(writer.has_quorum for writer in writers):
             self._outage_began_ms = None
-            return False
+            self.has_lost_quorum = False
+            return
         if self._outage_began_ms is None:
             self._outage_began_ms = now_ms
-        if now_ms - self._outage_began_ms < self._outage_ms_max:
-            return False
+        is_too_long = now_ms - self._outage_began_ms >= self._outage_ms_max
         # If only the leases are down, the present leaders may still execute commands.
         leaderless = {stream.name for writer in writers for stream in writer.leaderless_streams}
-        return bool(leaderless - {LEASES_STREAM})
+        self.has_lost_quorum = is_too_long and bool(leaderless - {LEASES_STREAM})
 
 
 class Admission:

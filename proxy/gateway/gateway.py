@@ -486,9 +486,9 @@ class Gateway:
     async def _collect_status(self) -> GatewayStatus:
         """Request every status, and update admission control and the roster from the reports."""
         status = await self.request_status(b"", _STATUS_WAIT_S)
-        has_lost_quorum = self._quorum.observe(status.writers, int(self._loop.time() * 1_000))
+        self._quorum.observe(status.writers, int(self._loop.time() * 1_000))
         self._commands.admission = Admission(
-            status.writers, is_full=status.is_full, has_lost_quorum=has_lost_quorum
+            status.writers, is_full=status.is_full, has_lost_quorum=self._quorum.has_lost_quorum
         )
         self._roster = enrol(self._roster, status, self._loop.time())
         return status

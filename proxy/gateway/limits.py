@@ -23,7 +23,7 @@ class GatewayLimits(Struct, frozen=True, kw_only=True):
     resend_after_ms: int = RESEND_AFTER_MS
     """The interval between later resends of a held request's command."""
     queue_outage_ms_max: int = QUEUE_OUTAGE_MS_MAX
-    """Unsent commands are rejected once their queue, or the quorum of NATS, is gone so long."""
+    """How long a queue, or the quorum of NATS, may be missing before commands are rejected."""
     batched_in_flight_max: int = 2 * BATCH_FRAME_TRANSFERS_MAX
     """Transfers of batches that may be in flight to one partition's writer. A full frame takes the
     writer 20 ms, during which single requests wait.

@@ -130,7 +130,7 @@ def test_without_a_quorum_every_command_is_rejected() -> None:
     admission = Admission([WriterStatus("w", [], [])], has_lost_quorum=True)
     assert admission
     for command in (OpenAccount(NAMES[0], "USD", 0), pay(0, 0), pay(0, 1, TCC), split(0, 1, 2)):
-        assert "Too few NATS servers" in (reason(admission, command) or "")
+        assert "NATS has no quorum" in (reason(admission, command) or "")
 
 
 def without_leaders(*streams: str) -> WriterStatus:
@@ -151,6 +151,7 @@ WITHOUT_LEASES = without_leaders(LEASES_STREAM)
         pytest.param([[STUCK], [STUCK], [STUCK], [STORING]], False, id="a recovery"),
         pytest.param([[STUCK], [STORING], [STUCK], [STUCK]], False, id="two elections"),
         pytest.param([[STUCK, STORING]] * 3, False, id="one writer is cut off"),
+        pytest.param([[STUCK], [], [STUCK], []], True, id="an outage with silent polls"),
         pytest.param([[], [], [STUCK]], False, id="no writer had responded"),
         pytest.param([[WITHOUT_LEASES]] * 3, False, id="only the leases are down"),
     ],
@@ -159,5 +160,6 @@ def test_the_quorum_is_lost_once_nothing_is_stored_for_longer_than_an_election(
     reports: list[list[WriterStatus]], *, is_lost: bool
 ) -> None:
     detector = QuorumDetector(outage_ms_max=2)
-    verdicts = [detector.observe(writers, now_ms) for now_ms, writers in enumerate(reports)]
-    assert verdicts[-1] is is_lost
+    for now_ms, writers in enumerate(reports):
+        detector.observe(writers, now_ms)
+    assert detector.has_lost_quorum is is_lost
