@@ -29,7 +29,7 @@ _NEW_S: Final = 10.0
 that always fails would otherwise regain the partition at once and displace a healthy leader.
 """
 _OUTAGE_S_MAX: Final = 60.0
-"""How long a standby keeps its state while NATS can't answer. Then it starts from its snapshot."""
+"""How long a standby keeps its state while NATS doesn't respond. Then it starts from its snapshot."""
 _RETRY_S: Final = 0.1
 
 _T = TypeVar("_T")
@@ -142,10 +142,10 @@ class Standby:
         await self._reach(await self._retry(self._end_now, replaying), replaying)
 
     async def _retry(self, query: Callable[[], Awaitable[_T]], replaying: asyncio.Task[None]) -> _T:
-        """Repeat a query to NATS until it succeeds, and let other writers lead meanwhile.
+        """Repeat a query to NATS until it succeeds, and decline the partition meanwhile.
 
-        A leader often fails because NATS is electing, so its standby takes over just then. To
-        raise would discard the machine, and clients would wait for a replay after the election.
+        A leader often fails because NATS is electing, so its standby takes over just then. An
+        error would discard the machine, and clients would wait for a replay after the election.
         """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + _OUTAGE_S_MAX
