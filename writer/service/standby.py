@@ -29,7 +29,7 @@ _NEW_S: Final = 10.0
 that always fails would otherwise regain the partition at once and displace a healthy leader.
 """
 _OUTAGE_S_MAX: Final = 60.0
-"""How long a standby keeps its state while NATS doesn't respond. Then it starts from its snapshot."""
+"""How long a standby keeps its state while NATS doesn't respond. Then it replays again."""
 _RETRY_S: Final = 0.1
 
 _T = TypeVar("_T")
