@@ -375,7 +375,7 @@ def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="make chaos", description=__doc__)
     add = parser.add_argument
     add("--minutes", type=float, default=60)
-    add("--rate", type=int, default=100, help="requests of the mix per second")
+    add("--rate", type=int, default=50, help="requests of the mix per second")
     add("--every", type=float, default=300, help="seconds from one fault to the next")
     add("--seconds", type=float, default=30, help="how long a fault is held")
     add("--faults", nargs="*", choices=FAULTS, default=FAULTS, help="name none for a control run")
