@@ -65,6 +65,7 @@ class Cores:
     owner_limits: OwnerLimits = NO_OWNER_LIMITS
     bag: list[Outgoing] = field(default_factory=list)
     """Undelivered messages."""
+    delivered: list[Outgoing] = field(default_factory=list)
     journals: dict[int, list[bytes]] = field(default_factory=dict)
     stored: dict[int, dict[bytes, bytes]] = field(default_factory=dict)
     """Flushed idempotency records, by partition."""
@@ -131,6 +132,7 @@ class Cores:
 
     def step(self, partition: int, *steps: StepMessage) -> list[Event]:
         """Deliver messages to a partition."""
+        self.delivered += [Outgoing(partition, step) for step in steps]
         frame = StepFrame("writer.x", self._number(len(steps)), list(steps))
         if isinstance(arrived := queued_steps(0, frame), QueuedCredits):
             decision = self.machines[partition].decide_credits([arrived], self.now_ms)

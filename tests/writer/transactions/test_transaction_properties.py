@@ -95,10 +95,10 @@ def test_requests_in_turn_have_the_same_effect_in_any_number_of_partitions(
             assert market.columns(account_id) == (posted, ledger.held(account_id), 0)
 
 
-def busy_market(seed: int) -> tuple[Market, list[Request]]:
+def busy_market(seed: int, request_count: int = 25) -> tuple[Market, list[Request]]:
     """Return a wallet with overlapping requests in flight, and all that were sent."""
     rng, market, requests = Random(seed), Market(4), []
-    for number in range(25):
+    for number in range(request_count):
         requests.append(random_request(market, rng, f"t{number}", expires=True))
         market.command(requests[-1])
         market.command(rng.choice(requests))
@@ -187,3 +187,16 @@ def test_a_snapshot_with_transactions_and_holds_equals_a_replay(seed: int) -> No
         machine = restored(chunks, partition, market.slots)
         assert state_of(machine) == state_of(again) == state_of(market.machines[partition])
         assert list(frozen(market, partition)) == chunks
+
+
+@examples(20)
+@given(seeds, st.integers(0, 24))
+def test_a_stale_leader_survives_what_was_sent_to_its_successors(
+    seed: int, seen_count: int
+) -> None:
+    """It learns that it is stale only from its next append, so no assertion may fail before."""
+    current, _ = busy_market(seed)
+    current.settle()
+    stale, _ = busy_market(seed, seen_count)
+    for sent in Random(seed).choices(current.delivered, k=len(current.delivered)):
+        stale.step(sent.partition, sent.message)

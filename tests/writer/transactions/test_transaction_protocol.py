@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from contracts.coordination import Coordination, Step
+from contracts.coordination import Coordination, Sides, Step
 from contracts.limits import (
     AMOUNT_MINOR_MAX,
     CALLER_LENGTH_MAX,
@@ -32,7 +32,7 @@ from contracts.messages.events import (
     TransferDeferred,
 )
 from contracts.messages.frames import EVENT_FRAME, STEP_FRAME, StepFrame
-from contracts.messages.steps import Ping, Pong, PostShare, ReserveShare
+from contracts.messages.steps import Ping, Pong, PostShare, ReserveShare, ShareResponse
 from contracts.rejections import Rejection
 from simulation.checks.states import replay
 from tests.memos import LARGEST_MEMO, LONGEST_REFERENCE
@@ -129,6 +129,30 @@ def test_a_stale_leader_neither_posts_nor_confirms_a_share_that_it_lacks(
     market.lose_all()
     assert market.step(0, PostShare("t", command.transfers)) == []
     assert not any(getattr(each.message, "end_sequence", 0) for each in market.bag)
+
+
+def test_a_stale_leader_reserves_no_credits_of_a_share_whose_debits_it_lacks(
+    market: Market,
+) -> None:
+    transfers = market.transaction("bob cat 1, cat dan 1").transfers
+    assert market.step(0, ReserveShare("t", transfers, Sides.CREDITS, None)) == []
+    assert market.bag == []
+    (late,) = market.step(0, ReserveShare("t", transfers, Sides.DEBITS, None))
+    assert isinstance(late, ShareReserved)
+
+
+@pytest.mark.parametrize("transfers", ["ann bob 1, cat bob 1", "ann bob 1, dan ann 1"])
+def test_a_stale_driver_does_not_commit_on_its_successors_reservation(
+    market: Market, transfers: str
+) -> None:
+    """In the first case it lacks its own debits, and in the second its own credits."""
+    command = market.transaction(transfers)
+    successor = Market(4)
+    assert successor.run(command) is None
+    market.command(command)
+    for sent in successor.delivered:
+        if isinstance(sent.message, ShareResponse):
+            assert market.step(sent.partition, sent.message) == []
 
 
 def test_a_reservation_survives_time_a_freeze_and_a_new_owner(market: Market) -> None:

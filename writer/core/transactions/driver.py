@@ -341,9 +341,18 @@ class Transactions:
             return self.shares.released(begun, failure, begun.caller)
 
         lacks_one_share = len(progress.rounds) == 1 and len(current_round) == 1
-        if lacks_one_share and _confirms(response, current_round):
+        if lacks_one_share and self._confirms(response, current_round):
             return self.shares.posted(begun, begun.hold_id)
         return None
+
+    def _confirms(self, response: ShareResponse, round_: Round) -> bool:
+        """Return whether a share has reserved what this round requests of it."""
+        confirmed_sides = response.reserved & round_.get(response.partition, 0)
+        if response.partition != self._owners.partition:
+            return bool(confirmed_sides)
+        # A stale leader may get the response that its successor sent to itself.
+        share = self.shares.reserved.get(key_of(response))
+        return share is not None and bool(share.sides & confirmed_sides)
 
     def _content(self, transaction: _HasContent, hold_id: str) -> bytes:
         """Return the content fingerprint of what the client sent, not of what was decided."""
@@ -432,7 +441,7 @@ class Transactions:
         current_round = progress.rounds[0]
         if _reports_wait(response, current_round):
             progress.timer.is_waiting = True
-        elif _confirms(response, current_round):
+        elif self._confirms(response, current_round):
             del current_round[response.partition]
             if not current_round:
                 del progress.rounds[0]
@@ -629,12 +638,6 @@ def _outcome_after(driven: Driven, response: ShareResponse) -> TransactionFinish
     if failure is None:
         return TransactionFinished(*key, reason=None, transfer_index=None, sequences=sequences)
     return TransactionFinished(*key, failure.reason, failure.transfer_index, sequences)
-
-
-def _confirms(response: ShareResponse, round_: Round) -> bool:
-    """Return whether a share has reserved what this round requests of it."""
-    requested_sides = round_.get(response.partition, 0)
-    return bool(response.reserved & requested_sides)
 
 
 def _reports_wait(response: ShareResponse, round_: Round) -> bool:

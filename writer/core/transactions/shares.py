@@ -77,6 +77,8 @@ class Shares:
             case ReserveShare():
                 if share is not None and share.sides & request.sides:
                     return None  # these sides are reserved already
+                if share is None and self._follows_debits(request):
+                    return None  # this leader is stale: it lacks an earlier round's reservation
                 return self._reserve(request, hold_id)
             case PostShare():
                 # The driver commits only when all sides are reserved. A leader that lacks a
@@ -169,6 +171,10 @@ class Shares:
         if isinstance(verdict, Failure):
             return self.released(request, verdict, request.caller)
         return verdict
+
+    def _follows_debits(self, request: ReserveShare) -> bool:
+        """Return whether a request is for the credits of a share that has payers too."""
+        return request.sides is Sides.CREDITS and bool(self.checks.payers(request))
 
     def _lacks_credits(self, transaction: OfTransaction, share: Share) -> bool:
         """Return whether a share has payees, but only its debits are reserved."""
