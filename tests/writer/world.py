@@ -66,6 +66,7 @@ class Cores:
     bag: list[Outgoing] = field(default_factory=list)
     """Undelivered messages."""
     delivered: list[Outgoing] = field(default_factory=list)
+    """Every message that has been delivered, in order."""
     journals: dict[int, list[bytes]] = field(default_factory=dict)
     stored: dict[int, dict[bytes, bytes]] = field(default_factory=dict)
     """Flushed idempotency records, by partition."""

@@ -191,12 +191,12 @@ def test_a_snapshot_with_transactions_and_holds_equals_a_replay(seed: int) -> No
 
 @examples(20)
 @given(seeds, st.integers(0, 24))
-def test_a_stale_leader_survives_what_was_sent_to_its_successors(
-    seed: int, seen_count: int
-) -> None:
+def test_a_stale_leader_survives_what_was_sent_to_later_leaders(seed: int, seen_count: int) -> None:
     """It learns that it is stale only from its next append, so no assertion may fail before."""
     current, _ = busy_market(seed)
     current.settle()
     stale, _ = busy_market(seed, seen_count)
     for sent in Random(seed).choices(current.delivered, k=len(current.delivered)):
         stale.step(sent.partition, sent.message)
+    for machine in stale.machines.values():
+        machine.rules.check()

@@ -32,7 +32,7 @@ from contracts.messages.events import (
     TransferDeferred,
 )
 from contracts.messages.frames import EVENT_FRAME, STEP_FRAME, StepFrame
-from contracts.messages.steps import Ping, Pong, PostShare, ReserveShare, ShareResponse
+from contracts.messages.steps import Ping, Pong, PostShare, ReserveShare, ShareResponse, TakeStep
 from contracts.rejections import Rejection
 from simulation.checks.states import replay
 from tests.memos import LARGEST_MEMO, LONGEST_REFERENCE
@@ -142,16 +142,28 @@ def test_a_stale_leader_reserves_no_credits_of_a_share_whose_debits_it_lacks(
 
 
 @pytest.mark.parametrize("transfers", ["ann bob 1, cat bob 1", "ann bob 1, dan ann 1"])
-def test_a_stale_driver_does_not_commit_on_its_successors_reservation(
+def test_a_stale_driver_does_not_commit_on_a_later_leaders_reservation(
     market: Market, transfers: str
 ) -> None:
     """In the first case it lacks its own debits, and in the second its own credits."""
     command = market.transaction(transfers)
-    successor = Market(4)
-    assert successor.run(command) is None
+    current = Market(4)
+    assert current.run(command) is None
     market.command(command)
-    for sent in successor.delivered:
+    for sent in current.delivered:
         if isinstance(sent.message, ShareResponse):
+            assert market.step(sent.partition, sent.message) == []
+
+
+@pytest.mark.parametrize("protocol", COORDINATED)
+def test_a_stale_leader_takes_no_step_of_another_transfer_with_the_same_key(
+    market: Market, protocol: Coordination
+) -> None:
+    current = Market(4)
+    assert current.run(current.transfer("ann bob 5", protocol=protocol)) is None
+    market.command(market.transfer("ann bob 6", protocol=protocol))
+    for sent in current.delivered:
+        if sent.partition == 1 and isinstance(sent.message, TakeStep):
             assert market.step(sent.partition, sent.message) == []
 
 

@@ -148,6 +148,9 @@ class Branches:
             return None
         if state is BranchState.ABSENT and self._outcomes.find(*key_of(request)):
             return None  # the branch is absent because it has ended
+        started = self.payers.get(key_of(request))
+        if started is not None and content_of(started) != content_of(request):
+            return None  # this leader is stale: a later one started another transfer with this key
 
         verdict = self._check(request, move) if move.may_be_rejected else None
         if isinstance(verdict, Wait):

@@ -347,12 +347,12 @@ class Transactions:
 
     def _confirms(self, response: ShareResponse, round_: Round) -> bool:
         """Return whether a share has reserved what this round requests of it."""
-        confirmed_sides = response.reserved & round_.get(response.partition, 0)
+        reported_sides = response.reserved & round_.get(response.partition, 0)
         if response.partition != self._owners.partition:
-            return bool(confirmed_sides)
-        # A stale leader may get the response that its successor sent to itself.
+            return bool(reported_sides)
+        # A stale leader may get a later leader's response to itself, so it checks its own share.
         share = self.shares.reserved.get(key_of(response))
-        return share is not None and bool(share.sides & confirmed_sides)
+        return share is not None and bool(share.sides & reported_sides)
 
     def _content(self, transaction: _HasContent, hold_id: str) -> bytes:
         """Return the content fingerprint of what the client sent, not of what was decided."""

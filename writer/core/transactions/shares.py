@@ -1,7 +1,7 @@
 """One partition's shares of cross-partition transactions: the participant's part of TCC.
 
     ABSENT ─ reserve ─▶ DEBITS ─ reserve ─▶ BOTH         every state ─ reject, release ─▶ RELEASED
-       └──── reserve ─▶ CREDITS, or BOTH at once         all sides reserved ─ post ─▶ POSTED
+       └──── reserve ─▶ BOTH, or CREDITS if no payers    all sides reserved ─ post ─▶ POSTED
 
 Reservations never expire. An ended share leaves a tombstone in the idempotency store, under the
 first payer's key, so a late request reserves nothing and gets the same response. In the driver's
@@ -65,7 +65,7 @@ class Shares:
     # --- decide ---
 
     def decide(self, request: ShareRequest, hold_id: str = "") -> Event | Blocked | Awaits | None:
-        """Return the event that a request causes, or None for a duplicate.
+        """Return the event that a request causes, or None for a duplicate or on a stale leader.
 
         Only the driver passes `hold_id`, the hold that the transaction captures.
         """
@@ -77,8 +77,10 @@ class Shares:
             case ReserveShare():
                 if share is not None and share.sides & request.sides:
                     return None  # these sides are reserved already
-                if share is None and self._follows_debits(request):
-                    return None  # this leader is stale: it lacks an earlier round's reservation
+                # The driver requests credits only once the debits are reserved. A leader that
+                # lacks those is therefore stale.
+                if self._lacks_debits(request, share):
+                    return None
                 return self._reserve(request, hold_id)
             case PostShare():
                 # The driver commits only when all sides are reserved. A leader that lacks a
@@ -172,9 +174,11 @@ class Shares:
             return self.released(request, verdict, request.caller)
         return verdict
 
-    def _follows_debits(self, request: ReserveShare) -> bool:
-        """Return whether a request is for the credits of a share that has payers too."""
-        return request.sides is Sides.CREDITS and bool(self.checks.payers(request))
+    def _lacks_debits(self, request: ReserveShare, share: Share | None) -> bool:
+        """Return whether a share has payers, but is asked for its credits before its debits."""
+        if share is not None or request.sides is not Sides.CREDITS:
+            return False
+        return bool(self.checks.payers(request))
 
     def _lacks_credits(self, transaction: OfTransaction, share: Share) -> bool:
         """Return whether a share has payees, but only its debits are reserved."""
