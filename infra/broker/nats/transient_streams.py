@@ -12,6 +12,7 @@ So a wallet that is upgraded from 2.0 keeps that configuration until the upgrade
 import asyncio
 import logging
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from contracts.limits import PARTITION_COUNT_MAX
@@ -107,18 +108,22 @@ class TransientStreams:
         For 3 s after a server's death, NATS may place the new queue on that same server. Then the
         request to create it gets no response, and the queue is replaced again. That request's
         timeout doubles each time, so that a slow cluster can finish a creation too.
+
+        A server that is shutting down responds to the probe for another second, but not to the
+        request for information. So that request's timeout starts short too.
         """
         stream = config["name"]
         api = self._connection.api
-        creation_s = _REQUEST_S
+        information_s = creation_s = _REQUEST_S
         for _ in range(_ATTEMPTS_MAX):
             # Keep the queue if it responds.
             if stream not in self._discarded:
                 try:
                     await self._probe(config["subjects"][-1])
-                    return await ensure_stream(api, config)
+                    return await ensure_stream(partial(api, timeout_s=information_s), config)
                 except NoResponseError as failure:
                     if timed_out(failure):
+                        information_s = min(2 * information_s, API_TIMEOUT_S)
                         continue  # the server may only be busy
                     if not had_no_responders(failure):
                         raise

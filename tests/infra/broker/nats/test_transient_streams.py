@@ -120,6 +120,21 @@ async def test_a_server_announces_its_shutdown_and_the_queue_moves(
     await delivered_until(b"after", broker, consumer)
 
 
+async def test_a_writer_that_takes_over_does_not_wait_for_a_server_that_is_shutting_down(
+    cluster: NatsCluster, broker: NatsBroker
+) -> None:
+    """The connection's timeouts are long, so one request that waited for its own would hang."""
+    announced = asyncio.Event()
+    await broker.subscribe(LAME_DUCK_SUBJECTS, lambda _: announced.set())
+    retired = await leader_of(QUEUE, broker)
+    async with asyncio.timeout(HANG_S), asyncio.TaskGroup() as tasks:
+        tasks.create_task(asyncio.to_thread(cluster.retire, retired))
+        await announced.wait()
+        await retried(lambda: broker.restore_queue(QUEUE))
+    await retried(lambda: broker.restore_queue(QUEUE))
+    assert await leader_of(QUEUE, broker) != retired
+
+
 async def test_a_working_queue_is_replaced_only_on_request(broker: NatsBroker) -> None:
     await retried(lambda: broker.offer(COMMANDS, b"old"))
     await broker.restore_queue(QUEUE)
