@@ -141,7 +141,7 @@ class Branches:
         return TransferStarted(*content_of(command), command.coordination, command.memo)
 
     def decide(self, request: TakeStep) -> Event | Blocked | Awaits | None:
-        """Return the event that a step causes, or None if it was already taken or rejected."""
+        """Return the event that a step causes, or None for a duplicate or on a stale leader."""
         state = self._state(request)
         move = MOVES.get((state, request.step))
         if move is None:
