@@ -110,20 +110,19 @@ class TransientStreams:
         timeout doubles each time, so that a slow cluster can finish a creation too.
 
         A server that is shutting down responds to the probe for another second, but not to the
-        request for information. So that request's timeout starts short too.
+        request for information. So that request's timeout is short, and the probe is repeated.
         """
         stream = config["name"]
         api = self._connection.api
-        information_s = creation_s = _REQUEST_S
+        creation_s = _REQUEST_S
         for _ in range(_ATTEMPTS_MAX):
             # Keep the queue if it responds.
             if stream not in self._discarded:
                 try:
                     await self._probe(config["subjects"][-1])
-                    return await ensure_stream(partial(api, timeout_s=information_s), config)
+                    return await ensure_stream(partial(api, timeout_s=_REQUEST_S), config)
                 except NoResponseError as failure:
                     if timed_out(failure):
-                        information_s = min(2 * information_s, API_TIMEOUT_S)
                         continue  # the server may only be busy
                     if not had_no_responders(failure):
                         raise
