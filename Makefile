@@ -200,7 +200,6 @@ availability: $(DEV)  ## bad seconds per fault on such a cluster; needs root: ma
 
 .PHONY: liveness
 liveness: $(DEV)      ## random faults on such a cluster, of which one stays; needs root: make liveness OPTIONS="--liveness 1 --seed 7"
-	$(BIN)/pytest -m external tests/system/faults/test_interrupted_finalization.py
 	$(BIN)/python -m tests.e2e.availability --liveness 30 --partitions 1 --seed 1 $(OPTIONS)
 	$(BIN)/python -m tests.e2e.availability --liveness 30 --partitions 4 --seed 31 $(OPTIONS)
 

@@ -11,8 +11,8 @@ from typing import Final
 
 import pytest
 
-PREVIOUS_COMMIT: Final = "b7b9eae9565b77fdda125964af5381e8c0dafae7"
-"""Release 2.0.0."""
+PREVIOUS_COMMIT: Final = "ea56ec4af689f053f72d56556b711b05a927c9ce"
+"""Release 2.1.0."""
 
 REPOSITORY: Final = Path(__file__).parents[1]
 

@@ -336,7 +336,7 @@ class PlaceHold(_OfAccount, frozen=True, tag=11):
 class ReplaceHold(PlaceHold, frozen=True, tag=13):
     """A `PlaceHold` with `replaces` that may also lower a hold of a frozen account.
 
-    Proxies send it from cluster version 2.1 on. Each of the two commands can retry the other.
+    Proxies before 2.1 sent `PlaceHold` instead. Each of the two commands can retry the other.
     """
 
 

@@ -16,27 +16,10 @@ from tests.contracts.wire_format import RECORDING, type_facts, wire_format
 
 RECORDED_RELEASE, *RELEASED = RECORDING.read_text().splitlines()
 
-ADDED: Final[dict[str, str]] = {
-    "subjects.LAME_DUCK_SUBJECTS": "NATS publishes there",
-    "writer may subscribe to $SYS.SERVER.*.LAMEDUCK": "used only after finalization",
-    "writer may publish to $JS.API.STREAM.DELETE.": "used only from finalization on",
-    "NatsServer.fsync_us": "An old proxy ignores it, and without it no sample is exported.",
-    "WriterStatus.leaderless_streams": "An old proxy ignores it, and an old writer reports none.",
-    "subjects.snapshot_subject": "An old process doesn't subscribe, and so counts as absent.",
-    "reader may subscribe to wallet.snapshot.": "likewise",
-    "writer may subscribe to wallet.snapshot.": "likewise",
-    "writer may publish to wallet.snapshot.": "likewise",
-    "subjects.BASE_SUBJECT": "written only after finalization",
-    "writer may publish to $KV.WALLET.backup-base": "used only after finalization",
-    "AccountChanges.10.past_overdraft_limits_minor": "Without it, replays use the present limit.",
-    "FeedQuery.04.wants_base": "An old reader reports no base, and none exists until finalization.",
-    "FeedResponse.03.base": "likewise",
-    "FeedBase": "It occurs only in `FeedResponse.base`.",
-    "LeaderlessStream": "It occurs only in `WriterStatus.leaderless_streams`.",
-}
+ADDED: Final[dict[str, str]] = {}
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""
 
-GATED: Final[tuple[str, ...]] = ("ReplaceHold",)
+GATED: Final[tuple[str, ...]] = ()
 """New structs, which are neither sent nor journaled before finalization."""
 
 

@@ -35,7 +35,6 @@ from infra.backup.archive import _Part
 from infra.broker import slot_map
 from infra.broker.nats import appends, streams
 from infra.broker.nats.reader_consumers import _Request
-from infra.broker.nats.transient_streams import as_in_2_0
 from proxy.access.keys import ApiKey
 from proxy.requests.feed_cursor import FeedCursor
 from proxy.requests.page_tokens import CLOSED_HOLDS, PageToken, entries_listing
@@ -146,8 +145,8 @@ def _samples() -> dict[str, object]:
         "header of a note": appends.NOTE,
         "lease and its renewal in ms": (LEASE_MS, LEASE_RENEWED_MS),
         "stream of a journal": streams.journal_config(0, 3),
-        "stream of a queue": streams.queue_config(0) | as_in_2_0(3),
-        "stream of the leases": streams.leases_config(3) | as_in_2_0(3),
+        "stream of a queue": streams.queue_config(0),
+        "stream of the leases": streams.leases_config(3),
         "stream of the wallet": streams.wallet_config(3),
         "backup format": backup.VERSION,
         "request for metrics": status.WITH_METRICS,

@@ -92,7 +92,7 @@ async def finalize(cluster: Cluster, load: Load) -> None:
 
 
 async def serve_without_a_host(cluster: Cluster, load: Load) -> None:
-    """Kill one host and restart another's NATS server, which stops a wallet of 2.0."""
+    """Kill one host and restart another's NATS server."""
     load.bank.count("kill host 1 for good")
     await asyncio.to_thread(cluster.stop_hard, *services_on(1))
     await end_step(load)

@@ -20,7 +20,6 @@ from ewallet.cli.main import main
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.retrying_broker import RetryingBroker
 from infra.broker.nats.streams import ensure_stream, leases_config, queue_config
-from infra.broker.nats.transient_streams import as_in_2_0
 from infra.broker.port import BrokerError
 from infra.broker.slot_map import encode_slot_map, raise_cluster_version
 from infra.runtime.cluster_version import upgrade_stopped_wallet
@@ -44,7 +43,7 @@ def cluster(tmp_path: Path) -> Iterator[NatsCluster]:
         await broker.put(SLOT_MAP_SUBJECT, encode_slot_map(SlotMap(1), Version(1, 2)))
         for config in (leases_config(3), queue_config(0), queue_config(COORDINATOR)):
             await broker.api(f"STREAM.DELETE.{config['name']}")
-            await ensure_stream(broker.api, config | as_in_2_0(3))
+            await ensure_stream(broker.api, config | {"storage": "memory", "num_replicas": 3})
 
     with clustered(tmp_path, 1) as servers:
         as_writer(servers, create)
@@ -139,20 +138,9 @@ def test_a_writer_upgrades_a_wallet_of_1_2_only_once_its_processes_are_gone(
     assert as_writer(cluster, layout) == CONVERTED
 
 
-def test_the_streams_of_2_0_are_converted_by_finalization_and_not_before(
-    cluster: NatsCluster,
-) -> None:
-    async def lead_under_2_0(broker: NatsBroker) -> None:
-        await broker.put(SLOT_MAP_SUBJECT, encode_slot_map(SlotMap(1), Version(2, 0)))
-        await broker.api("STREAM.DELETE.CMD_c0")
-        await broker.ensure_streams(1)
-        for queue in ("CMD_0", "CMD_c0"):
-            await broker.restore_queue(queue, discard=True)
-
-    as_writer(cluster, lead_under_2_0)
+def test_a_finalization_that_was_interrupted_is_completed_by_the_next(cluster: NatsCluster) -> None:
+    as_writer(cluster, raise_cluster_version)  # its first step
     assert as_writer(cluster, layout) == IN_MEMORY
-
-    as_writer(cluster, raise_cluster_version)  # the first step of an interrupted finalization
     assert "Finalizing was interrupted" in upgrade(cluster, "status").stdout
     assert upgrade(cluster, "finalize").exit_code == 0
     assert as_writer(cluster, layout) == CONVERTED

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import pytest
 
-from contracts.versions import OLDEST_COMPATIBLE, RELEASE, Version
+from contracts.versions import OLDEST_COMPATIBLE, RELEASE
 from ewallet.backup.file import Backup
 from ewallet.host.data_folder import DataFolder
 from ewallet_client import RejectedError, WalletClient
@@ -137,7 +137,7 @@ def test_clients_of_an_upgraded_wallet_continue_where_they_were(
     assert backed_up(old_wallet, release / "split.backup").header.cluster_version == RELEASE
 
 
-@pytest.mark.parametrize("release", ["1.1.0", "1.2.0", "2.0.0"], indirect=True)
+@pytest.mark.parametrize("release", ["1.1.0", "1.2.0", "2.0.0", "2.1.0"], indirect=True)
 def test_the_files_since_1_1_are_used_without_a_full_replay(
     old_wallet: Stack, release: Path
 ) -> None:
@@ -247,6 +247,5 @@ def test_a_wallet_starts_from_the_base_of_any_release(old_wallet: Stack, release
 
 
 def test_the_base_of_the_previous_release_is_recorded() -> None:
-    """See "Making a release" in CONTRIBUTING.md. Bases exist since 2.1."""
-    version = max(OLDEST_COMPATIBLE, Version(2, 1))
-    assert f"{version}.0-base" in _BASES
+    """See "Making a release" in CONTRIBUTING.md."""
+    assert f"{OLDEST_COMPATIBLE}.0-base" in _BASES

@@ -12,7 +12,6 @@ import click
 from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
 from contracts.timestamps import format_timestamp
-from contracts.versions import RELEASE
 from ewallet.backup.base import describe_loss, take_base
 from ewallet.backup.service.cut_writer import CutWriter, check_may_store
 from ewallet.backup.service.refill import refill
@@ -24,7 +23,7 @@ from infra.backup.archive import Archive
 from infra.backup.base import Base
 from infra.backup.locations import Folder
 from infra.broker.port import Broker
-from infra.broker.slot_map import read_cluster_version, read_slot_map
+from infra.broker.slot_map import read_slot_map
 from infra.runtime.backup_check import holes_message
 from infra.runtime.ownership import check_owner
 from infra.runtime.process import FatalError, raise_open_file_limit
@@ -87,10 +86,6 @@ def _own_backup(servers: Mapping[str, Any]) -> tuple[Archive, str]:
 
 
 async def _check_may_begin(broker: Broker, archive: Archive, secret: str) -> None:
-    if await read_cluster_version(broker) < RELEASE:
-        raise FatalError(
-            "Earlier releases can't start from a base. Run `ewallet upgrade finalize` first."
-        )
     location = archive.location
     check_may_store(location, (await broker.extent(journal_stream(0))).archived_as, secret)
     try:

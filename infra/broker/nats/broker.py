@@ -228,9 +228,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
     async def restore_queue(self, stream: str, *, discard: bool = False) -> None:
         """See the port."""
         await self._transient.restore(stream, discard=discard)
-        # The servers of release 2.0 don't permit this subscription. So subscribe only once the
-        # queues have one replica, which means that the upgrade is finalized.
-        if self._transient.has_unreplicated_queues and not self._follows_lame_ducks:
+        if self._replicas > 1 and not self._follows_lame_ducks:
             self._follows_lame_ducks = True
             await self._client.listen(LAME_DUCK_SUBJECTS, self._on_lame_duck)
 

@@ -5,8 +5,7 @@ counts its vote only if all servers vote, so two servers of three would never el
 cluster therefore keeps the leases on disk, and each queue in the memory of one server. When that
 server is gone, the partition's leader deletes the queue, and NATS places the new one elsewhere.
 
-Release 2.0 replicated the queues and the leases in memory, and rejects a queue with one replica.
-So a wallet that is upgraded from 2.0 keeps that configuration until the upgrade is finalized.
+Up to release 2.0, the queues and the leases were replicated in memory. An upgrade converts them.
 """
 
 import asyncio
@@ -17,8 +16,7 @@ from typing import Any, Final
 
 from contracts.limits import PARTITION_COUNT_MAX
 from contracts.partitions import all_partitions
-from contracts.subjects import LEASES_STREAM, SLOT_MAP_SUBJECT, WALLET_STREAM, queue_stream
-from contracts.versions import Version
+from contracts.subjects import LEASES_STREAM, WALLET_STREAM, queue_stream
 from infra.broker.nats.limits import API_TIMEOUT_S
 from infra.broker.nats.messages import NatsMessages, had_no_responders, timed_out
 from infra.broker.nats.streams import (
@@ -30,14 +28,9 @@ from infra.broker.nats.streams import (
     stream_info,
 )
 from infra.broker.port import NoResponseError
-from infra.broker.slot_map import cluster_version_in
 
 _log = logging.getLogger(__name__)
 
-_IN_MEMORY: Final = Version(2, 0)
-"""The cluster version whose queues and leases are replicated in memory. There is no rolling
-upgrade from older versions.
-"""
 _PARTITIONS: Final = {
     queue_stream(partition): partition for partition in all_partitions(PARTITION_COUNT_MAX)
 }
@@ -58,8 +51,6 @@ class TransientStreams:
         """`replicas` is the replication factor of the wallet's journals."""
         self._connection = connection
         self._replicas = replicas
-        self.has_unreplicated_queues = False
-        """Whether the wallet is known to be a cluster whose queues have one replica."""
         self._servers: dict[str, str] = {}
         """The name of each queue's server as of the last `restore`, by the queue's name."""
         self._discarded: set[str] = set()
@@ -67,12 +58,12 @@ class TransientStreams:
 
     async def ensure(self, stream: str) -> None:
         """Create a stream if it is missing. Raise BrokerError."""
-        await ensure_stream(self._connection.api, await self._config(stream))
+        await ensure_stream(self._connection.api, _config_of(stream, self._replicas))
 
     async def restore(self, stream: str, *, discard: bool = False) -> None:
         """Like `ensure`, but also replace a queue whose server is gone. See `restore_queue`."""
-        config = await self._config(stream)
-        if stream == LEASES_STREAM or not self.has_unreplicated_queues:
+        config = _config_of(stream, self._replicas)
+        if stream == LEASES_STREAM or self._replicas == 1:
             await ensure_stream(self._connection.api, config)
             return
         if discard:
@@ -87,20 +78,6 @@ class TransientStreams:
     def discard(self, stream: str) -> None:
         """Make the next `restore` replace a queue, even if it responds."""
         self._discarded.add(stream)
-
-    async def _config(self, stream: str) -> dict[str, Any]:
-        """Return the configuration that the cluster version calls for. Raise BrokerError.
-
-        While the cluster version is 2.0, each call reads it again. With a cached version, a writer
-        could recreate in memory a stream that `convert_streams` has just deleted.
-        """
-        if self._replicas > 1 and not self.has_unreplicated_queues:
-            slot_map = await self._connection.value(SLOT_MAP_SUBJECT)
-            self.has_unreplicated_queues = cluster_version_in(slot_map) != _IN_MEMORY
-        config = _config_of(stream, self._replicas)
-        if self.has_unreplicated_queues:
-            return config
-        return config | as_in_2_0(self._replicas)
 
     async def _reach_or_replace(self, config: dict[str, Any]) -> dict[str, Any]:
         """Return the information of a queue that works. Raise BrokerError.
@@ -172,8 +149,6 @@ async def convert_streams(connection: NatsMessages, partition_count: int) -> Non
     """
     wallet = stream_info(await connection.api(f"STREAM.INFO.{WALLET_STREAM}"), WALLET_STREAM)
     replicas = wallet["config"]["num_replicas"]
-    # A writer that has just read the old cluster version may recreate a stream in memory, so repeat
-    # until no such stream is left.
     for _ in range(_ATTEMPTS_MAX):
         streams = await unconverted_streams(connection, partition_count)
         if not streams:
@@ -182,11 +157,6 @@ async def convert_streams(connection: NatsMessages, partition_count: int) -> Non
             if await _delete(connection, stream):
                 await ensure_stream(connection.api, _config_of(stream, replicas))
     raise NoResponseError(f"NATS did not replace {', '.join(streams)}. Check it, and try again.")
-
-
-def as_in_2_0(replicas: int) -> dict[str, Any]:
-    """Return the settings in which the queues and the leases of release 2.0 differ."""
-    return {"storage": "memory", "num_replicas": replicas}
 
 
 def _config_of(stream: str, replicas: int) -> dict[str, Any]:

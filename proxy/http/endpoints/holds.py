@@ -12,7 +12,6 @@ from contracts.messages.queries import (
     HoldResponse,
     HoldsResponse,
 )
-from contracts.versions import Version
 from proxy import problems
 from proxy.access.identity import Scope
 from proxy.http.app import App, Request
@@ -41,8 +40,6 @@ _NEEDS_QUERY: Final = (
 """Failures of a hold that are reported only after a query for its account: the client may be owed a
 404, or the cached currency may be wrong. None of them consumes the hold's id.
 """
-
-_REPLACE_HOLD_SINCE: Final = Version(2, 1)
 
 
 async def place_hold(app: App, request: Request) -> WholeResponse:
@@ -90,8 +87,6 @@ async def _parse(app: App, request: Request, body: bytes, currency: str | None) 
     caller = request.identity.caller
     command = await app.gateway.assets.parse(parse_hold, key, body, currency, caller)
     if command is None or not command.replaces:
-        return command
-    if app.gateway.cluster_version.active < _REPLACE_HOLD_SINCE:
         return command
     return ReplaceHold(*astuple(command))
 

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from contracts.messages.commands import Force, LinkedTransfer, Transaction
-from contracts.versions import Version
 from tests.proxy.conftest import HttpWallet
 from tests.proxy.world import submit
 
@@ -155,19 +154,11 @@ async def test_a_hold_replaces_another_in_one_step_or_changes_nothing(wallet: Ht
     ]
 
 
-async def test_a_frozen_accounts_hold_is_lowered_once_the_upgrade_is_finalized(
-    wallet: HttpWallet,
-) -> None:
+async def test_a_frozen_accounts_hold_can_be_lowered(wallet: HttpWallet) -> None:
     await wallet.transfer("top-up", "100")
     await call(wallet, "PUT", "ann/holds/card", amount="100")
     await call(wallet, "PATCH", "ann", status="frozen")
     lower = {"amount": "60", "replaces": "card"}
-    wallet.gateway.cluster_version.active = Version(2, 0)
-    early = await call(wallet, "PUT", "ann/holds/early", **lower)
-    assert early["code"] == "from_account_not_open"
-    wallet.gateway.cluster_version.active = Version(2, 1)
-    assert await call(wallet, "PUT", "ann/holds/early", **lower) == early
     rest = await call(wallet, "PUT", "ann/holds/rest", **lower)
     assert (await call(wallet, "GET", "ann"))["held"] == "60.00"
-    wallet.gateway.cluster_version.active = Version(2, 0)  # a proxy whose view lags
     assert await call(wallet, "PUT", "ann/holds/rest", **lower) == rest
