@@ -2,7 +2,7 @@
 # under its watchdog, and `entry` for the load balancer in front of the proxies. None has a compiler or a secret.
 ARG PYTHON=3.14
 ARG BASE=python:${PYTHON}-slim
-ARG NATS=nats:2.15-alpine
+ARG NATS=nats:2.15.4-alpine
 
 FROM ${BASE} AS build
 WORKDIR /build

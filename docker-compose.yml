@@ -169,7 +169,7 @@ services:
     build:
       context: .
       target: nats
-      args: {<<: *base, NATS: "${EWALLET_NATS_IMAGE:-nats:2.15-alpine}"}
+      args: {<<: *base, NATS: "${EWALLET_NATS_IMAGE:-nats:2.15.4-alpine}"}
     command: [nats-1]
     volumes: ["secrets-nats:/run/secrets:ro,nocopy", "nats-1:/data:nocopy"]
   nats-2:

@@ -41,3 +41,17 @@ def test_the_clients_and_the_chart_have_the_servers_version() -> None:
 
 def test_the_newest_release_in_the_changelog_is_this_version() -> None:
     assert re.findall(r"(?m)^## (\d\S*)", (ROOT / "CHANGELOG.md").read_text())[0] == VERSION
+
+
+def test_the_images_the_chart_and_the_guide_name_the_same_patch_release_of_nats() -> None:
+    found = set()
+    for name, pattern in (
+        ("Dockerfile", r"ARG NATS=nats:(\S+)-alpine"),
+        ("docker-compose.yml", r"EWALLET_NATS_IMAGE:-nats:(\S+)-alpine"),
+        ("deploy/helm/ewallet/values.yaml", r"repository: nats\s+tag: (\S+)-alpine"),
+        ("docs/operate/cluster.md", r"tested with nats-server ([\d.]+\d)"),
+    ):
+        (release,) = re.findall(pattern, (ROOT / name).read_text())
+        found.add(release)
+    assert len(found) == 1, found
+    assert re.fullmatch(r"\d+\.\d+\.\d+", found.pop())

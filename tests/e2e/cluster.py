@@ -19,11 +19,7 @@ from tests.polling import until
 REPOSITORY: Final = Path(__file__).parents[2]
 TAG: Final = os.environ.get("EWALLET_TAG", "e2e")
 IMAGE: Final = f"ewallet:{TAG}"
-BASE_IMAGES: Final = {
-    "EWALLET_PYTHON_IMAGE": "python:3.14-slim",
-    "EWALLET_NATS_IMAGE": "nats:2.15-alpine",
-}
-"""The usual image for each setting that names another one."""
+PYTHON_IMAGE: Final = os.environ.get("EWALLET_PYTHON_IMAGE") or "python:3.14-slim"
 FILES: Final = ("docker-compose.yml", "tests/e2e/small-disk.yml")
 """The wallet's compose file, and the changes for tests."""
 
@@ -510,8 +506,7 @@ class Cluster:
 
 def gateway() -> str:
     """Return an address of this machine that containers can reach."""
-    image = os.environ.get("EWALLET_PYTHON_IMAGE") or BASE_IMAGES["EWALLET_PYTHON_IMAGE"]
-    command = ["docker", "run", "--rm", image, "cat", "/proc/net/route"]
+    command = ["docker", "run", "--rm", PYTHON_IMAGE, "cat", "/proc/net/route"]
     routes = subprocess.check_output(command, text=True, timeout=COMMAND_S_MAX)
     (address,) = re.findall(r"^\S+\s+00000000\s+(\w+)", routes, re.MULTILINE)
     return socket.inet_ntoa(bytes.fromhex(address)[::-1])
@@ -519,24 +514,33 @@ def gateway() -> str:
 
 def missing_for_docker() -> str | None:
     """Return why the cluster can't be built and run here, or None if it can."""
-    return _missing_engine() or _missing_image()
+    return _missing_engine() or _missing_python_image() or _missing_nats_image()
 
 
-def _missing_image() -> str | None:
-    for setting, usual in BASE_IMAGES.items():
-        image = os.environ.get(setting) or usual
-        for command in (["image", "inspect", image], ["pull", image]):
-            done = subprocess.run(
-                ["docker", *command], capture_output=True, text=True, timeout=300, check=False
-            )
-            if done.returncode == 0:
-                break
-        else:
-            return (
-                f"the image {image} is neither here nor can be pulled: load it with `docker load`, "
-                f"or name one like it in {setting} ({done.stderr.strip()})"
-            )
-    return None
+def _missing_python_image() -> str | None:
+    for command in (["image", "inspect", PYTHON_IMAGE], ["pull", PYTHON_IMAGE]):
+        done = subprocess.run(
+            ["docker", *command], capture_output=True, text=True, timeout=300, check=False
+        )
+        if done.returncode == 0:
+            return None
+    return (
+        f"the image {PYTHON_IMAGE} is neither here nor can be pulled: load it with `docker load`, "
+        f"or name one like it in EWALLET_PYTHON_IMAGE ({done.stderr.strip()})"
+    )
+
+
+def _missing_nats_image() -> str | None:
+    script = REPOSITORY / "tests" / "provide-nats-image"
+    done = subprocess.run(
+        [script], capture_output=True, text=True, timeout=BUILD_S_MAX, check=False
+    )
+    if done.returncode == 0:
+        return None
+    return (
+        "the NATS image can be neither pulled nor built: load it with `docker load`, or name one "
+        f"like it in EWALLET_NATS_IMAGE ({done.stderr.strip()})"
+    )
 
 
 def _missing_engine() -> str | None:

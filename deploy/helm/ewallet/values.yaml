@@ -98,7 +98,7 @@ reader:
 nats:
   image:
     repository: nats
-    tag: 2.15-alpine # it needs a shell
+    tag: 2.15.4-alpine # the tested release; the image needs a shell
     pullPolicy: IfNotPresent
   storage: {size: 20Gi, className: ""} # the source of truth; every commit waits for its fsync
   tls:
