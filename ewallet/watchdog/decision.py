@@ -3,8 +3,9 @@
 A server is out only while it harms the cluster and all the others are known to work without it.
 Missing evidence therefore never takes a server out, and it brings back one that is out.
 
-An isolated server has no such evidence, so it is only paused, which loses nothing. It would
-otherwise raise its Raft terms in vain, and depose every leader when it returns.
+An isolated server has no such evidence, and may be the last one, so it must run. But it would raise
+its Raft terms in vain, and depose every leader when it returns. So it is paused, and restarted once
+if the isolation lasts: a new server holds no election until it has a route.
 """
 
 from collections.abc import Mapping
@@ -29,10 +30,6 @@ second, and closes a silent route after 2 s at the earliest.
 """
 HARMLESS_PAUSE_S: Final = 2.0
 """No election timer, which takes at least 4 s, expires during the silence and a shorter pause."""
-PAUSE_S_MAX: Final = 45.0
-"""The server may be the last one, which stale reads need. The chart's liveness probe would also
-restart it after 50 s.
-"""
 _RECENT_S: Final = 3.0
 """Evidence of a quorum must be this recent to justify a pause."""
 _OTHERS_MIN: Final = 2
@@ -120,11 +117,11 @@ def should_pause(evidence: Evidence, quorum_age_s: float) -> bool:
 
 def pause_outcome(evidence: Evidence, paused_s: float) -> PauseOutcome | None:
     """Return how a pause that has lasted `paused_s` ends now, or None if it continues."""
-    if not evidence.reports and paused_s < PAUSE_S_MAX:
-        return None
-    if others_form_quorum(evidence) and paused_s >= HARMLESS_PAUSE_S:
+    if paused_s >= HARMLESS_PAUSE_S:
         return PauseOutcome.RESTART
-    return PauseOutcome.RESUME
+    if evidence.reports:
+        return PauseOutcome.RESUME
+    return None
 
 
 def others_form_quorum(evidence: Evidence) -> bool:

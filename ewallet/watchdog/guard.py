@@ -15,7 +15,6 @@ from typing import Final
 
 from ewallet.host.parent_death import die_with
 from ewallet.watchdog.decision import (
-    PAUSE_S_MAX,
     PauseOutcome,
     Reason,
     Verdict,
@@ -94,14 +93,13 @@ class Guard:
         self._probes.forget_health()
 
     def _pause(self) -> None:
-        """Stop the server until its isolation ends, or until a signal must be passed on."""
+        """Stop the server briefly, and then resume or kill it. A signal ends the pause early."""
         self._server.send_signal(signal.SIGSTOP)
         self._probes.forget_health()  # if all are paused, the first two to continue are no quorum
         began_s = time.monotonic()
         _log.warning(
-            "This NATS server is paused, because it has lost contact with all the others. It"
-            " continues by itself within %.0f s. Check the network, and whether their hosts run.",
-            PAUSE_S_MAX,
+            "This NATS server is paused, because it has lost contact with all the others. Check"
+            " the network, and whether their hosts run."
         )
         outcome = None
         while outcome is None and not self._signals:

@@ -30,6 +30,10 @@ Address = tuple[str, int]
 _INTERVAL_S: Final = 0.3
 _FRESH_S: Final = 1.0
 """Older observations are ignored."""
+_CONNECT_S: Final = 0.5
+"""The timeout for a route port. With the interval it is below `CONFIRM_S`, so an attempt that began
+just before an isolation ended doesn't take the returning server out for a cut link.
+"""
 _HEALTH_INTERVAL_S: Final = 2.0
 _CAUGHT_UP_S: Final = 20.0
 """How long a passed health check counts. It fails during the election that a sick peer causes."""
@@ -181,7 +185,7 @@ class Probes:
             return  # the peer would log each connection
         began_s = time.monotonic()
         host, _ = self._peers[peer]
-        socket.create_connection((host, ROUTE_PORT), _FRESH_S).close()
+        socket.create_connection((host, ROUTE_PORT), _CONNECT_S).close()
         self._connected_at_s[peer] = began_s
 
     def _check_health(self) -> None:

@@ -136,21 +136,18 @@ def test_a_server_is_paused_only_when_it_loses_all_contact_with_a_healthy_quorum
 
 
 OUTCOMES: Final[dict[str, tuple[dict[str, str], float, PauseOutcome | None]]] = {
-    "it is still isolated": ({"cut": "ab ac"}, 44.9, None),
-    "it may be the last server": ({"cut": "ab ac"}, 45, PauseOutcome.RESUME),
-    "the others went on without it": ({"unrouted": "ab ac"}, 2, PauseOutcome.RESTART),
+    "it is still isolated": ({"cut": "ab ac"}, 1.9, None),
     "the isolation was too short for an election": ({}, 1.9, PauseOutcome.RESUME),
-    "all servers were isolated": ({"unrouted": "ab ac bc"}, 30, PauseOutcome.RESUME),
-    "another host has died meanwhile": ({"dead": "c"}, 30, PauseOutcome.RESUME),
-    "another disk has stalled meanwhile": ({"stalled": "c"}, 30, PauseOutcome.RESUME),
+    "that of all servers was too": ({"unrouted": "ab ac bc"}, 1.9, PauseOutcome.RESUME),
+    "the isolation lasts": ({"cut": "ab ac"}, 2, PauseOutcome.RESTART),
+    "it ends when an election timer may have expired": ({}, 2, PauseOutcome.RESTART),
+    "it is the last server, which stale reads need": ({"dead": "bc"}, 2, PauseOutcome.RESTART),
 }
 """The faults now, for how long the server `a` has been paused, and how its pause ends."""
 
 
 @pytest.mark.parametrize("case", OUTCOMES)
-def test_a_paused_server_is_restarted_only_while_the_others_form_a_healthy_quorum(
-    case: str,
-) -> None:
+def test_a_paused_server_is_restarted_unless_contact_returns_within_two_seconds(case: str) -> None:
     faults, paused_s, expected = OUTCOMES[case]
     assert pause_outcome(observed(**faults)[0], paused_s) is expected
 

@@ -29,7 +29,7 @@ def watchdog(name: str, servers: str, store: Path, command: tuple[str, ...]) -> 
 
     COMMAND, after `--`, starts the server. It is killed if its disk stalls or one of its links is
     cut while the others are healthy, and started again afterwards. If it loses all contact with
-    the others, it is paused for up to 45 s. Writers and other watchdogs reach it on port 6223.
+    the others, it is restarted once. Writers and other watchdogs reach it on port 6223.
     """
     names = {each.strip() for each in servers.split(",")} - {""}
     if name not in names:

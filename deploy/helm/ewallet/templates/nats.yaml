@@ -91,8 +91,8 @@ spec:
             periodSeconds: 3
             timeoutSeconds: 5
           # Needs no quorum, which a restart would not bring back. It also fails while the watchdog
-          # keeps the server out; the next watchdog then takes it out again. It must tolerate the
-          # pause of an isolated server, which lasts up to 45 s.
+          # keeps the server out; the next watchdog then takes it out again. An isolated server
+          # passes it once its watchdog has restarted it, and it has read its store.
           livenessProbe:
             httpGet: {path: "/healthz?js-enabled-only=true", port: monitor}
             periodSeconds: 20
