@@ -39,6 +39,7 @@ class Reason(Enum):
     """Why a server is out. The value completes a log line."""
 
     STALLED_DISK = "its disk has stalled"
+    FAILING_DISK = "its disk is full or returns errors"
     CUT_LINK = "its link to another server is cut"
 
 
@@ -78,6 +79,8 @@ class Evidence(Struct, frozen=True, kw_only=True):
     """Whether it runs, but has not been healthy since it started."""
     fsync_s: float
     """How long the unfinished fsync has taken so far; 0 if there is none."""
+    is_disk_failing: bool
+    """Whether the last finished write found the disk full, read-only or broken."""
     unreachable_s: Mapping[str, float]
     """How long the route has been missing, for each server whose route port doesn't respond."""
     silence_s: float
@@ -90,6 +93,8 @@ def reason_to_be_out(evidence: Evidence) -> Reason | None:
     """Return why the server should be out now, or None if it should run."""
     if not others_form_quorum(evidence):
         return None
+    if evidence.is_disk_failing:
+        return Reason.FAILING_DISK
     # Recovery may itself stall the disk, and would never finish if it were interrupted for that.
     if evidence.fsync_s >= STALL_S and not evidence.is_recovering:
         return Reason.STALLED_DISK

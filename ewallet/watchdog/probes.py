@@ -4,6 +4,7 @@ Any probe can hang, so each has a thread. An observation is dated when its probe
 machine's monotonic clock, so no delay makes it look fresh.
 """
 
+import errno
 import logging
 import os
 import socket
@@ -46,6 +47,12 @@ _BURST_WRITES: Final = 4
 """An idle disk that is throttled to a few writes a second would pass a single write at once."""
 _UNHEARD_S: Final = 60.0
 _PROBE_FILE: Final = "watchdog-probe"
+_DISK_ERRORS: Final = frozenset(
+    {"EIO", "EROFS", "ENOSPC", "EDQUOT", "ENODEV", "ENXIO", "ESTALE", "EUCLEAN", "EBADMSG"}
+)
+"""The last two mean a corrupt file system on Linux. Other errors, such as a lack of permission or
+of file descriptors, may concern only the watchdog, so they are no evidence against its server.
+"""
 
 
 class Probes:
@@ -61,6 +68,7 @@ class Probes:
         self._monitor_url = monitor_url
         self._syncing_since_s = inf
         self._synced_at_s = -inf
+        self._is_disk_failing = False
         self._bursting_since_s = inf
         self._burst_s: float | None = None
         """How long the last burst of writes took; None if it failed."""
@@ -101,6 +109,7 @@ class Probes:
             others=frozenset(self._peers),
             is_recovering=is_running and self._healthy_at_s == -inf,
             fsync_s=max(time.monotonic() - self._syncing_since_s, 0),
+            is_disk_failing=self._is_disk_failing,
             unreachable_s=self._unreachable_s(),
             silence_s=self._silence_s(),
             reports=self._fresh_reports(),
@@ -132,10 +141,22 @@ class Probes:
     def _sync(self) -> None:
         began_s = self._syncing_since_s = time.monotonic()
         try:
+            self._check_free_space()
             self._write_durably()
+        except OSError as error:
+            self._is_disk_failing = errno.errorcode.get(error.errno or 0) in _DISK_ERRORS
+        else:
+            self._is_disk_failing = False
             self._synced_at_s = began_s
         finally:
             self._syncing_since_s = inf
+
+    def _check_free_space(self) -> None:
+        """Raise OSError if the disk is full. The probe's write reuses its block, and would pass."""
+        usage = os.statvfs(self._store)
+        has_size = usage.f_blocks > 0  # some network file systems report none
+        if has_size and usage.f_bavail == 0:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def _time_burst(self) -> None:
         began_s = self._bursting_since_s = time.monotonic()

@@ -170,10 +170,6 @@ class Cluster:
                 raise TimeoutError(self.logs())
             time.sleep(0.2)
 
-    def is_healthy(self, server: str) -> bool:
-        """Return whether a NATS server reports that it is healthy."""
-        return any(True for _ in self._monitored("/healthz", server))
-
     def down(self, *, forget: bool = False) -> None:
         """Stop and remove the containers and networks, and with `forget` the volumes.
 
@@ -315,9 +311,9 @@ class Cluster:
                 return service
         raise AssertionError(f"no service is connected as {connection}")
 
-    def _monitored(self, path: str, *servers: str) -> Iterator[dict[str, Any]]:
-        """Yield the monitoring documents of the servers that respond, by default of all servers."""
-        for server in servers or NATS:
+    def _monitored(self, path: str) -> Iterator[dict[str, Any]]:
+        """Yield the monitoring documents of the servers that respond."""
+        for server in NATS:
             command = ("sh", "-c", f'wget -Y off -q -O - "http://127.0.0.1:8222{path}"')
             try:
                 yield json.loads(self._docker("exec", self._name(server), *command))

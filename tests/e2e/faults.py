@@ -10,6 +10,7 @@ from typing import Any, Final, TypeVar
 
 import aiohttp
 
+from ewallet.watchdog.decision import Reason
 from tests.e2e.clients.audit import get
 from tests.e2e.clients.load import Load
 from tests.e2e.cluster import SERVICES, SMALL_DISK, Cluster
@@ -94,17 +95,20 @@ async def inflict(faults: Sequence[Fault], cluster: Cluster, rng: Random) -> Non
 
 
 async def fill_disk(cluster: Cluster, session: aiohttp.ClientSession, load: Load) -> None:
-    """Fill a NATS server's disk. It stores nothing until it is restarted with free space."""
+    """Fill a NATS server's disk. Its watchdog keeps it out until there is free space."""
     victim = SMALL_DISK
+    began_unix_s = time.time()
+
+    async def is_out() -> bool:
+        return Reason.FAILING_DISK.value in await asyncio.to_thread(
+            cluster.logs_since, began_unix_s
+        )
+
     await asyncio.to_thread(cluster.python_on_volumes, _FILL, victim)
+    await until(is_out)
     await named(cluster, session, victim)
     await load.settle()
     await asyncio.to_thread(cluster.python_on_volumes, _MAKE_ROOM, victim)
-    await load.settle()
-    assert not cluster.is_healthy(victim), (
-        "free space alone would do, and the documents say otherwise"
-    )
-    await asyncio.to_thread(cluster.restart, victim)
     await asyncio.to_thread(cluster.await_ready)
     await load.settle()
 

@@ -19,6 +19,7 @@ from ewallet.watchdog.decision import (
 )
 
 DISK: Final = Reason.STALLED_DISK
+ERRORS: Final = Reason.FAILING_DISK
 LINK: Final = Reason.CUT_LINK
 
 
@@ -26,6 +27,7 @@ def observed(
     *,
     servers: str = "abc",
     stalled: str = "",
+    failing: str = "",
     behind: str = "",
     out: str = "",
     dead: str = "",
@@ -48,7 +50,7 @@ def observed(
 
     def health(name: str) -> Health:
         routes = set() if name in out else reachable(name, f"{closed} {unrouted}") - set(out)
-        return Health(name not in stalled + behind + out, frozenset(routes))
+        return Health(name not in stalled + failing + behind + out, frozenset(routes))
 
     def heard(name: str) -> dict[str, Health]:
         return {other: health(other) for other in reachable(name, f"{cut} {unheard}")}
@@ -61,6 +63,7 @@ def observed(
             others=others,
             is_recovering=name in behind,
             fsync_s=2.0 if name in stalled else 1.9,
+            is_disk_failing=name in failing,
             unreachable_s=dict.fromkeys(unreachable, 1.5 if blocked else 1.4),
             silence_s=1.4 if health(name).routes or name in out else 1.5,
             reports={other: Report(own, heard(other)) for other, own in heard(name).items()},
@@ -85,6 +88,12 @@ CASES: Final[dict[str, tuple[dict[str, str], dict[str, Reason]]]] = {
     "a disk stalls and no watchdog responds": ({"stalled": "a", "unheard": "ab ac"}, {}),
     "one of two disks stalls": ({"servers": "ab", "stalled": "a"}, {}),
     "one of five disks stalls": ({"servers": "abcde", "stalled": "c"}, {"c": DISK}),
+    "one disk returns errors": ({"failing": "a"}, {"a": ERRORS}),
+    "it keeps returning them": ({"failing": "a", "out": "a"}, {"a": ERRORS}),
+    "it returns them during recovery": ({"failing": "a", "behind": "a"}, {"a": ERRORS}),
+    "a second disk returns errors": ({"failing": "ab", "out": "a"}, {}),
+    "a disk returns errors while a host is dead": ({"failing": "a", "dead": "b"}, {}),
+    "a disk returns errors and no watchdog responds": ({"failing": "a", "unheard": "ab ac"}, {}),
     "a link is cut": ({"cut": "ab"}, {"b": LINK}),
     "it stays cut": ({"cut": "ab", "out": "b"}, {"b": LINK}),
     "it stays cut, and its other end dies": ({"cut": "ab", "out": "b", "dead": "a"}, {}),

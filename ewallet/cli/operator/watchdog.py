@@ -27,9 +27,10 @@ from infra.broker.nats.monitoring import WATCHDOG_PORT
 def watchdog(name: str, servers: str, store: Path, command: tuple[str, ...]) -> None:
     """Run a cluster's NATS server, except while it is sick.
 
-    COMMAND, after `--`, starts the server. It is killed if its disk stalls or one of its links is
-    cut while the others are healthy, and started again afterwards. If it loses all contact with
-    the others, it is restarted once. Writers and other watchdogs reach it on port 6223.
+    COMMAND, after `--`, starts the server. While the others are healthy, it is killed if its disk
+    stalls or fails or one of its links is cut, and started again afterwards. If it loses all
+    contact with the others, it is restarted once. Writers and other watchdogs reach it on port
+    6223.
     """
     names = {each.strip() for each in servers.split(",")} - {""}
     if name not in names:

@@ -58,7 +58,6 @@ def _throttle_disk(hosts: Hosts, host: int, lasting_s: float) -> None:
 def _fill_disk(hosts: Hosts, host: int, lasting_s: float) -> None:
     with hosts.disks[host].full():
         time.sleep(lasting_s)
-    hosts.restart(f"nats-{host}")  # as the runbook says, because it doesn't recover by itself
 
 
 def _drop(hosts: Hosts, host: int, others: list[int], share: float, lasting_s: float) -> None:
@@ -157,6 +156,7 @@ MAY_TAKE_OUT: Final = frozenset(
     {
         "stall-disk",
         "slow-disk",
+        "full-disk",
         "isolate",
         "cut-link",
         "cut-route",
