@@ -23,11 +23,17 @@ state_of() {
         {{- else if index .State "Health"}}{{.State.Health.Status}}{{else}}healthy{{end}}' 2>/dev/null || true
 }
 
-is_healthy() {
-    [ "$(state_of "$(container_of "$1")")" = healthy ]
+# Prints `healthy`, `stopped`, or `doubtful` if the service runs but doesn't pass its health check.
+condition_of() {
+    case $(state_of "$(container_of "$1")") in
+    healthy) echo healthy ;;
+    starting | unhealthy) echo doubtful ;;
+    *) echo stopped ;;
+    esac
 }
 
 # There is no deadline. `compose up --wait` would give up on a process that is rebuilding its files.
+# The second argument is advice for a long wait.
 await_healthy() {
     container=$(container_of "$1")
     polls=0
@@ -38,17 +44,22 @@ await_healthy() {
             "Repair it or choose the other release, and run $0 without arguments." ;;
         esac
         polls=$((polls + 1))
-        [ $((polls % 60)) != 0 ] || echo "Waiting for $1: $(docker logs --tail 1 "$container" 2>&1)"
+        if [ $((polls % 60)) = 0 ]; then
+            echo "Waiting for $1: $(docker logs --tail 1 "$container" 2>&1)"
+            [ -z "${2:-}" ] || echo "$2"
+        fi
         sleep 0.5
     done
 }
 
-# A working service may stop only while its peers serve, also after an interrupted run.
+# A running service may stop only while its peers serve, also after an interrupted run. One that fails
+# its health check may be merely busy, and carry all the load.
 await_peers() {
-    is_healthy "$1" || return 0
+    [ "$(condition_of "$1")" != stopped ] || return 0
+    advice="$1 is replaced next. If it is broken too, run \`docker compose stop $1\`, and then $0 again."
     for peer in $services; do
         if [ "$peer" != "$1" ] && [ "${peer%-*}" = "${1%-*}" ]; then
-            await_healthy "$peer"
+            await_healthy "$peer" "$advice"
         fi
     done
 }
@@ -78,14 +89,19 @@ check_release() {
             "$wanted. Nothing was replaced. See \"Upgrade with a stop\" in docs/operate/upgrade.md."
 }
 
-# Broken services come first, because their peers would wait for them, such as in a rollback. The
-# backup service comes last, so that a broken one holds nothing up.
+# Stopped services come first, and then doubtful ones, because their peers would wait for them, such
+# as in a rollback. The backup service comes last, so that a broken one holds nothing up.
 all_in_order() {
+    doubtful=
     healthy=
     for each in $ALL; do
-        if is_healthy "$each"; then healthy="$healthy $each"; else echo "$each"; fi
+        case $(condition_of "$each") in
+        stopped) echo "$each" ;;
+        doubtful) doubtful="$doubtful $each" ;;
+        healthy) healthy="$healthy $each" ;;
+        esac
     done
-    echo "$healthy"
+    echo "$doubtful $healthy"
     echo "$services" | grep -x backup || true
 }
 

@@ -1,0 +1,55 @@
+"""`deploy/rolling-restart.sh` never stops a running service while one of its peers is unhealthy."""
+
+import os
+import subprocess
+from pathlib import Path
+from typing import Final
+
+SCRIPT: Final = Path(__file__).parents[1] / "deploy" / "rolling-restart.sh"
+SERVICES: Final = (
+    *("nats-1", "nats-2", "nats-3", "reader-1", "reader-2"),
+    *("writer-1", "writer-2", "proxy-1", "proxy-2", "entry"),
+)
+DOCKER: Final = """#!/bin/sh
+for last; do :; done
+case "$*" in
+"compose config --services") ls states ;;
+"compose run "* | "compose exec "*) echo "version 2.1" ;;
+"compose ps "*) echo "$last" ;;
+"inspect --format "*) echo "$last" ;;
+"inspect "*)
+    head -n 1 "states/$2"
+    if [ "$(wc -l <"states/$2")" -gt 1 ]; then
+        rest=$(tail -n +2 "states/$2")
+        echo "$rest" >"states/$2"
+    fi ;;
+"compose up "*)
+    echo "$last" $(head -qn 1 states/writer-*) >>replaced
+    echo healthy >"states/$last" ;;
+esac
+"""
+"""Stands in for Docker. Each look at a container moves it on to the next state in its file."""
+
+
+def roll(folder: Path, states: dict[str, list[str]], *services: str) -> list[str]:
+    """Return each replaced service, followed by the states of both writers at that moment."""
+    (folder / "states").mkdir()
+    for service in SERVICES:
+        lines = states.get(service, ["healthy"])
+        (folder / "states" / service).write_text("\n".join(lines) + "\n")
+    (folder / "docker").write_text(DOCKER)
+    (folder / "docker").chmod(0o755)
+    environment = os.environ | {"PATH": f"{folder}:{os.environ['PATH']}"}
+    subprocess.run([SCRIPT, *services], cwd=folder, env=environment, check=True, timeout=60)
+    return (folder / "replaced").read_text().splitlines()
+
+
+def test_a_busy_service_is_replaced_only_once_its_peer_is_healthy(tmp_path: Path) -> None:
+    states = {"writer-1": ["unhealthy"], "writer-2": ["starting", "healthy"]}
+    assert roll(tmp_path, states, "writer-1") == ["writer-1 unhealthy healthy"]
+
+
+def test_a_stopped_service_is_replaced_first_and_then_its_broken_peer(tmp_path: Path) -> None:
+    replaced = roll(tmp_path, {"writer-1": ["unhealthy"], "writer-2": ["exited"]})
+    assert replaced[:2] == ["writer-2 unhealthy exited", "writer-1 unhealthy healthy"]
+    assert sorted(line.split()[0] for line in replaced) == sorted(SERVICES)
