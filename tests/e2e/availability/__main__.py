@@ -3,7 +3,8 @@
 Each fault hits the host whose NATS server leads everything, and whose writer leads most partitions.
 A second is bad if a request that was due in it got no definite response within 1 s, retries
 included. The host's return counts too. The run fails if a balance was stale, if the books are
-not exact, or if a watchdog took out a server without cause.
+not exact, if a watchdog took out a server without cause, if a writer replayed without cause, or if
+`/quorumz` kept passing while nothing could commit.
 
 With --stale-reads it provokes stale reads instead, and counts them. That also needs strace.
 With --liveness it leaves one host down after random faults, and expects the others to serve.
@@ -16,10 +17,11 @@ import re
 import signal
 import sys
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from itertools import product
 from pathlib import Path
 from statistics import median, quantiles
 from typing import Final
@@ -27,7 +29,15 @@ from typing import Final
 import aiohttp
 
 from contracts.subjects import journal_stream
-from tests.e2e.availability.host_faults import BATCH_ACCOUNTS, FAULTS, MAY_TAKE_OUT, ON_REQUEST
+from tests.e2e.availability.host_faults import (
+    BATCH_ACCOUNTS,
+    CONNECTIONS,
+    FAULTS,
+    MAY_TAKE_OUT,
+    ON_REQUEST,
+    WITHOUT_QUORUM,
+    WITHOUT_REPLAY,
+)
 from tests.e2e.availability.hosts import HOSTS, Hosts, new_disk
 from tests.e2e.availability.liveness import check_liveness
 from tests.e2e.availability.schedule import AFTER_S, ScheduledBank
@@ -43,6 +53,11 @@ from tests.system.market import TRADERS
 from tests.system.watcher import Watcher
 
 BEFORE_S: Final = 1.0
+_NOTICED_S: Final = 15.0
+"""How long after the loss of the quorum the proxies' responses begin to count."""
+_QUORUM: Final = "/quorumz"
+_STALE_READ: Final = f"/wallet/accounts/{ACCOUNTS[0]}?consistency=stale"
+_REPLAYED: Final = re.compile(r"^\S*writer-\d.*: replayed (\d+) frames", re.MULTILINE)
 _ROUND_TRIP: Final = re.compile(r'_round_trip_seconds\{(.*peer="([^"]+)".*)\} (\S+)')
 _FSYNC: Final = re.compile(r'_fsync_seconds\{server="([^"]+):\d+"\} (\S+)')
 
@@ -57,6 +72,10 @@ class Trial:
     """The longest time without a message on a WebSocket."""
     stale_reads: int = 0
     taken_out: int = 0
+    replayed_frames: int = 0
+    """By all writers, to rebuild their state."""
+    statuses: dict[str, Counter[int]] = field(default_factory=dict)
+    """By path, what the proxies responded while there was no quorum."""
     round_trips_s: dict[tuple[str, str], list[float]] = field(default_factory=dict)
     """Samples by peer and series."""
     fsyncs_s: dict[str, list[float]] = field(default_factory=dict)
@@ -98,6 +117,33 @@ class Trial:
                 for server, value in _FSYNC.findall(text):
                     self.fsyncs_s.setdefault(server, []).append(float(value))
 
+    async def sample(
+        self, session: aiohttp.ClientSession, proxy: str, path: str, lasting_s: float
+    ) -> None:
+        """Count a proxy's statuses from `_NOTICED_S` after the fault's beginning to its end."""
+        statuses = self.statuses.setdefault(path, Counter())
+        with suppress(TimeoutError):
+            async with asyncio.timeout(lasting_s):
+                await asyncio.sleep(_NOTICED_S)
+                while True:
+                    with suppress(aiohttp.ClientError, TimeoutError):
+                        async with session.get(proxy + path) as response:
+                            statuses[response.status] += 1
+                    await asyncio.sleep(0.5)
+
+    def check(self, fault: str) -> None:
+        """Assert that the watchdogs, writers and proxies reacted to the fault as they should."""
+        if fault not in MAY_TAKE_OUT:
+            assert not self.taken_out, f"{fault} took a server out"
+        if fault == "cut-all-links":
+            assert self.taken_out <= len(HOSTS), f"{fault} restarted a server twice"
+        if fault in WITHOUT_REPLAY:
+            assert not self.replayed_frames, f"{fault}: {self.replayed_frames} frames were replayed"
+        if fault in WITHOUT_QUORUM:
+            assert self.statuses[_QUORUM], f"{fault}: no response to count; hold it for longer"
+            assert 200 not in self.statuses[_QUORUM], f"{fault}: {self.statuses}"
+            assert 200 in self.statuses[_STALE_READ], f"{fault}: {self.statuses}"
+
 
 def _outliers(times_s: dict[str, float], *, threshold_s: float, factor: int) -> list[str]:
     """Return the servers that exceed both the threshold and `factor` times the median server."""
@@ -111,10 +157,14 @@ async def run_trial(
     fault: str, lasting_s: float, hosts: Hosts, session: aiohttp.ClientSession, books: ScheduledBank
 ) -> Trial:
     """Inject one fault under load, check the responses, and print what it cost."""
+    if fault in CONNECTIONS:
+        await hosts.move_connections(CONNECTIONS[fault])
+        await asyncio.sleep(AFTER_S)
     _, writer = await leading_writer(hosts, session)
     host = int(writer.removeprefix("writer-"))
     await hosts.move_leaders(host)
     trial = Trial()
+    proxies = [hosts.proxy_url(each) for each in HOSTS[:2]]  # the third has only a NATS server
     read_count = len(books.history.reads)
     books.begin(fault)
     async with (
@@ -128,6 +178,9 @@ async def run_trial(
         timers = [tasks.create_task(trial.time_silences(each)) for each in (first, second)]
         await asyncio.sleep(BEFORE_S)
         scraper = tasks.create_task(trial.scrape(session, hosts.url))
+        if fault in WITHOUT_QUORUM:
+            for proxy, path in product(proxies, (_QUORUM, _STALE_READ)):
+                tasks.create_task(trial.sample(session, proxy, path, lasting_s))
         await asyncio.to_thread(FAULTS[fault], hosts, host, lasting_s)
         scraper.cancel()
         await asyncio.to_thread(hosts.await_ready)
@@ -144,15 +197,18 @@ async def run_trial(
     trial.longest_s = max(books.waits_s.values())
     logs = hosts.logs_since(books.began.unix_s)
     trial.taken_out = logs.count("server is taken out")
+    trial.replayed_frames = sum(map(int, _REPLAYED.findall(logs)))
     elections = logs.count(f"new stream leader for 'WALLET > {journal_stream(0)}'")
     print(
         f"{time.strftime('%H:%M:%S')} {fault} on host {host}: {trial.bad_seconds} bad seconds"
         f" {books.bad_seconds}, longest wait {trial.longest_s:.1f} s, WebSockets silent for"
         f" {trial.silence_s:.1f} s, {trial.stale_reads} stale reads, {trial.taken_out} taken out,"
-        f" {elections} elections of journal 0, slow {trial.slow_servers},"
-        f" slow disks {trial.slow_disks}, retried {dict(books.errors)}",
+        f" {elections} elections of journal 0, {trial.replayed_frames} frames replayed,"
+        f" slow {trial.slow_servers}, slow disks {trial.slow_disks}, retried {dict(books.errors)}",
         flush=True,
     )
+    for path, statuses in trial.statuses.items():
+        print(f"Without a quorum, {path} returned {dict(statuses)}.", flush=True)
     return trial
 
 
@@ -178,6 +234,7 @@ async def measure(hosts: Hosts, arguments: argparse.Namespace) -> None:
     """Run all trials, round by round. The report is rewritten after each."""
     await open_accounts(hosts.url, [*ACCOUNTS, *TRADERS, *BATCH_ACCOUNTS], "1000.00")
     await asyncio.sleep(AFTER_S)  # like every later trial, the first finds a settled cluster
+    assert _REPLAYED.search(hosts.logs_since(0)), "writers no longer log how much they replay"
     books = ScheduledBank(hosts.url)
     trials = defaultdict[str, list[Trial]](list)
     async with connected() as session:
@@ -194,8 +251,9 @@ async def measure(hosts: Hosts, arguments: argparse.Namespace) -> None:
     hosts.check_no_quarantine()
     if "saturate" not in trials:  # it would take longer than the batches did
         hosts.verify()
-    for fault in trials.keys() - MAY_TAKE_OUT:
-        assert not any(each.taken_out for each in trials[fault]), f"{fault} took a server out"
+    for fault, done in trials.items():
+        for trial in done:
+            trial.check(fault)
     print(f"The books are exact, and no balance was stale. The table is in {arguments.report}.")
 
 

@@ -13,11 +13,15 @@ from typing import Final
 from ewallet.nats.configuration import ROUTE_PORT
 from tests.e2e.availability.hosts import HOSTS, Hosts, services_on
 from tests.e2e.availability.overload import TOLERATED, send_transfers
-from tests.e2e.cluster import COMMAND_S_MAX, NATS
+from tests.e2e.cluster import COMMAND_S_MAX, NATS, SERVICES
 
 BATCH_ACCOUNTS: Final = ("batch-a", "batch-b")
 _BATCH_CLIENTS: Final = 4
 _BATCH_PAIRS: Final = 2_500
+_LONG_ISOLATION_S: Final = 65.0
+"""Long enough for a server that kept holding elections to return with far higher terms."""
+_SCARCE_CORES: Final = 0.2
+"""Enough for a service to carry the load, but not to catch up quickly."""
 
 
 def _others(host: int) -> list[int]:
@@ -60,6 +64,11 @@ def _fill_disk(hosts: Hosts, host: int, lasting_s: float) -> None:
         time.sleep(lasting_s)
 
 
+def _fail_disk(hosts: Hosts, host: int, lasting_s: float) -> None:
+    with hosts.failing_flushes(host):
+        time.sleep(lasting_s)
+
+
 def _drop(hosts: Hosts, host: int, others: list[int], share: float, lasting_s: float) -> None:
     with hosts.dropping(host, others, share):
         time.sleep(lasting_s)
@@ -79,6 +88,16 @@ def _starve(hosts: Hosts, host: int, lasting_s: float) -> None:
     hosts.limit_cpu(f"nats-{host}", 0.01)
     time.sleep(lasting_s)
     hosts.limit_cpu(f"nats-{host}", 1)
+
+
+def _kill_nats_without_spare_cpu(hosts: Hosts, host: int, lasting_s: float) -> None:
+    """The shortage lasts until the server has returned."""
+    with ExitStack() as undo:
+        for service in SERVICES:
+            hosts.limit_cpu(service, _SCARCE_CORES)
+            undo.callback(hosts.limit_cpu, service, 1)
+        _kill(hosts, [f"nats-{host}"], lasting_s)
+        hosts.await_ready()
 
 
 def _saturate(hosts: Hosts, _: int, lasting_s: float) -> None:
@@ -144,21 +163,47 @@ FAULTS: Final[dict[str, Callable[[Hosts, int, float], None]]] = {
     "packet-loss": lambda hosts, host, s: _drop(hosts, host, _others(host), 0.2, s),
     "starve-nats": _starve,
     "stall-all-disks": lambda hosts, _, s: _stall(hosts, HOSTS, s),
+    "isolate-long": lambda hosts, host, _: _drop(hosts, host, _others(host), 1, _LONG_ISOLATION_S),
+    "cut-between-writers": lambda hosts, _, s: _drop(hosts, 1, [2], 1, s),
+    "kill-nats-short-of-cpu": _kill_nats_without_spare_cpu,
+    "failing-disk": _fail_disk,
     "saturate": _saturate,
     "overload": _overload,
 }
 """By name. The services are a host's writer, reader and proxy, all at once."""
 
-ON_REQUEST: Final = frozenset({"saturate", "overload"})
-"""These take all the CPU, so they run only if they are named."""
+ON_REQUEST: Final = frozenset(
+    {
+        "isolate-long",
+        "cut-between-writers",
+        "kill-nats-short-of-cpu",
+        "failing-disk",
+        "saturate",
+        "overload",
+    }
+)
+"""These run only if they are named. `failing-disk` needs strace, and the last two take all CPU."""
+
+CONNECTIONS: Final = {"cut-between-writers": {"writer-1": "nats-1", "writer-2": "nats-2"}}
+"""By fault, the NATS servers that services must be connected to when it begins."""
+
+WITHOUT_QUORUM: Final = frozenset({"cut-all-links", "stall-all-disks"})
+"""Nothing can commit during these, so `/quorumz` must fail, while stale reads continue."""
+
+WITHOUT_REPLAY: Final = frozenset({"kill-nats"})
+"""No other writer leads during these, so none may discard its state."""
 
 MAY_TAKE_OUT: Final = frozenset(
     {
         "stall-disk",
         "slow-disk",
         "full-disk",
+        "failing-disk",
         "isolate",
+        "isolate-long",
         "cut-link",
+        "cut-between-writers",
+        "cut-all-links",
         "cut-route",
         "cut-both-routes",
         "packet-loss",

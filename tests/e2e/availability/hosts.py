@@ -52,6 +52,21 @@ def _run(*command: str | Path) -> str:
     return subprocess.check_output(command, text=True, timeout=COMMAND_S_MAX).strip()
 
 
+@contextmanager
+def _tampered_fsyncs(mark: str, *options: str) -> Iterator[None]:
+    """Run strace with these options, and check that it put `mark` on at least one fsync."""
+    command = ["strace", "-fqq", "--signal=none", "--trace=fsync", *options]
+    with TemporaryFile() as trace, subprocess.Popen(command, stderr=trace) as strace:
+        try:
+            yield
+        finally:
+            strace.terminate()
+        trace.seek(0)
+        output = trace.read().decode()
+    assert mark in output, f"strace marked no fsync as {mark}: {output}"
+    print(f"strace marked {output.count(mark)} fsyncs as {mark}.", flush=True)
+
+
 @dataclass(frozen=True)
 class Disk:
     """A file system on a loop device."""
@@ -219,16 +234,16 @@ class Hosts(Cluster):
             for n in range(_BLOCKS_MAX)
         ]
         delay = f"--inject=fsync:delay_enter={delay_s}s"
-        command = ["strace", "-fqq", "--signal=none", "--trace=fsync", delay, *blocks, "-p", pid]
-        with TemporaryFile() as trace, subprocess.Popen(command, stderr=trace) as strace:
-            try:
-                yield
-            finally:
-                strace.terminate()
-            trace.seek(0)
-            output = trace.read().decode()
-        assert "DELAYED" in output, f"no flush was delayed: {output}"
-        print(f"{output.count('DELAYED')} flushes were delayed.", flush=True)
+        with _tampered_fsyncs("DELAYED", delay, *blocks, "-p", pid):
+            yield
+
+    @contextmanager
+    def failing_flushes(self, host: int) -> Iterator[None]:
+        """Fail each fsync of a host's NATS server and its watchdog with EIO."""
+        processes = self._docker("top", self._name(f"nats-{host}"), "-o", "pid,comm")
+        pids = re.findall(r"(\d+) +(?:nats-server|ewallet)", processes)
+        with _tampered_fsyncs("INJECTED", "--inject=fsync:error=EIO", "-p", ",".join(pids)):
+            yield
 
     @contextmanager
     def throttled_disk(self, host: int, writes_per_s: int) -> Iterator[None]:
