@@ -229,7 +229,14 @@ available after clocks were set back by hours.
 """
 
 COMMAND_AGE_MS_MAX: Final = 2 * WAIT_MS_MAX
-"""Age at which a queue deletes a command frame. By then no proxy waits for its results."""
+"""How long after it is sent a command reaches its deadline, and how long a queue retains it. By
+then no proxy waits for its result.
+"""
+
+FENCE_MS: Final = 2 * COMMAND_AGE_MS_MAX
+"""Minimum lifetime of a fence, by the journal's clock. It outlasts the deadlines of the commands
+behind it, even if their proxy overestimated that clock by COMMAND_AGE_MS_MAX.
+"""
 
 COMMAND_QUEUE_BYTES_MAX: Final = 128 * 1_024 * 1_024
 

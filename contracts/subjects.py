@@ -30,10 +30,15 @@ BASE_SUBJECT: Final = "$KV.WALLET.backup-base"
 """The key of `Base.digest`, if the wallet's history begins at a base."""
 
 LEASES_STREAM: Final = "KV_LEASES"
-"""Stream of the key-value bucket `LEASES`: the running writers, and what each leads."""
+"""Stream of the key-value bucket `LEASES`. It holds the writers' quorum probes, and under the
+cluster version 2.1 their leases.
+"""
 
 LEASES_SUBJECTS: Final = "$KV.LEASES.>"
 """The bucket's keys."""
+
+HEARTBEAT_SUBJECT: Final = "wallet.heartbeat"
+"""Each writer renews its lease here, and all writers subscribe. No stream stores it."""
 
 JOURNAL_STREAM_PREFIX: Final = "EVT_"
 """Prefix of the names of the journals' streams."""
@@ -71,8 +76,13 @@ verify`. No response from JetStream goes there, so a reader can't forge one.
 
 
 def lease_subject(writer_id: str) -> str:
-    """Return the key that a writer renews while it runs."""
+    """Return the key of a writer's lease under the cluster version 2.1."""
     return f"$KV.LEASES.writer.{writer_id}"
+
+
+def probe_subject(writer_id: str) -> str:
+    """Return the key that a writer stores to learn whether NATS can commit."""
+    return f"$KV.LEASES.probe.{writer_id}"
 
 
 def snapshot_subject(role: str) -> str:

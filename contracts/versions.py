@@ -26,6 +26,9 @@ OLDEST_COMPATIBLE: Final = Version(2, 1)
 That is the previous minor release, if the major version has one. Older wallets upgrade with a stop.
 """
 
+DEADLINES_SINCE: Final = Version(2, 2)
+"""From this cluster version on, commands have deadlines, and leases are plain messages."""
+
 RELEASE_TAG: Final = f"ewallet:{RELEASE}"
 """The tag of a NATS server that has this release's configuration and permissions."""
 

@@ -15,12 +15,16 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final, TypeVar
 
+from msgspec.structs import replace
+
+from contracts.messages.status import encode_status
 from contracts.slot_map import SlotMap
-from contracts.subjects import journal_stream
+from contracts.subjects import journal_stream, status_subject
 from ewallet.backup.service.refill import store_part
 from infra.backup.archive import Archive
 from infra.broker.port import BrokerError
 from infra.broker.slot_map import ensure_slot_map, read_slot_map
+from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.process import retry_until_success, run_until, until_closed
 from infra.runtime.quarantine import Quarantine
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
@@ -30,7 +34,7 @@ from reader.bootstrap import serve_on
 from simulation.audit.books import check
 from simulation.broker.broker import MemoryBroker, MemoryServer
 from simulation.loop import SCHEDULED_AS
-from writer.bootstrap import make_writers
+from writer.bootstrap import Writers, make_writers, writer_status
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.service.clock import Clock
 from writer.service.leader import Leader
@@ -168,6 +172,7 @@ class WriterProcess(Process):
     clock_rate: float
     """Seconds of the machine's monotonic clock per true second."""
     outbox_capacity: int
+    cluster_version: ClusterVersion
     led: Sequence[PartitionWriter] = ()
     """The writers of the partitions; empty while the process starts."""
 
@@ -198,12 +203,14 @@ class WriterProcess(Process):
                 writer_id,
                 stack,
                 led=self.all_partitions,
+                cluster_version=self.cluster_version,
                 fresh_key=self._fresh_key,
                 clock=Clock(self._monotonic_ns, self.wall_ns),
                 outbox_capacity=self.outbox_capacity,
             )
             self.led = writers.all_partitions
             writers.quarantine.needed = frozenset()  # report any quarantine to the auditor
+            await connection.serve(status_subject("writer"), partial(_report_clocks, writers))
             storing = self._store_parts(connection, slots)
             await run_until(asyncio.Event(), until_closed(connection), storing, *writers.works())
 
@@ -230,6 +237,13 @@ class WriterProcess(Process):
         return self.rng.randbytes(FINGERPRINT_KEY_BYTES)
 
 
+async def _report_clocks(writers: Writers, _request: bytes) -> bytes:
+    """Return a writer's status, without what would make proxies turn commands away."""
+    status = writer_status(writers)
+    partitions = [replace(each, full=[]) for each in status.partitions]
+    return encode_status(replace(status, partitions=partitions, memory_percent=0))
+
+
 class ReaderProcess(Process):
     """A reader of some or all partitions."""
 
@@ -251,6 +265,9 @@ class ProxyProcess(Process):
     """None while the proxy waits for the slot map."""
     watches: Watches | None = None
     proxy_id = ""
+    wall_ms: Callable[[], int]
+    """The machine's wall clock, which may be far off."""
+    cluster_version: ClusterVersion
 
     def forget(self) -> None:
         """See Process."""
@@ -263,7 +280,9 @@ class ProxyProcess(Process):
         slots = await retry_until_success(
             connection, partial(read_slot_map, connection), "the slot map"
         )
-        self.gateway = Gateway(connection, self.proxy_id, slots)
+        self.gateway = Gateway(
+            connection, self.proxy_id, slots, self.cluster_version, wall_ms=self.wall_ms
+        )
         self.watches = Watches(connection, slots, self.gateway.query_partition)
         works = until_closed(connection), self.gateway.run(), self.watches.run()
         await run_until(asyncio.Event(), *works)

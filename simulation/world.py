@@ -23,9 +23,11 @@ from contracts.subjects import (
     queue_stream,
     step_subject,
 )
+from contracts.versions import OLDEST_COMPATIBLE, RELEASE
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
 from infra.broker.port import BrokerError, StoredMessage
+from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.process import FatalError, TransientError, causes
 from simulation.audit.books import InvariantError
 from simulation.broker.jetstream import Stream
@@ -64,6 +66,10 @@ _GROUPS_SHARE: Final = 0.3
 
 _SKEWS_MS: Final = (0, 0, 3, -40, 700, -900, 1_800)
 """How far a writer's clock is ahead of the broker's. None is far enough to keep it from leading."""
+_PROXY_SKEWS_MS: Final = (0, 0, -180_000, 3_600_000)
+_UNFINALIZED_SHARE: Final = 0.3
+"""The share of runs that begin under the previous cluster version."""
+_FINALIZED_AFTER_S: Final = (3.0, 10.0, 30.0, 1e6)
 _OUTBOX_CAPACITIES: Final = (2, 24, OUTBOX_TRANSFERS_MAX, OUTBOX_TRANSFERS_MAX)
 """Single transfers fill the smallest, and a batch fills the next one."""
 _WRITERS_EVENTS: Final = (10, 20)
@@ -137,6 +143,12 @@ class World:
         self.outbox_capacity = Random(f"{seed} outboxes").choice(_OUTBOX_CAPACITIES)
         self._skews = Random(f"{seed} skews")
         self._is_replicated = Random(f"{seed} replicas").random() < _REPLICATED_SHARE
+        self.cluster_version = ClusterVersion()
+        """The view of all processes."""
+        upgrade = Random(f"{seed} upgrade")
+        if upgrade.random() < _UNFINALIZED_SHARE:
+            self.cluster_version.active = OLDEST_COMPATIBLE
+            loop.call_later(upgrade.choice(_FINALIZED_AFTER_S), self._finalize)
         self._loop = loop
         self._seed = seed
         self.folder = folder
@@ -181,6 +193,9 @@ class World:
             ProxyProcess(name, server, folder, rng, partition_count=count, archive=None)
             for name in map(self._named, ("p0", "p1"))
         ]
+        for proxy in self.proxies:
+            proxy.cluster_version = self.cluster_version
+            proxy.wall_ms = partial(self._skewed_ms, self._skews.choice(_PROXY_SKEWS_MS))
         self._wanted: list[Process] = [
             *(present for present, _ in self._pairs),
             *self.readers[::2],
@@ -309,7 +324,7 @@ class World:
             asyncio.get_running_loop().call_later(for_s, leaderless.discard, stream)
 
     def lose_queue_server(self, partition: int, for_s: float, *, is_paused: bool) -> None:
-        """In a cluster, pause or isolate the only server of a queue for `for_s`."""
+        """Pause or isolate the only server of a queue for `for_s`."""
         stream = queue_stream(partition)
         if self.server.begin_absence(stream, for_s, is_paused=is_paused):
             fault = "queue's server paused" if is_paused else "queue's server isolated"
@@ -394,6 +409,10 @@ class World:
             self.crash(process)
 
     # --- internals ---
+
+    def _finalize(self) -> None:
+        self.trace.record("the upgrade is finalized")
+        self.cluster_version.active = RELEASE
 
     def _violate(self, message: str) -> None:
         self.on_violation(InvariantError(message))
@@ -486,6 +505,7 @@ class World:
         for process in (first, second):
             process.all_partitions = frozenset(group)
             process.clock_rate = self._skews.choice(_CLOCK_RATES)
+            process.cluster_version = self.cluster_version
             process.outbox_capacity = self.outbox_capacity
             process.wall_ns = partial(self._skewed_ns, self._skews.choice(_SKEWS_MS))
         return first, second
@@ -493,6 +513,9 @@ class World:
     def now_ms(self) -> int:
         """Return the machines' wall clock in Unix milliseconds."""
         return self._now_ns() // 1_000_000
+
+    def _skewed_ms(self, skew_ms: int) -> int:
+        return self.now_ms() + skew_ms
 
     def _skewed_ns(self, skew_ms: int) -> int:
         return self._now_ns() + skew_ms * 1_000_000

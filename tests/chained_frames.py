@@ -1,8 +1,16 @@
 """Builds journal frames that continue a hash chain, and reads their events."""
 
 from contracts.chain import Tip, advance_tip
+from contracts.limits import TIMESTAMP_MS_MAX
 from contracts.messages.events import EpochOpened, Event
-from contracts.messages.frames import EVENT_FRAME, EventFrame, Source, decode_events
+from contracts.messages.frames import (
+    EVENT_FRAME,
+    EXPIRING_FRAME,
+    EventFrame,
+    ExpiringFrame,
+    Source,
+    decode_events,
+)
 
 
 def next_frame(tip: Tip, *events: Event) -> tuple[Tip, bytes]:
@@ -18,3 +26,8 @@ def decode_event_frame(data: bytes) -> EventFrame:
     """Return a frame of a journal with its events one by one, even if it holds a batch."""
     frame = decode_events(data)
     return frame if isinstance(frame, EventFrame) else frame.expanded()
+
+
+def expiring(data: bytes, deadline_ms: int = TIMESTAMP_MS_MAX) -> bytes:
+    """Give an encoded frame of commands a deadline, by default one that never passes."""
+    return EXPIRING_FRAME.encode(ExpiringFrame(deadline_ms, data))

@@ -166,6 +166,7 @@ async def serve(stop: asyncio.Event) -> None:
                 writer_id,
                 stack,
                 led=led,
+                cluster_version=cluster_version,
                 name=settings.name,
                 needs_callers=settings.has_authentication,
                 owner_limits=OwnerLimits(settings.owner_accounts_max, settings.owner_holds_max),
@@ -233,6 +234,7 @@ def make_writers(
     stack: ExitStack,
     *,
     led: Collection[int],
+    cluster_version: ClusterVersion | None = None,
     name: str = "writer",
     needs_callers: bool = False,
     fresh_key: Callable[[], bytes] = _random_key,
@@ -241,19 +243,22 @@ def make_writers(
     owner_limits: OwnerLimits = NO_OWNER_LIMITS,
 ) -> Writers:
     """Create a writer for each partition in `led`. Closing `stack` closes their files."""
+    clock = clock or Clock()
+    skew = SkewMonitor(clock.read)
+    election = Election(broker, writer_id, sorted(led), skew, cluster_version or ClusterVersion())
     shared = Shared(
         writer_id,
         broker,
         slots,
         StepSender(broker, writer_id),
         GroupCommit(),
-        clock or Clock(),
+        clock,
         fresh_key,
+        election.legacy,
         needs_callers,
         outbox_capacity,
         owner_limits,
     )
-    election = Election(broker, writer_id, sorted(led), SkewMonitor(shared.clock.read))
     restore_lock = asyncio.Lock()
     account_partitions = [partition for partition in led if partition != COORDINATOR]
     quarantine = Quarantine(account_partitions or led)
@@ -309,14 +314,18 @@ def _writer_metrics(writers: Writers) -> WriterMetrics:
 
 
 def writer_status(writers: Writers) -> WriterStatus:
-    """Return this process's status. It reports no led partitions while NATS is unwritable."""
+    """Return this process's status. It reports no partition as led that it can't write."""
+    now_ms = writers.shared.clock.now_ms()
     leaders = []
-    if writers.election.can_store:
+    if writers.election.quorum.can_store:
         leaders = [writer.leader for writer in writers.all_partitions if writer.leader]
+        leaders = [leader for leader in leaders if not leader.is_stalled]
     return WriterStatus(
         id=writers.shared.writer_id,
         partitions=[
-            _partition_status(leader) for leader in leaders if leader.partition != COORDINATOR
+            _partition_status(leader, now_ms)
+            for leader in leaders
+            if leader.partition != COORDINATOR
         ],
         coordinators=[
             _coordinator_status(leader) for leader in leaders if leader.partition == COORDINATOR
@@ -327,11 +336,11 @@ def writer_status(writers: Writers) -> WriterStatus:
         nats_errors=sorted(writers.nats_errors.values()),
         clock_error=writers.election.clock_error or writers.shared.clock.error,
         memory_percent=memory_percent(),
-        has_quorum=writers.election.has_quorum,
+        has_quorum=writers.election.quorum.has_quorum,
     )
 
 
-def _partition_status(leader: Leader) -> WriterPartition:
+def _partition_status(leader: Leader, now_ms: int) -> WriterPartition:
     rules = leader.machine.partition
     return WriterPartition(
         partition=leader.partition,
@@ -342,6 +351,7 @@ def _partition_status(leader: Leader) -> WriterPartition:
         oldest_started_at_ms=rules.oldest_started_at_ms,
         tip_hash=leader.durable.hash.hex(),
         full=rules.full_destinations,
+        now_ms=leader.machine.timestamp(now_ms),
     )
 
 

@@ -34,12 +34,17 @@ from contracts.messages.strict import StrictStruct
 
 HASH_BYTES: Final = 32
 
+NO_DEADLINE: Final = 2**63
+"""Later than any timestamp."""
+
 _SINGLE: Final = b"\x01"
 """First byte of frames with a struct for each command, event or result."""
 _COLUMNS: Final = b"\x02"
 """First byte of frames with transfers as columns."""
 _CREDITS: Final = b"\x03"
 """First byte of frames with credits from other partitions as columns."""
+_EXPIRING: Final = b"\x04"
+"""First byte of frames that wrap commands with a deadline."""
 
 
 class FrameDecodeError(Exception):
@@ -53,6 +58,15 @@ class CommandFrame(StrictStruct, frozen=True):
     first_number: Annotated[int, Meta(ge=1, le=2**53)]
     """A sender uses each number once, so (sender_id, first_number) identifies a frame."""
     commands: Annotated[list[Command], Meta(min_length=1, max_length=COMMAND_FRAME_COMMANDS_MAX)]
+
+
+class ExpiringFrame(StrictStruct, frozen=True):
+    """Commands or a batch, with their deadline. Proxies send it from cluster version 2.2 on."""
+
+    deadline_ms: Timestamp
+    """The latest timestamp that the commands' events may have, by the journal's clock, Unix ms."""
+    data: bytes
+    """An encoded `CommandFrame` or `TransferBatch`."""
 
 
 class StepFrame(StrictStruct, frozen=True):
@@ -282,6 +296,7 @@ class _Codec(Generic[_T]):
 
 COMMAND_FRAME: Final = _Codec(CommandFrame)
 TRANSFER_BATCH: Final = _Codec(TransferBatch, _COLUMNS)
+EXPIRING_FRAME: Final = _Codec(ExpiringFrame, _EXPIRING)
 STEP_FRAME: Final = _Codec(StepFrame)
 EVENT_FRAME: Final = _Codec(EventFrame)
 DECIDED_BATCH: Final = _Codec(DecidedBatch, _COLUMNS)
@@ -316,6 +331,17 @@ def _packed(items: list[_Item]) -> Iterator[list[_Item]]:
             size = 0
         size += item_bytes
     yield items[start:]
+
+
+def split_deadline(data: bytes) -> tuple[int, bytes]:
+    """Return the deadline of queued commands, and their frame. Raise FrameDecodeError.
+
+    A frame that is not wrapped in an `ExpiringFrame` has NO_DEADLINE.
+    """
+    if data[:1] != _EXPIRING:
+        return NO_DEADLINE, data
+    expiring = EXPIRING_FRAME.decode(data)
+    return expiring.deadline_ms, expiring.data
 
 
 def decode_commands(data: bytes) -> CommandFrame | TransferBatch:

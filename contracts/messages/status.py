@@ -111,6 +111,8 @@ class WriterPartition(Struct, frozen=True):
     tip_hash: str
     """Hash of the frame of `sequence`, hexadecimal."""
     full: list[FullDestination] = []
+    now_ms: _UnixMs = 0
+    """The journal's clock: the timestamp that an event would get now. 0 from a writer of 2.1."""
 
 
 class WriterCoordinator(Struct, frozen=True):
@@ -143,7 +145,7 @@ class WriterStatus(Struct, frozen=True, tag="writer"):
     """Memory in use, as a percentage of the process's limit."""
     metrics: WriterMetrics | None = None
     has_quorum: bool = False
-    """Whether NATS has just stored the writer's lease, which takes a quorum of its servers."""
+    """Whether NATS has just stored a write of this writer, which takes a quorum of its servers."""
     leaderless_streams: list[LeaderlessStream] = []
     """A writer reports these even while they keep it from starting."""
 

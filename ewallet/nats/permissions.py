@@ -93,6 +93,7 @@ def _writer(partitions: Sequence[int]) -> Permissions:
             subjects.API_KEYS_SUBJECT,  # `ewallet keys` has the writers' password
             subjects.BASE_SUBJECT,
             subjects.LEASES_SUBJECTS,
+            subjects.HEARTBEAT_SUBJECT,
             subjects.snapshot_subject(Role.WRITER.value),
             subjects.snapshot_subject(Role.READER.value),
             subjects.EXIT_SUBJECT,
@@ -105,6 +106,7 @@ def _writer(partitions: Sequence[int]) -> Permissions:
             _inbox(Role.WRITER),
             _ELECTIONS,
             subjects.LAME_DUCK_SUBJECTS,
+            subjects.HEARTBEAT_SUBJECT,
             subjects.status_subject(Role.WRITER.value),
             subjects.snapshot_subject(Role.WRITER.value),
             subjects.consumer_subject("*"),

@@ -201,7 +201,7 @@ class Broker(Protocol):
         """Recreate a queue, empty, if it was lost or its server is gone. Raise BrokerError.
 
         Only the partition's leader may call this. With `discard`, a cluster also replaces a queue
-        that works.
+        that works. Any writer may also restore the bucket `LEASES`.
         """
         ...
 
@@ -213,7 +213,7 @@ class Broker(Protocol):
         expected_revision: int | None = None,
         ttl_s: int | None = None,
     ) -> int:
-        """Store a lease, the slot map or another value under its key, and return the revision.
+        """Store a value, such as the slot map, under its key, and return the revision.
 
         The broker may delete the value after `ttl_s`. With `expected_revision` this is a
         compare-and-set (0 means that the key has no value), which raises AppendRejectedError on a
@@ -233,7 +233,7 @@ class Broker(Protocol):
     ) -> Consumer:
         """Consume a stream in order, from its start or after a given message.
 
-        The queues and the leases may be recreated, which loses messages and reuses their
+        The queues and the bucket `LEASES` may be recreated, which loses messages and reuses their
         sequences. With `may_rewind` the consumer then continues in the new stream, and may skip or
         repeat messages. Otherwise the iteration raises FatalBrokerError.
         """

@@ -41,7 +41,7 @@ class QuorumDetector:
         self._outage_ms_max = outage_ms_max
         self._outage_began_ms: int | None = None
         self.has_lost_quorum = False
-        """Whether no lease has been stored for too long, and another stream is down too."""
+        """Whether no quorum probe has been stored for too long, and another stream is down too."""
 
     def observe(self, writers: Sequence[WriterStatus], now_ms: int) -> None:
         """Update `has_lost_quorum` from the reports of one poll."""
@@ -54,7 +54,7 @@ class QuorumDetector:
         if self._outage_began_ms is None:
             self._outage_began_ms = now_ms
         is_too_long = now_ms - self._outage_began_ms >= self._outage_ms_max
-        # If only the leases are down, the present leaders may still execute commands.
+        # If only the probes' bucket is down, the present leaders may still execute commands.
         leaderless = {stream.name for writer in writers for stream in writer.leaderless_streams}
         self.has_lost_quorum = is_too_long and bool(leaderless - {LEASES_STREAM})
 

@@ -33,6 +33,7 @@ from proxy.gateway.batch_split import (
     encoded,
 )
 from proxy.gateway.commands import Commands
+from proxy.gateway.journal_clock import is_fenced
 from proxy.responses.timing import RoundTrip, Timing
 
 _COORDINATED_IN_FLIGHT_MAX: Final = 2 * COMMAND_FRAME_TRANSFERS_MAX
@@ -149,6 +150,17 @@ class _Part(Struct):
     """
     abandon_timer: asyncio.TimerHandle | None = None
     """Set if the request ended before any result. When it fires, the frame counts as lost."""
+    final_at_ms: int = 0
+    """See `Held.final_at_ms`."""
+
+    def note_deadline(self, deadline_ms: int) -> None:
+        """Record the deadline of a copy that is about to be sent."""
+        self.final_at_ms = max(self.final_at_ms, deadline_ms)
+
+    def is_final(self, rejection: Result, first_number: int) -> bool:
+        """Return whether a provisional rejection of one copy holds for all copies."""
+        is_newest_copy = first_number == self.first_numbers[-1]
+        return is_newest_copy and is_fenced(rejection, self.final_at_ms)
 
     def release(self) -> None:
         """Give back the part's capacity, unless that has been done."""
@@ -287,7 +299,9 @@ class Delivery:
         data = encoded(replace(frame, first_number=first_number))
         if part.round_trip:
             part.round_trip.sent(first_number)
-        await self._commands.send_batch(lane.partition, data, is_resend=is_resend)
+        await self._commands.send_batch(
+            lane.partition, data, part.note_deadline, is_resend=is_resend
+        )
 
     async def _back_off(self, part: _Part, pace: _Pace, pending_before: int) -> None:
         """Wait before deferred transfers are resent.
@@ -400,8 +414,8 @@ class Delivery:
         if part.abandon_timer is not None:
             self._forget(part)
             return None
-        if result.rejection in PROVISIONAL and first_number != part.first_numbers[-1]:
-            return None  # a newer copy may still succeed
+        if result.rejection in PROVISIONAL and not part.is_final(result, first_number):
+            return None  # another copy may still succeed
         part.outcomes.record(int(copy.rows[position]), result)
         part.has_result.set()
         return part

@@ -8,16 +8,26 @@ from contextlib import suppress
 from typing import Final
 
 from contracts.histogram import Histogram
+from contracts.limits import COMMAND_AGE_MS_MAX, WAIT_MS_DEFAULT
 from contracts.messages.commands import Command
-from contracts.messages.frames import COMMAND_FRAME, RESULT_FRAME, FrameDecodeError
+from contracts.messages.frames import (
+    COMMAND_FRAME,
+    EXPIRING_FRAME,
+    RESULT_FRAME,
+    ExpiringFrame,
+    FrameDecodeError,
+)
 from contracts.messages.results import BatchResult, Result
 from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, result_subject
+from contracts.versions import DEADLINES_SINCE
 from infra.broker.port import Broker, DisconnectedError, NoResponseError, NotAcceptedError
+from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.waits import yield_for_group_commit
 from infra.runtime.wall_clock import unix_us
 from proxy.gateway.admission import Admission
 from proxy.gateway.held import Held, HeldRequests, route_of
+from proxy.gateway.journal_clock import JournalClocks
 from proxy.gateway.limits import GatewayLimits
 from proxy.problems import OVERLOADED, UNAVAILABLE, Problem
 from proxy.responses.timing import RecentStageTimes, Timing
@@ -30,6 +40,12 @@ _NOT_SENT: Final = "The queue is not available; nothing was sent. Retry in a few
 _STOPPING: Final = "This proxy is stopping; nothing was sent. Send the request again."
 _RETRY_S: Final = 0.1
 """Delay before a command is resent to a queue that did not accept it."""
+_UNSTAMPED_AGE_MS_MAX: Final = COMMAND_AGE_MS_MAX + 3 * WAIT_MS_DEFAULT
+"""How long a command may execute if it has no deadline, because the cluster version is 2.1.
+
+The queue retains it for COMMAND_AGE_MS_MAX, and it may then wait WAIT_MS_DEFAULT for a locked
+account. The remainder is a margin.
+"""
 
 Waiter = asyncio.Future[Result | None]
 """Resolves to a command's result, or to None on timeout or if the result is inconclusive."""
@@ -45,8 +61,13 @@ class Commands:
         slots: SlotMap,
         pushes: Histogram,
         limits: GatewayLimits,
+        *,
+        cluster_version: ClusterVersion,
+        clocks: JournalClocks,
     ) -> None:
         """`pushes` gets the time that each frame of results took from its reader."""
+        self._cluster_version = cluster_version
+        self._clocks = clocks
         self._pushes = pushes
         self._broker = broker
         self.proxy_id: Final = proxy_id
@@ -106,11 +127,18 @@ class Commands:
         """Reserve consecutive request numbers for part of a batch, and return the first."""
         return self._held.reserve_numbers(count)
 
-    async def send_batch(self, partition: int, data: bytes, *, is_resend: bool) -> None:
-        """Send an encoded part of a batch, waiting until the partition's queue accepts it."""
+    async def send_batch(
+        self, partition: int, data: bytes, on_stamped: Callable[[int], None], *, is_resend: bool
+    ) -> None:
+        """Send an encoded part of a batch, waiting until the partition's queue accepts it.
+
+        Before each attempt, `on_stamped` gets the time after which that copy can't execute.
+        """
         while True:
+            final_at_ms, stamped = self._stamp(partition, data)
+            on_stamped(final_at_ms)
             try:
-                return await self._deliver(partition, data, is_resend=is_resend)
+                return await self._deliver(partition, stamped, is_resend=is_resend)
             except (DisconnectedError, NotAcceptedError) as error:
                 await self._wait_for_queue(partition, error)
 
@@ -130,17 +158,27 @@ class Commands:
             await yield_for_group_commit()
             work.clear()
             while (sent := self._held.next_frame(partition, self._now_ms())) is not None:
+                final_at_ms, data = self._stamp(partition, COMMAND_FRAME.encode(sent.frame))
                 for held in sent.held:
+                    if final_at_ms > held.final_at_ms:  # noqa: PLR1730  # quicker than `max`
+                        held.final_at_ms = final_at_ms
                     if held.round_trip is not None:
                         held.round_trip.sent(held.numbers[-1])
                 try:
-                    data = COMMAND_FRAME.encode(sent.frame)
                     await self._deliver(partition, data, is_resend=sent.is_resend)
                 except (DisconnectedError, NotAcceptedError) as error:
                     self._held.not_sent(sent)
                     await self._wait_for_queue(partition, error)
                 else:
                     self._schedule_timer(sent.acknowledged_at_ms)
+
+    def _stamp(self, partition: int, data: bytes) -> tuple[int, bytes]:
+        """Give an encoded frame its deadline. Return when it expires, and the message to send."""
+        now_ms = self._clocks.now_ms(partition)
+        if self._cluster_version.active < DEADLINES_SINCE:
+            return now_ms + _UNSTAMPED_AGE_MS_MAX, data
+        deadline_ms = now_ms + COMMAND_AGE_MS_MAX
+        return deadline_ms, EXPIRING_FRAME.encode(ExpiringFrame(deadline_ms, data))
 
     async def _deliver(self, partition: int, data: bytes, *, is_resend: bool) -> None:
         """Send a frame, requesting an acknowledgement for a resend or after a failure.

@@ -3,11 +3,11 @@
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from operator import attrgetter, itemgetter
 from time import perf_counter  # noqa: TID251  # the event loop counts whole milliseconds
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 import numpy as np
@@ -65,6 +65,7 @@ from contracts.versions import Version
 from infra.broker.port import Broker
 from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.monitor import Monitor
+from infra.runtime.wall_clock import unix_ms
 from proxy.gateway.account_currencies import AccountCurrencies
 from proxy.gateway.admission import Admission, QuorumDetector
 from proxy.gateway.assets import AssetCache
@@ -75,6 +76,7 @@ from proxy.gateway.closed_timestamps import ClosedTimestamps, Cut
 from proxy.gateway.commands import Commands, Waiter
 from proxy.gateway.feed import EventFeed
 from proxy.gateway.held import Held
+from proxy.gateway.journal_clock import JournalClocks
 from proxy.gateway.limits import DEFAULT_LIMITS, GatewayLimits
 from proxy.gateway.openings import OpeningSender
 from proxy.gateway.outages import Roster, enrol, observe
@@ -120,6 +122,13 @@ OneAccountQuery = (
 """Queries about one account, which the readers of its partition serve."""
 
 
+class Pending(NamedTuple):
+    """A command was sent, but its result is not known."""
+
+    final_at_ms: int
+    """No event of the command is dated after this time, Unix ms."""
+
+
 class Gateway:
     """Sends commands to writers and queries to readers. There is one in each proxy process."""
 
@@ -131,6 +140,7 @@ class Gateway:
         cluster_version: ClusterVersion | None = None,
         *,
         limits: GatewayLimits = DEFAULT_LIMITS,
+        wall_ms: Callable[[], int] = unix_ms,
     ) -> None:
         self._broker = broker
         self.proxy_id: Final = proxy_id
@@ -142,7 +152,16 @@ class Gateway:
         self.monitor: Final = Monitor(["push"])
         self._loop = asyncio.get_running_loop()
         self._readers = Readers(broker, proxy_id)
-        self._commands = Commands(broker, proxy_id, slots, self.monitor.hops["push"], limits)
+        self._clocks = JournalClocks(wall_ms)
+        self._commands = Commands(
+            broker,
+            proxy_id,
+            slots,
+            self.monitor.hops["push"],
+            limits,
+            cluster_version=self.cluster_version,
+            clocks=self._clocks,
+        )
         self.assets: Final = AssetCache(self.query_partition, slots.partition_count)
         """Parses requests whose currency may be a custom asset."""
         self.currencies: Final = AccountCurrencies()
@@ -183,6 +202,10 @@ class Gateway:
                 " with the same id after the operator has run `ewallet upgrade finalize`.",
             )
 
+    def journal_ms(self, account_id: str) -> int:
+        """Estimate the present time by the journal of an account's partition, Unix ms."""
+        return self._clocks.now_ms(self.slots.partition_of(account_id))
+
     def stop_waiting(self) -> None:
         """Time out all commands and queries in progress, and reject new commands."""
         self._commands.stop_waiting()
@@ -193,8 +216,8 @@ class Gateway:
 
     async def submit(
         self, command: Command, *, wait_ms: int, timing: Timing | None = None
-    ) -> Result | None:
-        """Send a command and return its result, or None if it is not known within `wait_ms`.
+    ) -> Result | Pending:
+        """Send a command and return its result, or Pending if it is not known within `wait_ms`.
 
         A duplicate transfer or transaction returns its original outcome. `timing` records the
         timestamps of the stages. Raise Problem if nothing was sent.
@@ -206,7 +229,8 @@ class Gateway:
             elif isinstance(command, Transaction):
                 held = await self._enqueue_transaction(command, wait_ms, timing)
             else:  # only payments have metrics, and need a replay
-                return await self._commands.enqueue(command, wait_ms, timing).waiter
+                held = self._commands.enqueue(command, wait_ms, timing)
+                return await held.waiter or Pending(held.final_at_ms)
             result = await held.waiter
         except Problem:
             if isinstance(command, PAYMENTS):
@@ -217,7 +241,7 @@ class Gateway:
             result = await self._replay(command, result, until_s=held.deadline_ms / 1_000)
         if result is None:
             self.metrics.pending += 1
-            return None
+            return Pending(held.final_at_ms)
         self.metrics.record(perf_counter() - started_s, result.rejection)
         return result
 
@@ -448,7 +472,7 @@ class Gateway:
     # --- status ---
 
     async def reaches_quorum(self) -> bool:
-        """Return whether a writer reports within 4 s that NATS has just stored its lease.
+        """Return whether a writer reports within 4 s that NATS has just stored its quorum probe.
 
         Unlike a linearizable read, this appends nothing to a journal.
         """
@@ -484,8 +508,10 @@ class Gateway:
         return gateway_status(statuses, is_connected=self._broker.is_connected)
 
     async def _collect_status(self) -> GatewayStatus:
-        """Request every status, and update admission control and the roster from the reports."""
+        """Request every status, and update the clocks, admission control and the roster."""
+        requested_ms = self._clocks.wall_ms()
         status = await self.request_status(b"", _STATUS_WAIT_S)
+        self._clocks.observe(status.writers, requested_ms)
         self._quorum.observe(status.writers, int(self._loop.time() * 1_000))
         self._commands.admission = Admission(
             status.writers, is_full=status.is_full, has_lost_quorum=self._quorum.has_lost_quorum

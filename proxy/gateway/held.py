@@ -35,6 +35,7 @@ from contracts.messages.frames import CommandFrame
 from contracts.messages.results import Result
 from contracts.rejections import PROVISIONAL
 from contracts.slot_map import SlotMap
+from proxy.gateway.journal_clock import is_fenced
 from proxy.gateway.limits import DEFAULT_LIMITS, GatewayLimits
 from proxy.responses.timing import RoundTrip
 
@@ -87,6 +88,8 @@ class Held(Struct, Generic[W], eq=False):
     """The request number of each copy of the command that was sent, oldest first."""
     rejected: tuple[int, ...] = ()
     """The numbers of the copies that were rejected provisionally."""
+    final_at_ms: int = 0
+    """No copy that was sent can cause an event after this time, by the journal's clock, Unix ms."""
     round_trip: RoundTrip | None = None
     """Its timestamps, if the request is timed or traced."""
 
@@ -102,9 +105,11 @@ class Held(Struct, Generic[W], eq=False):
         An earlier copy of an account change may have succeeded although its result was lost. The
         writer deduplicates transfers and openings, but not always changes.
         """
-        if isinstance(self.command, ChangeAccount) and result.rejection in PROVISIONAL:
-            return set(self.rejected) >= set(self.numbers)
-        return True
+        if result.rejection not in PROVISIONAL:
+            return True
+        if isinstance(self.command, ChangeAccount) and not set(self.rejected) >= set(self.numbers):
+            return False
+        return is_fenced(result, self.final_at_ms)
 
 
 class SentFrame(Struct, Generic[W], eq=False):

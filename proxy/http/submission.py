@@ -38,7 +38,7 @@ from contracts.messages.results import Result
 from contracts.rejections import Rejection
 from contracts.timestamps import format_timestamp
 from infra.runtime.wall_clock import unix_us
-from proxy.gateway.gateway import PAYMENTS, WAIT_MS_MIN, OneAccountQuery
+from proxy.gateway.gateway import PAYMENTS, WAIT_MS_MIN, OneAccountQuery, Pending
 from proxy.http.app import App, Request
 from proxy.http.whole_response import WholeResponse, json_response, problem_response
 from proxy.problems import (
@@ -69,13 +69,6 @@ from proxy.responses.transactions import (
     transaction_completed,
     transaction_pending,
 )
-
-_FINAL_AFTER_MS: Final = COMMAND_AGE_MS_MAX + 3 * WAIT_MS_DEFAULT
-"""How long after a 202 the command may still execute.
-
-The proxy resends it for WAIT_MS_DEFAULT, the queue retains it for COMMAND_AGE_MS_MAX, and it may
-then wait WAIT_MS_DEFAULT for a locked account. The remainder allows for clock skew.
-"""
 
 _OF_HOLDS: Final = (PlaceHold, VoidHold)
 _DETAILS: Final = {
@@ -130,8 +123,8 @@ async def submit(
     if timing is None and preferences.is_timed:
         timing = Timing(unix_us, unix_us())
     result = await app.gateway.submit(command, wait_ms=wait_ms, timing=timing)
-    if result is None:
-        return _pending(app, command, is_transfer=is_transfer)
+    if isinstance(result, Pending):
+        return _pending(command, result.final_at_ms, is_transfer=is_transfer)
     shown_timing = timing if preferences.is_timed else None
     if result.rejection is not None:
         headers = _headers(result, shown_timing, is_transfer=is_transfer)
@@ -142,7 +135,8 @@ async def submit(
         if body is None:
             body = await _queried_body(app, command, result)
     except Problem:  # the command succeeded, so a 503 would be wrong
-        return _pending(app, command, is_transfer=is_transfer)
+        final_at_ms = app.gateway.journal_ms(command.routing_account_id) + COMMAND_AGE_MS_MAX
+        return _pending(command, final_at_ms, is_transfer=is_transfer)
     headers = _headers(result, shown_timing, is_transfer=is_transfer)
     headers.append(("Location", _location(command)))
     status = 200 if isinstance(command, _UPDATES) else 201
@@ -184,8 +178,8 @@ async def credit_steps(app: App, query: CreditStepsQuery) -> Sequence[StepRecord
     return (await query_reader(app, query, CreditStepsResponse)).steps
 
 
-def _pending(app: App, command: ClientCommand, *, is_transfer: bool) -> WholeResponse:
-    final_at = format_timestamp(app.now_ms() + _FINAL_AFTER_MS)
+def _pending(command: ClientCommand, final_at_ms: int, *, is_transfer: bool) -> WholeResponse:
+    final_at = format_timestamp(final_at_ms)
     body: Mapping[str, object]
     match command:
         case Transfer():

@@ -209,7 +209,7 @@ _PROCESSES: Final = (
         ("process",),
         samples.clock_offsets,
         "A writer's wall clock minus that of NATS; negative if the writer is behind.",
-        "Only the part that the round trip of a lease renewal can't explain.",
+        "Only the part that the round trip of a quorum probe can't explain.",
     ),
     Family(
         "ewallet_time_seconds",

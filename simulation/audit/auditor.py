@@ -69,12 +69,14 @@ from contracts.messages.events import (
     TransferStarted,
 )
 from contracts.messages.frames import (
+    NO_DEADLINE,
     STEP_FRAME,
     DecidedBatch,
     EventFrame,
     ReceivedBatch,
     decode_commands,
     decode_events,
+    split_deadline,
 )
 from contracts.messages.steps import Credit, CreditRange, StepResponse, TakeStep
 from contracts.partitions import all_partitions
@@ -126,7 +128,7 @@ _EXECUTIONS: Final = (
 )
 
 FINAL_AFTER_S: Final = 165.0
-"""The `final_at` of a `202` is this far ahead. A proxy sends no copy after its `202`."""
+"""Under the cluster version 2.1, `final_at` is this long after a command's last copy was sent."""
 
 
 class Auditor:
@@ -153,6 +155,8 @@ class Auditor:
         self._commands: dict[tuple[str, int], Command] = {}
         self._sent_at_s: dict[tuple[str, int], float] = {}
         """Proxy id and request number to the time at which the request last reached a server."""
+        self._deadlines_ms: dict[tuple[str, int], int] = {}
+        """Likewise, to the request's deadline."""
         self._splits = Splits(self.books, self._outboxes, self.journals, cases)
         self._holds = Holds(self.books, self.phantoms, cases)
         self._transactions = Transactions(self.books, self.phantoms, cases)
@@ -202,11 +206,13 @@ class Auditor:
             for step in STEP_FRAME.decode(appended.message.data).steps:
                 self._note_step(partition, step)
         elif appended.message.subject == command_subject(partition):
-            frame = decode_commands(appended.message.data)
+            deadline_ms, data = split_deadline(appended.message.data)
+            frame = decode_commands(data)
             commands = transfers_of(frame) if isinstance(frame, TransferBatch) else frame.commands
             for number, command in enumerate(commands, frame.first_number):
                 self._commands[frame.sender_id, number] = command
                 self._sent_at_s[frame.sender_id, number] = appended.received_at_s
+                self._deadlines_ms[frame.sender_id, number] = deadline_ms
                 self._note_debits(command)
 
     def _fork(self, partition: int) -> Journal:
@@ -301,12 +307,23 @@ class Auditor:
         check(caller == requester, f"requested by {requester}, but attributed to {caller}")
 
     def _check_final_at(self, event: Event, position: Position, at_s: float) -> None:
-        """Check that a request executes before the earliest `final_at` that it may have got."""
-        sent_at_s = self._sent_at_s.get((position.sender_id, position.number))
-        if sent_at_s is not None and isinstance(event, _EXECUTIONS):
-            age_s = at_s - sent_at_s
-            if age_s > FINAL_AFTER_S:
-                raise InvariantError(f"{event} executed after its final_at, at age {age_s:.0f} s")
+        """Check that a request executes neither after its deadline nor after its `final_at`."""
+        request = position.sender_id, position.number
+        if request not in self._commands or not isinstance(event, _EXECUTIONS):
+            return
+        deadline_ms = self._deadlines_ms[request]
+        if deadline_ms == NO_DEADLINE:
+            age_s = at_s - self._sent_at_s[request]
+            check(
+                age_s <= FINAL_AFTER_S, f"{event} executed after its final_at, at age {age_s:.0f} s"
+            )
+            return
+        promised = self.books.final_at_ms.get((position.sender_id, self._commands[request]))
+        final_at_ms = min(deadline_ms, max(promised or [deadline_ms]))
+        if position.at_ms > final_at_ms:
+            raise InvariantError(
+                f"{event} is dated {position.at_ms}, after its final_at {final_at_ms}"
+            )
 
     def _decided(self, event: Event, position: Position) -> None:
         if not position.sender_id and isinstance(event, TimestampClosed):

@@ -10,7 +10,7 @@ from typing import Final
 from contracts.assets import Asset
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.changes import Kind
-from contracts.messages.commands import AccountStatus, Caller, ChangeAccount
+from contracts.messages.commands import AccountStatus, Caller, ChangeAccount, Command
 from contracts.messages.events import Event
 from contracts.messages.queries import HoldStatus
 from contracts.rejections import Rejection
@@ -84,6 +84,8 @@ class Books:
         self.posted_minor: defaultdict[str, int] = defaultdict(int)
         self.in_transit_minor: defaultdict[str, int] = defaultdict(int)
         self.outcomes = Counter[str]()
+        self.final_at_ms: dict[tuple[str, Command], list[float]] = {}
+        """By proxy and command, the `final_at` of each request; infinite unless it got a `202`."""
 
     def partition_of(self, account_id: str) -> int:
         """Return the partition of an account."""

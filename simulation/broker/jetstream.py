@@ -153,7 +153,7 @@ class JetStream:
     def restore(self, name: str, *, discard: bool = False) -> None:
         """Recreate a stream that existed before. See `Broker.restore_queue`."""
         old = self.streams.get(name)
-        if old is not None and (old.is_away or (discard and self.is_replicated)):
+        if old is not None and self.is_replicated and (old.is_away or discard):
             self.lose_stream(name)
             self.fall_silent(old)
         if name not in self.streams:

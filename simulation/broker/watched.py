@@ -75,15 +75,17 @@ class WatchedServer(MemoryServer):
             raise NoResponseError(f"the server of {subject} is paused")
 
     def begin_absence(self, name: str, for_s: float, *, is_paused: bool) -> bool:
-        """Isolate or pause the only server of a cluster's queue. Return whether that was possible.
+        """Isolate or pause the only server of a queue. Return whether that was possible.
 
         The server returns after `for_s` with its copy, even if the queue was replaced meanwhile.
+        Without a cluster it can't be replaced, and all that was sent waits in the sockets.
         """
         queue = self.streams.get(name)
-        if not self.is_replicated or queue is None or queue.is_away:
+        if queue is None or queue.is_away:
             return False
         loop = asyncio.get_running_loop()
-        absence = _Absence(queue, is_paused, loop.time() + _ROUTE_TIMEOUT_S)
+        reachable_s = _ROUTE_TIMEOUT_S if self.is_replicated else for_s
+        absence = _Absence(queue, is_paused, loop.time() + reachable_s)
         self._absences.append(absence)
         queue.is_away = True
         self.fall_silent(queue)

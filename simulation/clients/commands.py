@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable
+from math import inf
 from random import Random
 from typing import Final
 
@@ -14,7 +15,7 @@ from contracts.messages.results import Result
 from contracts.rejections import KEY_NOT_CONSUMED, PROVISIONAL
 from contracts.subjects import journal_stream
 from proxy.gateway.batch_split import BATCH_FRAME_TRANSFERS_MIN
-from proxy.gateway.gateway import Gateway
+from proxy.gateway.gateway import Gateway, Pending
 from proxy.problems import Problem
 from proxy.requests.columns import columns_of
 from proxy.responses.outcomes import PENDING, code_of
@@ -237,6 +238,7 @@ class Clients:
             [command] * times, [command.amount_minor] * times, command.coordination, command.caller
         )
         self._not_rejected[command] += 1
+        self._books.final_at_ms.setdefault((gateway.proxy_id, command), []).append(inf)
         codes = (await gateway.submit_all(same, wait_ms=wait_ms)).codes.tolist()
         self._not_rejected[command] -= PROVISIONAL.issuperset(codes)
         batch_code = codes[-1]
@@ -252,6 +254,11 @@ class Clients:
         self, gateway: Gateway, command: Command, wait_ms: int
     ) -> Result | None:
         self._not_rejected[command] += 1
+        promises = self._books.final_at_ms.setdefault((gateway.proxy_id, command), [])
+        promises.append(inf)
         result = await gateway.submit(command, wait_ms=wait_ms)
+        if isinstance(result, Pending):
+            promises[promises.index(inf)] = result.final_at_ms
+            return None
         self._not_rejected[command] -= code_of(result) in PROVISIONAL
         return result

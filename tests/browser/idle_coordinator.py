@@ -7,6 +7,7 @@ import asyncio
 import sys
 
 from contracts.partitions import COORDINATOR
+from infra.runtime.cluster_version import ClusterVersion
 from tests.connections import connected
 from writer.leadership.election import Election
 from writer.leadership.skew import SkewMonitor
@@ -15,7 +16,9 @@ from writer.service.clock import Clock
 
 async def lead(url: str) -> None:
     async with connected(url) as broker:
-        leading = Election(broker, "idle", [COORDINATOR], SkewMonitor(Clock().read))
+        leading = Election(
+            broker, "idle", [COORDINATOR], SkewMonitor(Clock().read), ClusterVersion()
+        )
         leadership = leading.leaderships[COORDINATOR]
         leadership.note(is_ready=True, is_new=False)
         running = asyncio.create_task(leading.run())

@@ -455,7 +455,7 @@ async def another_proxy(wallet: HttpWallet, relay: Relay, name: str) -> AsyncIte
     """Serve the relay's new connections. On exit, cut the proxy off from clients and the broker."""
     world = wallet.world
     broker = world.connect()
-    gateway = Gateway(broker, name, world.slots)
+    gateway = Gateway(broker, name, world.slots, wall_ms=world.now_ms)
     watches = Watches(broker, world.slots, gateway.query_partition)
     app = App(gateway, watches, Coordination.CHOREOGRAPHY, now_ms=world.now_ms)
     port = await listen(HttpServer(app), host="127.0.0.1", port=0)

@@ -101,7 +101,7 @@ async def run_wallet(
     time = StoppedTime()
     with TemporaryDirectory() as folder:
         world = Services(Path(folder), partition_count, passed_ns=time.passed_ns)
-        gateway = TappedGateway(world.proxy_connection, "proxy", world.slots)
+        gateway = TappedGateway(world.proxy_connection, "proxy", world.slots, wall_ms=world.now_ms)
         async with (
             world.serving(gateway),
             world.reader(),

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from contracts.limits import COMMAND_AGE_MS_MAX
 from contracts.messages.commands import Command
 from contracts.messages.queries import Query, Response
 from contracts.messages.results import Result
-from proxy.gateway.gateway import Gateway
+from proxy.gateway.gateway import Gateway, Pending
 from proxy.problems import QUERY_TIMEOUT, Problem
 from proxy.requests.columns import Transfers
 from proxy.responses.outcomes import OutcomeColumns
@@ -18,8 +19,8 @@ from proxy.responses.timing import Timing
 class TappedGateway(Gateway):
     """Counts the commands. `raises` is raised by every command and query."""
 
-    def __init__(self, *parts: Any) -> None:
-        super().__init__(*parts)
+    def __init__(self, *parts: Any, **options: Any) -> None:
+        super().__init__(*parts, **options)
         self.submitted = 0
         self.raises: Exception | None = None
         self.missing_readers: set[int] = set()
@@ -37,7 +38,7 @@ class TappedGateway(Gateway):
 
     async def submit(
         self, command: Command, *, wait_ms: int, timing: Timing | None = None
-    ) -> Result | None:
+    ) -> Result | Pending:
         """Send a command, unless the test holds it back."""
         if self.raises is not None:
             raise self.raises
@@ -48,7 +49,7 @@ class TappedGateway(Gateway):
                     self._waits.add(limit)
                     await self._flowing.wait()
             except TimeoutError:
-                return None
+                return Pending(self.journal_ms(command.routing_account_id) + COMMAND_AGE_MS_MAX)
             finally:
                 self._waits.discard(limit)
         return await super().submit(command, wait_ms=wait_ms, timing=timing)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from contracts.limits import OUTBOX_TRANSFERS_MAX
 from contracts.messages.commands import Command, OpenAccount, Transfer
-from contracts.messages.frames import COMMAND_FRAME, CommandFrame
+from contracts.messages.frames import COMMAND_FRAME, CommandFrame, split_deadline
 from contracts.messages.results import Result
 from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
@@ -20,7 +20,7 @@ from contracts.subjects import (
 from infra.backup.archive import Archive
 from infra.broker.nats.stream_leaders import StreamLeaderWatch
 from infra.runtime.settings import JournalSettings
-from proxy.gateway.gateway import Gateway
+from proxy.gateway.gateway import Gateway, Pending
 from proxy.gateway.limits import DEFAULT_LIMITS, GatewayLimits
 from reader.bootstrap import serve_on
 from simulation.broker.broker import MemoryBroker, MemoryServer
@@ -68,7 +68,9 @@ class Services:
 
     @asynccontextmanager
     async def gateway(self, limits: GatewayLimits = DEFAULT_LIMITS) -> AsyncIterator[Gateway]:
-        gateway = Gateway(self.proxy_connection, "proxy", self.slots, limits=limits)
+        gateway = Gateway(
+            self.proxy_connection, "proxy", self.slots, limits=limits, wall_ms=self.now_ms
+        )
         async with self.serving(gateway):
             yield gateway
 
@@ -130,7 +132,7 @@ class Services:
     def frames(self) -> list[CommandFrame]:
         """Return the command frames in the queue."""
         messages = self.server.streams[queue_stream(0)].messages
-        return [COMMAND_FRAME.decode(message.data) for message in messages]
+        return [COMMAND_FRAME.decode(split_deadline(message.data)[1]) for message in messages]
 
 
 def _loop_ns() -> int:
@@ -155,8 +157,14 @@ def transfer(transaction_id: str, amount: int = 1) -> Transfer:
     return Transfer("a", "b", amount, "USD", transaction_id)
 
 
+async def result_of(gateway: Gateway, command: Command, *, wait_ms: int) -> Result | None:
+    """Return a command's result, or None if it is still pending."""
+    result = await gateway.submit(command, wait_ms=wait_ms)
+    return None if isinstance(result, Pending) else result
+
+
 async def submit(gateway: Gateway, *commands: Command) -> list[Result | None]:
-    return await asyncio.gather(*(gateway.submit(each, wait_ms=WAIT_MS) for each in commands))
+    return await asyncio.gather(*(result_of(gateway, each, wait_ms=WAIT_MS) for each in commands))
 
 
 async def stored(world: Services, times: int) -> None:

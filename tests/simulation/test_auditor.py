@@ -31,11 +31,11 @@ from contracts.messages.events import (
     TransferCompleted,
     TransferRejected,
 )
-from contracts.messages.frames import EVENT_FRAME, EventFrame, decode_events
+from contracts.messages.frames import EVENT_FRAME, EventFrame, decode_events, split_deadline
 from contracts.partitions import all_partitions
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
-from contracts.subjects import journal_stream
+from contracts.subjects import command_subject, journal_stream
 from ewallet.backup.split import split_frame
 from simulation.audit.auditor import FINAL_AFTER_S, Auditor
 from simulation.audit.books import InvariantError
@@ -43,6 +43,7 @@ from simulation.audit.branches import content_of
 from simulation.run import run_seed
 from simulation.splits import UNSPLIT
 from simulation.world import Appended
+from tests.chained_frames import expiring
 
 # One process runs them all, because they share the runs that `stored` caches.
 pytestmark = [pytest.mark.simulation, pytest.mark.xdist_group("auditor"), pytest.mark.slow]
@@ -260,11 +261,16 @@ def driver(event: ShareReserved | SharePosted | ShareReleased) -> int:
     return SLOTS.partition_of(event.from_account_id)
 
 
-def test_a_command_that_executes_after_its_final_at_is_caught() -> None:
+@pytest.mark.parametrize("has_deadline", [True, False])
+def test_a_command_that_executes_after_its_final_at_is_caught(*, has_deadline: bool) -> None:
     def audit() -> None:
         auditor = Auditor(SLOTS, Counter(), OUTBOX_TRANSFERS_MAX)
         for each in stored(SEEDS[0]):
-            auditor.take(Appended(each.stream, each.message, each.at_s, each.at_s - FINAL_AFTER_S))
+            message = each.message
+            if message.subject == command_subject(0):
+                _, data = split_deadline(message.data)
+                message = replace(message, data=expiring(data, 1) if has_deadline else data)
+            auditor.take(Appended(each.stream, message, each.at_s, each.at_s - FINAL_AFTER_S))
 
     with pytest.raises(InvariantError, match="after its final_at"):
         audit()

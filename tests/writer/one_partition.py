@@ -23,12 +23,15 @@ from contracts.subjects import (
     step_subject,
 )
 from infra.broker.high_water_mark import HighWaterMarkFile
+from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT
 from infra.storage.partition_store import PartitionStore
 from simulation.broker.broker import MemoryBroker, MemoryServer
-from tests.chained_frames import decode_event_frame
+from tests.chained_frames import decode_event_frame, expiring
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
+from writer.leadership.election import Election
 from writer.leadership.leadership import Leadership
+from writer.leadership.skew import SkewMonitor
 from writer.service.clock import Clock
 from writer.service.group_commit import GroupCommit
 from writer.service.leader import Leader
@@ -84,7 +87,7 @@ class OnePartition:
         kind: type[Leadership] = Leadership,
     ) -> AsyncIterator[asyncio.Task[None]]:
         """Run a writer that is granted leadership, and yield its task."""
-        leadership = self.leaderships[name] = kind(lambda: None, lambda: False, lambda: False)
+        leadership = self.leaderships[name] = kind(lambda: None, lambda: False)
         leadership.grant()
         with self._high_water_mark(name) as high_water_mark:
             broker = connection or self.server.connect()
@@ -104,6 +107,7 @@ class OnePartition:
                 GroupCommit(),
                 self.clock,
                 lambda: _KEY,
+                Election(broker, name, [], SkewMonitor(self.clock.read), ClusterVersion()).legacy,
                 self.needs_callers,
                 replay_stall_s_max=self.replay_stall_s_max,
             )
@@ -149,7 +153,7 @@ class OnePartition:
 
     async def send(self, *commands: Command) -> None:
         frame = CommandFrame("proxy", next(self._requests) * 1_000, list(commands))
-        await self.client.publish(command_subject(0), COMMAND_FRAME.encode(frame))
+        await self.client.publish(command_subject(0), expiring(COMMAND_FRAME.encode(frame)))
 
     async def step(self, *steps: StepMessage) -> None:
         frame = StepFrame("writer.1", next(self._requests) * 1_000, list(steps))

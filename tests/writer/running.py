@@ -9,6 +9,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+from contracts.limits import COMMAND_AGE_MS_MAX
 from contracts.messages.commands import Command, OpenAccount
 from contracts.messages.events import EpochOpened, Event
 from contracts.messages.frames import COMMAND_FRAME, CommandFrame
@@ -19,11 +20,13 @@ from contracts.subjects import (
     command_subject,
     journal_stream,
 )
+from contracts.versions import DEADLINES_SINCE
 from infra.broker.port import BrokerError
 from infra.broker.slot_map import ensure_slot_map
+from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
 from simulation.broker.broker import MemoryBroker, MemoryServer
-from tests.chained_frames import decode_event_frame
+from tests.chained_frames import decode_event_frame, expiring
 from writer.bootstrap import Writers, make_writers
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.service.clock import Clock
@@ -38,7 +41,7 @@ async def faulty(*_arguments: object, **_options: object) -> None:
     raise BrokerError("not to be had here")
 
 
-async def never(*_arguments: object) -> Any:
+async def never(*_arguments: object, **_options: object) -> Any:
     """Replace a connection's method with one that never returns."""
     await asyncio.Event().wait()
 
@@ -59,13 +62,17 @@ class WriterCluster:
         self.connections: dict[str, MemoryBroker] = {}
         self.client = self.server.connect()
         self.snapshot_events = SNAPSHOT_EVENTS_DEFAULT
+        self.version = ClusterVersion()
+        """The view of the client, and of writers that are started without one of their own."""
         self._slots = SlotMap(PARTITIONS)
         self._numbers = count(1)
         self._folder = folder
         self._rng = Random(7)
 
     @asynccontextmanager
-    async def writer(self, name: str) -> AsyncIterator[Writers]:
+    async def writer(
+        self, name: str, version: ClusterVersion | None = None
+    ) -> AsyncIterator[Writers]:
         """Run a writer of all partitions."""
         connection = self.connections[name] = self.server.connect()
         await connection.ensure_streams(PARTITIONS)
@@ -83,6 +90,7 @@ class WriterCluster:
                 name,
                 stack,
                 led=ALL,
+                cluster_version=version or self.version,
                 fresh_key=lambda: self._rng.randbytes(FINGERPRINT_KEY_BYTES),
                 clock=Clock(_loop_ns, lambda: self._wall_ns(name)),
             )
@@ -108,7 +116,10 @@ class WriterCluster:
     async def command(self, partition: int, command: Command) -> None:
         """Send a command to a partition."""
         frame = CommandFrame("proxy", next(self._numbers), [command])
-        await self.client.publish(command_subject(partition), COMMAND_FRAME.encode(frame))
+        data = COMMAND_FRAME.encode(frame)
+        if self.version.active >= DEADLINES_SINCE:
+            data = expiring(data, self._wall_ns("proxy") // 1_000_000 + COMMAND_AGE_MS_MAX)
+        await self.client.publish(command_subject(partition), data)
 
     def events(self, partition: int) -> list[Event]:
         """Return the events in a partition's journal."""
@@ -124,18 +135,13 @@ class WriterCluster:
             if writer.leader is not None
         }
 
-    def records(self) -> dict[str, bytes]:
-        """Return the last value of each key in the bucket of leases."""
-        stored = self.server.streams[LEASES_STREAM].messages
-        return {message.subject: message.data for message in stored}
-
     def epochs_of(self, name: str) -> int:
         """Return how many epochs a writer has opened."""
         events = [event for partition in ALL for event in self.events(partition)]
         return sum(isinstance(event, EpochOpened) and event.writer_id == name for event in events)
 
     def lose_leases(self) -> None:
-        """Simulate losing the lease bucket along with its server."""
+        """Simulate losing the bucket of the probes along with its server."""
         connections = [self.connections[name] for name in self.running]
         for connection in connections:
             connection.cut()

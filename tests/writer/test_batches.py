@@ -25,6 +25,7 @@ from contracts.messages.events import (
 from contracts.messages.frames import TRANSFER_BATCH
 from contracts.messages.steps import TakeStep
 from contracts.subjects import command_subject, journal_stream
+from tests.chained_frames import expiring
 from tests.transfer_batches import batch_frame_of
 from tests.writer.one_partition import OPENINGS, OnePartition, transfer
 from writer.service.clock import Clock
@@ -39,7 +40,7 @@ def world(tmp_path: Path) -> OnePartition:
 
 async def send_batch(world: OnePartition, transfers: Sequence[Transfer], first_number: int) -> None:
     data = TRANSFER_BATCH.encode(batch_frame_of(transfers, first_number))
-    await world.client.publish(command_subject(0), data)
+    await world.client.publish(command_subject(0), expiring(data))
 
 
 async def test_a_restarted_writer_continues_after_the_last_batch(world: OnePartition) -> None:

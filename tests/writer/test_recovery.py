@@ -220,12 +220,12 @@ async def test_a_standby_rebuilds_damaged_idempotency_records_before_it_leads(
         await worked(world, 20)  # so many that the damaged ones are compacted
         world.partition = standby
         await snapshot_at(world, len(world.events()))
-        assert "rebuilding after CorruptFileError" in caplog.text
+        assert "standing by again after CorruptFileError" in caplog.text
         assert new_faults()["corrupt_store"]
         world.leaderships["standby"].grant()
         await world.send(transfer("t0"), transfer("t19"))
         await world.until(TransferDeduplicated, 3 + 2)
-    assert caplog.text.count("rebuilding") == 1
+    assert caplog.text.count("standing by again") == 1
 
 
 async def test_a_snapshot_shows_that_a_journal_lost_its_end_if_the_high_water_mark_is_damaged(

@@ -355,7 +355,7 @@ async def test_a_writer_that_cannot_reach_nats_does_not_log_every_attempt(
     async with asyncio.timeout(DEADLINE_S), world.writer("w", connection, kind=LoneLeadership):
         await world.send(*OPENINGS)
         await world.until(AccountOpened, 2)
-    assert 1 <= caplog.text.count("rebuilding after NoResponseError") < 4
+    assert 1 <= caplog.text.count("standing by again after NoResponseError") < 4
 
 
 async def until(holds: Callable[[], bool]) -> None:

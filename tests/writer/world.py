@@ -31,7 +31,7 @@ from contracts.messages.events import (
     TransferReturned,
     TransferSent,
 )
-from contracts.messages.frames import DECIDED_BATCH, CommandFrame, StepFrame
+from contracts.messages.frames import DECIDED_BATCH, NO_DEADLINE, CommandFrame, StepFrame
 from contracts.messages.steps import StepMessage, TakeStep, Tick
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.protocols import PROTOCOLS
@@ -108,11 +108,11 @@ class Cores:
         for partition in all_partitions(partition_count):
             self.restart(partition)
 
-    def command(self, *commands: Command) -> list[Event]:
+    def command(self, *commands: Command, deadline_ms: int = NO_DEADLINE) -> list[Event]:
         """Send commands of one partition in a frame. Return the events that they cause at once."""
         (partition,) = {self.slots.partition_of(each.routing_account_id) for each in commands}
         frame = CommandFrame("proxy", self._number(len(commands)), list(commands))
-        return self._queue(partition, frame)
+        return self._queue(partition, frame, deadline_ms)
 
     def transfer_batch(self, *transfers: Transfer) -> list[Event]:
         """Send transfers of one partition's payers as a batch, and return an event for each."""
@@ -295,8 +295,12 @@ class Cores:
         self._numbers += count
         return first
 
-    def _queue(self, partition: int, frame: CommandFrame | StepFrame) -> list[Event]:
-        return self.decide(partition, QueuedFrame(frame.first_number, frame))
+    def _queue(
+        self, partition: int, frame: CommandFrame | StepFrame, deadline_ms: int = NO_DEADLINE
+    ) -> list[Event]:
+        return self.decide(
+            partition, QueuedFrame(frame.first_number, frame, deadline_ms=deadline_ms)
+        )
 
     def decide(self, partition: int, *commit_group: QueuedFrame) -> list[Event]:
         """Decide frames as one commit group, and then the messages that it resumes."""

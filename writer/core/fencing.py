@@ -10,6 +10,9 @@ at or below it. The proxy resends a dropped command under a new number if it sti
 Fences are per caller and per kind of rejection, so that they delay few other commands: a rejected
 void says nothing about the caller's batches, which it may have overtaken.
 
+A fence is forgotten after FENCE_MS. The proxy checks that every copy's deadline is earlier than
+that, or else doesn't report the rejection (`proxy.gateway.journal_clock.is_fenced`).
+
 Fencing of stale leaders is a separate mechanism: see `contracts.chain`.
 """
 
@@ -18,7 +21,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from contracts.limits import COMMAND_AGE_MS_MAX
+from contracts.limits import FENCE_MS
 from contracts.messages.commands import (
     Caller,
     ChangeAccount,
@@ -70,11 +73,9 @@ _FENCED_BY: Final[dict[type, tuple[FenceKind, ...]]] = {
 }
 """For each type of command, the fences that its own rejections can raise."""
 
-FENCE_MS: Final = 2 * COMMAND_AGE_MS_MAX
-"""Minimum lifetime of a fence. By then the queue has long deleted the commands behind it."""
 FENCES_MIN: Final = 4_096
-"""How many of the newest fences are kept whatever their age. After a jump of the clock, a fence
-may look old while the commands behind it are still in the queue.
+"""How many of the newest fences are kept whatever their age. Under the cluster version 2.1,
+commands have no deadline, so after a jump of the clock they could outlive their fence.
 """
 
 

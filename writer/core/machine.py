@@ -9,7 +9,8 @@ commands and steps (`decide`), one batch (`decide_batch`), and ranges of credits
 
 Events are dated by a hybrid logical clock (Kulkarni et al., 2014): the latest of the writer's time,
 the journal's, and the timestamps on all steps received. No effect is dated before its cause, so
-every timestamp is a consistent cut across partitions.
+every timestamp is a consistent cut across partitions. A command whose event would be dated after
+its deadline is dropped, which is what makes `final_at` final.
 """
 
 from collections import defaultdict
@@ -31,6 +32,7 @@ from contracts.messages.events import JOURNAL_FORMAT, EpochOpened, Event
 from contracts.messages.frames import (
     DECIDED_BATCH,
     EVENT_FRAME,
+    NO_DEADLINE,
     RECEIVED_BATCH,
     CommandFrame,
     DecidedBatch,
@@ -88,6 +90,8 @@ class QueuedFrame(Struct, frozen=True):
     """When the queue stored the frame, Unix ns, or 0. Only for metrics."""
     size_bytes: int = 0
     """The size of its message in the queue, or 0."""
+    deadline_ms: int = NO_DEADLINE
+    """See `ExpiringFrame`. Steps have none."""
 
     @property
     def weight(self) -> int:
@@ -113,6 +117,8 @@ class QueuedBatch(Struct, frozen=True):
     columns: Columns
     queued_ns: int = 0
     """See QueuedFrame."""
+    deadline_ms: int = NO_DEADLINE
+    """See `ExpiringFrame`."""
 
 
 class QueuedCredits(Struct, frozen=True):
@@ -311,6 +317,8 @@ class Machine:
         `stored` holds the on-disk records of the batch's keys. A batch's frame can't hold
         time-triggered events, so let `decide` expire holds first.
         """
+        if batch.at_ms > queued.deadline_ms:
+            return Decision(None, self.tip, [])  # dropped, like a single command
         request = queued.frame
         if self.fences.blocks(request.sender_id, request.caller, request.first_number, Transfer):
             return None
@@ -400,7 +408,7 @@ class Machine:
         sender_id = queued.frame.sender_id
         arrived_ms = draft.now_ms if queued.arrived_ms is None else queued.arrived_ms
         for number, message in enumerate(queued.messages, queued.frame.first_number):
-            envelope = Envelope(message, sender_id, number, arrived_ms)
+            envelope = Envelope(message, sender_id, number, arrived_ms, queued.deadline_ms)
             if queued.awaited is None and not queued.is_part:
                 self._decide(draft, envelope)
             elif queued.awaited is not None:
@@ -425,6 +433,9 @@ class Machine:
         if type(message) in _CONTROL_MESSAGES:
             self._decide_control(draft, message)
             return None
+        # Closing a timestamp is harmless at any time, and may itself have advanced the clock.
+        if draft.at_ms > envelope.deadline_ms and type(message) is not CloseTimestamp:
+            return None  # dropped: its client may have been told that it will never execute
         caller = getattr(message, "caller", None)
         if self.fences.blocks(envelope.sender_id, caller, envelope.number, type(message)):
             return None  # dropped: its proxy resends it if it still needs a result
@@ -585,7 +596,13 @@ def _resumed_frame(awaited: Awaits, envelope: Envelope) -> QueuedFrame:
         frame = CommandFrame(envelope.sender_id, envelope.number, [message])
     else:
         frame = StepFrame(envelope.sender_id, envelope.number, [message])
-    return QueuedFrame(sequence=0, frame=frame, arrived_ms=envelope.at_ms, awaited=awaited)
+    return QueuedFrame(
+        sequence=0,
+        frame=frame,
+        arrived_ms=envelope.at_ms,
+        awaited=awaited,
+        deadline_ms=envelope.deadline_ms,
+    )
 
 
 def _position_after(frame: JournalFrame, before: Position) -> Position:

@@ -12,8 +12,8 @@ Callers take turns at each settlement (round robin). If messages were woken in o
 debit would wait for another caller's whole backlog, in which each transaction may reserve the funds
 until it times out.
 
-A command that its proxy has not resent for WAIT_MS_DEFAULT is dropped, because its client may soon
-learn that it will never execute.
+A command that its proxy has not resent for WAIT_MS_DEFAULT is dropped, because no request waits for
+it any more. A command keeps its deadline while it waits.
 """
 
 from collections import Counter
@@ -25,6 +25,7 @@ from msgspec import Struct
 
 from contracts.limits import CALLER_WAITING_COMMANDS_MAX, WAIT_MS_DEFAULT
 from contracts.messages.commands import Command
+from contracts.messages.frames import NO_DEADLINE
 from writer.core.occupancy import Occupancy
 from writer.core.rules import Awaits, Blocked, Message, caller_name, weight_of
 
@@ -42,6 +43,8 @@ class Envelope(Struct):
     number: int
     at_ms: int
     """When it last arrived, by the writer's clock, Unix ms."""
+    deadline_ms: int = NO_DEADLINE
+    """That of its frame: see `ExpiringFrame`."""
     is_woken: bool = False
     """Whether the message has resumed. It stays queued to keep its place if it must wait again."""
 

@@ -4,7 +4,8 @@
                                         │ assigned to another writer
                                         └─▶ withdrawn ─▶ released ─▶ lease renewed
 
-Renewals are heartbeats that every writer receives. Each one triggers a check for expired leases.
+Renewals are plain messages that every writer receives, so failure detection never waits for a disk.
+Each one triggers a check for expired leases.
 """
 
 import asyncio
@@ -12,19 +13,21 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
 
-from contracts.limits import QUEUE_OUTAGE_MS_MAX
 from contracts.messages.frames import DECODE_ERRORS
 from contracts.partitions import partition_title
-from contracts.subjects import LEASES_STREAM, lease_subject
-from infra.broker.port import APPEND_S_MAX, Broker, BrokerError, NoResponseError, StoredMessage
+from contracts.subjects import HEARTBEAT_SUBJECT
+from infra.broker.port import APPEND_S_MAX, Broker, BrokerError
+from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.process import retry_until_success
 from writer.leadership.leadership import Leadership
-from writer.leadership.leases import LEASE_RENEWED_MS, Leases, Renewal
+from writer.leadership.leases import LEASE_MS, LEASE_RENEWED_MS, Heartbeat, Leases, Renewal
+from writer.leadership.legacy import Legacy
+from writer.leadership.quorum import QuorumProbe
 from writer.leadership.skew import SkewMonitor
 
 _log = logging.getLogger(__name__)
@@ -33,20 +36,20 @@ _LEAVING_S_MAX: Final = APPEND_S_MAX + 1.0
 """How long a stopping process waits for its in-flight frames and for NATS. It covers the append
 timeout, because the journal's stream may have no leader.
 """
-_RENEWAL_TTL_S: Final = 60
-"""Time to live of a renewal in NATS."""
-_QUORUM_MS: Final = 2_000
-"""How long a stored renewal counts as evidence that NATS has a quorum."""
 _RENEWED_S: Final = LEASE_RENEWED_MS / 1_000
-_LEASE_PREFIX: Final = lease_subject("")
-_RENEWALS: Final = msgspec.json.Decoder(Renewal)
+_HEARTBEATS: Final = msgspec.json.Decoder(Heartbeat)
 
 
 class Election:
     """One process's participation in the assignment of partitions to writers."""
 
     def __init__(
-        self, broker: Broker, writer_id: str, all_partitions: Sequence[int], skew: SkewMonitor
+        self,
+        broker: Broker,
+        writer_id: str,
+        all_partitions: Sequence[int],
+        skew: SkewMonitor,
+        cluster_version: ClusterVersion,
     ) -> None:
         """Stand as a candidate for `all_partitions`, while `skew` finds no fault."""
         self._skew = skew
@@ -55,57 +58,54 @@ class Election:
         self._broker = broker
         self._writer_id = writer_id
         self.leases = Leases(writer_id)
+        self.quorum = QuorumProbe(broker, writer_id, skew)
+        self.legacy = Legacy(broker, writer_id, cluster_version, skew, self.quorum)
         self._changed = asyncio.Event()
         """Set when this process's state changes, to renew the lease early."""
+        self._received = asyncio.Event()
+        """Set when there is a renewal or a stored probe that `_decide` has not seen."""
+        self._subscribed_ms = inf
+        """Since when this process has received heartbeats."""
+        self._heartbeat_senders: set[str] = set()
+        """While leases are also stored, the writers whose stored renewals are ignored."""
         self.leaderships = {
-            partition: Leadership(
-                self._changed.set, self._is_isolated, partial(self._has_lapsed, partition)
-            )
+            partition: Leadership(self._changed.set, self._is_isolated)
             for partition in all_partitions
         }
         self._is_leaving = False
 
     async def run(self) -> None:
         """Renew the lease, and acquire and hand over partitions, until cancelled."""
-        consume = partial(self._broker.consume, LEASES_STREAM, after=None, may_rewind=True)
-        consumer = await retry_until_success(self._broker, consume, "the leases")
-        try:
-            async with asyncio.TaskGroup() as works:
-                works.create_task(self._renew())
-                async for messages in consumer:
-                    # After a pause there is a backlog. Take all of it in before deciding.
-                    for message in messages:
-                        self._receive(message)
-                    self._decide()
-        finally:
-            await consumer.close()
+        async with asyncio.TaskGroup() as works:
+            works.create_task(self.legacy.run(self._receive_stored))
+            works.create_task(self._listen_and_probe())
+            works.create_task(self._renew())
+            while True:
+                # After a pause there is a backlog. All of it is taken in before this task wakes.
+                await self._received.wait()
+                self._received.clear()
+                self._decide()
+
+    async def _listen_and_probe(self) -> None:
+        await self.legacy.finalized.wait()
+        subscribe = partial(self._broker.subscribe, HEARTBEAT_SUBJECT, self._receive_heartbeat)
+        await retry_until_success(self._broker, subscribe, "the leases")
+        self._subscribed_ms = self._now_ms()
+        await self.quorum.run(on_stored=self._received.set)
 
     async def leave(self) -> None:
         """Release all partitions, so that other writers need not wait for the lease to expire."""
         self._is_leaving = True
         for leadership in self.leaderships.values():
             leadership.withdraw()
-        with suppress(TimeoutError, BrokerError):
+        with suppress(TimeoutError):
             async with asyncio.timeout(_LEAVING_S_MAX):
                 while any(leadership.is_used for leadership in self.leaderships.values()):
                     self._changed.clear()
                     await self._changed.wait()
-                await self._publish(b"", _LEAVING_S_MAX)  # an empty message ends the lease
+                await self._publish(None)
 
     # --- this process's lease ---
-
-    @property
-    def can_store(self) -> bool:
-        """Whether the broker has stored this process's lease in the last QUEUE_OUTAGE_MS_MAX.
-
-        A NATS cluster without a quorum accepts no writes, so no transfer can be executed.
-        """
-        return self._now_ms() - self.leases.own_renewal_ms < QUEUE_OUTAGE_MS_MAX
-
-    @property
-    def has_quorum(self) -> bool:
-        """Whether the broker has stored this process's lease in the last two seconds."""
-        return self._now_ms() - self.leases.own_renewal_ms < _QUORUM_MS
 
     @property
     def clock_offset_ms(self) -> int:
@@ -137,7 +137,7 @@ class Election:
         leads = {
             partition: leadership.epoch
             for partition, leadership in leaderships
-            if leadership.granted.is_set() or leadership.is_used
+            if (leadership.granted.is_set() or leadership.is_used) and not leadership.is_stalled
         }
         return Renewal(
             ready=ready,
@@ -149,69 +149,55 @@ class Election:
     async def _renew(self) -> None:
         """Renew the lease every LEASE_RENEWED_MS, and whenever this process's state changes."""
         loop = asyncio.get_running_loop()
-        is_logged = False
         while not self._is_leaving:
             self._changed.clear()
             next_s = loop.time() + _RENEWED_S
-            self._end_lapsed_epochs()
-            try:
-                renewal = replace(self.present, sent=self._skew.read())
-                await self._publish(msgspec.json.encode(renewal), _RENEWED_S)
-                is_logged = False
-            except BrokerError as error:
-                if not is_logged:  # an outage is logged once, not five times a second
-                    _log.warning(
-                        "could not renew this writer's lease, so others may take over: %s", error
-                    )
-                is_logged = True
+            self.legacy.end_lapsed_epochs(self.leaderships)
+            await self._publish(self.present)
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(next_s):
                     await self._changed.wait()
 
-    async def _publish(self, data: bytes, timeout_s: float) -> None:
-        """Store this process's lease, which all writers then receive. Raise BrokerError."""
-        try:
-            async with asyncio.timeout(timeout_s):
-                await self._broker.put(lease_subject(self._writer_id), data, ttl_s=_RENEWAL_TTL_S)
-        except TimeoutError as error:
-            raise NoResponseError(f"no response within {timeout_s} s") from error
+    async def _publish(self, renewal: Renewal | None) -> None:
+        """Send all writers this process's renewal, or with None the end of its lease."""
+        if self.legacy.finalized.is_set():
+            data = msgspec.json.encode(Heartbeat(self._writer_id, renewal))
+            with suppress(BrokerError):  # the broker logs a lost connection
+                await self._broker.publish(HEARTBEAT_SUBJECT, data)
+        await self.legacy.store(renewal)
 
     def _is_isolated(self) -> bool:
         return self.leases.is_isolated(self._now_ms())
-
-    def _has_lapsed(self, partition: int) -> bool:
-        return self.leases.has_lapsed(partition, self._now_ms())
-
-    def _end_lapsed_epochs(self) -> None:
-        """Step down where this process has led without a quorum, or was paused, for LAPSE_MS."""
-        for partition, leadership in self.leaderships.items():
-            self.leases.note_epoch(partition, leadership.epoch, self._now_ms())
-            if leadership.epoch and leadership.has_lapsed():
-                _log.warning(
-                    "%s: stepping down, because this writer's lease was not renewed for a minute",
-                    partition_title(partition),
-                )
-                leadership.epoch = 0  # a renewal with the epoch would hide the lapse from others
-                leadership.withdraw()
 
     def _now_ms(self) -> int:
         return int(asyncio.get_running_loop().time() * 1_000)
 
     # --- reacting to renewals ---
 
-    def _receive(self, message: StoredMessage) -> None:
-        """Record a writer's renewal, or the end of its lease."""
-        writer_id = message.subject.removeprefix(_LEASE_PREFIX)
-        if not message.data:
-            self.leases.ended(writer_id)
-            return
+    def _receive_heartbeat(self, data: bytes) -> None:
         try:
-            renewal = _RENEWALS.decode(message.data)
-        except DECODE_ERRORS:  # a reader can make NATS store other messages here
+            heartbeat = _HEARTBEATS.decode(data)
+        except DECODE_ERRORS:  # a reader can make NATS send its responses to any subject
             return
-        self.leases.renewed(writer_id, renewal, self._now_ms())
-        if writer_id == self._writer_id:
-            self._skew.compare(renewal.sent, message.at_ns // 1_000_000)
+        if self.legacy.is_active:
+            self._heartbeat_senders.add(heartbeat.writer_id)
+        self._receive(heartbeat)
+
+    def _receive_stored(self, heartbeat: Heartbeat) -> None:
+        # A stored renewal is slower than its heartbeat, and could overwrite a newer one.
+        if heartbeat.writer_id not in self._heartbeat_senders:
+            self._receive(heartbeat)
+        # While this writer is isolated, the renewal may have waited in a backlog.
+        if heartbeat.renewal is not None and not self._is_isolated():
+            self.legacy.note_leaders(heartbeat.renewal)
+
+    def _receive(self, heartbeat: Heartbeat) -> None:
+        """Record a writer's renewal, or the end of its lease."""
+        if heartbeat.renewal is None:
+            self.leases.ended(heartbeat.writer_id)
+        else:
+            self.leases.renewed(heartbeat.writer_id, heartbeat.renewal, self._now_ms())
+        self._received.set()
 
     def _check_clock(self) -> None:
         """Give up all partitions while this process's clock is ahead."""
@@ -242,9 +228,9 @@ class Election:
         leaders = self.leases.leaders
         assigned = self.leases.assigned()
         for partition, leadership in self.leaderships.items():
-            if leadership.is_used and not leadership.epoch:
-                # This process is opening an epoch. If the previous leader returns meanwhile, the
-                # journal decides between them: the first append wins.
+            is_opening = leadership.is_used and not leadership.epoch
+            if is_opening or leadership.is_stalled:
+                # Another writer may be appending too. The journal decides: the first append wins.
                 continue
             assignee = assigned.get(partition)
             is_for_another = assignee is not None and assignee != self._writer_id
@@ -253,5 +239,14 @@ class Election:
                 leadership.withdraw()
             elif leadership.is_ready and partition in leaders:
                 leadership.settled.set()
-            elif leadership.is_ready and assignee == self._writer_id:
+            elif leadership.is_ready and assignee == self._writer_id and self._may_take_over():
                 leadership.grant()
+
+    def _may_take_over(self) -> bool:
+        """Return whether a partition that nobody is heard to lead really has no leader."""
+        if not self.quorum.has_quorum:
+            return False  # the others may be silent only because this writer's server is cut off
+        if self.legacy.is_active or self.quorum.is_first_writer:
+            return True
+        # A writer that has just started hears every live leader within one lease.
+        return self._now_ms() - self._subscribed_ms >= LEASE_MS

@@ -10,16 +10,9 @@ from collections.abc import Callable
 class Leadership:
     """The right to lead one partition."""
 
-    def __init__(
-        self,
-        changed: Callable[[], None],
-        is_isolated: Callable[[], bool],
-        has_lapsed: Callable[[], bool],
-    ) -> None:
+    def __init__(self, changed: Callable[[], None], is_isolated: Callable[[], bool]) -> None:
         self.is_isolated = is_isolated
         """Returns whether this process misses its own renewals, so that it may be replaced."""
-        self.has_lapsed = has_lapsed
-        """Returns whether this process has seen no leader in the last `leases.LAPSE_MS`."""
         self.granted = asyncio.Event()
         """Set while the election allows this process to lead."""
         self.on_withdrawn: Callable[[], None] | None = None
@@ -34,6 +27,10 @@ class Leadership:
         """Set once this process leads the partition, stands by for its leader, or can't lead it."""
         self.is_used = False
         """Whether this process may still have frames in flight as the leader."""
+        self.is_stalled = False
+        """Whether the frame in flight has been in doubt for longer than an election of NATS takes.
+        The leader keeps trying, but doesn't claim the partition, so another writer may take over.
+        """
         self.epoch = 0
         """The epoch that this process's leader opened; 0 until then."""
         self._changed = changed
@@ -62,6 +59,12 @@ class Leadership:
         self.is_used = self.granted.is_set()
         return self.is_used
 
+    def note_stalled(self, *, is_stalled: bool) -> None:
+        """Set `is_stalled`, and notify the other writers."""
+        if is_stalled != self.is_stalled:
+            self.is_stalled = is_stalled
+            self._changed()
+
     def release(self) -> None:
         """Record that no frame is in flight here any more, so another writer may lead."""
         if self.is_used:
@@ -80,7 +83,7 @@ class Leadership:
     def resign(self) -> None:
         """Step down after an error, so that a standby takes over.
 
-        If there is none, this writer leads again once it has replayed the journal.
+        If there is none, this writer leads again once it has caught up with the journal.
         """
         self.withdraw()
         self._changed()

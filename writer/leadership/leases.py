@@ -3,9 +3,8 @@
 Leases provide liveness only: two writers may briefly both believe that they lead a partition.
 Safety comes from fencing by the journal's hash chain (`contracts.chain`).
 
-All writers receive the same renewals in the same order and apply the same deterministic assignment,
-so they agree without further messages. Each uses its own monotonic clock, in ms; leases never
-compare clocks.
+All writers receive the same renewals and apply the same deterministic assignment, so they agree
+without further messages. Each uses its own monotonic clock, in ms; leases never compare clocks.
 
 A writer that does not receive its own renewals may be isolated. The silence of the others then
 proves nothing, so their leases are extended by the length of the gap.
@@ -17,7 +16,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from contracts.limits import WAIT_MS_MAX
 from writer.leadership.skew import Reading
 
 LEASE_RENEWED_MS: Final = 200
@@ -27,15 +25,6 @@ LEASE_MS: Final = 700
 _ISOLATED_MS: Final = 2 * LEASE_RENEWED_MS
 """A writer that has not received its own renewals for this long may be isolated. No live writer's
 lease has expired by then, because its last renewal is at most one interval older.
-"""
-
-LAPSE_MS: Final = WAIT_MS_MAX
-"""A partition's leadership has lapsed once it has had no leader for this long.
-
-Nobody then knows how old the commands in its queue are. When a paused NATS server resumes, it
-stores the commands that waited in its sockets and dates them as new, so they would outlive their
-`final_at`. Had the partition had a leader, it would have replaced that queue within seconds. So
-after a lapse, the next leader discards the queue.
 """
 
 _IMBALANCE_MIN: Final = 2
@@ -48,7 +37,7 @@ _UNCONFIRMED_EPOCH: Final = -1
 
 
 class Renewal(Struct, frozen=True):
-    """A heartbeat: the state that a writer broadcasts each time it renews its lease."""
+    """The state that a writer broadcasts each time it renews its lease."""
 
     ready: frozenset[int]
     """Partitions that it could take over immediately."""
@@ -61,17 +50,15 @@ class Renewal(Struct, frozen=True):
     is_ahead: bool = False
     """Whether its clock is too far ahead of NATS's (`writer.leadership.skew`)."""
     sent: Reading = (0, 0)
-    """Its clocks when it sent this renewal."""
+    """Its clocks when it sent this renewal. Only stored leases have them."""
 
 
-class _Sighting(Struct, frozen=True):
-    """The latest evidence that a partition had a leader."""
+class Heartbeat(Struct, frozen=True):
+    """The message with which a writer renews or ends its lease."""
 
-    epoch: int
-    at_ms: float
-
-
-_NEVER: Final = _Sighting(0, -inf)
+    writer_id: str
+    renewal: Renewal | None
+    """None if the writer is stopping."""
 
 
 class Leases:
@@ -83,17 +70,15 @@ class Leases:
         """The latest renewal of each writer whose lease has not expired."""
         self._ends_ms: dict[str, int] = {}
         """Expiry time of each of these leases."""
-        self.own_renewal_ms = -inf
+        self._own_renewal_ms = -inf
         """When this writer last received its own renewal."""
-        self._sightings: dict[int, _Sighting] = {}
-        """By partition."""
 
     def renewed(self, writer_id: str, renewal: Renewal, now_ms: int) -> None:
         """Record a writer's renewal."""
         is_first_renewal = writer_id not in self.live and writer_id != self._own_id
         if is_first_renewal:
-            # NATS keeps a dead writer's last renewal for a minute and may redeliver it. A first
-            # renewal therefore earns no partition, and any other leader takes precedence.
+            # A dead writer's last renewal may arrive late, as from a NATS server that was paused. A
+            # first renewal therefore earns no partition, and any other leader takes precedence.
             leads = dict.fromkeys(renewal.leads, _UNCONFIRMED_EPOCH)
             renewal = Renewal(ready=frozenset(), leads=leads)
         self.live[writer_id] = renewal
@@ -101,29 +86,10 @@ class Leases:
         if writer_id == self._own_id:
             self._extend_leases(now_ms)
 
-        # Note which partitions have a leader, which keeps them from lapsing.
-        if self.is_isolated(now_ms):
-            return  # the renewal may have waited in a backlog, so its leader may be long gone
-        for partition, epoch in renewal.leads.items():
-            self.note_epoch(partition, epoch, now_ms)
-            sighting = self._sightings.get(partition, _NEVER)
-            # The same epoch doesn't end a lapse, because its leader has discarded no queue.
-            if epoch == sighting.epoch and not self.has_lapsed(partition, now_ms):
-                self._sightings[partition] = _Sighting(epoch, now_ms)
-
-    def note_epoch(self, partition: int, epoch: int, now_ms: int) -> None:
-        """Record that an epoch was opened, unless that is known. A new epoch ends a lapse."""
-        if epoch > self._sightings.get(partition, _NEVER).epoch:
-            self._sightings[partition] = _Sighting(epoch, now_ms)
-
-    def has_lapsed(self, partition: int, now_ms: int) -> bool:
-        """Return whether this writer has heard of no leader of a partition for LAPSE_MS."""
-        return now_ms - self._sightings.get(partition, _NEVER).at_ms >= LAPSE_MS
-
     def _extend_leases(self, now_ms: int) -> None:
         """Extend the leases by the time during which this writer missed its own renewals."""
-        elapsed_ms = now_ms - self.own_renewal_ms  # infinite for the first renewal
-        self.own_renewal_ms = now_ms
+        elapsed_ms = now_ms - self._own_renewal_ms  # infinite for the first renewal
+        self._own_renewal_ms = now_ms
         if elapsed_ms > _ISOLATED_MS:
             for writer_id, end_ms in self._ends_ms.items():
                 later_ms = end_ms + elapsed_ms - LEASE_RENEWED_MS
@@ -136,7 +102,7 @@ class Leases:
 
     def is_isolated(self, now_ms: int) -> bool:
         """Return whether this writer may be isolated, because it misses its own renewals."""
-        return now_ms - self.own_renewal_ms > _ISOLATED_MS
+        return now_ms - self._own_renewal_ms > _ISOLATED_MS
 
     def expire(self, now_ms: int) -> bool:
         """Remove expired leases. Return False, removing none, if this writer may be isolated."""

@@ -14,7 +14,7 @@ Reading = tuple[int, int]
 
 
 class SkewMonitor:
-    """Compares the clocks with the time at which NATS stores each lease renewal."""
+    """Compares the clocks with the time at which NATS stores each quorum probe."""
 
     def __init__(self, read: Callable[[], Reading]) -> None:
         self.read = read
@@ -22,13 +22,13 @@ class SkewMonitor:
         self.ahead_ms = 0
         """How far the event clock is ahead of NATS's; 0 while that is tolerable."""
         self.offset_ms = 0
-        """The wall clock minus NATS's, as far as the renewal's round trip can't explain it."""
+        """The wall clock minus NATS's, as far as the probe's round trip can't explain it."""
 
     def compare(self, sent: Reading, stored_ms: int) -> None:
-        """Compare the reading from before a renewal was sent with NATS's timestamp for it.
+        """Compare the reading from before a probe was sent with NATS's timestamp for it.
 
         Delays only make this writer's clocks look slower, so they cause no false alarm. But if the
-        wall clock is set back by less than the renewal's round trip, that goes unnoticed, and can
+        wall clock is set back by less than the probe's round trip, that goes unnoticed, and can
         cause a brief one.
         """
         sent_event_ms, sent_wall_ms = sent
@@ -36,7 +36,7 @@ class SkewMonitor:
         if received_wall_ms < sent_wall_ms:
             return  # the clock was set back in between, so neither reading is comparable
 
-        # NATS stored the renewal between the two readings, so only a time outside them is skew.
+        # NATS stored the probe between the two readings, so only a time outside them is skew.
         if stored_ms < sent_wall_ms:
             self.offset_ms = sent_wall_ms - stored_ms
         elif stored_ms > received_wall_ms:

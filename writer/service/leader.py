@@ -2,20 +2,22 @@
 
     queue ─▶ commit group ─▶ decide ─▶ append ─▶ acknowledged ─▶ high-water mark ─▶ outgoing steps
                                   │
-                                  └─▶ rejected, timed out or disconnected: the epoch ends
+                                  ├─▶ in doubt: repeat the append
+                                  └─▶ another writer has extended the journal: the epoch ends
 
-Each append is conditional on the journal's last sequence, which fences a stale leader. One frame is
-in flight at a time, and the state machine is ahead of the journal by that frame. If leadership is
-withdrawn, the loop exits between two frames.
+Each append is conditional on the journal's last sequence, which fences a stale leader, and makes
+the append safe to repeat. One frame is in flight at a time, and the state machine is ahead of the
+journal by that frame. If leadership is withdrawn, the loop exits between two frames.
 """
 
 import asyncio
 import logging
 from collections import deque
+from functools import partial
 from time import perf_counter  # noqa: TID251  # times the hops; decides nothing
 from typing import Final
 
-from contracts.limits import TICK_MS
+from contracts.limits import QUEUE_OUTAGE_MS_MAX, TICK_MS
 from contracts.messages.commands import CloseTimestamp
 from contracts.messages.frames import CommandFrame, StepFrame
 from contracts.messages.results import format_decision_times
@@ -26,9 +28,11 @@ from infra.broker.port import (
     BrokerError,
     Consumer,
     FatalBrokerError,
+    JournalTruncatedError,
     StoredMessage,
     SubjectSubscription,
 )
+from infra.runtime.journal_check import check_mark
 from infra.runtime.waits import yield_for_group_commit
 from infra.runtime.wall_clock import unix_us
 from infra.storage.checked_file import CorruptFileError
@@ -42,7 +46,7 @@ from writer.core.machine import (
     QueuedFrame,
 )
 from writer.core.rules import Outgoing
-from writer.leadership.leases import LAPSE_MS
+from writer.leadership.legacy import PauseDetector
 from writer.service.queue import (
     CommitGroup,
     Queued,
@@ -61,6 +65,15 @@ _log = logging.getLogger(__name__)
 
 _BARRIER: Final = QueuedFrame(0, CommandFrame("", 0, [CloseTimestamp("any")]))
 """Causes a frame that changes nothing. It has no sender, so no result is pushed."""
+_RETRY_S: Final = 0.1
+"""Pause between two attempts to store a frame that is in doubt."""
+
+
+class DeposedError(BrokerError):
+    """Another writer has extended the journal, so this leader's state is outdated."""
+
+    def __init__(self, stream_sequence: int) -> None:
+        super().__init__(f"another writer has extended the journal after message {stream_sequence}")
 
 
 class Leader:
@@ -99,8 +112,7 @@ class Leader:
         self._read_lease = ReadLease(
             context.shared.clock.stopwatch_ns, self._woken, context.leadership.is_isolated
         )
-        self._running_ns = context.shared.clock.stopwatch_ns()
-        """When this leader last knew that its process was running, by the clock's stopwatch."""
+        self._pauses = PauseDetector(context.shared.legacy, context.shared.clock.stopwatch_ns)
         self._end_requests: SubjectSubscription | None = None
         """Set if the journal is replicated. Otherwise readers ask NATS where it ends."""
 
@@ -108,6 +120,11 @@ class Leader:
     def epoch(self) -> int:
         """The epoch that this leader opened."""
         return self.machine.tip.epoch
+
+    @property
+    def is_stalled(self) -> bool:
+        """See `Leadership.is_stalled`."""
+        return self._leadership.is_stalled
 
     # --- begin and end ---
 
@@ -126,14 +143,14 @@ class Leader:
             await self._outlast_read_lease(received_ns)
         if self._is_withdrawn:
             return False  # opening an epoch would needlessly fence the new leader
-        self._check_not_paused()
+        self._pauses.check()
 
         # Append the epoch's first frame, which fences the previous leader.
         shared.clock.note_journal(machine.tip.at_ms)
         opened = machine.open_epoch(shared.writer_id, shared.fresh_key(), shared.clock.now_ms())
         assert opened.data is not None, "an epoch is an event"
-        acknowledged = await self._append(opened.data)
-        self._note_durable(opened, await acknowledged)
+        await self._append(opened.data)
+        self._note_durable(opened)
         self._leadership.epoch = self.epoch
 
         # Tell readers where the journal ends, and resend the requests that have no response yet.
@@ -199,23 +216,14 @@ class Leader:
         self._is_withdrawn = True
         self._woken.set()
 
-    def _check_not_paused(self) -> None:
-        """Raise BrokerError after a pause in which buffered commands may have passed `final_at`.
-
-        The election ends such an epoch too, but its task may not be the first to resume.
-        """
-        now_ns = self._shared.clock.stopwatch_ns()
-        paused_ms = (now_ns - self._running_ns) // 1_000_000
-        if paused_ms >= LAPSE_MS:
-            raise BrokerError(f"this process was paused for {paused_ms // 1_000} s")
-        self._running_ns = now_ns
-
     # --- the queue ---
 
     async def _consume_queue(self, position: Position) -> Consumer:
         """Start to consume the queue after the last message that the journal has decided."""
         stream = queue_stream(self.partition)
-        await self._broker.restore_queue(stream, discard=self._leadership.has_lapsed())
+        await self._broker.restore_queue(
+            stream, discard=self._shared.legacy.has_lapsed(self.partition)
+        )
         after = await self._last_taken(position)
         return await self._broker.consume(stream, after=after, may_rewind=True)
 
@@ -238,7 +246,15 @@ class Leader:
         assert self._queue is not None, "it has begun"
         async for messages in self._queue:
             needs_callers = self._shared.needs_callers
-            frames = list(queued_frames(self.partition, messages, needs_callers=needs_callers))
+            needs_deadlines = not self._shared.legacy.is_active
+            frames = list(
+                queued_frames(
+                    self.partition,
+                    messages,
+                    needs_callers=needs_callers,
+                    needs_deadlines=needs_deadlines,
+                )
+            )
             self._buffer.extend(frames)
             if frames:
                 self._woken.set()
@@ -255,7 +271,7 @@ class Leader:
         """Send ticks while the state machine needs them, because it has no timers."""
         while True:
             await asyncio.sleep(TICK_MS / 1_000)  # noqa: TID251  # the state machine's timer
-            self._check_not_paused()
+            self._pauses.check()
             if self.machine.needs_ticks and self._broker.is_connected:
                 self._is_tick_due = True
                 self._woken.set()
@@ -266,7 +282,7 @@ class Leader:
         """Decide one commit group at a time, each after the preceding events are durable."""
         hops = self._shared.monitor.hops
         while commit_group := await self._next_commit_group():
-            self._check_not_paused()
+            self._pauses.check()
 
             # Decide, and measure how long the commands were queued and how long deciding takes.
             taken_us = unix_us()
@@ -281,10 +297,8 @@ class Leader:
             # Make the events durable. Nothing is awaited between the decision and the append, so
             # frames are appended in the order in which they were decided.
             if decision.data is not None:
-                times = format_decision_times(taken_us, decide_us)
-                acknowledged = await self._append(decision.data, times)
-                self._shared.group_commit.sent(acknowledged)
-                self._note_durable(decision, await acknowledged)
+                await self._append(decision.data, format_decision_times(taken_us, decide_us))
+                self._note_durable(decision)
                 hops["append"].observe(1e6 * (perf_counter() - decided_s))
                 self._snapshots.take_if_due(self.machine, self.journal_sequence)
 
@@ -363,28 +377,99 @@ class Leader:
             await self._woken.wait()
         return None
 
-    async def _append(self, data: bytes, note: str = "") -> asyncio.Future[int]:
-        """Send a frame to the journal, on condition that no other writer has extended it.
+    # --- appends ---
 
-        Return a future of the frame's stream sequence, which completes once the frame is durable,
-        and fails if the condition does. `note` is for diagnostics, and is no part of the frame.
+    async def _append(self, data: bytes, note: str = "") -> None:
+        """Store a frame as the journal's next message, also across an outage of NATS.
+
+        `note` is for diagnostics, and is no part of the frame. Raise DeposedError, or another
+        BrokerError if leadership is withdrawn while the frame is in doubt.
         """
+        # The read lease runs from this first attempt, because this may be the one that is stored.
         self._read_lease.sending(self.journal_sequence + 1)
-        return await self._broker.append(
+        try:
+            await self._send(data, note)
+        except (DeposedError, FatalBrokerError):
+            raise
+        except BrokerError as error:
+            name = partition_title(self.partition)
+            _log.warning("%s: repeating an append after %s", name, repr(error))
+            error.__traceback__ = None  # it refers to the future that holds the error
+        else:
+            return
+        await self._resolve_doubt(data, note)
+
+    async def _send(self, data: bytes, note: str) -> None:
+        """Append a frame once, on condition that the journal still ends at the last durable one."""
+        acknowledged = await self._broker.append(
             journal_subject(self.partition),
             data,
             expected_last_sequence=self.journal_sequence,
             note=note,
         )
+        self._shared.group_commit.sent(acknowledged)
+        if await acknowledged != self.journal_sequence + 1:
+            raise DeposedError(self.journal_sequence)
 
-    def _note_durable(self, decision: Decision, stream_sequence: int) -> None:
-        """Record a frame as durable. Raise BrokerError if another message was stored before it."""
-        if stream_sequence != self.journal_sequence + 1:
-            raise BrokerError(f"another message was stored before {stream_sequence}")
-        self.journal_sequence = stream_sequence
+    async def _resolve_doubt(self, data: bytes, note: str) -> None:
+        """Repeat an append until the journal has this frame or another. See `_append`.
+
+        There is no time limit, because giving up would only add a replay to the outage. But if
+        the fault may be this writer's own, the others are invited to take over.
+        """
+        loop = asyncio.get_running_loop()
+        stall = partial(self._leadership.note_stalled, is_stalled=True)
+        timer = loop.call_later(QUEUE_OUTAGE_MS_MAX / 1_000, stall)
+        try:
+            while True:
+                try:
+                    if not await self._is_stored(data):
+                        await self._send(data, note)
+                except (DeposedError, FatalBrokerError):
+                    raise
+                except BrokerError as error:
+                    error.__traceback__ = None  # as in `_append`
+                    if self._is_withdrawn:
+                        raise
+                else:
+                    return
+                await asyncio.sleep(_RETRY_S)  # noqa: TID251  # poll: a new leader isn't announced
+        finally:
+            timer.cancel()
+            self._leadership.note_stalled(is_stalled=False)
+
+    async def _is_stored(self, data: bytes) -> bool:
+        """Return whether the journal ends with this frame, as opposed to the last durable one.
+
+        Raise DeposedError if it has any other new message, and JournalMismatchError if it has lost
+        the last durable frame.
+        """
+        stream = journal_stream(self.partition)
+        last = await self._broker.last_sequence(stream)
+        if last <= self.journal_sequence:
+            mark = self._high_water_mark.newest
+            await check_mark(self._broker, self.partition, mark, "this writer's high-water mark")
+            return False
+        if last > self.journal_sequence + 1:
+            raise DeposedError(self.journal_sequence)
+        try:
+            message = await self._broker.stored_message(stream, last)
+        except JournalTruncatedError:  # by a successor, since `last` was read
+            raise DeposedError(self.journal_sequence) from None
+        if message is None:
+            raise BrokerError(f"the NATS server that responded lacks message {last} of {stream}")
+        if message.data != data:
+            raise DeposedError(self.journal_sequence)
+        return True
+
+    def _note_durable(self, decision: Decision) -> None:
+        """Record that the frame in flight is durable."""
+        self.journal_sequence += 1
         self.durable = decision.tip
         self._read_lease.acknowledged()
-        self._high_water_mark.record(decision.tip.sequence, decision.tip.hash, stream_sequence)
+        self._high_water_mark.record(
+            self.durable.sequence, self.durable.hash, self.journal_sequence
+        )
 
 
 def _is_batch_or_part(queued: Queued) -> bool:

@@ -1,6 +1,6 @@
 """One partition's lifecycle in a writer: stand by, lead while elected, stand by again.
 
-Every return to standby rebuilds the state machine from durable data.
+A state machine that has led is rebuilt from durable data. A standby's survives errors of NATS.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from writer.service.standby import Standby
 
 _log = logging.getLogger(__name__)
 
-_REBUILD_DELAY_S: Final = 0.1
+_RETRY_S: Final = 0.1
 _REPEAT_LOG_S: Final = 10.0
 """The least time between two log lines about the same failure."""
 
@@ -109,23 +109,24 @@ class PartitionWriter:
             traceback.clear_frames(error.__traceback__)
             if isinstance(error, CorruptFileError):
                 count_fault(Fault.CORRUPT_STORE)
+                self._standby.discard()
             self._leadership.resign()
         else:
             return
         finally:
             await self._stop_leading()
             self._leadership.release()
-        await asyncio.sleep(_REBUILD_DELAY_S)  # noqa: TID251  # backoff for a struggling broker
+        await asyncio.sleep(_RETRY_S)  # noqa: TID251  # backoff for a struggling broker
 
     def _log_failure(self, failure: str) -> None:
-        """Log why the state is rebuilt. While NATS is unreachable, every attempt fails alike."""
+        """Log why the writer starts over. While NATS is unreachable, every attempt fails alike."""
         now_s = asyncio.get_running_loop().time()
         is_repeat = failure == self._logged_failure and now_s < self._logged_at_s + _REPEAT_LOG_S
         if is_repeat:
             return
         self._logged_failure = failure
         self._logged_at_s = now_s
-        _log.warning("%s: rebuilding after %s", partition_title(self.partition), failure)
+        _log.warning("%s: standing by again after %s", partition_title(self.partition), failure)
 
     async def _lead_once(self) -> None:
         """Stand by, then lead until leadership is withdrawn."""

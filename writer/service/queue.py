@@ -37,11 +37,13 @@ from contracts.messages.commands import (
     weight_of,
 )
 from contracts.messages.frames import (
+    NO_DEADLINE,
     STEP_FRAME,
     CommandFrame,
     FrameDecodeError,
     StepFrame,
     decode_commands,
+    split_deadline,
 )
 from contracts.messages.steps import Credit, CreditRange
 from contracts.money import is_asset_code, is_currency
@@ -91,11 +93,16 @@ CommitGroup = MessageCommitGroup | QueuedBatch | CreditCommitGroup
 
 
 def queued_frames(
-    partition: int, messages: list[StoredMessage], *, needs_callers: bool = False
+    partition: int,
+    messages: list[StoredMessage],
+    *,
+    needs_callers: bool = False,
+    needs_deadlines: bool = False,
 ) -> Iterator[Queued]:
     """Yield the valid frames in `messages`. Drop the rest, with rate-limited logging.
 
-    With `needs_callers`, also drop frames that contain a client command without a caller.
+    With `needs_callers`, also drop frames that contain a client command without a caller. With
+    `needs_deadlines`, drop those that contain one without a deadline.
     """
     for message in messages:
         queued = queued_frame(partition, message)
@@ -113,6 +120,13 @@ def queued_frames(
                 partition_name(partition),
                 queued.frame.sender_id,
             )
+        elif needs_deadlines and _lacks_deadline(queued):
+            _log.warning(
+                "%s: commands of %s were dropped, because they have no deadline. That proxy resends"
+                " them once it has noticed that the upgrade is finalized",
+                partition_name(partition),
+                queued.frame.sender_id,
+            )
         else:
             yield queued
 
@@ -125,9 +139,13 @@ def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
     try:
         if message.subject == step_subject(partition):
             return _valid_steps(message)
-        frame = decode_commands(message.data)
+        deadline_ms, data = split_deadline(message.data)
+        frame = decode_commands(data)
         if isinstance(frame, TransferBatch):
-            return _valid_batch(message, frame)
+            queued_batch = QueuedBatch(
+                message.sequence, frame, columns_of(frame), message.at_ns, deadline_ms
+            )
+            return queued_batch if _is_valid_batch(frame, len(data)) else None
     except (FrameDecodeError, InvalidBatchError):
         return None
 
@@ -137,8 +155,14 @@ def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
         return None
     if not is_sender_id(frame.sender_id) or not all(map(_is_valid, frame.commands)):
         return None
-    size_bytes = len(message.data)
-    queued = QueuedFrame(message.sequence, frame, queued_ns=message.at_ns, size_bytes=size_bytes)
+    size_bytes = len(data)
+    queued = QueuedFrame(
+        message.sequence,
+        frame,
+        queued_ns=message.at_ns,
+        size_bytes=size_bytes,
+        deadline_ms=deadline_ms,
+    )
     weight = queued.weight
     bytes_max = weight * COMMAND_BYTES_MAX + _FRAME_HEADER_BYTES_MAX
     fits = weight <= COMMAND_FRAME_COMMANDS_MAX and size_bytes <= bytes_max
@@ -153,15 +177,10 @@ def _valid_steps(message: StoredMessage) -> QueuedFrame | QueuedCredits | None:
     return queued
 
 
-def _valid_batch(message: StoredMessage, batch: TransferBatch) -> QueuedBatch | None:
-    """Return a batch as it is buffered, or None if it is invalid. Raise InvalidBatchError."""
-    columns = columns_of(batch)
-    is_valid = (
-        is_sender_id(batch.sender_id)
-        and len(message.data) <= BATCH_FRAME_BYTES_MAX
-        and _memos_fit(batch.memos)
-    )
-    return QueuedBatch(message.sequence, batch, columns, message.at_ns) if is_valid else None
+def _is_valid_batch(batch: TransferBatch, size_bytes: int) -> bool:
+    """Check the rules for a batch that neither decoding nor `columns_of` enforces."""
+    fits = size_bytes <= BATCH_FRAME_BYTES_MAX and _memos_fit(batch.memos)
+    return fits and is_sender_id(batch.sender_id)
 
 
 def queued_steps(
@@ -266,6 +285,14 @@ def _lacks_callers(queued: Queued) -> bool:
     )
 
 
+def _lacks_deadline(queued: Queued) -> bool:
+    if isinstance(queued, QueuedCredits) or queued.deadline_ms != NO_DEADLINE:
+        return False
+    if isinstance(queued, QueuedBatch):
+        return True
+    return any(isinstance(message, ClientCommand) for message in queued.messages)
+
+
 def is_buffer_full(frames: Sequence[Queued]) -> bool:
     """Return whether a leader must stop taking frames, which applies backpressure to its queue."""
     sizes = [queued.size_bytes for queued in frames if not isinstance(queued, QueuedBatch)]
@@ -348,5 +375,7 @@ def parts_of(queued: QueuedBatch) -> list[QueuedFrame]:
     for start in range(0, len(commands), part_length):
         part = commands[start : start + part_length]
         frame = CommandFrame(batch.sender_id, batch.first_number + start, part)
-        parts.append(QueuedFrame(queued.sequence, frame, is_part=True))
+        parts.append(
+            QueuedFrame(queued.sequence, frame, is_part=True, deadline_ms=queued.deadline_ms)
+        )
     return parts

@@ -6,7 +6,7 @@ other frame was committed first. So readers ask the partition's leader, which ho
 Consensus: Bridging Theory and Practice, 6.4.1) under three rules:
 
 1. The leader reports its last frame, even one in flight, which a reader may have shown already.
-2. The lease runs for READ_LEASE_NS from the sending of a frame that was then acknowledged. For a
+2. The lease runs for READ_LEASE_NS from the first sending of a frame that was then stored. For a
    request that arrives later, the leader first appends a barrier: a frame that changes nothing.
 3. A successor opens its epoch no sooner than SUCCESSOR_WAIT_NS after it received the journal's last
    message. The append is conditional, so it fails if that message was not the last.
@@ -63,7 +63,7 @@ class ReadLease:
         return self._wanted_ns > self._expiry.reached
 
     def sending(self, stream_sequence: int) -> None:
-        """Note a frame just before it is sent. The previous one has been acknowledged."""
+        """Note a frame just before it is first sent. The previous one has been acknowledged."""
         self._end = stream_sequence
         self._sent_ns = self._stopwatch_ns()
 

@@ -12,6 +12,7 @@ from infra.broker.port import Broker
 from infra.runtime.monitor import Monitor
 from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.leadership.leadership import Leadership
+from writer.leadership.legacy import Legacy
 from writer.service.clock import Clock
 from writer.service.group_commit import GroupCommit
 from writer.service.snapshots import Snapshots
@@ -32,6 +33,7 @@ class Shared(Struct, frozen=True):
     clock: Clock
     fresh_key: Callable[[], bytes]
     """Returns FINGERPRINT_KEY_BYTES random bytes, for a journal that has no key yet."""
+    legacy: Legacy
     needs_callers: bool = False
     """Whether authentication is on, in which case client commands must identify their caller."""
     outbox_capacity: int = OUTBOX_TRANSFERS_MAX

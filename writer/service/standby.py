@@ -1,21 +1,22 @@
 """Hot standby: keeps a partition's state machine caught up with its journal, for fast failover.
 
-The machine is rebuilt from a snapshot and the journal. The hash chain must pass through this
-writer's high-water mark.
+The machine is built from a snapshot and the journal. The hash chain must pass through this
+writer's high-water mark. The machine survives errors of NATS, until it has opened an epoch.
 """
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Coroutine
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
+from contracts.chain import Tip
 from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
 from infra.broker.high_water_mark import HighWaterMark
-from infra.broker.port import BrokerError, Consumer, FatalBrokerError, StoredMessage
+from infra.broker.port import BrokerError, Consumer, StoredMessage
 from infra.broker.verifier import ChainVerifier, foreign_journal_error
-from infra.runtime.journal_check import check_mark, is_anchored, journal_end
+from infra.runtime.journal_check import check_journal, check_mark, is_anchored, journal_end
 from infra.runtime.local_snapshots import needs_backup
 from infra.runtime.waits import Progress, first_of, progress_bar
 from writer.core.machine import Machine
@@ -28,11 +29,6 @@ _NEW_S: Final = 10.0
 """How long after catching up other writers are still preferred. This prevents flapping: a writer
 that always fails would otherwise regain the partition at once and displace a healthy leader.
 """
-_OUTAGE_S_MAX: Final = 60.0
-"""How long a standby keeps its state while NATS doesn't respond. Then it replays again."""
-_RETRY_S: Final = 0.1
-
-_T = TypeVar("_T")
 
 
 class Standby:
@@ -56,6 +52,10 @@ class Standby:
         """Stream sequence of the last frame that continued the chain."""
         self._machine: Machine | None = None
         """Set while the journal is being replayed."""
+        self._kept: Machine | None = None
+        """The machine of the latest replay, from which the next may resume."""
+        self._kept_tip: Tip | None = None
+        """The tip to which it was replayed. If its tip differs, it has opened an epoch since."""
         self.has_caught_up = False
         """Whether the replay has reached the journal's end since the machine was last restored."""
         self._stopwatch_ns = shared.clock.stopwatch_ns
@@ -81,6 +81,10 @@ class Standby:
             self._received = stream_sequence
             self.received_ns = self._stopwatch_ns()
 
+    def discard(self) -> None:
+        """Make the next replay start from the snapshot, because the state may be damaged."""
+        self._kept = None
+
     async def until_leadership(self) -> tuple[Machine, int]:
         """Replay the journal and keep consuming it until leadership is granted.
 
@@ -89,10 +93,11 @@ class Standby:
         self._leadership.note(is_ready=False, is_new=True)
         self.has_caught_up = False
 
-        # Restore the snapshot, and start a task that replays the journal from there.
+        # Resume or restore the state, and start a task that replays the journal from there.
         mark = self._high_water_mark.newest
         await check_mark(self._broker, self._partition, mark, "this writer's high-water mark")
-        machine, last = await self._snapshots.restore(self._fresh)
+        resumed = await self._resume()
+        machine, last = resumed or await self._restore()
         start = last.sequence if last else 0
         self._tip_position = start
         self._position = Progress(start)
@@ -105,12 +110,15 @@ class Standby:
             # Catch up. Frames from the archive are trusted only once a frame in NATS has continued
             # their chain, so read on until the replay is anchored there.
             await self._reach(end, replaying)
-            while not await self._retry(partial(self._is_anchored, machine), replaying):
+            while not await self._is_anchored(machine):
                 await self._catch_up(replaying)
             if not machine.has_all_splits:
                 raise foreign_journal_error(self._partition, machine.tip.sequence)
             machine.rules.check()
-            _log.info("%s: replayed %s frames", self._name, end - start)
+            if resumed:
+                _log.info("%s: caught up again, after %s new frames", self._name, end - start)
+            else:
+                _log.info("%s: replayed %s frames", self._name, end - start)
             await self._snapshot_if_behind_nats()
             self.has_caught_up = True
             await self._stand_by(replaying)
@@ -123,6 +131,25 @@ class Standby:
         if not await self._is_anchored(machine):
             raise BrokerError(f"{self._name}: another writer has archived what was replayed")
         return machine, self._position.reached
+
+    async def _resume(self) -> tuple[Machine, StoredMessage | None] | None:
+        """Return the kept machine and its last message, or None if it must be rebuilt."""
+        machine = self._kept
+        if machine is None or machine.tip != self._kept_tip:
+            return None
+        extent = await self._broker.extent(journal_stream(self._partition))
+        if needs_backup(self._tip_position, extent):
+            return None  # a newer snapshot may spare this writer the archive
+        tip = HighWaterMark(machine.tip.sequence, machine.tip.hash, self._tip_position)
+        return machine, await check_journal(self._broker, self._partition, tip, "this writer")
+
+    async def _restore(self) -> tuple[Machine, StoredMessage | None]:
+        """Return the snapshot's machine and its last message."""
+        self.discard()
+        machine, last = await self._snapshots.restore(self._fresh)
+        self._kept = machine
+        self._kept_tip = machine.tip
+        return machine, last
 
     async def _stand_by(self, replaying: asyncio.Task[None]) -> None:
         """Return once leadership is granted, and the previous leader's last frames are replayed."""
@@ -139,32 +166,7 @@ class Standby:
                 return
 
     async def _catch_up(self, replaying: asyncio.Task[None]) -> None:
-        await self._reach(await self._retry(self._end_now, replaying), replaying)
-
-    async def _retry(self, query: Callable[[], Awaitable[_T]], replaying: asyncio.Task[None]) -> _T:
-        """Repeat a query to NATS until it succeeds, and decline the partition meanwhile.
-
-        A leader often fails because NATS is electing, so its standby takes over just then. An
-        error would discard the machine, and clients would wait for a replay after the election.
-        """
-        loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + _OUTAGE_S_MAX
-        is_first_failure = True
-        while True:
-            try:
-                return await query()
-            except FatalBrokerError:
-                raise
-            except BrokerError as error:
-                if loop.time() >= deadline_s:
-                    raise
-                if is_first_failure:
-                    _log.warning("%s: waiting for NATS after %s", self._name, repr(error))
-                    self._leadership.note(is_ready=False, is_new=True)
-                    self._leadership.resign()
-                    is_first_failure = False
-            delay = asyncio.sleep(_RETRY_S)  # noqa: TID251  # poll: a new leader is not announced
-            await _unless_ended(replaying, delay)
+        await self._reach(await self._end_now(), replaying)
 
     async def _replay_all(self, machine: Machine, chain: ChainVerifier, consumer: Consumer) -> None:
         """Apply the journal's frames as they arrive, until cancelled or the consumer is closed."""
@@ -176,6 +178,7 @@ class Standby:
                     for tip, frame, stored in chain.verify(message):
                         await asyncio.sleep(0)  # noqa: TID251  # yield to the partitions led here
                         machine.apply(frame, tip)
+                        self._kept_tip = tip
                         self._tip_position = stored.sequence
                         self._high_water_mark.record(tip.sequence, tip.hash, stored.sequence)
                         self._snapshots.take_if_due(machine, stored.sequence)

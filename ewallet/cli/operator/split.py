@@ -52,7 +52,7 @@ from infra.runtime.ownership import check_owner
 from infra.runtime.process import FatalError
 from infra.runtime.settings import ServerSettings, read_settings
 from infra.storage.checked_file import CorruptFileError
-from writer.leadership.leases import LEASE_MS
+from writer.leadership.quorum import PROBE_INTERVAL_S
 
 _LISTED_COUNTS: Final = 4
 
@@ -210,12 +210,12 @@ async def _split_cluster(wanted: int | None, servers: Mapping[str, Any]) -> None
         present = await read_slot_map(broker)
         if not _is_due(present.partition_count, wanted):
             return
-        renewal_count = await _renewal_count(broker)
-        await asyncio.sleep(2 * LEASE_MS / 1_000)
-        await _check_no_writer(broker, renewal_count)
+        probe_count = await _probe_count(broker)
+        await asyncio.sleep(2 * PROBE_INTERVAL_S)
+        await _check_no_writer(broker, probe_count)
         slots = _grown(present, wanted or present.partition_count)
         await Split(broker, slots, scratch, data_dir, snapshots).store(archive, secret)
-        await _check_no_writer(broker, renewal_count)  # one may have started meanwhile
+        await _check_no_writer(broker, probe_count)  # one may have started meanwhile
     count = slots.partition_count
     _say(
         f"{snapshots.location} now has the wallet with {counted(count, 'partition')}, and its API"
@@ -227,16 +227,16 @@ async def _split_cluster(wanted: int | None, servers: Mapping[str, Any]) -> None
     )
 
 
-async def _renewal_count(broker: Broker) -> int:
-    """Return how many leases have been stored. Every running writer adds five a second."""
+async def _probe_count(broker: Broker) -> int:
+    """Return how many quorum probes have been stored. Every running writer keeps adding some."""
     try:
         return await broker.last_sequence(LEASES_STREAM)
     except JournalLostError:  # a single server loses it in a restart, until a writer runs
         return 0
 
 
-async def _check_no_writer(broker: Broker, renewal_count: int) -> None:
-    if await _renewal_count(broker) > renewal_count:
+async def _check_no_writer(broker: Broker, probe_count: int) -> None:
+    if await _probe_count(broker) > probe_count:
         raise WriterRunningError
 
 

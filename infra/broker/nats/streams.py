@@ -77,7 +77,7 @@ def queue_config(partition: int) -> dict[str, Any]:
 
 
 def leases_config(replicas: int) -> dict[str, Any]:
-    """Return the configuration of the bucket of leases: the last value of each key.
+    """Return the configuration of the bucket `LEASES`: the last value of each key.
 
     The bucket is on disk only if it is replicated: see `infra.broker.nats.transient_streams`.
     Values may have a time to live (allow_msg_ttl), so that former writers leave no keys behind.

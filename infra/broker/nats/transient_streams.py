@@ -1,8 +1,8 @@
-"""The queues and the leases: streams that may be recreated empty, because senders resend.
+"""The queues and the bucket `LEASES`: streams that may be recreated empty, because senders resend.
 
 No replicated stream is in memory. A replica in memory restarts with an empty Raft log, and NATS
 counts its vote only if all servers vote, so two servers of three would never elect a leader. A
-cluster therefore keeps the leases on disk, and each queue in the memory of one server. When that
+cluster therefore keeps the bucket on disk, and each queue in the memory of one server. When that
 server is gone, the partition's leader deletes the queue, and NATS places the new one elsewhere.
 
 Up to release 2.0, the queues and the leases were replicated in memory. An upgrade converts them.

@@ -11,6 +11,7 @@ from proxy.access.authentication import subprotocols_of
 from proxy.access.hosts import is_same_origin, origin_mismatch
 from proxy.access.identity import Identity, Scope
 from proxy.access.quota import Quota
+from proxy.gateway.gateway import Pending
 from proxy.http.app import App, Request
 from proxy.http.connection import Connection
 from proxy.http.endpoints.endpoint import Endpoint, EndpointSection, OneOf, Reply
@@ -103,7 +104,7 @@ async def _make_transfer(
         result = await app.gateway.submit(transfer, wait_ms=WAIT_MS_DEFAULT)
     except Problem as problem:
         return rejection_of(transaction_id_in(message), problem)
-    return outcome_of(transfer.transaction_id, result)
+    return outcome_of(transfer.transaction_id, None if isinstance(result, Pending) else result)
 
 
 _FROM_CLIENT: Final = OneOf("ClientMessage", "op", (Subscribe, Unsubscribe, SendTransfer, Ping))

@@ -197,7 +197,7 @@ async def recorded_transfer(app: App, request: Request) -> WholeResponse:
     it has been refunded.
     """
     query = TransferQuery(**request.values, owner=request.identity.owner, with_refunded=True)
-    if query.at_ms is not None and query.at_ms > app.now_ms():
+    if query.at_ms is not None and query.at_ms > app.gateway.journal_ms(query.account_id):
         query = replace(query, at_ms=None)  # it may still execute
     try:
         response = await query_reader(app, query, TransferResponse)

@@ -32,7 +32,7 @@ from tests.proxy.gateway.batch_lines import (
     transfers_in,
 )
 from tests.proxy.tapped_gateway import TappedGateway
-from tests.proxy.world import WAIT_MS, Services, stored, submit
+from tests.proxy.world import WAIT_MS, Services, result_of, stored, submit
 from tests.strategies import seeds
 
 pytestmark = pytest.mark.virtual_time
@@ -84,7 +84,7 @@ async def test_a_random_batch_has_the_outcomes_of_single_requests(
         for name in ("single", "batch"):
             await open_with(gateway, {f"{name}{at}": each for at, each in enumerate(funds)})
         expected = [
-            code_of(await gateway.submit(each, wait_ms=WAIT_MS)) == COMPLETED
+            code_of(await result_of(gateway, each, wait_ms=WAIT_MS)) == COMPLETED
             for each in transfers_in([*singles])
         ]
         codes = await pay(gateway, [*batch], protocol)
@@ -206,7 +206,7 @@ async def test_a_payroll_does_not_crawl_after_an_outage_of_the_readers(tmp_path:
     world = Services(tmp_path, 2)
     a, b = (next(ids_in(partition, world.slots)) for partition in range(2))
     lines: list[Line] = [*[(a, b, 1)] * 200, (b, a, 1)]
-    gateway = TappedGateway(world.proxy_connection, "proxy", world.slots)
+    gateway = TappedGateway(world.proxy_connection, "proxy", world.slots, wall_ms=world.now_ms)
     async with world.serving(gateway), world.reader():
         async with world.writer():
             await open_with(gateway, {a: 200, b: 1})

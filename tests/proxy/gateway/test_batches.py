@@ -15,7 +15,7 @@ from contracts.coordination import Coordination
 from contracts.limits import BATCH_FRAME_BYTES_MAX, BATCH_FRAME_TRANSFERS_MAX
 from contracts.messages.batches import COMPLETED, DEFERRED, SENT, TransferBatch, transfers_of
 from contracts.messages.commands import Caller, Transfer
-from contracts.messages.frames import TRANSFER_BATCH, FrameDecodeError
+from contracts.messages.frames import TRANSFER_BATCH, FrameDecodeError, split_deadline
 from contracts.messages.results import BatchResult, Result
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
@@ -30,7 +30,7 @@ from proxy.gateway.gateway import Gateway
 from proxy.requests.columns import Transfers, columns_of
 from proxy.responses.outcomes import PENDING
 from tests.memos import LARGEST_MEMO
-from tests.proxy.world import WAIT_MS, Services, opening, stored, submit, transfer
+from tests.proxy.world import WAIT_MS, Services, opening, result_of, stored, submit, transfer
 
 SLOTS = SlotMap(3)
 ANN = Caller("ann", may_debit_any=False)
@@ -44,7 +44,7 @@ def sent_batches(world: Services) -> list[TransferBatch]:
     found = []
     for message in world.server.streams[queue_stream(0)].messages:
         try:
-            found.append(TRANSFER_BATCH.decode(message.data))
+            found.append(TRANSFER_BATCH.decode(split_deadline(message.data)[1]))
         except FrameDecodeError:
             continue
     return found
@@ -240,7 +240,7 @@ async def test_a_locked_account_blocks_only_its_own_transfers(tmp_path: Path) ->
             locking = Transfer(here[0], there, 1, "USD", "t1", Coordination.TWO_PHASE_COMMIT)
             held = Transfer(here[0], here[1], 1, "USD", "t2")
             free = Transfer(here[1], here[2], 1, "USD", "t3")
-            assert await gateway.submit(locking, wait_ms=1_000) is None
+            assert await result_of(gateway, locking, wait_ms=1_000) is None
             outcomes = await make(gateway, locking, held, free, wait_ms=3_000)
             assert outcomes == [PENDING, PENDING, COMPLETED]
         async with world.writer():

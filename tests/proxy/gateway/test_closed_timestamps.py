@@ -20,7 +20,7 @@ from contracts.slot_map import SlotMap
 from proxy.gateway.closed_timestamps import ClosedTimestamps
 from proxy.gateway.gateway import Gateway
 from proxy.problems import Problem
-from tests.proxy.world import Services, opening, stored, submit, transfer
+from tests.proxy.world import Services, opening, result_of, stored, submit, transfer
 
 pytestmark = pytest.mark.virtual_time
 
@@ -42,7 +42,7 @@ async def test_a_transfer_that_its_writer_decides_late_does_not_change_the_past(
             before_ms = world.now_ms()
             assert await balance_at(gateway, before_ms) == 100
         sent = len(world.frames())
-        late = asyncio.create_task(gateway.submit(transfer("t2", 500), wait_ms=60_000))
+        late = asyncio.create_task(result_of(gateway, transfer("t2", 500), wait_ms=60_000))
         await stored(world, sent + 1)
         await asyncio.sleep(1)
         between_ms = world.now_ms()
@@ -112,6 +112,7 @@ async def test_a_timestamp_is_closed_while_the_journal_is_ahead_of_the_clock(
     async with world.gateway() as gateway, world.reader():
         world.clock_off_s = 3_600
         async with world.writer():
+            await asyncio.sleep(3)  # the proxy learns the journal's time
             (_, last) = await submit(gateway, opening("a"), opening("b"))
         world.clock_off_s = 0
         async with world.writer():
@@ -130,7 +131,7 @@ async def test_only_the_writer_can_rule_out_a_transfer_permanently(world: Servic
     async with world.gateway() as gateway, world.reader():
         async with world.writer():
             await submit(gateway, opening("a"), opening("b"))
-        assert await gateway.submit(transfer("t1"), wait_ms=50) is None
+        assert await result_of(gateway, transfer("t1"), wait_ms=50) is None
         await asyncio.sleep(1)
         with pytest.raises(Problem):
             await gateway.query(TransferQuery("a", "t1", at_ms=world.now_ms()))

@@ -31,6 +31,7 @@ from tests.proxy.world import (
     WAIT_MS,
     Services,
     opening,
+    result_of,
     submit,
     transfer,
     turns,
@@ -90,7 +91,7 @@ async def test_a_transfer_in_progress_is_shown_until_it_is_finished(
         async with apart.writer():
             await submit(gateway, opening("a"), opening("b"))
         async with apart.writer(payee):
-            assert await gateway.submit(transfer("t1"), wait_ms=100) is None
+            assert await result_of(gateway, transfer("t1"), wait_ms=100) is None
             pending = await gateway.query(TransferQuery("a", "t1"))
             unfinished = await gateway.query_all_partitions(
                 UnfinishedQuery(limit=9), UnfinishedResponse
@@ -123,11 +124,11 @@ async def test_transfers_that_wait_for_another_partition_block_no_others(apart: 
         async with apart.writer(payee):
             slow = []
             for number in range(20):
-                waiting = gateway.submit(transfer(f"t{number}"), wait_ms=WAIT_MS)
+                waiting = result_of(gateway, transfer(f"t{number}"), wait_ms=WAIT_MS)
                 slow.append(asyncio.create_task(waiting))
                 await turns()
             quick = Transfer("a", local, 1, "USD", "quick")
-            assert await gateway.submit(quick, wait_ms=RESEND_AFTER_MS // 2) is not None
+            assert await result_of(gateway, quick, wait_ms=RESEND_AFTER_MS // 2) is not None
             assert not any(waiting.done() for waiting in slow)
         async with apart.writer():
             results = await asyncio.gather(*slow)
@@ -149,8 +150,8 @@ async def test_a_partition_without_a_leader_gets_its_share_and_the_others_contin
             sent = [transfer(f"t{number}") for number in range(5)]
             assert await submit(gateway, *sent) == [None] * 5, "it had a leader until then"
             with pytest.raises(Problem, match=f"partition {payer} to partition {dead}"):
-                await gateway.submit(transfer("rejected"), wait_ms=WAIT_MS)
-            paid = await gateway.submit(Transfer("a", healthy, 1, "USD", "t9"), wait_ms=WAIT_MS)
+                await result_of(gateway, transfer("rejected"), wait_ms=WAIT_MS)
+            paid = await result_of(gateway, Transfer("a", healthy, 1, "USD", "t9"), wait_ms=WAIT_MS)
             assert paid is not None
             assert paid.rejection is None
         async with world.writer():
@@ -175,10 +176,10 @@ async def test_requests_that_wait_for_a_dead_partition_leave_capacity_for_all_ot
             openings = [opening("b")] * 12
             sent = []
             for commands in (transfers, openings):
-                waiting = (gateway.submit(each, wait_ms=WAIT_MS) for each in commands)
+                waiting = (result_of(gateway, each, wait_ms=WAIT_MS) for each in commands)
                 sent.append([asyncio.create_task(each) for each in waiting])
                 await turns()
-            assert await gateway.submit(opening("a"), wait_ms=WAIT_MS) is not None
+            assert await result_of(gateway, opening("a"), wait_ms=WAIT_MS) is not None
             for tasks, held_count in zip(sent, (6, 3), strict=True):
                 outcomes = await asyncio.gather(*tasks, return_exceptions=True)
                 assert outcomes.count(None) == held_count
@@ -204,13 +205,13 @@ async def test_a_quarantined_partition_gets_nothing_and_the_others_continue(
     neighbour = next(f"a{n}" for n in range(99) if apart.slots.partition_of(f"a{n}") == sound)
     async with apart.gateway() as gateway, apart.reader(), apart.writer():
         await submit(gateway, opening("a"), opening(neighbour))
-        unknown = await gateway.submit(opening("b"), wait_ms=WAIT_MS)
+        unknown = await result_of(gateway, opening("b"), wait_ms=WAIT_MS)
         assert unknown is None, "it was sent before anybody knew"
         for command in (opening("b"), transfer("t1")):
             with pytest.raises(Problem, match=f"Partition {rejected} is out of service"):
-                await gateway.submit(command, wait_ms=WAIT_MS)
-        paid = await gateway.submit(
-            structs.replace(transfer("t1"), to_account_id=neighbour), wait_ms=WAIT_MS
+                await result_of(gateway, command, wait_ms=WAIT_MS)
+        paid = await result_of(
+            gateway, structs.replace(transfer("t1"), to_account_id=neighbour), wait_ms=WAIT_MS
         )
         assert paid is not None
         assert (paid.rejection, paid.duplicate) == (None, False), "the transaction id was free"

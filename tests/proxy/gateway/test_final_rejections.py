@@ -23,7 +23,7 @@ from proxy.gateway.batch_split import BATCH_FRAME_TRANSFERS_MIN
 from proxy.gateway.gateway import Gateway
 from proxy.requests.columns import columns_of
 from proxy.responses.outcomes import PENDING, code_of
-from tests.proxy.world import WAIT_MS, Services, stored, submit
+from tests.proxy.world import WAIT_MS, Services, result_of, stored, submit
 
 pytestmark = pytest.mark.virtual_time
 
@@ -47,7 +47,7 @@ async def pay(gateway: Gateway, caller: Caller, count: int) -> set[int]:
     """Pay 1 from a to b, `count` times. Return the codes of the outcomes."""
     transfers = [Transfer("a", "b", 1, "USD", f"t{n}", caller=caller) for n in range(count)]
     if count == 1:
-        return {code_of(await gateway.submit(transfers[0], wait_ms=WAIT_MS))}
+        return {code_of(await result_of(gateway, transfers[0], wait_ms=WAIT_MS))}
     batch = columns_of(transfers, [1] * count, transfers[0].coordination, caller)
     return set((await gateway.submit_all(batch, wait_ms=WAIT_MS)).codes.tolist())
 
@@ -100,7 +100,7 @@ async def test_an_account_that_is_emptied_between_two_copies_is_reported_as_clos
 async def test_a_change_that_was_made_and_whose_result_was_lost_is_not_reported_as_rejected(
     world: Services, gateway: Gateway
 ) -> None:
-    other = Gateway(world.server.connect(), "other", world.slots)
+    other = Gateway(world.server.connect(), "other", world.slots, wall_ms=world.now_ms)
     async with world.reader(), world.writer(), world.serving(other):
         changing = asyncio.create_task(submit(gateway, TO_BEN))
         await stored(world, 2)

@@ -22,6 +22,7 @@ from tests.proxy.world import (
     WAIT_MS,
     Services,
     opening,
+    result_of,
     stored,
     submit,
     transfer,
@@ -68,7 +69,7 @@ async def test_a_duplicate_gets_the_original_response_whatever_happened_since(
 
 async def test_a_duplicate_that_no_reader_can_look_up_ends_unknown(world: Services) -> None:
     async with world.gateway() as gateway:
-        waiting = asyncio.create_task(gateway.submit(transfer("t1"), wait_ms=WAIT_MS))
+        waiting = asyncio.create_task(result_of(gateway, transfer("t1"), wait_ms=WAIT_MS))
         await stored(world, 1)
         result_frame = ResultFrame([duplicate_transfer(1, 5)], [], 0)
         await world.server.connect().publish(
@@ -79,7 +80,7 @@ async def test_a_duplicate_that_no_reader_can_look_up_ends_unknown(world: Servic
 
 async def test_a_command_that_was_lost_is_resent(world: Services) -> None:
     async with world.gateway() as gateway:
-        waiting = asyncio.create_task(gateway.submit(opening("a"), wait_ms=WAIT_MS))
+        waiting = asyncio.create_task(result_of(gateway, opening("a"), wait_ms=WAIT_MS))
         await stored(world, 1)
         world.server.lose_tail(queue_stream(0), 1)
         async with world.reader(), world.writer():
@@ -90,7 +91,7 @@ async def test_a_command_that_was_lost_is_resent(world: Services) -> None:
 
 async def test_a_result_that_was_lost_is_pushed_again(world: Services) -> None:
     async with world.gateway() as gateway:
-        waiting = asyncio.create_task(gateway.submit(opening("a"), wait_ms=WAIT_MS))
+        waiting = asyncio.create_task(result_of(gateway, opening("a"), wait_ms=WAIT_MS))
         await stored(world, 1)
         world.proxy_connection.cut()
         async with world.reader(), world.writer():
@@ -109,7 +110,7 @@ async def test_commands_submitted_while_disconnected_are_sent_after_the_reconnec
 ) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
         world.proxy_connection.cut()
-        waiting = asyncio.create_task(gateway.submit(opening("a"), wait_ms=WAIT_MS))
+        waiting = asyncio.create_task(result_of(gateway, opening("a"), wait_ms=WAIT_MS))
         await turns()
         assert world.frames() == []
         world.proxy_connection.reconnect()
@@ -122,31 +123,31 @@ async def test_a_request_that_was_never_sent_fails_instead_of_staying_pending(
     async with world.gateway() as gateway:
         world.proxy_connection.cut()
         with pytest.raises(Problem, match="nothing was sent"):
-            await gateway.submit(opening("a"), wait_ms=50)
+            await result_of(gateway, opening("a"), wait_ms=50)
 
 
 async def test_a_stopping_gateway_reports_what_was_sent_and_accepts_nothing_more(
     world: Services,
 ) -> None:
     async with world.gateway() as gateway:
-        sent = asyncio.create_task(gateway.submit(opening("a"), wait_ms=WAIT_MS))
+        sent = asyncio.create_task(result_of(gateway, opening("a"), wait_ms=WAIT_MS))
         await stored(world, 1)
         world.proxy_connection.cut()
-        not_sent = asyncio.create_task(gateway.submit(opening("b"), wait_ms=WAIT_MS))
+        not_sent = asyncio.create_task(result_of(gateway, opening("b"), wait_ms=WAIT_MS))
         await turns()
         gateway.stop_waiting()
         assert await sent is None
         with pytest.raises(Problem, match="nothing was sent"):
             await not_sent
         with pytest.raises(Problem, match="nothing was sent"):
-            await gateway.submit(opening("c"), wait_ms=WAIT_MS)
+            await result_of(gateway, opening("c"), wait_ms=WAIT_MS)
 
 
 async def test_a_gateway_that_stops_waiting_ends_a_duplicate_that_no_reader_can_look_up(
     world: Services,
 ) -> None:
     async with world.gateway() as gateway:
-        waiting = asyncio.create_task(gateway.submit(transfer("t1"), wait_ms=WAIT_MS))
+        waiting = asyncio.create_task(result_of(gateway, transfer("t1"), wait_ms=WAIT_MS))
         await stored(world, 1)
         result_frame = ResultFrame([duplicate_transfer(1, 5)], [], 0)
         await world.server.connect().publish(
@@ -160,7 +161,7 @@ async def test_a_gateway_that_stops_waiting_ends_a_duplicate_that_no_reader_can_
 
 async def notice_absence(world: Services, gateway: Gateway) -> None:
     """The queue is lost with a command that a writer may have taken."""
-    waiting = asyncio.create_task(gateway.submit(opening("lost"), wait_ms=300))
+    waiting = asyncio.create_task(result_of(gateway, opening("lost"), wait_ms=300))
     await stored(world, 1)
     world.server.lose_stream(queue_stream(0))
     assert await waiting is None
@@ -171,8 +172,8 @@ async def test_commands_that_no_queue_took_are_rejected_and_not_unknown(world: S
     async with world.gateway(limits) as gateway:
         await notice_absence(world, gateway)
         with pytest.raises(Problem, match="nothing was sent"):
-            await gateway.submit(opening("a"), wait_ms=50)
-        waiting = asyncio.create_task(gateway.submit(opening("b"), wait_ms=WAIT_MS))
+            await result_of(gateway, opening("a"), wait_ms=50)
+        waiting = asyncio.create_task(result_of(gateway, opening("b"), wait_ms=WAIT_MS))
         world.server.restore(queue_stream(0))
         async with world.reader(), world.writer():
             assert await waiting is not None
@@ -186,28 +187,28 @@ async def test_a_long_queue_outage_fails_fast(world: Services) -> None:
         await notice_absence(world, gateway)
         async with asyncio.timeout(WAIT_MS / 2_000):
             with pytest.raises(Problem):
-                await gateway.submit(opening("a"), wait_ms=WAIT_MS)
+                await result_of(gateway, opening("a"), wait_ms=WAIT_MS)
 
 
 async def test_a_request_without_a_result_ends_unknown_and_frees_its_capacity(
     world: Services,
 ) -> None:
     async with world.gateway() as gateway:
-        hasty = [gateway.submit(opening(f"h{n}"), wait_ms=50) for n in range(40)]
+        hasty = [result_of(gateway, opening(f"h{n}"), wait_ms=50) for n in range(40)]
         assert await asyncio.gather(*hasty) == [None] * 40
         async with world.reader(), world.writer():
-            assert await gateway.submit(opening("a"), wait_ms=WAIT_MS) is not None
+            assert await result_of(gateway, opening("a"), wait_ms=WAIT_MS) is not None
 
 
 async def test_one_request_too_many_is_rejected_before_anything_is_sent(world: Services) -> None:
     async with world.gateway() as gateway:
         held = [
-            asyncio.create_task(gateway.submit(opening(f"a{number}"), wait_ms=WAIT_MS))
+            asyncio.create_task(result_of(gateway, opening(f"a{number}"), wait_ms=WAIT_MS))
             for number in range(HELD_REQUESTS_MAX)
         ]
         await turns()
         with pytest.raises(Problem):
-            await gateway.submit(opening("one-more"), wait_ms=WAIT_MS)
+            await result_of(gateway, opening("one-more"), wait_ms=WAIT_MS)
         assert not any(waiting.done() for waiting in held)
         await stored(world, 4)
     names = {each.routing_account_id for frame in world.frames() for each in frame.commands}

@@ -46,7 +46,7 @@ from tests.proxy.gateway.batch_lines import (
     pay,
     transfers_in,
 )
-from tests.proxy.world import WAIT_MS, Services, submit
+from tests.proxy.world import WAIT_MS, Services, result_of, submit
 
 pytestmark = pytest.mark.virtual_time
 
@@ -77,7 +77,7 @@ async def race(gateway: Gateway, pairs: list[tuple[str, str]]) -> list[int]:
         legs = tuple(LinkedTransfer(payer, payee, amount, "USD") for amount in (2, 3))
         single = Transfer(payer, payee, 5, "USD", key, protocol)
         command = single if way == 1 else Transaction(key, legs)
-        return code_of(await gateway.submit(command, wait_ms=60_000))
+        return code_of(await result_of(gateway, command, wait_ms=60_000))
 
     return await asyncio.gather(*(send(index, *pair) for index, pair in enumerate(pairs)))
 
@@ -122,7 +122,7 @@ async def test_a_random_batch_against_limits_has_the_outcomes_of_single_requests
             leg = LinkedTransfer(f"{name}0", "bank", settings[0][0] + 7, "USD")
             await submit(gateway, Transaction("chargeback", (leg,), terms=Force()))
         expected = [
-            code_of(await gateway.submit(each, wait_ms=WAIT_MS)) == COMPLETED
+            code_of(await result_of(gateway, each, wait_ms=WAIT_MS)) == COMPLETED
             for each in transfers_in([*singles])
         ]
         codes = await pay(gateway, [*batch], protocol)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from contracts.limits import COMMAND_AGE_MS_MAX
 from contracts.partitions import COORDINATOR
 from proxy.problems import OVERLOADED, QUERY_TIMEOUT, UNAVAILABLE, Problem
 from tests.scraped import Scraped
@@ -94,7 +95,7 @@ async def test_a_transfer_that_times_out_is_202_and_can_be_polled(wallet: HttpWa
     wallet.gateway.pause()
     response = await wallet.transfer("t1", "1", headers={"Prefer": "wait=0"})
     assert response["status"] == 202
-    assert response["headers"]["Location"] == f"{TRANSFER_T1}?final_at=2023-11-14T22:16:09.000Z"
+    assert response["headers"]["Location"] == f"{TRANSFER_T1}?final_at=2023-11-14T22:15:24.000Z"
     assert response["body"] == {
         "status": "pending",
         "transaction_id": "t1",
@@ -104,7 +105,7 @@ async def test_a_transfer_that_times_out_is_202_and_can_be_polled(wallet: HttpWa
         "currency": "USD",
         "reference": "",
         "metadata": {},
-        "final_at": "2023-11-14T22:16:09.000Z",
+        "final_at": "2023-11-14T22:15:24.000Z",
     }
     missing = await wallet.get(TRANSFER_T1)
     assert (missing["status"], missing["body"]["code"]) == (404, "transfer_not_found")
@@ -120,7 +121,7 @@ async def test_a_lost_transfer_is_eventually_reported_as_not_executed(
     location = (await wallet.transfer("t1", "1", headers={"Prefer": "wait=0"}))["headers"][
         "Location"
     ]
-    wallet.time.passed_ms += 164_999
+    wallet.time.passed_ms += COMMAND_AGE_MS_MAX - 1
     assert (await wallet.get(location))["body"]["code"] == "transfer_not_found"
     wallet.time.passed_ms += 2
     denied = await wallet.get(location)
@@ -196,7 +197,7 @@ async def test_an_opening_that_times_out_is_202(wallet: HttpWallet) -> None:
         assert await response.json() == {
             "status": "pending",
             "account_id": "carl",
-            "final_at": "2023-11-14T22:16:08.000Z",
+            "final_at": "2023-11-14T22:15:23.000Z",
         }
 
 

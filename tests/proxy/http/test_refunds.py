@@ -34,7 +34,7 @@ from tests.proxy.http.shop import (
     fund,
     leg,
 )
-from tests.proxy.world import DEADLINE_S, Services, submit
+from tests.proxy.world import DEADLINE_S, Services, result_of, submit
 
 pytestmark = pytest.mark.server
 
@@ -223,13 +223,16 @@ async def test_a_refund_waits_for_a_pending_original_but_tells_a_stranger_nothin
         async with world.writer():
             await submit(gateway, *openings)
         async with world.writer(world.slots.partition_of(SHOP)):  # the debit stays in the outbox
-            assert await gateway.submit(Transfer(ANN, SHOP, 28, "USD", "order"), wait_ms=50) is None
+            assert (
+                await result_of(gateway, Transfer(ANN, SHOP, 28, "USD", "order"), wait_ms=50)
+                is None
+            )
             await submit(gateway, openings[0])  # it is decided after the debit
             with pytest.raises(Problem, match=r"no outcome yet.*not sent") as raised:
-                await gateway.submit(refund("r", 5, shop), wait_ms=20)
+                await result_of(gateway, refund("r", 5, shop), wait_ms=20)
             assert raised.value.kind is UNAVAILABLE
-            assert await gateway.submit(refund("r", 5, eve), wait_ms=20) is None  # it was sent
-            waiting = asyncio.create_task(gateway.submit(refund("r", 5, shop), wait_ms=50_000))
+            assert await result_of(gateway, refund("r", 5, eve), wait_ms=20) is None  # it was sent
+            waiting = asyncio.create_task(result_of(gateway, refund("r", 5, shop), wait_ms=50_000))
             await submit(gateway, openings[0])
         async with world.writer():
             result = await waiting

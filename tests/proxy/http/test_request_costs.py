@@ -25,7 +25,7 @@ from contracts.chain import Chained, verify_frame
 from contracts.coordination import Coordination
 from contracts.messages.batches import TransferBatch
 from contracts.messages.commands import OpenAccount
-from contracts.messages.frames import decode_commands
+from contracts.messages.frames import decode_commands, split_deadline
 from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, journal_stream, queue_stream
@@ -268,7 +268,11 @@ def journals_of(world: Services) -> Journals:
 
 def commands_queued(world: Services) -> int:
     messages = world.server.streams[queue_stream(0)].messages
-    frames = [decode_commands(each.data) for each in messages if each.subject == command_subject(0)]
+    frames = [
+        decode_commands(split_deadline(each.data)[1])
+        for each in messages
+        if each.subject == command_subject(0)
+    ]
     return sum(
         each.count if isinstance(each, TransferBatch) else len(each.commands) for each in frames
     )

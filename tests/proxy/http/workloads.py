@@ -99,7 +99,7 @@ async def serving(
     world = Services(folder, partitions)
     world.server.network_model = network
     connection = world.server.connect()
-    gateway = Gateway(connection, "proxy", world.slots)
+    gateway = Gateway(connection, "proxy", world.slots, wall_ms=world.now_ms)
     async with world.serving(gateway), world.writer(), world.reader():
         await submit(gateway, *(OpenAccount(each, "USD", 10_000) for each in [*ACCOUNTS, "fees"]))
         watches = Watches(connection, world.slots, gateway.query_partition)

@@ -122,7 +122,7 @@ async def test_a_backfill_may_span_several_queries(world: Services) -> None:
             watcher.heard.clear()
             world.proxy_connection.cut()
             other = world.server.connect()
-            paying = Gateway(other, "other", world.slots)
+            paying = Gateway(other, "other", world.slots, wall_ms=world.now_ms)
             async with running(paying.run()):
                 await asyncio.sleep(0)
                 await submit(paying, *(pay(account_id) for account_id in ids))

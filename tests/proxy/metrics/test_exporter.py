@@ -13,7 +13,7 @@ from proxy.access.authentication import Authenticator
 from proxy.gateway.gateway import Gateway
 from proxy.metrics.exporter import Exporter
 from proxy.problems import Problem
-from tests.proxy.world import Services, opening, submit, transfer
+from tests.proxy.world import Services, opening, result_of, submit, transfer
 from tests.scraped import Scraped
 
 pytestmark = pytest.mark.virtual_time
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.virtual_time
 @asynccontextmanager
 async def proxy(world: Services, name: str = "proxy") -> AsyncIterator[tuple[Gateway, Exporter]]:
     connection = world.server.connect()
-    gateway = Gateway(connection, name, world.slots)
+    gateway = Gateway(connection, name, world.slots, wall_ms=world.now_ms)
     exporter = Exporter(gateway, Authenticator(is_off=True), world.now_ms)
     await connection.serve(status_subject("proxy"), exporter.respond)
     async with world.serving(gateway):
@@ -45,7 +45,7 @@ async def test_every_response_counts_under_its_outcome(world: Services) -> None:
             await submit(gateway, opening("a"), opening("b"))
             await submit(gateway, transfer("paid"), transfer("large", 10**6))
             await submit(gateway, transfer("paid"))
-        assert await gateway.submit(transfer("late"), wait_ms=100) is None
+        assert await result_of(gateway, transfer("late"), wait_ms=100) is None
         gateway.stop_waiting()
         with pytest.raises(Problem):
             await submit(gateway, transfer("unsent"))
@@ -98,7 +98,7 @@ async def test_a_frozen_writer_or_reader_counts_as_missing(world: Services) -> N
 
 
 async def test_a_proxy_without_nats_reports_its_own_counters(world: Services) -> None:
-    gateway = Gateway(world.proxy_connection, "alone", world.slots)
+    gateway = Gateway(world.proxy_connection, "alone", world.slots, wall_ms=world.now_ms)
     gateway.metrics.record(0.001, None)
     await world.proxy_connection.close()
     found = await scrape(Exporter(gateway, Authenticator(is_off=True), world.now_ms))

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Step
+from contracts.limits import FENCE_MS
 from contracts.messages.commands import (
     AccountStatus,
     Caller,
@@ -31,7 +32,7 @@ from contracts.rejections import Rejection
 from tests.transfer_batches import queued
 from tests.writer.world import Cores, changed, transfer
 from writer.core import snapshot
-from writer.core.fencing import FENCE_MS, FENCES_MIN, Fences
+from writer.core.fencing import FENCES_MIN, Fences
 from writer.core.machine import Machine, QueuedFrame
 
 ANN, BEN = (Caller(name, may_debit_any=False) for name in ("ann", "ben"))

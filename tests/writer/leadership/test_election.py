@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from contracts.limits import ELECTION_MS_MAX, QUEUE_OUTAGE_MS_MAX
-from contracts.subjects import journal_subject, lease_subject
+from contracts.subjects import HEARTBEAT_SUBJECT, journal_subject
 from infra.broker.port import APPEND_S_MAX, AppendTimeoutError, NoResponseError
 from tests.writer.running import ALL, PARTITIONS, WriterCluster, faulty, never
 from writer.bootstrap import writer_status
 from writer.leadership.leadership import Leadership
-from writer.leadership.leases import LAPSE_MS, LEASE_RENEWED_MS
+from writer.leadership.leases import LEASE_RENEWED_MS
 
 pytestmark = pytest.mark.virtual_time
 
@@ -24,7 +24,7 @@ def wallet(tmp_path: Path) -> WriterCluster:
 
 
 def test_leadership_that_is_withdrawn_before_its_use_delays_no_other_writer() -> None:
-    leadership = Leadership(lambda: None, lambda: False, lambda: False)
+    leadership = Leadership(lambda: None, lambda: False)
     leadership.grant()
     leadership.withdraw()
     assert not leadership.use()
@@ -54,7 +54,6 @@ async def test_a_writer_that_stops_hands_over_without_waiting_for_its_lease(
         await wallet.until_even()
         await leaving.election.leave()
         assert not any(writer.is_leading.is_set() for writer in leaving.all_partitions)
-        assert wallet.records()[lease_subject("a")] == b"", "no writer waits for its end"
         async with asyncio.timeout(LEASE_RENEWED_MS / 1_000):
             await wallet.until(lambda: wallet.load()["b"] == len(ALL))
         assert "a" not in staying.election.leases.live
@@ -103,7 +102,7 @@ async def test_a_writer_that_was_isolated_comes_back_as_one_of_two(wallet: Write
         await wallet.until_even()
 
 
-async def test_leases_that_were_lost_with_their_server_are_recreated(wallet: WriterCluster) -> None:
+async def test_a_bucket_that_was_lost_with_its_server_is_recreated(wallet: WriterCluster) -> None:
     async with wallet.writer("a"), wallet.writer("b"):
         await wallet.until_even()
         wallet.lose_leases()
@@ -113,13 +112,12 @@ async def test_leases_that_were_lost_with_their_server_are_recreated(wallet: Wri
 
 
 async def test_messages_that_are_not_leases_stop_no_writer(wallet: WriterCluster) -> None:
-    """With a reader's password, NATS can be made to store its own responses among the leases."""
+    """With a reader's password, NATS can be made to send its own responses to any subject."""
     acknowledgement = b'{"stream":"CMD_0","seq":1}'
     async with wallet.writer("a"), wallet.writer("b"):
         await wallet.until_even()
-        for subject in (lease_subject("a"), lease_subject("stranger")):
-            for wrong in (acknowledgement, b"\xff\x00"):
-                await wallet.client.put(subject, wrong)
+        for wrong in (acknowledgement, b"\xff\x00"):
+            await wallet.client.publish(HEARTBEAT_SUBJECT, wrong)
         async with wallet.writer("c"):
             await wallet.until_even()
 
@@ -128,7 +126,7 @@ async def test_messages_that_are_not_leases_stop_no_writer(wallet: WriterCluster
 async def test_while_no_renewals_arrive_all_writers_keep_their_partitions(
     wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch, silent_s: float
 ) -> None:
-    """The lease bucket is briefly leaderless, while the journals may still have leaders."""
+    """The writers' messages are briefly lost, while the journals may still have leaders."""
 
     async def rejected(*_arguments: object, **_options: object) -> int:
         raise NoResponseError("no responders")
@@ -138,7 +136,7 @@ async def test_while_no_renewals_arrive_all_writers_keep_their_partitions(
         epochs = wallet.epochs()
         with monkeypatch.context() as silence:
             for connection in wallet.connections.values():
-                silence.setattr(connection, "put", rejected)
+                silence.setattr(connection, "publish", rejected)
             await asyncio.sleep(silent_s)
         await asyncio.sleep(20.0)
         await wallet.until_even()
@@ -169,20 +167,54 @@ async def test_a_standby_takes_over_while_a_leader_recovers(
         await wallet.until_even()
 
 
-@pytest.mark.parametrize(
-    ("outage_ms", "new_epochs"), [(LAPSE_MS - 2_000, 0), (LAPSE_MS + 2_000, 1)]
-)
-async def test_a_leader_keeps_its_epoch_through_an_outage_unless_its_leadership_lapses(
-    wallet: WriterCluster, outage_ms: int, new_epochs: int
-) -> None:
+async def test_a_leader_keeps_its_epoch_through_a_long_outage(wallet: WriterCluster) -> None:
     async with wallet.writer("a"):
         await wallet.until_even()
         before = wallet.epochs()
         wallet.connections["a"].cut()
-        await asyncio.sleep(outage_ms / 1_000)
+        await asyncio.sleep(600)
         wallet.connections["a"].reconnect()
         await asyncio.sleep(10)
-        assert wallet.epochs() == {each: epoch + new_epochs for each, epoch in before.items()}
+        assert wallet.epochs() == before
+
+
+async def test_a_writer_that_starts_takes_no_partition_from_a_leader_that_it_has_not_heard_yet(
+    wallet: WriterCluster,
+) -> None:
+    async with wallet.writer("a"):
+        await wallet.until_even()
+        await asyncio.sleep(0.01)  # its next renewal is almost an interval away
+        async with wallet.writer("b"):
+            await asyncio.sleep(5)
+            assert wallet.epochs_of("b") == 0
+
+
+async def test_a_dead_writer_is_noticed_while_nats_stores_nothing(
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with wallet.writer("a"), wallet.writer("b") as b, wallet.writer("c"):
+        await wallet.until_even()
+        for connection in wallet.connections.values():
+            monkeypatch.setattr(connection, "put", never)
+        wallet.connections["a"].die()
+        await asyncio.sleep(1)
+        assert b.election.leases.live.keys() == {"b", "c"}
+
+
+async def test_a_writer_that_hears_no_other_takes_nothing_over_without_a_quorum(
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its NATS server may be cut off. A claim would depose the others when that server returns."""
+    async with wallet.writer("a"), wallet.writer("b") as b:
+        await wallet.until_even()
+        led = set(b.election.present.leads)
+        with monkeypatch.context() as outage:
+            outage.setattr(wallet.connections["b"], "put", never)
+            await wallet.until(lambda: not writer_status(b).has_quorum)
+            wallet.connections["a"].die()
+            await asyncio.sleep(10)
+            assert b.election.present.leads.keys() == led
+        await wallet.until(lambda: wallet.load()["b"] == len(ALL))
 
 
 # --- leaders that fail ---
@@ -262,4 +294,5 @@ async def test_a_writer_that_stops_hands_over_when_its_frame_in_flight_is_abando
         await wallet.open_account(led.partition)
         await is_out.wait()
         await leaving.election.leave()
-        assert wallet.records()[lease_subject("a")] == b"", "no writer waits for its end"
+        await asyncio.sleep(0.001)
+        assert "a" not in staying.election.leases.live, "no writer waits for its lease to expire"

@@ -8,8 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from contracts.subjects import journal_subject, lease_subject
+from contracts.subjects import HEARTBEAT_SUBJECT, journal_subject
 from tests.writer.running import ALL, PARTITIONS, WriterCluster, faulty, never
+from writer.leadership.leases import Heartbeat
 
 pytestmark = pytest.mark.virtual_time
 
@@ -107,20 +108,20 @@ async def test_a_writer_that_still_reads_journals_only_gets_partitions_without_a
             await wallet.until(lambda: wallet.load()["b"] == len(ALL))
 
 
-async def test_a_dead_writers_last_renewal_gets_no_partition_when_it_is_redelivered(
+async def test_a_dead_writers_last_renewal_gets_no_partition_when_it_arrives_late(
     wallet: WriterCluster,
 ) -> None:
-    """NATS keeps it for a minute, and a writer that reconnects reads all leases again."""
+    """A NATS server that was paused delivers what waited in its sockets."""
     async with wallet.writer("a"), wallet.writer("b") as dead:
         await wallet.until_even()
         await wallet.until(lambda: not dead.election.present.is_new)
-        last = msgspec.json.encode(dead.election.present)
+        last = msgspec.json.encode(Heartbeat("b", dead.election.present))
         wallet.connections["b"].die()
         wallet.running.pop("b")
         await wallet.until(lambda: wallet.load()["a"] == len(ALL))
         await asyncio.sleep(20)
         epochs = wallet.epochs()
-        await wallet.client.put(lease_subject("b"), last)
+        await wallet.client.publish(HEARTBEAT_SUBJECT, last)
         await asyncio.sleep(20)
         assert wallet.epochs() == epochs
 
@@ -135,6 +136,7 @@ async def test_a_leader_that_comes_back_while_another_one_begins_does_not_stop_b
         await wallet.until_even()
         await wallet.until(lambda: not heir.election.present.is_new)
         led = [each.partition for each in former.all_partitions if each.leader]
+        led = [partition for partition in led if partition in range(PARTITIONS)]
         before, append = wallet.epochs_of("a"), wallet.connections["b"].append
 
         async def slow(*arguments: Any, **options: Any) -> asyncio.Future[int]:

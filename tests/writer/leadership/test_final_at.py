@@ -10,6 +10,7 @@ import pytest
 
 from contracts.messages.events import AccountOpened
 from contracts.subjects import queue_stream
+from contracts.versions import OLDEST_COMPATIBLE, RELEASE, Version
 from infra.broker.port import Consumer
 from simulation.audit.auditor import FINAL_AFTER_S
 from simulation.broker.watched import WatchedServer
@@ -118,6 +119,7 @@ async def a_paused_standby_hears_late_of_the_last_leader(cluster: Cluster) -> No
         await cluster.check_only_new_command_executes()
 
 
+@pytest.mark.parametrize("version", [OLDEST_COMPATIBLE, RELEASE], ids=["lapses", "deadlines"])
 @pytest.mark.parametrize(
     "outage",
     [
@@ -129,12 +131,14 @@ async def a_paused_standby_hears_late_of_the_last_leader(cluster: Cluster) -> No
     ],
 )
 def test_a_command_does_not_execute_after_its_final_at(
-    outage: Callable[[Cluster], Awaitable[None]], tmp_path: Path
+    outage: Callable[[Cluster], Awaitable[None]], version: Version, tmp_path: Path
 ) -> None:
     loop = PausingLoop(time_max_s=2 * OUTAGE_S)
 
     async def run() -> None:
-        await outage(Cluster(tmp_path, loop))
+        cluster = Cluster(tmp_path, loop)
+        cluster.version.active = version
+        await outage(cluster)
 
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         runner.run(run())

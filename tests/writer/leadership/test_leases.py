@@ -7,7 +7,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from writer.leadership.leases import LAPSE_MS, LEASE_MS, LEASE_RENEWED_MS, Leases, Renewal
+from writer.leadership.leases import LEASE_MS, LEASE_RENEWED_MS, Leases, Renewal
 
 PARTITIONS = range(4)
 COORDINATOR = 1024
@@ -237,27 +237,3 @@ def test_of_two_writers_that_both_lead_the_later_epoch_wins(epoch_of_a: int, lea
     """The other one was paused, and its frames are fenced."""
     leases = all_heard("a", a=renewal_of([], [0], epoch_of_a), b=renewal_of([], [0], 2))
     assert leases.leaders == leases.assigned() == {0: leader}
-
-
-@pytest.mark.parametrize(
-    ("claims", "now_ms", "has_lapsed"),
-    [
-        pytest.param([], 0, True, id="no leader was ever heard of"),
-        pytest.param([(0, 0)], 0, True, id="a writer has yet to open its epoch"),
-        pytest.param([(0, 1)], LAPSE_MS - 1, False, id="the leader was heard in time"),
-        pytest.param([(0, 1)], LAPSE_MS, True, id="it has been silent for too long"),
-        pytest.param([(0, 1), (LAPSE_MS - 1, 1)], LAPSE_MS, False, id="it keeps renewing"),
-        pytest.param([(0, 1), (LAPSE_MS, 1)], LAPSE_MS, True, id="it returns too late"),
-        pytest.param([(0, 1), (LAPSE_MS, 2)], LAPSE_MS, False, id="a new epoch is opened"),
-        pytest.param([(0, 2), (LAPSE_MS - 1, 1)], LAPSE_MS, True, id="a deposed leader renews"),
-    ],
-)
-def test_leadership_lapses_after_a_minute_without_a_leader(
-    claims: list[tuple[int, int]], now_ms: int, *, has_lapsed: bool
-) -> None:
-    """`claims` has the time and the epoch of each renewal."""
-    leases = all_heard("b", a=renewal_of(ALL, ()))
-    for at_ms, epoch in claims:
-        leases.renewed("b", renewal_of(ALL, ()), at_ms)
-        leases.renewed("a", renewal_of(ALL, [0], epoch), at_ms)
-    assert leases.has_lapsed(0, now_ms) == has_lapsed

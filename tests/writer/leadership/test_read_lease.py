@@ -1,6 +1,7 @@
 """Reads of a replicated journal are linearizable, because its leader holds a read lease."""
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from itertools import cycle
@@ -16,10 +17,10 @@ from contracts.messages.frames import decode_events
 from contracts.messages.queries import AccountQuery, AccountResponse
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.subjects import (
+    HEARTBEAT_SUBJECT,
     LEASES_STREAM,
     journal_stream,
     journal_subject,
-    lease_subject,
     queue_stream,
     result_subject,
 )
@@ -27,7 +28,7 @@ from ewallet.backup.cut import WalletHistory
 from infra.broker.committed_end import committed_ends
 from infra.broker.port import StoredMessage
 from proxy.gateway.gateway import Gateway
-from simulation.broker.jetstream import Lag, Stream
+from simulation.broker.jetstream import Lag
 from tests.proxy.gateway.batch_lines import pay
 from tests.proxy.world import Services, opening, running, submit, transfer, turns
 from writer.service.read_lease import READ_LEASE_NS, SUCCESSOR_WAIT_NS, ReadLease
@@ -122,8 +123,9 @@ async def test_a_successor_waits_only_if_there_can_be_a_lease(
     async with cluster.gateway(), cluster.writer():
         await asyncio.sleep(5)
         assert len(journal(cluster)) == 1
+    cluster.server.lose_stream(LEASES_STREAM)  # so that the successor awaits no other writer
     started_ns = cluster.now_ms() * 1_000_000
-    async with cluster.writer(name="successor"):
+    async with cluster.gateway(), cluster.writer(name="successor"):
         await asyncio.sleep(5)
         waited_ns = journal(cluster)[1].at_ns - started_ns
     assert (waited_ns >= SUCCESSOR_WAIT_NS) == is_replicated
@@ -145,25 +147,25 @@ async def test_a_leader_does_not_wait_after_an_outage_that_outlasted_its_lease(
 
 
 async def test_constant_reading_does_not_keep_a_successor_out(
-    cluster: Services, tmp_path: Path
+    cluster: Services, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The leader has lost its route to the leases and its queue, but can still append."""
-    streams = cluster.server.streams
+    """The leader's renewals and its queue's messages are lost, but it can still append."""
+    publish = cluster.server.publish
 
-    def lose_renewal(stream: Stream, message: StoredMessage) -> None:
-        if message.subject == lease_subject("w"):
-            stream.messages.pop()
+    def lose_renewals(subject: str, data: bytes) -> None:
+        if subject != HEARTBEAT_SUBJECT or json.loads(data)["writer_id"] != "w":
+            publish(subject, data)
 
     async with cluster.gateway() as gateway, cluster.writer(COORDINATOR), cluster.reader():
         await submit(gateway, opening("a"), opening("b"))
-        cut_off = [*streams[LEASES_STREAM].consumers, *streams[queue_stream(0)].consumers]
+        queue = cluster.server.streams[queue_stream(0)]
+        cut_off = list(queue.consumers)
         cluster.settings = replace(cluster.settings, data_dir=tmp_path / "successor")
         (tmp_path / "successor" / "high-water-marks").mkdir(parents=True)
         async with cluster.writer(COORDINATOR, name="successor"), running(read_constantly(gateway)):
             await asyncio.sleep(1)
-            for name in (LEASES_STREAM, queue_stream(0)):
-                streams[name].lag = Lag(0, cut_off, None, lambda: False)
-            cluster.server.on_stored = lose_renewal
+            queue.lag = Lag(0, cut_off, None, lambda: False)
+            monkeypatch.setattr(cluster.server, "publish", lose_renewals)
             (paid,) = await submit(gateway, transfer("t1"))
     assert paid is not None
 
