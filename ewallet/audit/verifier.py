@@ -36,7 +36,7 @@ from contracts.totals import Totals
 from ewallet.audit import batches
 from ewallet.audit.base import JOURNAL_FORMAT_AT_BASE, BaseState, load_base
 from ewallet.audit.books import Books
-from ewallet.audit.checkpoint import Checkpoint, CheckpointProof, is_before_base
+from ewallet.audit.checkpoint import Checkpoint, CheckpointProof, is_before_base, other_base_finding
 from ewallet.audit.context import Context
 from ewallet.audit.findings import Finding, FindingError, MissingCauseError, ViolationError
 from ewallet.audit.keys import ConsumedKeys
@@ -74,6 +74,8 @@ class Verification(Struct):
     snapshots_compared: int = 0
     base: Base | None = None
     """Where the history begins, if it is partial. `privileges` has only what follows."""
+    is_base_committed: bool = False
+    """Whether the checkpoint has the hash of that base."""
 
 
 async def verify(
@@ -84,10 +86,10 @@ async def verify(
 ) -> Verification:
     """Verify a history. Raise the errors of `History.frames` if it can't be read.
 
-    Raise FatalError for a checkpoint that is older than the base.
+    Raise FatalError for a checkpoint that the history can neither prove nor disprove.
     """
-    if checkpoint is not None:
-        _check_provable(history, checkpoint)
+    if checkpoint is not None and (finding := _check_beginning(history, checkpoint)):
+        return Verification([finding])
     try:
         base = await load_base(history)
         with _opened(base, history.partition_count, checkpoint) as verifier:
@@ -104,13 +106,16 @@ async def verify(
     except DamagedHistoryError as damage:
         return Verification([finding_of(damage)])
     result.base = history.base
+    if checkpoint and checkpoint.base:
+        result.is_base_committed = checkpoint.base.content_hash is not None
     if snapshots is not None and not result.findings:
         result.findings = snapshots.findings
         result.snapshots_compared = snapshots.compared
     return result
 
 
-def _check_provable(history: History, checkpoint: Checkpoint) -> None:
+def _check_beginning(history: History, checkpoint: Checkpoint) -> Finding | None:
+    """Return a finding if the history begins at a base that a checkpoint rules out."""
     base = history.base
     if base and is_before_base(checkpoint, base.slots, history.first_tips):
         raise FatalError(
@@ -119,6 +124,14 @@ def _check_provable(history: History, checkpoint: Checkpoint) -> None:
             " the backup was started afresh. Then verify a copy that has those events, or use a"
             " later checkpoint."
         )
+    named = checkpoint.base
+    if base is None and named is not None and named.content_hash is not None:
+        raise FatalError(
+            "The checkpoint can be neither proved nor disproved: it begins at the base of"
+            f" {format_timestamp(named.at_ms)}, which this whole history lacks, so the two can't be"
+            " compared. Verify the wallet or the location that has that base."
+        )
+    return other_base_finding(checkpoint, base) if base else None
 
 
 def finding_of(damage: DamagedHistoryError) -> Finding:

@@ -76,6 +76,26 @@ class Base(Struct, frozen=True):
         """The SHA-256 of its record. NATS keeps it, so that a new secret can seal the record."""
         return sha256(msgspec.json.encode(self)).digest()
 
+    @property
+    def content_hash(self) -> bytes:
+        """The SHA-256 of the state in it, which a checkpoint commits to.
+
+        Unlike the `digest`, it omits where the files are stored, which a restore may change.
+        Auditors keep checkpoints for ever, so its input must never change.
+        """
+        snapshots = [
+            (
+                partition,
+                manifest.role,
+                manifest.tip.sequence,
+                manifest.tip.hash.hex(),
+                [(file.name, file.sha256) for file in manifest.files],
+            )
+            for partition, journal in sorted(self.journals.items())
+            for manifest in journal.snapshots
+        ]
+        return sha256(msgspec.json.encode([self.slots.partition_counts, snapshots])).digest()
+
 
 def journal_base(base: Base | None, partition: int) -> JournalBase:
     """Return where a journal's history begins. A later fork shares that with its ancestor."""

@@ -182,11 +182,7 @@ async def _checkpoint(source: Mapping[str, Any]) -> str:
         with shown_progress("hashing") as progress:
             async for _ in history.frames(progress=progress):
                 pass
-    through = format_timestamp(proven_ms(history.tips))
-    if history.base is None:
-        return format_checkpoint(history.tips, f"complete through {through}")
-    begins = format_timestamp(history.base.at_ms)
-    return format_checkpoint(history.tips, f"partial: from the base of {begins} through {through}")
+    return format_checkpoint(history.tips, history.base, proven_ms(history.tips))
 
 
 # --- replay ---

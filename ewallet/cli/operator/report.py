@@ -76,7 +76,7 @@ def report_of(result: Verification, *, has_readers: bool) -> Document:
         "findings": [],
         "complete_through": None if base else through,
         "journals_complete_through": None if base else journals_through,
-        "partial": _partial(base, through, journals_through) if base else None,
+        "partial": _partial(result, base, through, journals_through) if base else None,
         "events": result.privileges.event_count,
         "accounts": sum(len(books.numbers) for books in result.books),
         **_privileges(result.privileges),
@@ -91,13 +91,14 @@ def report_of(result: Verification, *, has_readers: bool) -> Document:
     }
 
 
-def _partial(base: Base, through: str, journals_through: str) -> Document:
+def _partial(result: Verification, base: Base, through: str, journals_through: str) -> Document:
     return {
         "begins_at": format_timestamp(base.at_ms),
         "through": through,
         "journals_through": journals_through,
         "base": _journal_rows(base.tips),
         "base_audited": False,
+        "base_in_checkpoint": result.is_base_committed,
     }
 
 
@@ -363,6 +364,11 @@ def _verdict(report: Document) -> Iterator[str]:
         )
         return
     yield "The history extends the checkpoint."
+    if partial and not partial["base_in_checkpoint"]:
+        yield (
+            "This checkpoint has only the time of the base, so a forged base of the same time would"
+            " pass. Compare the balances with your own records, and take a new checkpoint."
+        )
     if since["events"]:
         yield (
             f"The checkpoint does not cover the last {counted(since['events'], 'event')}, with"

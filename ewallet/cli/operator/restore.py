@@ -330,7 +330,10 @@ def _warn_of_base(base: Base | None, *, is_authenticated: bool) -> None:
         return
     _say(f"note: the history begins at a base, at {format_timestamp(base.at_ms)}.")
     if not is_authenticated:
-        _say("warning: nothing authenticates the balances in that base, not even a checkpoint.")
+        _say(
+            "warning: nothing authenticates the balances in that base. Run `ewallet verify` with a"
+            " checkpoint that names it."
+        )
 
 
 def _warn_of_later_parts(source: Archive, cut: Cut) -> None:

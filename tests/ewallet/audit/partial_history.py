@@ -32,6 +32,10 @@ class PartialHistory(ListedHistory):
     async def first_slots(self) -> SlotMap:
         return self._first_slots
 
+    async def frame_at_base(self, partition: int) -> bytes:
+        tip = self.first_tips[partition]
+        return next(frame.data for frame in self._frames if frame.tip == tip)
+
     async def _read(self, progress: Progress) -> AsyncIterator[Frame]:
         lost = {partition: tip.sequence for partition, tip in self.first_tips.items()}
         async for frame in super()._read(progress):

@@ -43,7 +43,7 @@ from contracts.rejections import Rejection
 from contracts.timestamps import format_timestamp
 from ewallet.audit.base import load_base
 from ewallet.audit.books import Books
-from ewallet.audit.checkpoint import Checkpoint, Commitment
+from ewallet.audit.checkpoint import Checkpoint, Commitment, NamedBase
 from ewallet.audit.readers import compare_totals, compare_with_readers
 from ewallet.audit.replay import Replay, totals_of
 from ewallet.audit.snapshots import SnapshotAudit
@@ -316,8 +316,9 @@ async def test_a_damaged_file_of_the_base_is_found(
 # --- checkpoints ---
 
 
-def checkpoint_of(frames: Frames) -> Checkpoint:
-    return {each.partition: Commitment(each.tip.sequence, each.tip.hash) for each in linked(frames)}
+def checkpoint_of(frames: Frames, base: Base | None = None) -> Checkpoint:
+    ends = {each.partition: Commitment(each.tip.sequence, each.tip.hash) for each in linked(frames)}
+    return Checkpoint(ends, NamedBase(base.at_ms, base.content_hash) if base else None)
 
 
 async def test_only_a_checkpoint_at_or_after_the_base_can_be_proved(tmp_path: Path) -> None:
@@ -327,15 +328,16 @@ async def test_only_a_checkpoint_at_or_after_the_base_can_be_proved(tmp_path: Pa
     length = len(market.written)
     market.run(market.transfer("ann bob 1"))
     bases = Bases(market, tmp_path)
-    partial = bases.history(await bases.at(length))
+    base = await bases.at(length)
+    partial = bases.history(base)
     for end in (length, len(market.written)):
-        result = await verify(partial, checkpoint_of(market.written[:end]))
+        result = await verify(partial, checkpoint_of(market.written[:end], base))
         assert (result.findings, len(result.checkpoint_tips)) == ([], 3)
     for older in (before_split, checkpoint_of(market.written[: length - 1])):
         with pytest.raises(FatalError, match="neither proved nor disproved"):
             await verify(partial, older)
-    at_base = checkpoint_of(market.written[:length])
-    rewritten = {**at_base, 0: at_base[0]._replace(hash=bytes(32))}
+    ends, named = checkpoint_of(market.written[:length], base)
+    rewritten = Checkpoint({**ends, 0: ends[0]._replace(hash=bytes(32))}, named)
     assert [each.rule for each in (await verify(partial, rewritten)).findings] == ["checkpoint"]
 
 
@@ -374,7 +376,7 @@ def check_commands(backup: Path, base: Base) -> None:
     begins = format_timestamp(base.at_ms)
     checkpoint = backup.with_name("checkpoint.txt")
     checkpoint.write_text(run("checkpoint", "--backup", backup).stdout)
-    assert f"# partial: from the base of {begins} through" in checkpoint.read_text()
+    assert f"\nbase {begins} " in checkpoint.read_text()
 
     text = run("verify", "--backup", backup, "--checkpoint", checkpoint)
     assert text.exit_code == 0

@@ -2,7 +2,9 @@
 
 import re
 import shutil
+from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -20,6 +22,10 @@ from infra.backup.archive import Archive
 from infra.backup.locations import Folder
 from infra.backup.snapshot_store import Manifest, Role, SnapshotStore
 from infra.storage.partition_store import PartitionStore
+from reader.core import snapshot as reader_snapshot
+from reader.core.fingerprints import NO_RECORDS
+from reader.core.memtable import Memtable
+from reader.core.projection import Projection
 from tests.ewallet.backup.split_world import started
 from tests.proxy.world import Services, submit
 from writer.core.machine import Machine
@@ -106,3 +112,22 @@ def grant_overdraft(folder: Path) -> None:
     accounts = machine.partition.accounts
     accounts._opening_overdraft_minor[accounts.numbers["eve"]] = 1_000_000  # noqa: SLF001
     files.store(machine.rules.outcomes.begin_flush(), dump_state(machine, head.stream_sequence))
+
+
+def move_money(folder: Path, role: Role, changes_minor: Mapping[str, int]) -> None:
+    """Change balances in a snapshot of partition 0, whose checksums stay valid."""
+    files = PartitionStore(folder)
+    chunks = files.load()
+    assert chunks is not None
+    if role == "writer":
+        machine = Machine(0, SlotMap(1))
+        head = load_state(machine, chunks)
+        accounts = machine.partition.accounts
+        dump = partial(dump_state, machine, head.stream_sequence)
+    else:
+        projection = Projection(reader_snapshot.state_in(chunks), Memtable())
+        accounts = projection.accounts
+        dump = partial(reader_snapshot.dump_state, projection)
+    for account_id, change_minor in changes_minor.items():
+        accounts.posted_minor[accounts.numbers[account_id]] += change_minor
+    files.store(NO_RECORDS, dump())
