@@ -5,7 +5,10 @@
 
 As with a base backup in PostgreSQL, every replay starts from these snapshots. They are a consistent
 cut, and are never deleted. A sealed record lists them, and storing that record is the commit. Each
-timeline has records of its own, which a restore or a split hands over. All calls block.
+timeline has records of its own, which a restore or a split hands over.
+
+A record is stored twice: beside the snapshots, where nothing is ever deleted, and below `recent/`,
+where release 2.1 looks for it. Either copy is enough. All calls block.
 """
 
 from contextlib import suppress
@@ -24,6 +27,8 @@ from infra.backup.timeline import BrokenSealError, recent, seal, unseal
 
 RECORD_BYTES_MAX: Final = 64 * 1_024 * 1_024
 """Bounds the memory for a record, which is read before it is authenticated."""
+
+_TIMELINES: Final = "bases/timelines"
 
 ADVICE: Final = "If they are lost, run `ewallet backup base` on the running wallet."
 """The last sentence of a message that has named missing files, and where to look for them."""
@@ -116,12 +121,8 @@ def read_base(location: Location, timeline: str, secret: str | None) -> Base | N
 
 def store_base(location: Location, timeline: str, base: Base, secret: str) -> None:
     """Record a base, whose snapshots the location must have. Raise OSError."""
-    content = msgspec.json.encode(base)
-    # The name depends on the secret, because an object is never replaced.
-    unique = sha256(seal(secret, "", content)).hexdigest()[:16]
-    name = f"{_prefix(timeline)}/{unique}"
-    with suppress(FileExistsError):
-        location.create(name, seal(secret, name, content))
+    for prefix in _record_prefixes(timeline):
+        _store(location, prefix, base, secret)
 
 
 def find_base(location: Location, timeline: str, digest: bytes) -> Base | None:
@@ -130,14 +131,36 @@ def find_base(location: Location, timeline: str, digest: bytes) -> Base | None:
     return next((each for each in records if each.digest == digest), None)
 
 
-def seal_again(location: Location, timeline: str, digest: bytes, secret: str) -> None:
-    """Record the base with this trusted digest under the present secret. Raise OSError."""
-    if base := find_base(location, timeline, digest):
+def complete_records(location: Location, timeline: str, secret: str, digest: bytes | None) -> None:
+    """Store the copies of authentic records that are missing. Raise OSError.
+
+    The base with the trusted `digest` counts as authentic, so a new secret seals it again.
+    """
+    bases = _records(location, timeline, secret)
+    is_sealed = any(each.digest == digest for each in bases)
+    if digest and not is_sealed and (vouched := find_base(location, timeline, digest)):
+        bases.append(vouched)
+    for base in bases:
         store_base(location, timeline, base, secret)
 
 
+def _store(location: Location, prefix: str, base: Base, secret: str) -> None:
+    content = msgspec.json.encode(base)
+    # The name depends on the secret, because an object is never replaced.
+    unique = sha256(seal(secret, "", content)).hexdigest()[:16]
+    if unique not in location.names(prefix):
+        name = f"{prefix}/{unique}"
+        with suppress(FileExistsError):
+            location.create(name, seal(secret, name, content))
+
+
 def _records(location: Location, timeline: str, secret: str | None) -> list[Base]:
-    prefix = _prefix(timeline)
+    """Return a timeline's authentic bases, each once."""
+    copies = (_load(location, prefix, secret) for prefix in _record_prefixes(timeline))
+    return list({base.digest: base for bases in copies for base in bases}.values())
+
+
+def _load(location: Location, prefix: str, secret: str | None) -> list[Base]:
     records = []
     for each in location.names(prefix):
         name = f"{prefix}/{each}"
@@ -152,5 +175,5 @@ def _length(base: Base) -> int:
     return sum(each.stream_sequence for each in base.journals.values())
 
 
-def _prefix(timeline: str) -> str:
-    return f"{recent(timeline)}/bases"
+def _record_prefixes(timeline: str) -> tuple[str, str]:
+    return f"{recent(timeline)}/bases", f"{_TIMELINES}/{timeline}/records"

@@ -7,7 +7,7 @@
     <location>/recent/1766520000123456789/inventory see `infra.backup.inventory`
     <location>/recent/1766520000123456789/bases/…   see `infra.backup.base`
     <location>/recent/snapshots/…                   see `infra.backup.snapshot_store`
-    <location>/bases/…                              likewise, those of a base; kept for ever
+    <location>/bases/…                              bases' snapshots and records; kept for ever
 
 A timeline is one generation of a wallet's journals, as in PostgreSQL. Each restore or split begins
 a new one. Only objects below `recent/` are ever deleted, and only by their timeline's service.

@@ -8,7 +8,7 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import BASE_SUBJECT, journal_stream
 from ewallet.backup.stored_cuts import Cut, JournalCut
 from infra.backup.archive import Archive, copy_past, in_archive_thread
-from infra.backup.base import Base, journal_base, read_base, seal_again, store_base
+from infra.backup.base import Base, complete_records, journal_base, read_base, store_base
 from infra.backup.inventory import Hole, Inventory
 from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.port import Broker, BrokerError, FatalBrokerError, StoredMessage
@@ -37,13 +37,10 @@ async def refill(broker: Broker, archive: Archive, cut: Cut, secret: str) -> lis
 
 
 async def _authentic_base(broker: Broker, archive: Archive, cut: Cut, secret: str) -> Base | None:
-    """Return the wallet's base. If the secret was replaced, first seal its record again."""
+    """Return the wallet's base. If its record was lost or has an earlier secret, store it again."""
     place = archive.location, cut.timeline
-    base = await in_archive_thread(read_base, *place, secret)
     trusted = await broker.value(BASE_SUBJECT)
-    if trusted is None or (base and base.digest == trusted.data):
-        return base
-    await in_archive_thread(seal_again, *place, trusted.data, secret)
+    await in_archive_thread(complete_records, *place, secret, trusted.data if trusted else None)
     return await in_archive_thread(read_base, *place, secret)
 
 

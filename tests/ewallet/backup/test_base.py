@@ -275,7 +275,8 @@ async def test_a_base_that_ends_before_any_of_its_writes_can_be_taken_again(
             with suppress(OSError):
                 await take_base(world.connect(), failing, SECRET, world.slots, scratch)
                 break
-            assert await loss_of(world), "no half of a base counts"
+            has_record = any(folder_of(world).glob("recent/1/bases/*"))
+            assert bool(await loss_of(world)) != has_record, "no half of a base counts"
             paid.append(Transfer(IDS[0], IDS[1], 1, "USD", f"meanwhile-{write_count}"))
             await submit(gateway, paid[-1])
         assert write_count > 3
@@ -303,7 +304,7 @@ async def test_a_new_secret_seals_the_base_that_nats_knows_and_no_other(world: S
         await fill(world, gateway)
         lose_backup(world)
         base = await new_base(world)
-    (record,) = folder_of(world).glob("recent/1/bases/*")
+    record = record_as_in_2_1(world)
     genuine = record.read_bytes()
     forged = genuine[64:].replace(b'"first_part":', b'"first_part":1', 1)
     record.write_bytes(seal_of(record, forged))
@@ -314,6 +315,31 @@ async def test_a_new_secret_seals_the_base_that_nats_knows_and_no_other(world: S
     assert not await backup_fault(world.connect(), archive_of(world), "new", 1)
     assert await holes_of(world, "new") == []
     assert read_base(location, "1", "new") == base
+
+
+def record_as_in_2_1(world: Services) -> Path:
+    """Delete the copy of the base's record that release 2.1 did not store, and return the other."""
+    shutil.rmtree(folder_of(world) / "bases/timelines")
+    (record,) = folder_of(world).glob("recent/1/bases/*")
+    return record
+
+
+@pytest.mark.parametrize("made_by", ["this release", "2.1"])
+async def test_a_base_outlives_the_loss_of_all_recent_files(world: Services, made_by: str) -> None:
+    async with started(world) as gateway:
+        paid = await fill(world, gateway)
+        lose_backup(world)
+        base = await new_base(world)
+        if made_by == "2.1":
+            record_as_in_2_1(world)
+            assert await holes_of(world) == []
+        shutil.rmtree(folder_of(world) / "recent")
+        assert not await loss_of(world)
+        assert await holes_of(world) == []
+        assert any(folder_of(world).glob("recent/1/bases/*")), "2.1 finds it after a rollback"
+        expected = await balances(gateway)
+    assert (await stored_history(world)).base == base
+    await check_serves(await restored(world), paid, expected)
 
 
 def seal_of(record: Path, content: bytes) -> bytes:
@@ -447,7 +473,7 @@ async def test_a_base_that_is_read_without_a_secret_names_nothing_outside_its_fo
         await fill(world, gateway)
         lose_backup(world)
         await new_base(world)
-    (record,) = folder_of(world).glob("recent/1/bases/*")
+    record = record_as_in_2_1(world)
     key = b'"%b":"' % field.encode()
     record.write_bytes(seal_of(record, record.read_bytes()[64:].replace(key, key + b"../")))
     assert read_base(archive_of(world).location, "1", None) is None
