@@ -180,18 +180,24 @@ class SnapshotAudit:
 
     Call the methods in this order, and then read `findings`:
 
-        1. `add_data_folder` and `add_backup`, for each place that has snapshots
+        1. `add_data_folder`, `add_backup` and `add_base`, for each place that has snapshots
         2. `start`, once
         3. `add_frame`, for every frame in the order of `History.frames`
+        4. `end`, once
 
     The audit ignores what no service would start from: a local snapshot that is corrupt or of
     another version, and any whose frame the history lacks, as when it is older than the base.
+    In a base, such a snapshot is a finding.
     """
 
     def __init__(self, first_slots: SlotMap, partition_count: int) -> None:
         self.findings: list[Finding] = []
         self.compared = 0
         """The number of snapshots that were compared with the replay."""
+        self.bases: list[Base] = []
+        """The bases that `add_base` has taken."""
+        self._required: set[str] = set()
+        """The names of the snapshots of bases that have not been compared yet."""
         self._partitions = all_partitions(partition_count)
         self._new_machine = partial(Machine, slots=first_slots)
         self._replayed: dict[int, _Replayed] = {}
@@ -235,17 +241,35 @@ class SnapshotAudit:
                 # the files of all, which reports any that fails authentication to `reject`.
                 store.scrub(newest_first)
 
+    def add_base(self, location: Location, base: Base) -> None:
+        """Take a base of a history that is whole again, if its files are intact. Raise OSError."""
+        if any(each.content_hash == base.content_hash for each in self.bases):
+            return
+        store = SnapshotStore(location, on_rejected=lambda _: None)
+        is_intact = True
+        for partition, journal in base.journals.items():
+            for manifest in journal.snapshots:
+                name = f"{location}/{manifest.prefix}"
+                if self._download(store, manifest, name, partition, manifest.role):
+                    self._required.add(name)
+                else:
+                    is_intact = False
+        if is_intact:
+            self.bases.append(base)
+
     def _download(
         self, store: SnapshotStore, manifest: Manifest, name: str, partition: int, role: Role
-    ) -> None:
-        """Take a snapshot from a backup, unless its files are damaged."""
+    ) -> bool:
+        """Take a snapshot from a backup. Return False if its files are damaged."""
         if role == "reader":
             # A manifest lists the snapshot last. A reader's other files are not compared.
             snapshot_file_only = manifest.files[-1:]
             manifest = replace(manifest, files=snapshot_file_only)
         with TemporaryDirectory() as folder:  # open files outlive the folder
-            if store.download(manifest, Path(folder)):
-                self._add(name, Path(folder), partition, role)
+            if not store.download(manifest, Path(folder)):
+                return False
+            self._add(name, Path(folder), partition, role)
+        return True
 
     async def start(self, history: History, base: BaseState) -> None:
         """Begin the replay at a history's base, and authenticate its readers' files.
@@ -257,7 +281,9 @@ class SnapshotAudit:
                 with TemporaryDirectory() as root:
                     folder = Path(root) / "reader"
                     await history.fetch_base(partition, "reader", folder)
-                    self._add("the reader's snapshot of the base", folder, partition, "reader")
+                    name = f"the reader's snapshot of partition {partition} in the base"
+                    self._required.add(name)
+                    self._add(name, folder, partition, "reader")
             self._replayed[partition] = _Replayed(snapshot.machine, snapshot.runs)
             self._compare(partition, base.tips[partition])
 
@@ -291,8 +317,15 @@ class SnapshotAudit:
             self._report(frame.partition, frame.tip, f"a writer can't replay this frame: {error!r}")
             self._due.clear()  # ends the replay, whose state can't be trusted now
 
+    def end(self) -> None:
+        """Report the snapshots of bases that the replay has not met."""
+        for name in sorted(self._required):
+            detail = f"{name} can't be loaded, or is at a frame that the history lacks"
+            self.findings.append(Finding(None, None, _RULE, detail))
+
     def _compare(self, partition: int, tip: Tip) -> None:
         for stored in self._due.pop(tip.hash, ()):
+            self._required.discard(stored.name)
             self.compared += 1
             if difference := self._replayed[partition].difference(stored):
                 self._report(partition, tip, f"{stored.name} has {difference} than a replay gives")

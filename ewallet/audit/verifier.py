@@ -88,7 +88,8 @@ async def verify(
 
     Raise FatalError for a checkpoint that the history can neither prove nor disprove.
     """
-    if checkpoint is not None and (finding := _check_beginning(history, checkpoint)):
+    replayed_bases = snapshots.bases if snapshots else ()
+    if checkpoint and (finding := _check_beginning(history, checkpoint, replayed_bases)):
         return Verification([finding])
     try:
         base = await load_base(history)
@@ -109,13 +110,20 @@ async def verify(
     if checkpoint and checkpoint.base:
         result.is_base_committed = checkpoint.base.content_hash is not None
     if snapshots is not None and not result.findings:
+        snapshots.end()
         result.findings = snapshots.findings
         result.snapshots_compared = snapshots.compared
     return result
 
 
-def _check_beginning(history: History, checkpoint: Checkpoint) -> Finding | None:
-    """Return a finding if the history begins at a base that a checkpoint rules out."""
+def _check_beginning(
+    history: History, checkpoint: Checkpoint, replayed_bases: Iterable[Base]
+) -> Finding | None:
+    """Return a finding if the history begins at a base that a checkpoint rules out.
+
+    If the whole history has come back, the checkpoint's base must be among the `replayed_bases`,
+    whose snapshots are compared with the replay.
+    """
     base = history.base
     if base and is_before_base(checkpoint, base.slots, history.first_tips):
         raise FatalError(
@@ -124,14 +132,16 @@ def _check_beginning(history: History, checkpoint: Checkpoint) -> Finding | None
             " the backup was started afresh. Then verify a copy that has those events, or use a"
             " later checkpoint."
         )
+    if base:
+        return other_base_finding(checkpoint, base)
     named = checkpoint.base
-    if base is None and named is not None and named.content_hash is not None:
+    if named and named.content_hash and not any(map(named.matches, replayed_bases)):
         raise FatalError(
             "The checkpoint can be neither proved nor disproved: it begins at the base of"
-            f" {format_timestamp(named.at_ms)}, which this whole history lacks, so the two can't be"
-            " compared. Verify the wallet or the location that has that base."
+            f" {format_timestamp(named.at_ms)}, whose files this whole history lacks, so the two"
+            " can't be compared. Verify the wallet or the location that has that base."
         )
-    return other_base_finding(checkpoint, base) if base else None
+    return None
 
 
 def finding_of(damage: DamagedHistoryError) -> Finding:

@@ -190,6 +190,8 @@ class Archive(Struct, frozen=True):
                 previous = parts[index - 1]
                 before = self.part(owners[previous], previous)[-1]
                 expected = before.sequence + 1
+                if first < expected:  # it stood in for the previous part while that was lost
+                    continue
             owner = owners.get(expected) or self.owner_of(journal, expected)
             messages = self.part(owner, expected)
 

@@ -8,7 +8,10 @@ cut, and are never deleted. A sealed record lists them, and storing that record 
 timeline has records of its own, which a restore or a split hands over.
 
 A record is stored twice: beside the snapshots, where nothing is ever deleted, and below `recent/`,
-where release 2.1 looks for it. Either copy is enough. All calls block.
+where release 2.1 looks for it. Either copy is enough.
+
+If the lost parts come back, the base is *retired* by another sealed object, and the whole history
+counts again (`ewallet.backup.recovery`). All calls block.
 """
 
 from contextlib import suppress
@@ -23,7 +26,7 @@ from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from infra.backup.locations import Location
 from infra.backup.snapshot_store import Manifest, Role
-from infra.backup.timeline import BrokenSealError, recent, seal, unseal
+from infra.backup.timeline import BrokenSealError, recent, seal, timelines, unseal
 
 RECORD_BYTES_MAX: Final = 64 * 1_024 * 1_024
 """Bounds the memory for a record, which is read before it is authenticated."""
@@ -112,11 +115,30 @@ def journal_base(base: Base | None, partition: int) -> JournalBase:
 
 
 def read_base(location: Location, timeline: str, secret: str | None) -> Base | None:
-    """Return a timeline's newest authentic base, or None if it has none. Raise OSError.
+    """Return a timeline's newest authentic base, or None if it has none or has retired it.
 
-    Without a secret it is not authenticated.
+    Without a secret it is not authenticated. Raise OSError.
     """
-    return max(_records(location, timeline, secret), key=_length, default=None)
+    newest = max(_records(location, timeline, secret), key=_length, default=None)
+    if newest is None or is_retired(location, timeline, newest, secret):
+        return None
+    return newest
+
+
+def all_bases(location: Location) -> list[Base]:
+    """Return every base that any timeline has had, unauthenticated. Raise OSError."""
+    found = {*timelines(location), *location.folders(_TIMELINES)}
+    return [base for timeline in sorted(found) for base in _records(location, timeline, None)]
+
+
+def retire_base(location: Location, timeline: str, base: Base, secret: str) -> None:
+    """Record that the history before a base is whole again. Raise OSError."""
+    _store(location, _retired_prefix(timeline), base, secret)
+
+
+def is_retired(location: Location, timeline: str, base: Base, secret: str | None) -> bool:
+    """Return whether a base has been retired with this secret. Raise OSError."""
+    return base in _load(location, _retired_prefix(timeline), secret)
 
 
 def store_base(location: Location, timeline: str, base: Base, secret: str) -> None:
@@ -177,3 +199,7 @@ def _length(base: Base) -> int:
 
 def _record_prefixes(timeline: str) -> tuple[str, str]:
     return f"{recent(timeline)}/bases", f"{_TIMELINES}/{timeline}/records"
+
+
+def _retired_prefix(timeline: str) -> str:
+    return f"{_TIMELINES}/{timeline}/retired"

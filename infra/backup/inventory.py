@@ -76,6 +76,8 @@ class Inventory:
         self._stored = self._load(secret)
         self._entries: dict[str, _Entry] = {}
         """By name, the files that the last search for holes came across."""
+        self.has_unread = False
+        """Whether a search without `may_read` has passed a file that is new or has changed."""
 
     def holes(
         self, ends: Mapping[int, StoredEnd], base: Base | None, *, may_read: bool = True
@@ -190,6 +192,7 @@ class Inventory:
         if read is not None:
             self._entries[name] = read()
             return self._entries[name]
+        self.has_unread = True
         if entry is None or not entry.is_intact:  # a damaged file may have been replaced
             return None
         # An intact file has changed, perhaps only by being copied, so judge it by its size.

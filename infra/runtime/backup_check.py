@@ -5,7 +5,7 @@ from functools import partial
 from contracts.partitions import all_partitions
 from contracts.subjects import BASE_SUBJECT, journal_stream
 from infra.backup.archive import Archive, in_archive_thread
-from infra.backup.base import ADVICE, Base, find_base, read_base
+from infra.backup.base import ADVICE, Base, find_base, is_retired, read_base
 from infra.backup.inventory import Hole, Inventory, StoredEnd, describe_holes
 from infra.backup.locations import Folder, Location
 from infra.backup.succession import why_foreign
@@ -42,14 +42,21 @@ async def lasting_holes(
         return []
     timeline = timeline_of(ends[0].journal)
     base = await in_archive_thread(read_base, archive.location, timeline, secret)
-    if base is None:
-        # After a change of the secret, the backup service has yet to seal the base again. Until
-        # then, the digest in NATS vouches for the base.
-        digest = await broker.value(BASE_SUBJECT)
-        if digest is not None:
-            base = await in_archive_thread(find_base, archive.location, timeline, digest.data)
+    if base is None and (digest := await broker.value(BASE_SUBJECT)):
+        base = await in_archive_thread(_vouched_base, archive.location, timeline, digest.data)
     inventory = await in_archive_thread(Inventory, archive, timeline, secret)
     return await in_archive_thread(partial(inventory.holes, ends, base, may_read=may_read))
+
+
+def _vouched_base(location: Location, timeline: str, digest: bytes) -> Base | None:
+    """Return the base whose digest NATS has, unless it is retired.
+
+    After a change of the secret, it counts until the backup service has sealed it again.
+    """
+    base = find_base(location, timeline, digest)
+    if base is None or is_retired(location, timeline, base, secret=None):
+        return None
+    return base
 
 
 async def backup_fault(broker: Broker, archive: Archive, secret: str, partition_count: int) -> str:

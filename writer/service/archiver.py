@@ -36,6 +36,8 @@ _PAUSE_S: Final = 10.0
 
 _DAY_NS: Final = 86_400 * 10**9
 
+_BASE_MINUTES: Final = 60
+"""How often a scrub looks whether the base has been retired, so that older parts count again."""
 _MINUTE_S: Final = 60
 
 
@@ -134,6 +136,9 @@ class Archiver:
         A loss is reported until this process ends, or until a new base makes it harmless.
         """
         await self._forget_harmless_losses(partition)
+        has_base = self._first_parts.get(partition, 1) > 1
+        if has_base and minute % _BASE_MINUTES == 0:
+            await self._refresh_first_part(partition)
         while True:
             first_part = self._first_parts.get(partition, 1)
             try:

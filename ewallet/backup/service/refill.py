@@ -6,6 +6,7 @@ from contextlib import suppress
 from contracts.chain import genesis, tip_after
 from contracts.slot_map import SlotMap
 from contracts.subjects import BASE_SUBJECT, journal_stream
+from ewallet.backup.recovery import retire_if_recovered
 from ewallet.backup.stored_cuts import Cut, JournalCut
 from infra.backup.archive import Archive, copy_past, in_archive_thread
 from infra.backup.base import Base, complete_records, journal_base, read_base, store_base
@@ -24,6 +25,8 @@ async def refill(broker: Broker, archive: Archive, cut: Cut, secret: str) -> lis
     """
     base = await _authentic_base(broker, archive, cut, secret)
     inventory = await in_archive_thread(Inventory, archive, cut.timeline, secret)
+    if base and await retire_if_recovered(archive.location, cut, secret, base, inventory):
+        base = None
     holes = await in_archive_thread(inventory.holes, cut.stored_ends, base)
     lost = [(each.partition, each.first, each.next_part) for each in holes if each.is_part]
     for partition, journal in cut.journals.items():

@@ -47,8 +47,10 @@ from ewallet.cli.operator.history import (
 from ewallet.cli.operator.report import TOTAL_FIELDS, report_of, report_text, total_rows
 from ewallet.cli.tables import render_documents
 from ewallet.nats.permissions import Role
+from infra.backup.base import Base, all_bases, read_base
 from infra.backup.locations import RECENT, Location, location_at
 from infra.backup.snapshot_store import in_snapshot_thread
+from infra.backup.timeline import timeline_of
 from infra.runtime.process import FatalError, raise_open_file_limit
 from infra.runtime.settings import ServerSettings, read_settings
 from infra.runtime.wall_clock import unix_ms
@@ -117,7 +119,7 @@ async def _verify(
 ) -> verifier.Verification:
     try:
         async with opened_history("verify", source) as history:
-            snapshots = await _stored_snapshots(history, source)
+            snapshots = await _stored_snapshots(history, source, committed)
             with shown_progress("verifying") as progress:
                 result = await verifier.verify(history, committed, progress, snapshots)
     except DamagedHistoryError as damage:
@@ -135,7 +137,9 @@ async def _verify(
     return result
 
 
-async def _stored_snapshots(history: History, source: Mapping[str, Any]) -> SnapshotAudit:
+async def _stored_snapshots(
+    history: History, source: Mapping[str, Any], committed: Checkpoint | None
+) -> SnapshotAudit:
     """Open the snapshots in the wallet's data folder, and those in its backup."""
     raise_open_file_limit(FILES_MAX * (history.partition_count + 1))
     snapshots = SnapshotAudit(await history.first_slots(), history.partition_count)
@@ -160,7 +164,23 @@ async def _stored_snapshots(history: History, source: Mapping[str, Any]) -> Snap
             f"warning: snapshots in {location} are not checked. Set EWALLET_BACKUP_SECRET_FILE.",
             err=True,
         )
+    if location and history.base is None:
+        timeline = timeline_of(journals[0])
+        for base in await in_snapshot_thread(_past_bases, location, timeline, secret, committed):
+            await in_snapshot_thread(snapshots.add_base, location, base)
     return snapshots
+
+
+def _past_bases(
+    location: Location, timeline: str, secret: str | None, committed: Checkpoint | None
+) -> list[Base]:
+    """Return the bases that a whole history must replay to. Blocks."""
+    bases: list[Base] = []
+    if committed and committed.base:
+        bases += filter(committed.base.matches, all_bases(location))
+    if unretired := read_base(location, timeline, secret):  # a process may still start from it
+        bases.append(unretired)
+    return bases
 
 
 # --- checkpoint ---

@@ -13,6 +13,7 @@ from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
 from contracts.timestamps import format_timestamp
 from ewallet.backup.base import describe_loss, take_base
+from ewallet.backup.recovery import is_recovered
 from ewallet.backup.service.cut_writer import CutWriter, check_may_store
 from ewallet.backup.service.refill import refill
 from ewallet.cli.operator.connection import connected, environment_of, marks_folder
@@ -20,11 +21,11 @@ from ewallet.cli.operator.history import is_running, shown_progress
 from ewallet.host.data_folder import PRIVATE_FOLDER, DataFolder, try_lock
 from ewallet.nats.permissions import Role
 from infra.backup.archive import Archive
-from infra.backup.base import Base
+from infra.backup.base import Base, retire_base
 from infra.backup.locations import Folder
 from infra.broker.port import Broker
 from infra.broker.slot_map import read_slot_map
-from infra.runtime.backup_check import holes_message
+from infra.runtime.backup_check import holes_message, wallet_base, wallet_timeline
 from infra.runtime.ownership import check_owner
 from infra.runtime.process import FatalError, raise_open_file_limit
 from infra.runtime.settings import ServerSettings, read_settings
@@ -40,6 +41,9 @@ async def start_afresh(servers: Mapping[str, Any], *, accepts_loss: bool) -> Non
     async with connected("base", servers) as broker:
         await _check_may_begin(broker, archive, secret)
         slots = await read_slot_map(broker)
+        present = await wallet_base(broker, location, secret)
+        if present and await is_recovered(broker, location, secret, present):
+            retire_base(location, await wallet_timeline(broker), present, secret)
         with shown_progress("reading the history") as progress:
             loss = await describe_loss(broker, archive, secret, slots, progress)
         if not loss:

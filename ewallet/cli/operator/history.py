@@ -16,7 +16,8 @@ from ewallet.backup.cut import CLOSE_TIMEOUT_S, WalletHistory
 from ewallet.backup.embedded import server_on
 from ewallet.backup.file import Backup
 from ewallet.backup.history import History, Progress, proven_ms
-from ewallet.backup.stored_cuts import base_of, choose_timeline, read_cut
+from ewallet.backup.recovery import is_recovered, needed_base
+from ewallet.backup.stored_cuts import choose_timeline, read_cut
 from ewallet.backup.stored_history import StoredHistory
 from ewallet.cli.operator.connection import connected, environment_of, marks_folder, nats_options
 from ewallet.cli.options import Function
@@ -91,7 +92,7 @@ async def opened_history(name: str, source: Mapping[str, Any]) -> AsyncIterator[
     """
     backup = source.get("backup")
     if backup is not None and is_location(backup):
-        yield _stored_history(location_at(backup), source.get("timeline"))
+        yield await _stored_history(location_at(backup), source.get("timeline"))
     elif source.get("timeline"):
         raise click.UsageError("--timeline needs a backup's location in --backup.")
     elif backup is not None:
@@ -113,7 +114,7 @@ def is_location(backup: Path | S3Path) -> bool:
     return bool(backup.folders())
 
 
-def _stored_history(location: Location, timeline: str | None) -> StoredHistory:
+async def _stored_history(location: Location, timeline: str | None) -> StoredHistory:
     secret = read_settings(ServerSettings, os.environ).backup_secret
     cut = read_cut(location, choose_timeline(location, timeline, secret), secret)
     if secret is None:
@@ -122,7 +123,7 @@ def _stored_history(location: Location, timeline: str | None) -> StoredHistory:
             " can write to it may have changed its history.",
             err=True,
         )
-    return StoredHistory(location, cut, base_of(location, cut, secret))
+    return StoredHistory(location, cut, await needed_base(location, cut, secret))
 
 
 @asynccontextmanager
@@ -138,6 +139,9 @@ async def opened_wallet(name: str, source: Mapping[str, Any]) -> AsyncIterator[W
         slots = await read_slot_map(broker)
         settings = read_settings(ServerSettings, environment_of(Role.WRITER, source))
         base, store = await base_and_store(broker, settings)
+        secret = settings.backup_secret
+        if base and store and await is_recovered(broker, store.location, secret, base):
+            base = None
         yield WalletHistory(
             broker,
             slots.partition_count,

@@ -21,6 +21,7 @@ from ewallet.backup.embedded import server_on
 from ewallet.backup.file_import import check_restorable, extract_base, import_base, import_file
 from ewallet.backup.history import History, proven_ms
 from ewallet.backup.origin import Origin
+from ewallet.backup.recovery import needed_base
 from ewallet.backup.restore import (
     check_stopped,
     check_vacant,
@@ -30,7 +31,7 @@ from ewallet.backup.restore import (
     timelines_to_supersede,
 )
 from ewallet.backup.restore_point import draft_base, hand_over_snapshots, origin_at
-from ewallet.backup.stored_cuts import Cut, base_of, choose_timeline, read_cut
+from ewallet.backup.stored_cuts import Cut, choose_timeline, read_cut
 from ewallet.backup.stored_history import StoredHistory
 from ewallet.cli.operator.connection import connected, nats_options, run_command
 from ewallet.cli.operator.history import (
@@ -196,7 +197,7 @@ async def _from_location(location: Location, timeline: str | None, request: _Req
         f" {format_timestamp(cut.taken_ms)}, --until accepts up to"
         f" {format_timestamp(cut.complete_ms)}"
     )
-    base = base_of(location, cut, request.secret)
+    base = await needed_base(location, cut, request.secret)
     history = StoredHistory(location, cut, base)
     history.check_covers(request.until_ms)
     source = Archive(location)

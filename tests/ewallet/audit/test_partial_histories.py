@@ -291,7 +291,7 @@ async def test_a_base_whose_writer_and_reader_disagree_is_found(tmp_path: Path) 
     grant_overdraft(history_folder(bases.scratch, 0, "writer"))
     partial = bases.history(await bases.at(len(market.written)))
     (finding,) = (await with_snapshots(partial, tmp_path)).findings
-    assert finding.detail.startswith("the reader's snapshot of the base has other accounts")
+    assert finding.detail.endswith("in the base has other accounts than a replay gives")
 
 
 @pytest.mark.parametrize("role", ["writer", "reader"])

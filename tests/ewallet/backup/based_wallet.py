@@ -12,12 +12,13 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
 from ewallet.backup.base import BaseDraft, take_base
 from ewallet.backup.cut import WalletHistory
+from ewallet.backup.recovery import is_recovered, needed_base
 from ewallet.backup.restore import continuing, hand_over_base
 from ewallet.backup.service.cut_writer import CutWriter, Limits
 from ewallet.backup.service.refill import refill
 from ewallet.backup.snapshots import wallet_messages
 from ewallet.backup.split import Split
-from ewallet.backup.stored_cuts import Cut, base_of, read_cut
+from ewallet.backup.stored_cuts import Cut, read_cut
 from ewallet.backup.stored_history import StoredHistory
 from infra.backup.archive import Archive
 from infra.backup.base import Base
@@ -116,6 +117,8 @@ async def wallet_history(world: Services) -> WalletHistory:
     location = archive_of(world).location
     broker = world.connect()
     base = await wallet_base(broker, location, SECRET)
+    if base and await is_recovered(broker, location, SECRET, base):
+        base = None
     count = world.slots.partition_count
     store = SnapshotStore(location)
     return WalletHistory(broker, count, close_timeout_s=None, base=base, store=store)
@@ -125,7 +128,7 @@ async def stored_history(world: Services) -> StoredHistory:
     """Return what commands read from its location, after a new cut."""
     location = archive_of(world).location
     cut = await back_up(world)
-    return StoredHistory(location, cut, base_of(location, cut, SECRET))
+    return StoredHistory(location, cut, await needed_base(location, cut, SECRET))
 
 
 async def history_from_base(
