@@ -4,7 +4,7 @@ The replay runs the writer's core. That finds a snapshot which the journal doesn
 the journal obeys the money rules is the question of `ewallet.audit.verifier`.
 
 A writer's snapshot is compared in full, with its idempotency records. Of a reader's, which moves no
-money, the balances and overdrafts are compared. If the history has a base, the replay starts from
+money, the balances and settings are compared. If the history has a base, the replay starts from
 its writers' snapshots.
 
 The replay does not keep the idempotency records. It keeps a checksum of them, which does not depend
@@ -22,7 +22,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 import numpy as np
-from msgspec import Struct, msgpack
+from msgspec import Struct
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
@@ -33,7 +33,7 @@ from contracts.slot_map import SlotMap
 from ewallet.audit.base import BaseState
 from ewallet.audit.findings import Finding
 from ewallet.backup.history import Frame, History
-from ewallet.backup.snapshots import roles_of
+from ewallet.backup.snapshots import accounts_digest, roles_of
 from infra.backup.base import Base, journal_base
 from infra.backup.locations import Location
 from infra.backup.snapshot_store import Manifest, Role, SnapshotStore
@@ -70,7 +70,7 @@ class _Stored(Struct, frozen=True):
     role: Role
     tip: Tip
     digest: bytes
-    """Of a writer's whole state, or of a reader's balances and overdrafts."""
+    """Of a writer's whole state, or of a reader's balances and settings."""
     runs: Sequence[Run] = ()
     """A writer's idempotency records."""
 
@@ -159,7 +159,7 @@ class _Replayed:
         if stored.tip != self._machine.tip:
             return "another position"
         if stored.role == "reader":
-            digest = _balances_digest(self._machine.partition.accounts)
+            digest = accounts_digest(self._machine.partition.accounts)
             return "" if stored.digest == digest else "other accounts"
         if stored.digest != _state_digest(self._machine):
             return "another state"
@@ -301,7 +301,7 @@ class SnapshotAudit:
                 state = state_in(read_chunks(folder))
                 accounts = Accounts(checks_limits=False)
                 accounts.load_state(iter(state.accounts))
-                stored = _Stored(name, role, state.cursor.tip, _balances_digest(accounts))
+                stored = _Stored(name, role, state.cursor.tip, accounts_digest(accounts))
             self._due[stored.tip.hash].append(stored)
 
     def add_frame(self, frame: Frame) -> None:
@@ -351,17 +351,6 @@ def _digest(chunks: Iterable[bytes]) -> bytes:
 def _state_digest(machine: Machine) -> bytes:
     """Return a digest of a writer's state that ignores where its stream has stored the frames."""
     return _digest(dump_state(machine, stream_sequence=0))
-
-
-def _balances_digest(accounts: Accounts) -> bytes:
-    return _digest(
-        [
-            msgpack.encode(accounts.account_ids),
-            bytes(accounts.posted_minor),
-            bytes(accounts.held_minor),
-            bytes(accounts.current_overdraft_minor),
-        ]
-    )
 
 
 # --- the checksum of idempotency records ---

@@ -6,6 +6,9 @@
 
 `ewallet backup base` takes the first source, and `restore --allow-holes` the second. Every step
 only adds objects, and nothing counts before the record. So a command may be killed at any point.
+
+Anyone with the readers' password can offer a snapshot. So a running reader's counts only if it has
+the same accounts as the writer's at the cut. Its statements can't be compared with anything.
 """
 
 import asyncio
@@ -14,11 +17,14 @@ import secrets
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from pathlib import Path
-from typing import Final
+from tempfile import TemporaryDirectory
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from contracts.chain import tip_after
 from contracts.messages.frames import FrameDecodeError, decode_events
-from contracts.partitions import all_partitions, partition_title
+from contracts.partitions import COORDINATOR, all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import BASE_SUBJECT, journal_stream
 from ewallet.backup.cut import WalletHistory
@@ -29,6 +35,7 @@ from ewallet.backup.snapshots import (
     links_between,
     roles_of,
     snapshot_cursor,
+    stored_accounts_digest,
     wallet_messages,
 )
 from infra.backup.archive import Archive, in_archive_thread
@@ -39,8 +46,8 @@ from infra.backup.snapshot_store import Role, SnapshotStore, in_snapshot_thread
 from infra.broker.port import Broker, FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, Link
 from infra.runtime.backup_check import lasting_holes, wallet_base, wallet_timeline
-from infra.runtime.local_snapshots import collect_positions, download
-from infra.runtime.process import FatalError
+from infra.runtime.local_snapshots import SnapshotPosition, collect_positions, download
+from infra.runtime.process import FatalError, collect_garbage
 from infra.storage.partition_store import history_folder
 from reader.core.lineage import Cursor
 
@@ -49,6 +56,16 @@ _log = logging.getLogger(__name__)
 _ROUNDS_MAX: Final = 120
 """A round takes a second. A snapshot of ten million accounts takes less than a minute."""
 _SILENT_ROUNDS_MAX: Final = 10
+
+
+class _Offer(NamedTuple):
+    """The snapshot that a running process has of a partition."""
+
+    partition: int
+    role: Role
+    position: SnapshotPosition
+    wanted: int
+    """The stream sequence that it must reach."""
 
 
 class BaseDraft:
@@ -83,6 +100,15 @@ class BaseDraft:
                 )
         self.ends = dict(ends)
 
+    async def has_same_accounts(self, partition: int) -> bool:
+        """Return whether a partition's reader agrees with its writer. They must be at one frame."""
+        digests = set()
+        for role in roles_of(partition):
+            place = self.folder(partition, role), role, partition, self.slots
+            digests.add(await asyncio.to_thread(stored_accounts_digest, *place))
+            collect_garbage()
+        return len(digests) == 1
+
     async def upload(self, location: Location, base_id: str = "") -> Base:
         """Store the files, read them back, and return the base, which is not recorded yet.
 
@@ -112,12 +138,18 @@ async def record_base(broker: Broker, archive: Archive, base: Base, secret: str)
     await in_archive_thread(store_base, archive.location, timeline, base, secret)
 
 
-async def describe_loss(
-    broker: Broker, archive: Archive, secret: str, slots: SlotMap, progress: Progress = no_progress
+async def describe_loss(  # noqa: PLR0917
+    broker: Broker,
+    archive: Archive,
+    secret: str,
+    slots: SlotMap,
+    scratch: Path,
+    progress: Progress = no_progress,
 ) -> str:
     """Return a phrase for what neither a wallet's backup nor NATS has intact, or "" if nothing.
 
-    This reads the whole history. Raise FatalError, BrokerError or OSError if it can't.
+    A base whose reader contradicts its writer counts as lost. This reads the whole history, and
+    leaves the folder `scratch` empty. Raise FatalError, BrokerError or OSError if it can't.
     """
     count = slots.partition_count
     if holes := await lasting_holes(broker, archive, secret, count, may_read=True):
@@ -126,11 +158,9 @@ async def describe_loss(
     if all(each.first <= 1 for each in extents):
         return ""
     base = await wallet_base(broker, archive.location, secret)
-    damaged: list[str] = []
-    store = SnapshotStore(archive.location, on_rejected=damaged.append)
-    await in_snapshot_thread(store.scrub, base.snapshots if base else ())
-    if damaged:
-        return damaged[0]
+    store = SnapshotStore(archive.location)
+    if base and (fault := await _fault_in(base, archive.location, scratch)):
+        return fault
     history = WalletHistory(broker, count, close_timeout_s=None, base=base, store=store)
     try:
         async for _ in history.frames(progress=progress):
@@ -142,6 +172,25 @@ async def describe_loss(
     return ""
 
 
+async def _fault_in(base: Base, location: Location, scratch: Path) -> str:
+    """Return a phrase for a damaged file of a base, or a reader that contradicts its writer."""
+    damaged: list[str] = []
+    store = SnapshotStore(location, on_rejected=damaged.append)
+    await in_snapshot_thread(store.scrub, base.snapshots)
+    if damaged:
+        return damaged[0]
+    for partition in sorted(base.tips.keys() - {COORDINATOR}):
+        with TemporaryDirectory(dir=scratch) as root:
+            draft = BaseDraft(Path(root), base.slots)
+            for manifest in base.journals[partition].snapshots:
+                snapshot_file_only = replace(manifest, files=manifest.files[-1:])
+                folder = draft.folder(partition, manifest.role)
+                await in_snapshot_thread(store.download, snapshot_file_only, folder)
+            if not await draft.has_same_accounts(partition):
+                return f"in its base, the reader and the writer of partition {partition} disagree"
+    return ""
+
+
 async def take_base(
     broker: Broker, archive: Archive, secret: str, slots: SlotMap, scratch: Path
 ) -> Base:
@@ -150,9 +199,17 @@ async def take_base(
     `scratch` is an empty folder. Raise FatalError, BrokerError, CorruptFileError or OSError.
     """
     draft = BaseDraft(scratch, slots)
+    partitions = all_partitions(slots.partition_count)
+    offers = {
+        (partition, role): await _newest_offer(broker, partition, role)
+        for partition in partitions
+        for role in roles_of(partition)
+    }
     starts = {}
-    for partition in all_partitions(slots.partition_count):
-        cursors = [await _download(broker, draft, partition, role) for role in roles_of(partition)]
+    for partition in partitions:
+        cursors = [
+            await _download(broker, draft, offers[partition, role]) for role in roles_of(partition)
+        ]
         oldest = min(cursors, key=lambda each: each.stream_sequence)
         starts[partition] = await _link_at(broker, partition, oldest)
         journal = (await broker.extent(journal_stream(partition))).archived_as
@@ -162,13 +219,16 @@ async def take_base(
         pass
     ends = {each: Cursor(link.tip, link.message.sequence) for each, link in history.last.items()}
     await draft.advance(ends, lambda partition: wallet_messages(broker, partition))
+    for partition in range(slots.partition_count):
+        if not await draft.has_same_accounts(partition):
+            raise _impostor_error(offers[partition, "reader"])
     base = await draft.upload(archive.location)
     await record_base(broker, archive, base, secret)
     return base
 
 
-async def _download(broker: Broker, draft: BaseDraft, partition: int, role: Role) -> Cursor:
-    """Fetch a snapshot whose later frames are all in NATS, and return its position."""
+async def _newest_offer(broker: Broker, partition: int, role: Role) -> _Offer:
+    """Wait until a running process has a snapshot whose later frames are all in NATS."""
     title = partition_title(partition)
     for rounds in range(_ROUNDS_MAX):
         wanted = max((await broker.extent(journal_stream(partition))).first, 1)
@@ -179,17 +239,31 @@ async def _download(broker: Broker, draft: BaseDraft, partition: int, role: Role
                 " wait until `ewallet status` shows it as ready, and run the command again."
             )
         usable = [each for each in positions if each.stream_sequence >= wanted]
-        if not usable:
-            continue
-        folder = draft.folder(partition, role)
-        newest = max(usable, key=lambda each: each.stream_sequence)
-        await download(broker, role, partition, newest, folder)
-        cursor = await asyncio.to_thread(snapshot_cursor, folder, role, partition, draft.slots)
-        if cursor.stream_sequence < wanted:
-            raise FatalError(f"{title}: the snapshot of {newest.process} is damaged. Read its log.")
-        _log.info("%s: copied the snapshot of %s", title, newest.process)
-        return cursor
+        if usable:
+            newest = max(usable, key=lambda each: each.stream_sequence)
+            return _Offer(partition, role, newest, wanted)
     raise FatalError(f"{title}: no {role} has written a snapshot. Read their logs.")
+
+
+async def _download(broker: Broker, draft: BaseDraft, offer: _Offer) -> Cursor:
+    """Fetch and check the present snapshot of the process that made an offer. Return its place."""
+    partition, role, position, wanted = offer
+    folder = draft.folder(partition, role)
+    await download(broker, role, partition, position, folder)
+    cursor = await asyncio.to_thread(snapshot_cursor, folder, role, partition, draft.slots)
+    title = partition_title(partition)
+    if cursor.stream_sequence < wanted:
+        raise FatalError(f"{title}: the snapshot of {position.process} is damaged. Read its log.")
+    _log.info("%s: copied the snapshot of %s", title, position.process)
+    return cursor
+
+
+def _impostor_error(offer: _Offer) -> FatalError:
+    return FatalError(
+        f"{partition_title(offer.partition)}: the snapshot of {offer.position.process} has other"
+        " accounts than the writer's, so no base was made. If that reader is yours, stop it. If"
+        " not, the readers' password was stolen: replace it. Then run the command again."
+    )
 
 
 async def _link_at(broker: Broker, partition: int, cursor: Cursor) -> Link:

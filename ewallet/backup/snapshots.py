@@ -12,9 +12,13 @@ import logging
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
 from functools import partial
+from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
+from msgspec import msgpack
+
+from contracts.accounts import Accounts
 from contracts.chain import Tip
 from contracts.messages.frames import frame_hash
 from contracts.partitions import COORDINATOR, partition_title
@@ -28,7 +32,7 @@ from infra.broker.port import Broker, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier, Link
 from infra.runtime.process import collect_garbage
 from infra.storage.checked_file import CorruptFileError
-from infra.storage.partition_store import PartitionStore, history_folder
+from infra.storage.partition_store import PartitionStore, history_folder, read_chunks
 from infra.storage.snapshotter import events_between_snapshots, restored
 from reader.core import snapshot as reader_snapshot
 from reader.core.lineage import Cursor
@@ -184,6 +188,39 @@ async def advance_snapshot(  # noqa: PLR0917
 def snapshot_cursor(folder: Path, role: Role, partition: int, slots: SlotMap) -> Cursor:
     """Load a history folder, and return its position: the start if it is unusable. Blocks."""
     return _CORES[role](folder, partition, slots).cursor
+
+
+def accounts_digest(accounts: Accounts) -> bytes:
+    """Return a hash of the balances and settings, on which writers and readers must agree."""
+    digest = sha256()
+    for column in (
+        accounts.account_ids,
+        accounts.currencies,
+        bytes(accounts.currency_numbers),
+        bytes(accounts.posted_minor),
+        bytes(accounts.held_minor),
+        bytes(accounts.current_overdraft_minor),
+        bytes(accounts.statuses),
+        [accounts.current_owner(number) for number in range(len(accounts))],
+        sorted(accounts.current_limits.items()),
+        sorted((each, str(sent)) for each, sent in accounts.in_transit_minor.items() if sent),
+    ):
+        digest.update(msgpack.encode(column))
+    return digest.digest()
+
+
+def stored_accounts_digest(folder: Path, role: Role, partition: int, slots: SlotMap) -> bytes:
+    """Return the `accounts_digest` of a snapshot. It needs no other file of the folder. Blocks.
+
+    Raise CorruptFileError, msgspec.DecodeError or OSError.
+    """
+    if role == "writer":
+        machine = Machine(partition, slots)
+        writer_snapshot.load_state(machine, read_chunks(folder))
+        return accounts_digest(machine.partition.accounts)
+    accounts = Accounts(checks_limits=False)
+    accounts.load_state(iter(reader_snapshot.state_in(read_chunks(folder)).accounts))
+    return accounts_digest(accounts)
 
 
 async def _advance(

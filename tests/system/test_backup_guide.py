@@ -102,6 +102,16 @@ def await_cut(location: Path) -> None:
     until(newest_ms, lambda taken_ms: taken_ms > now_ms)
 
 
+def check_bases(shell: Shell, location: Path, beside: dict[str, str]) -> None:
+    """Give a running wallet, whose location is empty, a base. Then replace that."""
+    unasked = run("backup", "base", **beside)
+    assert (unasked.returncode, "add --accept-loss" in unasked.stderr) == (os.EX_CONFIG, True)
+    assert not list(location.iterdir())
+    assert "history now begins at" in shell.run("base --accept-loss", **beside).stdout
+    assert "needs no new base" in shell.run("base --accept-loss", **beside).stdout
+    assert "history now begins at" in shell.run("base --replace", **beside).stdout
+
+
 @pytest.mark.nightly
 def test_a_wallet_outlives_its_old_data_folder_and_the_loss_of_its_backup(
     stacks: list[Stack], tmp_path: Path
@@ -134,11 +144,7 @@ def test_a_wallet_outlives_its_old_data_folder_and_the_loss_of_its_backup(
     assert "NOT BACKED UP" in restored.configure(EWALLET_BACKUP=str(location)).start().output
     assert pay(restored, "third") == "3.00"
     beside = {"EWALLET_DATA_DIR": str(restored.data)}
-    unasked = run("backup", "base", **beside)
-    assert (unasked.returncode, "add --accept-loss" in unasked.stderr) == (os.EX_CONFIG, True)
-    assert not list(location.iterdir())
-    assert "history now begins at" in shell.run("backup base", **beside).stdout
-    assert "needs no new base" in shell.run("backup base", **beside).stdout
+    check_bases(shell, location, beside)
     assert "holes       none" in shell.run("backup status", **beside).stdout
     assert shell.run("backup export", **beside).returncode == 0
 

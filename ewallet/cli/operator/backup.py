@@ -110,8 +110,14 @@ async def _until_restarted(nats_url: str, servers: Mapping[str, Any]) -> None:
     is_flag=True,
     help="Give up the history before now. Without this, the command only says what is lost.",
 )
+@click.option(
+    "--replace",
+    "replaces",
+    is_flag=True,
+    help="Treat the present base as lost, because you know that it is wrong.",
+)
 @nats_options
-def base(*, accepts_loss: bool, **servers: Any) -> None:
+def base(*, accepts_loss: bool, replaces: bool, **servers: Any) -> None:
     """Start the backup afresh from a running wallet's state, after old files were lost.
 
     Balances, statements and idempotency keys stay as they are. The command deletes nothing, and if
@@ -120,7 +126,8 @@ def base(*, accepts_loss: bool, **servers: Any) -> None:
     from ewallet.cli.operator.backup_base import start_afresh  # noqa: PLC0415  # slow
 
     show_copying()
-    run_command(start_afresh(servers, accepts_loss=accepts_loss), "Run the command again.")
+    starting = start_afresh(servers, accepts_loss=accepts_loss, replaces=replaces)
+    run_command(starting, "Run the command again.")
 
 
 @backup.command()

@@ -2,7 +2,7 @@
 
 import shutil
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -33,24 +33,32 @@ from infra.storage.checked_file import make_folder
 from infra.storage.partition_store import FILES_MAX
 
 
-async def start_afresh(servers: Mapping[str, Any], *, accepts_loss: bool) -> None:
-    """Leave the wallet with a backup that can be restored. Raise FatalError or BrokerError."""
+async def start_afresh(servers: Mapping[str, Any], *, accepts_loss: bool, replaces: bool) -> None:
+    """Leave the wallet with a backup that can be restored. Raise FatalError or BrokerError.
+
+    With `replaces`, its present base counts as lost.
+    """
     archive, secret = _own_backup(servers)
     location = archive.location
     raise_open_file_limit(FILES_MAX)
-    async with connected("base", servers) as broker:
+    async with AsyncExitStack() as stack:
+        broker = await stack.enter_async_context(connected("base", servers))
         await _check_may_begin(broker, archive, secret)
+        scratch = stack.enter_context(_scratch_folder(marks_folder(servers)))
         slots = await read_slot_map(broker)
         present = await wallet_base(broker, location, secret)
         if present and await is_recovered(broker, location, secret, present):
             retire_base(location, await wallet_timeline(broker), present, secret)
-        with shown_progress("reading the history") as progress:
-            loss = await describe_loss(broker, archive, secret, slots, progress)
+            present = None
+        if present and replaces:
+            loss = "--replace says that its base is wrong"
+        else:
+            with shown_progress("reading the history") as progress:
+                loss = await describe_loss(broker, archive, secret, slots, scratch, progress)
         if not loss:
             click.echo(f"Nothing more is lost from {location}, so it needs no new base.")
         elif accepts_loss:
-            with _scratch_folder(marks_folder(servers)) as scratch:
-                _print_base(await take_base(broker, archive, secret, slots, scratch))
+            _print_base(await take_base(broker, archive, secret, slots, scratch))
         else:
             raise FatalError(
                 f"The backup in {location} can't be restored: {loss}. Nothing was changed. First"

@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -10,7 +11,7 @@ from contracts.messages.commands import OpenAccount
 from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
-from ewallet.backup.base import BaseDraft, take_base
+from ewallet.backup.base import BaseDraft, describe_loss, record_base, take_base
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.recovery import is_recovered, needed_base
 from ewallet.backup.restore import continuing, hand_over_base
@@ -24,7 +25,7 @@ from infra.backup.archive import Archive
 from infra.backup.base import Base
 from infra.backup.inventory import Hole
 from infra.backup.locations import Folder
-from infra.backup.snapshot_store import SnapshotStore
+from infra.backup.snapshot_store import Role, SnapshotStore
 from infra.broker.port import Broker
 from infra.broker.slot_map import ensure_slot_map
 from infra.runtime.backup_check import wallet_base, wallet_timeline
@@ -32,6 +33,7 @@ from proxy.gateway.gateway import Gateway
 from reader.core.lineage import Cursor
 from tests.ewallet.backup.backup_world import Frames
 from tests.ewallet.backup.growing_wallet import SECRET
+from tests.ewallet.backup.snapshot_world import move_money
 from tests.ewallet.backup.split_world import IDS, archive_in, empty_world, split_origin
 from tests.proxy.world import Services, submit
 
@@ -110,6 +112,29 @@ async def new_base(world: Services) -> Base:
     base = await take_base(world.connect(), archive_of(world), SECRET, world.slots, scratch)
     assert await holes_of(world) == []
     return base
+
+
+async def loss_of(world: Services) -> str:
+    """Return what `ewallet backup base` says is lost."""
+    scratch = folder_of(world).parent
+    return await describe_loss(world.connect(), archive_of(world), SECRET, world.slots, scratch)
+
+
+async def forge_base(world: Services, base: Base, roles: Sequence[Role]) -> None:
+    """Replace a base by one in which 900 have moved, as an operator with the secret could."""
+    archive = archive_of(world)
+    store = SnapshotStore(archive.location)
+    draft = BaseDraft(folder_of(world).with_name("forged"), base.slots)
+    for partition, journal in base.journals.items():
+        for manifest in journal.snapshots:
+            store.download(manifest, draft.folder(partition, manifest.role))
+            draft.add(partition, manifest.journal, journal.first_part)
+            draft.ends[partition] = Cursor(manifest.tip, manifest.stream_sequence)
+    for role in roles:
+        move_money(draft.folder(0, role), role, {IDS[0]: -900, IDS[1]: 900})
+    shutil.rmtree(folder_of(world) / "recent/1/bases")
+    shutil.rmtree(folder_of(world) / "bases")
+    await record_base(world.connect(), archive, await draft.upload(archive.location), SECRET)
 
 
 async def wallet_history(world: Services) -> WalletHistory:

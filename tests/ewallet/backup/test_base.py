@@ -16,7 +16,7 @@ from msgspec import structs
 from contracts.messages.commands import Transfer
 from contracts.messages.queries import AccountsQuery
 from contracts.slot_map import SlotMap
-from ewallet.backup.base import describe_loss, take_base
+from ewallet.backup.base import take_base
 from ewallet.backup.origin import Origin
 from ewallet.backup.restore import continuing, hand_over_base
 from ewallet.backup.restore_point import draft_base, origin_at
@@ -31,6 +31,7 @@ from infra.backup.snapshot_store import SnapshotStore
 from infra.backup.timeline import seal
 from infra.runtime.backup_check import backup_fault
 from infra.runtime.process import FatalError
+from infra.storage.partition_store import history_folder
 from proxy.gateway.gateway import Gateway
 from tests.ewallet.backup.archived_wallet import files_in
 from tests.ewallet.backup.backup_world import frames_of
@@ -42,8 +43,10 @@ from tests.ewallet.backup.based_wallet import (
     backed_up_world,
     firsts_in_nats,
     folder_of,
+    forge_base,
     holes_of,
     lose_backup,
+    loss_of,
     new_base,
     open_accounts,
     split_with_base,
@@ -52,6 +55,7 @@ from tests.ewallet.backup.based_wallet import (
     wallet_history,
 )
 from tests.ewallet.backup.growing_wallet import SECRET
+from tests.ewallet.backup.snapshot_world import move_money
 from tests.ewallet.backup.split_world import IDS, archive_in, empty_world, started, trade
 from tests.proxy.world import Services, submit
 
@@ -86,10 +90,6 @@ async def check_serves(world: Services, paid: list[Transfer], expected: dict[str
 def parts_of(world: Services) -> list[Path]:
     parts = (folder_of(world) / "EVT_0-1").glob("[0-9]*")
     return sorted(parts, key=lambda path: int(path.name))
-
-
-async def loss_of(world: Services) -> str:
-    return await describe_loss(world.connect(), archive_of(world), SECRET, world.slots)
 
 
 async def continued(world: Services, origin: Origin, base: Base | None, name: str) -> Services:
@@ -294,6 +294,37 @@ async def test_a_base_whose_own_file_is_lost_is_replaced(world: Services) -> Non
         (folder_of(world) / name).unlink()
         assert [each.name for each in await holes_of(world)] == [name]
         await new_base(world)
+        expected = await balances(gateway)
+    await check_serves(await restored(world), paid, expected)
+
+
+async def test_a_base_rejects_a_reader_whose_balances_are_not_the_writers(world: Services) -> None:
+    data_dir = world.settings.data_dir
+    impostors = data_dir.with_name("impostor")
+    async with world.gateway() as gateway, world.writer():
+        async with world.reader():
+            paid = await fill(world, gateway)
+            expected = await balances(gateway)
+        shutil.copytree(data_dir, impostors)
+        move_money(history_folder(impostors, 0, "reader"), "reader", {IDS[0]: 1_000_000})
+        lose_backup(world)
+        async with world.reader(impostors):
+            with pytest.raises(FatalError, match="has other accounts than the writer's"):
+                await new_base(world)
+        assert not (folder_of(world) / "bases").exists()
+        async with world.reader():
+            await new_base(world)
+    await check_serves(await restored(world), paid, expected)
+
+
+async def test_a_base_whose_reader_contradicts_its_writer_is_replaced(world: Services) -> None:
+    async with started(world) as gateway:
+        paid = await fill(world, gateway)
+        lose_backup(world)
+        await forge_base(world, await new_base(world), ["reader"])
+        assert "the reader and the writer of partition 0 disagree" in await loss_of(world)
+        await new_base(world)
+        assert not await loss_of(world)
         expected = await balances(gateway)
     await check_serves(await restored(world), paid, expected)
 

@@ -3,7 +3,6 @@
 import json
 import os
 import shutil
-from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -12,14 +11,11 @@ import pytest
 from click.testing import CliRunner, Result
 from msgspec.structs import replace
 
-from ewallet.backup.base import BaseDraft, record_base
 from ewallet.cli.main import main
 from infra.backup.base import Base, read_base
-from infra.backup.snapshot_store import Role, SnapshotStore
 from infra.broker.port import StoredMessage
 from infra.runtime.backup_check import backup_fault
 from proxy.gateway.gateway import Gateway
-from reader.core.lineage import Cursor
 from tests.ewallet.backup.backup_world import frames_of, history
 from tests.ewallet.backup.based_wallet import (
     archive_of,
@@ -27,6 +23,7 @@ from tests.ewallet.backup.based_wallet import (
     back_up_and_truncate,
     backed_up_world,
     folder_of,
+    forge_base,
     holes_of,
     new_base,
     open_accounts,
@@ -35,8 +32,7 @@ from tests.ewallet.backup.based_wallet import (
     wallet_history,
 )
 from tests.ewallet.backup.growing_wallet import SECRET
-from tests.ewallet.backup.snapshot_world import move_money
-from tests.ewallet.backup.split_world import IDS, archive_in, started, trade
+from tests.ewallet.backup.split_world import archive_in, started, trade
 from tests.proxy.world import Services
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
@@ -90,24 +86,6 @@ def take_checkpoint(world: Services) -> Path:
 
 def recorded_base(world: Services, secret: str = SECRET) -> Base | None:
     return read_base(archive_of(world).location, "1", secret)
-
-
-async def forge(world: Services, base: Base, roles: Sequence[Role]) -> None:
-    """Replace a base by one in which 900 have moved, as an operator with the secret could."""
-    archive = archive_of(world)
-    draft = BaseDraft(folder_of(world).with_name("forged"), base.slots)
-    for partition, journal in base.journals.items():
-        for manifest in journal.snapshots:
-            SnapshotStore(archive.location).download(
-                manifest, draft.folder(partition, manifest.role)
-            )
-            draft.add(partition, manifest.journal, journal.first_part)
-            draft.ends[partition] = Cursor(manifest.tip, manifest.stream_sequence)
-    for role in roles:
-        move_money(draft.folder(0, role), role, {IDS[0]: -900, IDS[1]: 900})
-    shutil.rmtree(folder_of(world) / "recent/1/bases")
-    shutil.rmtree(folder_of(world) / "bases")
-    await record_base(world.connect(), archive, await draft.upload(archive.location), SECRET)
 
 
 @pytest.mark.parametrize("index", [0, 1, -1], ids=["first", "second", "last truncated"])
@@ -192,7 +170,7 @@ async def test_recovered_history_exposes_a_forged_base(world: Services) -> None:
     async with started(world) as gateway:
         part = (await fill(world, gateway))[1]
         mislay(part)
-        await forge(world, await new_base(world), ["writer", "reader"])
+        await forge_base(world, await new_base(world), ["writer", "reader"])
     checkpoint = take_checkpoint(world)
     assert report(world, "--checkpoint", checkpoint)["verified"]
 
