@@ -14,8 +14,10 @@ the same accounts as the writer's at the cut. Its statements can't be compared w
 import asyncio
 import logging
 import secrets
+import shutil
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
@@ -41,12 +43,17 @@ from ewallet.backup.snapshots import (
 from infra.backup.archive import Archive, in_archive_thread
 from infra.backup.base import Base, JournalBase, store_base
 from infra.backup.inventory import describe_holes
-from infra.backup.locations import Location
+from infra.backup.locations import Folder, Location
 from infra.backup.snapshot_store import Role, SnapshotStore, in_snapshot_thread
 from infra.broker.port import Broker, FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, Link
 from infra.runtime.backup_check import lasting_holes, wallet_base, wallet_timeline
-from infra.runtime.local_snapshots import SnapshotPosition, collect_positions, download
+from infra.runtime.local_snapshots import (
+    SnapshotPosition,
+    collect_positions,
+    download,
+    snapshot_bytes,
+)
 from infra.runtime.process import FatalError, collect_garbage
 from infra.storage.partition_store import history_folder
 from reader.core.lineage import Cursor
@@ -56,6 +63,10 @@ _log = logging.getLogger(__name__)
 _ROUNDS_MAX: Final = 120
 """A round takes a second. A snapshot of ten million accounts takes less than a minute."""
 _SILENT_ROUNDS_MAX: Final = 10
+_SCRATCH_REMEDY: Final = (
+    "Free up space there. In a cluster, you can also run the command beside the backup service,"
+    " whose disk is usually larger, or name a folder on another disk with --data-dir."
+)
 
 
 class _Offer(NamedTuple):
@@ -66,6 +77,7 @@ class _Offer(NamedTuple):
     position: SnapshotPosition
     wanted: int
     """The stream sequence that it must reach."""
+    size_bytes: int
 
 
 class BaseDraft:
@@ -205,6 +217,8 @@ async def take_base(
         for partition in partitions
         for role in roles_of(partition)
     }
+    size_bytes = sum(each.size_bytes for each in offers.values())
+    _check_room(size_bytes, scratch, archive.location)
     starts = {}
     for partition in partitions:
         cursors = [
@@ -241,21 +255,42 @@ async def _newest_offer(broker: Broker, partition: int, role: Role) -> _Offer:
         usable = [each for each in positions if each.stream_sequence >= wanted]
         if usable:
             newest = max(usable, key=lambda each: each.stream_sequence)
-            return _Offer(partition, role, newest, wanted)
+            size_bytes = await snapshot_bytes(broker, role, partition, newest)
+            return _Offer(partition, role, newest, wanted, size_bytes)
     raise FatalError(f"{title}: no {role} has written a snapshot. Read their logs.")
 
 
 async def _download(broker: Broker, draft: BaseDraft, offer: _Offer) -> Cursor:
     """Fetch and check the present snapshot of the process that made an offer. Return its place."""
-    partition, role, position, wanted = offer
+    partition, role, position, wanted, _ = offer
     folder = draft.folder(partition, role)
-    await download(broker, role, partition, position, folder)
+    # The snapshot may have grown since the offer, and its process may have lied.
+    await download(broker, role, partition, position, folder, partial(_check_room, scratch=folder))
     cursor = await asyncio.to_thread(snapshot_cursor, folder, role, partition, draft.slots)
     title = partition_title(partition)
     if cursor.stream_sequence < wanted:
         raise FatalError(f"{title}: the snapshot of {position.process} is damaged. Read its log.")
     _log.info("%s: copied the snapshot of %s", title, position.process)
     return cursor
+
+
+def _check_room(size_bytes: int, scratch: Path, location: Location | None = None) -> None:
+    """Raise FatalError unless snapshots fit into the scratch folder, and then into a location."""
+    # The replay adds files, and the process that owns this disk must still be able to write.
+    needed_bytes = {scratch: 2 * size_bytes}
+    if isinstance(location, Folder):
+        is_same_disk = location.path.stat().st_dev == scratch.stat().st_dev
+        needed_bytes[location.path] = size_bytes
+        if is_same_disk:
+            needed_bytes[scratch] += size_bytes
+    for folder, needed in needed_bytes.items():
+        free = shutil.disk_usage(folder).free
+        if free < needed:
+            remedy = _SCRATCH_REMEDY if folder == scratch else "Free up space there."
+            raise FatalError(
+                f"The base needs {needed / 1e6:,.0f} MB in {folder}, and only {free / 1e6:,.0f} MB"
+                f" is free, so no base was made. {remedy}"
+            )
 
 
 def _impostor_error(offer: _Offer) -> FatalError:

@@ -14,10 +14,10 @@ import secrets
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO, Final, Protocol, TypeVar
+from typing import Annotated, BinaryIO, Final, Protocol, TypeVar
 
 import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from contracts.subjects import AUDIT_INBOX, is_response_subject, response_subject, snapshot_subject
 from infra.backup.snapshot_store import Role
@@ -34,6 +34,9 @@ _OPEN_S_MAX: Final = 60.0
 """Open files that nobody has read for this long are closed, which frees those that were deleted."""
 _CHUNK_BYTES: Final = 512 * 1_024
 _CHEAP_SNAPSHOT_BYTES: Final = 16 * 1_024 * 1_024
+
+_Sizes = dict[str, Annotated[int, Meta(ge=0)]]
+"""The bytes of each file, by name."""
 
 _T = TypeVar("_T")
 
@@ -228,6 +231,9 @@ class _Exchange:
     async def send(self, request: _Request) -> None:
         await self._broker.publish(snapshot_subject(self._role), msgspec.msgpack.encode(request))
 
+    async def open(self, partition: int, process: str) -> dict[str, int]:
+        return await self.request(_OpenRequest(self.reply_to, partition, process), _Sizes)
+
     async def request(self, request: _Request, kind: type[_T]) -> _T:
         await self.send(request)
         try:
@@ -266,19 +272,36 @@ async def collect_positions(
     return positions
 
 
-async def download(
-    broker: Broker, role: Role, partition: int, position: SnapshotPosition, folder: Path
+async def snapshot_bytes(
+    broker: Broker, role: Role, partition: int, position: SnapshotPosition
+) -> int:
+    """Return the size of all files of a process's present snapshot. Raise BrokerError."""
+    async with _exchange(broker, role) as exchange:
+        sizes = await exchange.open(partition, position.process)
+    return sum(sizes.values())
+
+
+async def download(  # noqa: PLR0917
+    broker: Broker,
+    role: Role,
+    partition: int,
+    position: SnapshotPosition,
+    folder: Path,
+    check_room: Callable[[int], None],
 ) -> None:
-    """Copy a process's present snapshot into a new history folder. Raise BrokerError or OSError."""
+    """Copy a process's present snapshot into a new history folder. Raise BrokerError or OSError.
+
+    `check_room` gets the number of bytes before the first is written, and may raise.
+    """
     await asyncio.to_thread(folder.mkdir, parents=True)
     async with _exchange(broker, role) as exchange:
-        opening = _OpenRequest(exchange.reply_to, partition, position.process)
-        sizes = await exchange.request(opening, dict[str, int])
+        sizes = await exchange.open(partition, position.process)
+        check_room(sum(sizes.values()))
         for name, size_bytes in sizes.items():
             with (folder / Path(name).name).open("xb") as file:
-                while file.tell() < size_bytes:
+                while missing_bytes := size_bytes - file.tell():
                     reading = _ReadRequest(exchange.reply_to, partition, name, file.tell())
                     chunk = await exchange.request(reading, bytes)
                     if not chunk:
                         raise NoResponseError(f"{position.process} sent only a part of {name}")
-                    file.write(chunk)
+                    file.write(chunk[:missing_bytes])

@@ -109,6 +109,7 @@ async def new_base(world: Services) -> Base:
     """Do what `ewallet backup base --accept-loss` does to a running wallet."""
     scratch = folder_of(world).with_name("scratch")
     shutil.rmtree(scratch, ignore_errors=True)
+    scratch.mkdir()
     base = await take_base(world.connect(), archive_of(world), SECRET, world.slots, scratch)
     assert await holes_of(world) == []
     return base

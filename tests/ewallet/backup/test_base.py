@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import os
 import shutil
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -31,7 +32,7 @@ from infra.backup.snapshot_store import SnapshotStore
 from infra.backup.timeline import seal
 from infra.runtime.backup_check import backup_fault
 from infra.runtime.process import FatalError
-from infra.storage.partition_store import history_folder
+from infra.storage.partition_store import history_folder, snapshot_files
 from proxy.gateway.gateway import Gateway
 from tests.ewallet.backup.archived_wallet import files_in
 from tests.ewallet.backup.backup_world import frames_of
@@ -57,6 +58,7 @@ from tests.ewallet.backup.based_wallet import (
 from tests.ewallet.backup.growing_wallet import SECRET
 from tests.ewallet.backup.snapshot_world import move_money
 from tests.ewallet.backup.split_world import IDS, archive_in, empty_world, started, trade
+from tests.full_disk import full_disk
 from tests.proxy.world import Services, submit
 
 pytestmark = pytest.mark.virtual_time
@@ -270,6 +272,7 @@ async def test_a_base_that_ends_before_any_of_its_writes_can_be_taken_again(
         lose_backup(world)
         for write_count in count():
             shutil.rmtree(scratch, ignore_errors=True)
+            scratch.mkdir()
             disk = FailingFolder(folder_of(world), [write_count])
             failing = structs.replace(archive_of(world), location=disk)
             with suppress(OSError):
@@ -327,6 +330,19 @@ async def test_a_base_whose_reader_contradicts_its_writer_is_replaced(world: Ser
         assert not await loss_of(world)
         expected = await balances(gateway)
     await check_serves(await restored(world), paid, expected)
+
+
+async def test_a_base_that_does_not_fit_on_the_disk_writes_nothing(world: Services) -> None:
+    async with started(world) as gateway:
+        await fill(world, gateway)
+        lose_backup(world)
+        folder = history_folder(world.settings.data_dir, 0, "reader")
+        segment = snapshot_files(folder)[-2]
+        os.truncate(segment, shutil.disk_usage(folder).free * 3 // 4)  # sparse: it takes no space
+        with full_disk(1_000_000), pytest.raises(FatalError, match=r"MB is free.* --data-dir"):
+            await new_base(world)
+        segment.unlink()
+    assert files_in(folder_of(world).with_name("scratch")) == files_in(folder_of(world)) == {}
 
 
 async def test_a_new_secret_seals_the_base_that_nats_knows_and_no_other(world: Services) -> None:
