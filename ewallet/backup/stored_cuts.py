@@ -22,7 +22,7 @@ from infra.backup.archive import Archive
 from infra.backup.base import Base, journal_base, read_base
 from infra.backup.inventory import StoredEnd
 from infra.backup.locations import Location
-from infra.backup.succession import superseded_by
+from infra.backup.succession import successors
 from infra.backup.timeline import (
     BrokenSealError,
     cut_name,
@@ -206,7 +206,7 @@ def choose_timeline(location: Location, wanted: str | None, secret: str | None =
         raise _no_cut_error(location)
     if wanted is not None and wanted in found:
         return wanted
-    superseded = {old for each in found for old in superseded_by(location, each, secret)}
+    superseded = successors(location, found, secret)
     current = [each for each in found if each not in superseded]
     if wanted is None and len(current) == 1:
         return current[0]

@@ -12,7 +12,7 @@ only grows. If one grows before the claim takes effect, the new wallet is stale 
 All calls block, and raise OSError.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -121,6 +121,37 @@ def superseded_by(location: Location, timeline: str, secret: str | None) -> dict
         return {}
 
 
+def successors(location: Location, found: Sequence[str], secret: str | None) -> dict[str, str]:
+    """Return the newest successor of each superseded timeline, among some that have cuts.
+
+    A claim keeps its seal when the secret is replaced. So a claim that is not authentic still
+    counts if its own timeline has the present secret, and the superseded one has an earlier one.
+    That gives a forger nothing, because the superseded timeline can't be restored with this secret.
+    """
+    newest = {}
+    for timeline in found:
+        authentic = superseded_by(location, timeline, secret)
+        for old in authentic or superseded_by(location, timeline, None):
+            if authentic or _has_later_secret(location, timeline, old, secret):
+                newest[old] = timeline
+    return newest
+
+
+def has_other_secret(location: Location, timeline: str, secret: str | None) -> bool:
+    """Return whether a timeline's newest cut is undamaged, but not sealed with this secret."""
+    is_undamaged = _has_authentic_cut(location, timeline, None)
+    return is_undamaged and not _has_authentic_cut(location, timeline, secret)
+
+
+def _has_later_secret(location: Location, timeline: str, old: str, secret: str | None) -> bool:
+    is_current = _has_authentic_cut(location, timeline, secret)
+    return is_current and has_other_secret(location, old, secret)
+
+
+def _has_authentic_cut(location: Location, timeline: str, secret: str | None) -> bool:
+    return _newest_cut(location, timeline, secret) is not None
+
+
 def why_stale(location: Location, timeline: str, secret: str) -> str:
     """Return why a timeline must not replace its predecessors, or "" if it may or already has."""
     lengths = superseded_by(location, timeline, secret)
@@ -192,15 +223,20 @@ def _read(location: Location, name: str, secret: str | None) -> bytes:
 
 def _length(location: Location, timeline: str, secret: str) -> int:
     """Return the length of a timeline's newest cut, or 0 unless that is authentic."""
+    cut = _newest_cut(location, timeline, secret)
+    return sum(journal.stream_sequence for journal in cut.journals.values()) if cut else 0
+
+
+def _newest_cut(location: Location, timeline: str, secret: str | None) -> _CutEnds | None:
+    """Return the ends in a timeline's newest cut, or None unless that is authentic."""
     numbers = cut_numbers(location, timeline)
     if not numbers:
-        return 0
+        return None
     name = cut_name(timeline, numbers[-1])
     try:
-        cut = msgspec.msgpack.decode(unseal(secret, name, location.get(name)), type=_CutEnds)
+        return msgspec.msgpack.decode(unseal(secret, name, location.get(name)), type=_CutEnds)
     except (BrokenSealError, msgspec.DecodeError):
-        return 0
-    return sum(journal.stream_sequence for journal in cut.journals.values())
+        return None
 
 
 def _claim_name(timeline: str) -> str:

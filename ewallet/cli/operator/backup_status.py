@@ -13,7 +13,7 @@ from infra.backup.base import Base, journal_base, read_base
 from infra.backup.inventory import Inventory, describe_holes
 from infra.backup.locations import Location
 from infra.backup.snapshot_store import SnapshotStore
-from infra.backup.succession import superseded_by
+from infra.backup.succession import has_other_secret, successors
 from infra.backup.timeline import BrokenSealError, cut_numbers, timeline_of, timelines_with_cuts
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
@@ -26,14 +26,17 @@ async def show_status(location: Location, secret: str | None) -> bool:
         raise FatalError(f"{location} has no backup yet. Check the backup service's log.")
     if secret is None:
         click.echo("warning: without EWALLET_BACKUP_SECRET_FILE nothing is authenticated", err=True)
-    successors = {old: each for each in found for old in superseded_by(location, each, secret)}
+    successor_by_timeline = successors(location, found, secret)
     # Release 1.2 didn't record successors, so several of its timelines may lack one.
-    is_ambiguous = len(set(found) - set(successors)) > 1
+    is_ambiguous = len(set(found) - set(successor_by_timeline)) > 1
     current = "no recorded successor; a restore needs --timeline" if is_ambiguous else "current"
     is_whole = True
     for timeline in found:
-        successor = successors.get(timeline)
+        successor = successor_by_timeline.get(timeline)
         click.echo(f"timeline {timeline}: {f'succeeded by {successor}' if successor else current}")
+        if successor and has_other_secret(location, timeline, secret):
+            click.echo("  It has an earlier secret. To check or restore it, use that secret.")
+            continue
         try:
             cut = load_cut(location, timeline, cut_numbers(location, timeline)[-1], secret)
         except BrokenSealError as error:

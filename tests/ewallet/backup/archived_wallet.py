@@ -70,11 +70,11 @@ class ArchivedWallet:
         self.world = await self.continued(origin)
         return origin
 
-    async def back_up(self, *, with_snapshots: bool = False) -> Cut:
+    async def back_up(self, *, with_snapshots: bool = False, secret: str = SECRET) -> Cut:
         limits = Limits(part_bytes=self.archive.part_bytes)
-        async with CutWriter(self.world.connect(), self.location, SECRET, limits=limits) as service:
+        async with CutWriter(self.world.connect(), self.location, secret, limits=limits) as service:
             await service.advance()
-        cut = read_cut(self.location, str(self.world.server.generation), SECRET)
+        cut = read_cut(self.location, str(self.world.server.generation), secret)
         if with_snapshots:
             await SnapshotPublisher(self.snapshots, self.root / "service", 1).publish(cut)
         return cut

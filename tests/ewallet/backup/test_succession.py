@@ -16,11 +16,12 @@ from ewallet.backup.restore import claim_location, timelines_to_supersede
 from ewallet.backup.restore_point import origin_at
 from ewallet.backup.service.cut_writer import CutWriter, ForeignLocationError, check_may_store
 from ewallet.backup.stored_cuts import choose_timeline, store_cut
+from ewallet.cli.operator.backup_status import show_status
 from ewallet.host.data_folder import DataFolder, open_data_folder
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
-from infra.backup.succession import ClaimKeeper
-from infra.backup.timeline import seal, timelines
+from infra.backup.succession import ClaimKeeper, claim
+from infra.backup.timeline import cut_name, seal, timelines
 from infra.runtime.backup_check import backup_fault
 from infra.runtime.process import FatalError
 from tests.ewallet.backup.archived_wallet import SECRET, ArchivedWallet, files_in, new_wallet
@@ -66,6 +67,41 @@ async def test_a_restore_succeeds_all_earlier_wallets_once_it_has_run(
                 await watch(wallet, world).check_start()
     (wallet.location.path / "recent" / current).rename(wallet.root / "abandoned")
     await watch(wallet, earlier[-1]).check_start()
+
+
+async def test_after_a_new_secret_the_successor_is_still_the_current_timeline(
+    wallet: ArchivedWallet, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for secret in ("second", "third"):
+        earlier = wallet.world
+        timeline = await restore(wallet)
+        await wallet.back_up()
+        await wallet.back_up(secret=secret)
+        assert choose_timeline(wallet.location, None, secret) == timeline
+        assert await show_status(wallet.location, secret)
+        status = capsys.readouterr().out
+        assert (f"timeline {timeline}: current" in status, "forged" in status) == (True, False)
+
+        # The old secret must neither choose a predecessor nor let one run again.
+        assert choose_timeline(wallet.location, None, SECRET) == timeline
+        assert not await show_status(wallet.location, SECRET)
+        capsys.readouterr()
+        with pytest.raises(FatalError, match="has been replaced"):
+            await watch(wallet, earlier).check_start()
+
+
+@pytest.mark.parametrize("is_cut_damaged", [False, True])
+async def test_a_forged_claim_never_makes_a_restore_choose_a_predecessor(
+    wallet: ArchivedWallet, *, is_cut_damaged: bool
+) -> None:
+    timeline = await restore(wallet)
+    cut = await wallet.back_up()
+    (wallet.location.path / "recent" / timeline / "claim").unlink()
+    claim(wallet.location, "1", "guessed", [timeline], {})
+    if is_cut_damaged:
+        (wallet.location.path / cut_name(timeline, cut.number)).write_text("torn")
+    with pytest.raises(FatalError, match="several timelines"):
+        choose_timeline(wallet.location, None, SECRET)
 
 
 @pytest.mark.virtual_time
