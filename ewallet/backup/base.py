@@ -164,8 +164,9 @@ async def describe_loss(  # noqa: PLR0917
     leaves the folder `scratch` empty. Raise FatalError, BrokerError or OSError if it can't.
     """
     count = slots.partition_count
-    if holes := await lasting_holes(broker, archive, secret, count, may_read=True):
-        return f"it lacks {describe_holes(holes)}"
+    search = await lasting_holes(broker, archive, secret, count, may_read=True)
+    if search.holes:
+        return f"it lacks {describe_holes(search.holes)}"
     extents = [await broker.extent(journal_stream(each)) for each in all_partitions(count)]
     if all(each.first <= 1 for each in extents):
         return ""

@@ -9,7 +9,7 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -35,10 +35,10 @@ from infra.backup.succession import why_foreign
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import BrokerError, FatalBrokerError
 from infra.broker.slot_map import raise_cluster_version
-from infra.runtime.backup_check import backup_fault
+from infra.runtime.backup_check import BackupCheck, check_backup
 from infra.runtime.logs import report_fatal, set_up_logs
 from infra.runtime.ownership import check_owner
-from infra.runtime.process import FatalError
+from infra.runtime.process import FatalError, run_until
 from infra.runtime.settings import ServerSettings, read_settings
 from proxy.config import ProxySettings, read_proxy_settings
 from proxy.http.certificate import read_certificate
@@ -128,7 +128,12 @@ async def _run(settings: UpSettings) -> bool:
             f"The data folder {settings.data_dir.absolute()} can't be used: {error}. Free up disk "
             "space, or make sure that it and its files belong to the user who runs this."
         ) from error
-    return await supervise(children, stop, lambda: _announce(plan, children))
+    is_unchecked = asyncio.Event()
+    checking = asyncio.create_task(run_until(stop, _finish_backup_check(plan, is_unchecked)))
+    try:
+        return await supervise(children, stop, lambda: _announce(plan, children, is_unchecked))
+    finally:
+        checking.cancel()
 
 
 async def _preflight(settings: UpSettings) -> Plan:
@@ -279,11 +284,19 @@ async def await_ready_line(process: asyncio.subprocess.Process) -> bool:
     return False
 
 
-async def _announce(plan: Plan, children: Children) -> None:
+async def _announce(plan: Plan, children: Children, is_unchecked: asyncio.Event) -> None:
     """Print all addresses and paths, and last the line `ready`.
 
-    The terminal may be closed by now, as after `nohup`.
+    Set `is_unchecked` if a quick look can't tell whether the wallet is backed up.
     """
+    try:
+        async with asyncio.timeout(_BACKUP_CHECK_S_MAX):
+            check, is_truncated = await _check_backup(plan, may_read=False)
+    except TimeoutError:
+        check = BackupCheck("", is_complete=False)
+        is_truncated = False
+    if not (check.fault or check.is_complete):
+        is_unchecked.set()
     url = http_url(plan.proxy.host, plan.http_port, is_https=bool(plan.proxy.tls_cert))
     rows = [
         ("API", f"{url}  (documentation at {url}/docs)"),
@@ -293,31 +306,35 @@ async def _announce(plan: Plan, children: Children) -> None:
         ("NATS", f"127.0.0.1:{plan.nats.port}, monitoring {plan.nats.monitor_url}"),
         ("NATS server", f"{plan.nats_binary} {plan.nats_version}"),
         *((child.program.name, _process_and_log(child)) for child in children.tasks),
-        *await _backup_rows(plan),
+        *_backup_rows(plan, check, is_truncated=is_truncated),
     ]
+    _print_rows(rows)
     with suppress(OSError):
-        for title, text in rows:
-            click.echo(f"{title:<12} {text}")
         click.echo(f"ready: {url}  (docs at /docs)")
 
 
-async def _backup_rows(plan: Plan) -> list[tuple[str, str]]:
-    """Say that the wallet is backed up only if a look at its location shows no fault."""
+async def _finish_backup_check(plan: Plan, is_unchecked: asyncio.Event) -> None:
+    """If the start has left files of the backup unread, read them, and print the result."""
+    await is_unchecked.wait()
+    check, is_truncated = await _check_backup(plan, may_read=True)
+    _print_rows(_backup_rows(plan, check, is_truncated=is_truncated))
+
+
+def _print_rows(rows: Iterable[tuple[str, str]]) -> None:
+    with suppress(OSError):  # the terminal may be closed by now, as after `nohup`
+        for title, text in rows:
+            click.echo(f"{title:<12} {text}")
+
+
+def _backup_rows(plan: Plan, check: BackupCheck, *, is_truncated: bool) -> list[tuple[str, str]]:
+    """Say that the wallet is backed up only if a complete check has found no fault."""
     location = plan.settings.services["EWALLET_BACKUP"]
-    if plan.folder.is_copy:
-        return [(_NOT_BACKED_UP, "this data folder is a copy of another one")]
-    try:
-        async with asyncio.timeout(_BACKUP_CHECK_S_MAX):
-            fault, is_truncated = await _check_backup(plan)
-    except TimeoutError:
-        return [("backup", f"{location}  (no response yet: see `ewallet status`)")]
-    except (FatalError, BrokerError, OSError) as error:
-        fault = f"The backup can't be stored: {str(error).removesuffix('.')}."
-        is_truncated = False
-    if fault:
-        _LOG.warning("The wallet is not backed up. %s", fault)
-        return [(_NOT_BACKED_UP, fault)]
+    if check.fault:
+        return [(_NOT_BACKED_UP, check.fault)]
     only_copy = ("", "keep it: older history is stored only there")
+    if not check.is_complete:
+        row = ("backup", f"{location}  (not yet checked: the result will follow)")
+        return [row, only_copy] if is_truncated else [row]
     if plan.has_own_backup:
         row = ("backed up to", f"{location}  (survives no loss of this disk: see --backup)")
         return [row, only_copy] if is_truncated else [row]
@@ -329,8 +346,21 @@ async def _backup_rows(plan: Plan) -> list[tuple[str, str]]:
     ]
 
 
-async def _check_backup(plan: Plan) -> tuple[str, bool]:
-    """Return the backup's fault or "", and whether NATS lacks the beginning of a journal."""
+async def _check_backup(plan: Plan, *, may_read: bool) -> tuple[BackupCheck, bool]:
+    """Return the backup's state, and whether NATS lacks the beginning of a journal."""
+    if plan.folder.is_copy:
+        return BackupCheck("this data folder is a copy of another one"), False
+    try:
+        check, is_truncated = await _look_at_backup(plan, may_read=may_read)
+    except (FatalError, BrokerError, OSError) as error:
+        check = BackupCheck(f"The backup can't be stored: {str(error).removesuffix('.')}.")
+        is_truncated = False
+    if check.fault:
+        _LOG.warning("The wallet is not backed up. %s", check.fault)
+    return check, is_truncated
+
+
+async def _look_at_backup(plan: Plan, *, may_read: bool) -> tuple[BackupCheck, bool]:
     settings = read_settings(ServerSettings, {**plan.settings.services, **_OVERRIDDEN})
     archive, secret = settings.required_backup()
     location = archive.location
@@ -339,14 +369,14 @@ async def _check_backup(plan: Plan) -> tuple[str, bool]:
         extents = [await broker.extent(journal_stream(n)) for n in all_partitions(plan.partitions)]
         if reason := await in_archive_thread(why_foreign, location, extents[0].archived_as):
             plan.folder.reset_location_record(plan.location_record)
-            return reason, False
+            return BackupCheck(reason), False
         await in_archive_thread(location.probe)
         if isinstance(location, Folder):
             check_owner(location.path, ())
-        fault = await backup_fault(broker, archive, secret, plan.partitions)
+        check = await check_backup(broker, archive, secret, plan.partitions, may_read=may_read)
     finally:
         await broker.close()
-    return fault, any(each.first > 1 for each in extents)
+    return check, any(each.first > 1 for each in extents)
 
 
 def _process_and_log(child: Child) -> str:

@@ -1,6 +1,7 @@
 """What a running wallet's backup has and lacks, as any process with its settings can tell."""
 
 from functools import partial
+from typing import NamedTuple
 
 from contracts.partitions import all_partitions
 from contracts.subjects import BASE_SUBJECT, journal_stream
@@ -11,6 +12,23 @@ from infra.backup.locations import Folder, Location
 from infra.backup.succession import why_foreign
 from infra.backup.timeline import timeline_of
 from infra.broker.port import Broker
+
+
+class HoleSearch(NamedTuple):
+    """The result of a search for holes."""
+
+    holes: list[Hole]
+    is_complete: bool
+    """False if some files have not been read, and may be damaged too."""
+
+
+class BackupCheck(NamedTuple):
+    """Whether a backup can be restored."""
+
+    fault: str
+    """Why it can't, or "" if no reason is known."""
+    is_complete: bool = True
+    """See `HoleSearch`."""
 
 
 async def wallet_timeline(broker: Broker) -> str:
@@ -27,8 +45,8 @@ async def wallet_base(broker: Broker, location: Location | None, secret: str | N
 
 async def lasting_holes(
     broker: Broker, archive: Archive, secret: str, partition_count: int, *, may_read: bool
-) -> list[Hole]:
-    """Return the holes that the backup service can't fill from NATS. See `Inventory.holes`.
+) -> HoleSearch:
+    """Find the holes that the backup service can't fill from NATS. See `Inventory.holes`.
 
     Raise BrokerError or OSError.
     """
@@ -39,13 +57,14 @@ async def lasting_holes(
         needed_through = 0 if is_whole_in_nats else extent.first
         ends[partition] = StoredEnd(extent.archived_as, needed_through)
     if not any(each.stream_sequence for each in ends.values()):
-        return []
+        return HoleSearch([], is_complete=True)
     timeline = timeline_of(ends[0].journal)
     base = await in_archive_thread(read_base, archive.location, timeline, secret)
     if base is None and (digest := await broker.value(BASE_SUBJECT)):
         base = await in_archive_thread(_vouched_base, archive.location, timeline, digest.data)
     inventory = await in_archive_thread(Inventory, archive, timeline, secret)
-    return await in_archive_thread(partial(inventory.holes, ends, base, may_read=may_read))
+    holes = await in_archive_thread(partial(inventory.holes, ends, base, may_read=may_read))
+    return HoleSearch(holes, is_complete=not inventory.has_unread)
 
 
 def _vouched_base(location: Location, timeline: str, digest: bytes) -> Base | None:
@@ -64,14 +83,25 @@ async def backup_fault(broker: Broker, archive: Archive, secret: str, partition_
 
     Raise BrokerError or OSError.
     """
+    return (await check_backup(broker, archive, secret, partition_count, may_read=False)).fault
+
+
+async def check_backup(
+    broker: Broker, archive: Archive, secret: str, partition_count: int, *, may_read: bool
+) -> BackupCheck:
+    """Check a wallet's backup. With `may_read`, read the files that its service has not read yet.
+
+    Raise BrokerError or OSError.
+    """
     location = archive.location
     if isinstance(location, Folder) and not await in_archive_thread(location.path.is_dir):
-        return f"There is no folder {location} for the backup. Create it, or mount its disk."
+        advice = "Create it, or mount its disk."
+        return BackupCheck(f"There is no folder {location} for the backup. {advice}")
     journal = (await broker.extent(journal_stream(0))).archived_as
     if reason := await in_archive_thread(why_foreign, location, journal):
-        return reason
-    holes = await lasting_holes(broker, archive, secret, partition_count, may_read=False)
-    return holes_message(location, holes)
+        return BackupCheck(reason)
+    search = await lasting_holes(broker, archive, secret, partition_count, may_read=may_read)
+    return BackupCheck(holes_message(location, search.holes), search.is_complete)
 
 
 def holes_message(location: Location, holes: list[Hole]) -> str:

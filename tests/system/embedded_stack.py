@@ -71,6 +71,15 @@ class Stack:
                 return self
         pytest.fail(f"ewallet up ended with {process.wait()}:\n{self.errors()}")
 
+    def await_output(self, text: str) -> None:
+        """Extend `output` by what the running wallet prints, until it has a text."""
+        assert self._process is not None
+        assert self._process.stdout is not None
+        while text not in self.output:
+            line = self._process.stdout.readline()
+            assert line, self.errors()
+            self.output += line
+
     def refuses_to_start(self, *options: str) -> str:
         """Start the wallet, check that it exits with an error, and return its output."""
         before = len(self.errors()) if self._stderr.exists() else 0

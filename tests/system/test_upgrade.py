@@ -229,9 +229,18 @@ def test_a_wallet_that_2_0_truncated_into_its_default_backup_keeps_its_past(
     shutil.rmtree(DataFolder(old_wallet.data).history / "0-reader")  # rebuilt from the backup
     check_wallet(old_wallet, release, partitions=2, ignored=())
     assert "older history is stored only there" in old_wallet.output
+    old_wallet.await_output("backed up to")
     key = json.loads((release / "responses.json").read_text())["key"]
     with WalletClient(old_wallet.url, key=key, timeout_s=STALL_S_MAX) as client:
         check_old_refunds(client)
+
+
+@pytest.mark.parametrize("release", ["2.0.0-truncated"], indirect=True)
+def test_a_wallet_is_not_called_backed_up_before_its_old_parts_are_read(old_wallet: Stack) -> None:
+    (part,) = DataFolder(old_wallet.data).backup.glob("EVT_1-*/1")
+    part.write_bytes(part.read_bytes()[:1_000_000])
+    old_wallet.start().await_output(f"because it lacks {part.parent.name}/1")
+    assert "backed up to" not in old_wallet.output
 
 
 @pytest.mark.parametrize("release", _BASES, indirect=True)

@@ -216,7 +216,7 @@ async def _find_holes(
     if metrics.missing_parts is None:  # health must not wait until a new location has been read
         count = cut.slots.partition_count
         listed = await lasting_holes(broker, archive, secret, count, may_read=False)
-        metrics.missing_parts = len(listed)
+        metrics.missing_parts = len(listed.holes)
     holes = await refill(broker, archive, cut, secret)
     if holes and own.location != archive.location:
         await in_snapshot_thread(copy_base, own, archive, cut, secret)

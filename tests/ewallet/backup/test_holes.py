@@ -19,7 +19,7 @@ from ewallet.cli.main import main
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
 from infra.backup.timeline import CUT_NUMBER_MAX, cut_name
-from infra.runtime.backup_check import backup_fault
+from infra.runtime.backup_check import backup_fault, check_backup
 from infra.runtime.process import FatalError
 from tests.ewallet.backup.archived_wallet import SECRET, ArchivedWallet, files_in, new_wallet
 from tests.proxy.world import running
@@ -141,12 +141,16 @@ async def test_a_part_that_was_copied_in_half_is_found_in_the_new_location(
     name = f"{JOURNAL}/{halved.name}"
     fault = partial(backup_fault, wallet.world.connect(), wallet.archive, SECRET, 1)
     assert (name in await fault()) == (was_read and copied == "half"), "from listings alone"
+    look = partial(check_backup, wallet.world.connect(), wallet.archive, SECRET, 1)
+    assert not (await look(may_read=False)).is_complete
+    assert name in (await look(may_read=True)).fault
     status = await command(wallet, "backup", "status")
     assert (status.exit_code, f"holes       {name}\n" in status.stdout) == (1, True)
     rejected = await command(wallet, "restore", "--data-dir", str(wallet.root / "never"))
     assert (rejected.exit_code, f"lacks {name}." in rejected.stderr) == (os.EX_CONFIG, True)
     assert await check(wallet, cut) == [name]
     assert name in await fault()
+    assert (await look(may_read=False)).is_complete
 
 
 @pytest.mark.parametrize("number", ["000000000900", "099999999998", "999999999999"])
