@@ -1,23 +1,27 @@
 """The reader's composition root: wires up a reader and runs it until shutdown."""
 
 import asyncio
+import logging
 import os
 import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
+from pathlib import Path
 from typing import Final
 
+from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
-from infra.broker.port import Broker
+from infra.broker.port import Broker, BrokerError
 from infra.runtime.coalescer import Coalescer
 from infra.runtime.connection import connect
 from infra.runtime.logs import name_process
 from infra.runtime.monitor import Monitor, announce_damage
 from infra.runtime.ownership import check_owner
 from infra.runtime.process import (
+    FatalError,
     raise_open_file_limit,
     retry_until_success,
     run_until,
@@ -26,9 +30,10 @@ from infra.runtime.process import (
 )
 from infra.runtime.quarantine import Quarantine
 from infra.runtime.settings import JournalSettings, read_settings
-from infra.runtime.snapshot_fetch import fetch_snapshot
+from infra.runtime.snapshot_fetch import fetch_snapshot, has_replacement
 from infra.runtime.wall_clock import unix_us
-from infra.storage.partition_store import FILES_MAX, history_folder
+from infra.storage.partition_store import FILES_MAX, PartitionStore, history_folder
+from infra.storage.snapshotter import UnusableSnapshotError
 from reader.core.row_sizes import EVENT_BYTES
 from reader.queries.journal_cache import JournalCache
 from reader.queries.lookups import SMALL_ROWS, Lookups
@@ -36,6 +41,8 @@ from reader.queries.scheduler import QueryScheduler
 from reader.service.partition import Partition, Shared
 from reader.service.results import ResultSender
 from reader.service.server import ROLE, Factory, ReaderServer
+
+_log = logging.getLogger(__name__)
 
 _MEMTABLE_BYTES_MAX: Final = 128_000_000
 """New rows in all memtables together. As much again may be in the middle of a flush."""
@@ -102,7 +109,10 @@ async def serve_on(
             )
             files.callback(high_water_mark.close)
             factories[number] = partial(_open_partition, settings, number, shared, high_water_mark)
-        server = ReaderServer(_process_name(), shared, factories, quarantine, monitor)
+        can_rebuild = partial(_can_rebuild, broker, settings)
+        server = ReaderServer(
+            _process_name(), shared, factories, quarantine, monitor, can_rebuild=can_rebuild
+        )
         await server.run(stop, ready)
 
 
@@ -112,16 +122,45 @@ async def _open_partition(
     """Open a partition's files. If it has no usable ones, try those of the backup."""
     folder = history_folder(settings.data_dir, number, ROLE)
     open_files = partial(Partition, number, folder, shared, high_water_mark)
-    partition = await asyncio.to_thread(open_files)
+    what = f"the journal {journal_stream(number)}"
+    try:
+        partition = await asyncio.to_thread(open_files)
+    except UnusableSnapshotError as error:
+        check = partial(has_replacement, shared.broker, settings, number, "reader")
+        if not await retry_until_success(shared.broker, check, f"{what} and its backup"):
+            raise FatalError(
+                f"{partition_title(number)}: the snapshot in {folder} can't be used ({error}), and"
+                " the backup lacks what a rebuild needs. The files are kept. Repair the backup, or"
+                " copy that folder from another reader while both are stopped."
+            ) from error
+        _log.warning("partition %s: its snapshot is not used: %s. Rebuilding", number, str(error))
+        partition = await _reopened_empty(folder, open_files)
+    if partition.flusher.is_damaged.is_set() and await _can_rebuild(
+        shared.broker, settings, number
+    ):
+        partition = await _reopened_empty(folder, open_files)
     if settings.backup_secret is None:
         return partition
     stored_until = partition.flusher.stream_sequence
     fetch = partial(fetch_snapshot, shared.broker, settings, number, "reader", folder, stored_until)
-    what = f"the journal {journal_stream(number)}"
     was_fetched = await retry_until_success(shared.broker, fetch, what)
     if was_fetched:
         return await asyncio.to_thread(open_files)
     return partition
+
+
+async def _reopened_empty(folder: Path, open_files: Callable[[], Partition]) -> Partition:
+    PartitionStore(folder).discard()
+    return await asyncio.to_thread(open_files)
+
+
+async def _can_rebuild(broker: Broker, settings: JournalSettings, number: int) -> bool:
+    """Return whether a partition's files have a replacement that can be read right now."""
+    try:
+        return await has_replacement(broker, settings, number, "reader")
+    except BrokerError as error:
+        _log.warning("partition %s: no replacement for its files was found: %s", number, error)
+        return False
 
 
 def _process_name() -> str:

@@ -55,7 +55,8 @@ from infra.runtime.local_snapshots import (
     snapshot_bytes,
 )
 from infra.runtime.process import FatalError, collect_garbage
-from infra.storage.partition_store import history_folder
+from infra.storage.checked_file import CheckedFile, CorruptFileError
+from infra.storage.partition_store import history_folder, snapshot_files
 from reader.core.lineage import Cursor
 
 _log = logging.getLogger(__name__)
@@ -269,10 +270,22 @@ async def _download(broker: Broker, draft: BaseDraft, offer: _Offer) -> Cursor:
     await download(broker, role, partition, position, folder, partial(_check_room, scratch=folder))
     cursor = await asyncio.to_thread(snapshot_cursor, folder, role, partition, draft.slots)
     title = partition_title(partition)
-    if cursor.stream_sequence < wanted:
-        raise FatalError(f"{title}: the snapshot of {position.process} is damaged. Read its log.")
+    if cursor.stream_sequence < wanted or not await asyncio.to_thread(_is_intact, folder):
+        raise FatalError(
+            f"{title}: the files of {position.process} are damaged, so no base was made. If another"
+            f" {role} has this partition, stop the damaged one, and run the command again."
+        )
     _log.info("%s: copied the snapshot of %s", title, position.process)
     return cursor
+
+
+def _is_intact(folder: Path) -> bool:
+    try:
+        for path in snapshot_files(folder):
+            CheckedFile(path).scrub()
+    except CorruptFileError:
+        return False
+    return True
 
 
 def _check_room(size_bytes: int, scratch: Path, location: Location | None = None) -> None:

@@ -10,15 +10,24 @@ from typing import Final
 from contracts.messages.frames import frame_hash
 from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
+from infra.backup.archive import Archive
 from infra.backup.base import journal_base
 from infra.backup.snapshot_store import (
     Manifest,
     Role,
     SnapshotStore,
     in_snapshot_thread,
+    is_intact,
     log_rejection,
 )
-from infra.broker.port import Broker, FatalBrokerError
+from infra.broker.port import (
+    ArchiveUnavailableError,
+    Broker,
+    Extent,
+    FatalBrokerError,
+    StoredMessage,
+)
+from infra.broker.verifier import ChainVerifier
 from infra.runtime.backup_check import wallet_base
 from infra.runtime.settings import JournalSettings
 
@@ -91,8 +100,80 @@ async def _fetch(
     stream = journal_stream(partition)
     for manifest in manifests:
         message = await broker.stored_message(stream, manifest.stream_sequence)
-        if message is None or frame_hash(message.data) != manifest.tip.hash:
+        if not _is_at(manifest, message):
             log_rejection(f"{store.location}/{manifest.name} is of another history than {stream}")
         elif await in_snapshot_thread(store.download, manifest, folder):
             return True
     return False
+
+
+async def has_replacement(
+    broker: Broker, settings: JournalSettings, partition: int, role: Role
+) -> bool:
+    """Return whether a process could build its files again, from the backup and NATS.
+
+    This reads all that a rebuild would need from the backup. Raise BrokerError if either can't be
+    reached.
+    """
+    stream = journal_stream(partition)
+    extent = await broker.extent(stream)
+    if extent.first <= 1:
+        return True
+    archive = settings.archive
+    if archive is None:
+        return False
+    try:
+        start = await _newest_intact(broker, settings, partition, role, extent.archived_as)
+        if start and start.stream_sequence >= extent.first:
+            return _is_at(start, await broker.stored_message(stream, start.stream_sequence))
+        first_in_nats = await broker.stored_message(stream, extent.first)
+        return first_in_nats is not None and await in_snapshot_thread(
+            _leads_to, archive, extent, partition, start, first_in_nats
+        )
+    except FatalBrokerError:  # a part is damaged, or its chain is broken
+        return False
+    except OSError as error:
+        raise ArchiveUnavailableError(str(error)) from error
+
+
+async def _newest_intact(
+    broker: Broker, settings: JournalSettings, partition: int, role: Role, journal: str
+) -> Manifest | None:
+    """Return the snapshot that `fetch_snapshot` would download."""
+    location = settings.backup
+    if location is None or settings.backup_secret is None:
+        return None
+    base = await wallet_base(broker, location, settings.backup_secret)
+    oldest = journal_base(base, partition).snapshot(role)
+    store = SnapshotStore(location, settings.backup_secret)
+
+    def find() -> Manifest | None:
+        for manifest in store.manifests(journal, role, None, oldest):
+            if all(is_intact(location, manifest.name_of(file), file) for file in manifest.files):
+                return manifest
+        return None
+
+    return await in_snapshot_thread(find)
+
+
+def _leads_to(
+    archive: Archive, extent: Extent, partition: int, start: Manifest | None, end: StoredMessage
+) -> bool:
+    """Return whether the parts lead from a snapshot, or else the start, to a message. Blocks."""
+    chain = ChainVerifier(partition, start.tip if start else None, end=extent.last)
+    sequence = start.stream_sequence if start else 1
+    while messages := archive.messages(extent.archived_as, sequence):
+        for message in messages:
+            if start and message.sequence == start.stream_sequence:
+                if not _is_at(start, message):
+                    return False
+            else:
+                chain.verify(message)
+            if message.sequence == end.sequence:
+                return message.data == end.data
+        sequence += len(messages)
+    return False
+
+
+def _is_at(manifest: Manifest, message: StoredMessage | None) -> bool:
+    return message is not None and frame_hash(message.data) == manifest.tip.hash

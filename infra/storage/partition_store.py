@@ -9,13 +9,14 @@ afterwards. The snapshot on disk therefore matches its files whenever the proces
 """
 
 import struct
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from errno import ENOSPC
 from itertools import chain, count
 from pathlib import Path
 from shutil import disk_usage
 from threading import Lock
+from types import MappingProxyType
 from typing import Final, NamedTuple, TypeVar
 
 import msgspec
@@ -52,6 +53,8 @@ class Files(NamedTuple):
 
     runs: Sequence[Run] = ()
     segments: Sequence[Segment] = ()
+    unreadable: Mapping[str, int] = MappingProxyType({})
+    """Name → salt of the files that are kept but not open: see `PartitionStore.keeps_damage`."""
 
     @property
     def all(self) -> Sequence[Run | Segment]:
@@ -61,7 +64,8 @@ class Files(NamedTuple):
     @property
     def salts(self) -> dict[str, int]:
         """File name → salt."""
-        return {stored.file.path.name: stored.file.salt for stored in self.all}
+        # A manifest has the segments in event order, and the unreadable ones are the oldest.
+        return {**self.unreadable, **{each.file.path.name: each.file.salt for each in self.all}}
 
 
 def history_folder(data_dir: Path, partition: int, owner: str) -> Path:
@@ -86,6 +90,35 @@ def read_snapshot(folder: Path) -> tuple[Files, Iterator[bytes]]:
     return files, chunks
 
 
+def _read_despite_damage(folder: Path) -> tuple[Files, Iterator[bytes]]:
+    """Like `read_snapshot`, but leave out the files that can't be opened.
+
+    A search goes from the newest segment to the oldest, so it can't pass such a segment either.
+    """
+    salts, chunks = _open_snapshot(folder / SNAPSHOT)
+    runs: list[Run] = []
+    newer_segments: list[Segment] = []
+    for name, salt in salts.items():
+        if name.startswith(_RUN):
+            if run := _opened(Run, folder / name, salt):
+                runs.append(run)
+        elif segment := _opened(Segment, folder / name, salt):
+            newer_segments.append(segment)
+        else:
+            newer_segments.clear()
+    readable = Files(runs, newer_segments).salts
+    unreadable = {name: salt for name, salt in salts.items() if name not in readable}
+    return Files(runs, newer_segments, unreadable), chunks
+
+
+def _opened(kind: type[_F], path: Path, salt: int) -> _F | None:
+    with suppress(CorruptFileError):
+        stored = kind(path)
+        if stored.file.salt == salt:
+            return stored
+    return None
+
+
 def read_chunks(folder: Path) -> Iterator[bytes]:
     """Like `read_snapshot`, for the chunks alone."""
     _, chunks = _open_snapshot(folder / SNAPSHOT)
@@ -104,9 +137,11 @@ class PartitionStore:
     One thread may call `store` while another calls `merge` and others do lookups.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *, keeps_damage: bool = False) -> None:
         """`folder` need not exist. Call `load` or `clear` before anything else."""
         self.folder = folder
+        self.keeps_damage = keeps_damage
+        """Whether a corrupt file fails only the reads that need it. If not, it discards all."""
         self._snapshot = folder / SNAPSHOT
         self._files: Files | None = None
         """None before `load` or `clear`, and after a file was found to be corrupt."""
@@ -126,6 +161,15 @@ class PartitionStore:
         return self._usable_files().segments
 
     @property
+    def unreadable(self) -> Collection[str]:
+        """The names of the files that `load` has left out."""
+        return self._files.unreadable.keys() if self._files else ()
+
+    def check_has_oldest_segment(self) -> None:
+        """Raise CorruptFileError if there are rows before the `segments`, which can't be read."""
+        self._check_readable(_SEGMENT)
+
+    @property
     def memory_bytes(self) -> int:
         """Memory used by the filters and indexes of all files."""
         if self._files is None:
@@ -139,12 +183,13 @@ class PartitionStore:
         """
         if not self._snapshot.exists():
             return None
-        files, chunks = read_snapshot(self.folder)
+        read = _read_despite_damage if self.keeps_damage else read_snapshot
+        files, chunks = read(self.folder)
         self._adopt(files)
         return chunks
 
     def clear(self) -> None:
-        """Delete all files and start empty. Everything can be rebuilt from the journal."""
+        """Delete all files and start empty."""
         self.folder.mkdir(parents=True, exist_ok=True)
         self.discard()
         self._adopt(Files())
@@ -158,7 +203,10 @@ class PartitionStore:
     def find(self, fingerprints: FingerprintList) -> dict[bytes, bytes]:
         """Return fingerprint → record for the fingerprints in any run. Raise CorruptFileError."""
         with self._discarding_damage():
-            return sorted_runs.find(self._usable_files().runs, fingerprints)
+            files = self._usable_files()
+            if files.unreadable and len(fingerprints):
+                self._check_readable(_RUN)
+            return sorted_runs.find(files.runs, fingerprints)
 
     def store(
         self,
@@ -174,7 +222,7 @@ class PartitionStore:
         retried.
         """
         with self._lock:
-            runs, all_segments = self._usable_files()
+            runs, all_segments, unreadable = self._usable_files()
             self._check_interrupt()
             self.folder.mkdir(parents=True, exist_ok=True)
             try:
@@ -183,7 +231,7 @@ class PartitionStore:
                 if rows:
                     path = self._next_path(_SEGMENT)
                     all_segments = [*all_segments, segments.write_segment(path, rows, index)]
-                self._write_snapshot(Files(runs, all_segments), chunks)
+                self._write_snapshot(Files(runs, all_segments, unreadable), chunks)
             finally:
                 self._delete_unused()
 
@@ -221,7 +269,9 @@ class PartitionStore:
         """Start using the files that the snapshot on disk references, and delete all others."""
         self._referenced = files.salts
         self._files = files
-        self._numbers = count(_highest_file_number(self.folder) + 1)
+        # An unreadable file may be missing, and a new one must not take its name.
+        names = [*(path.stem for path in self.folder.glob("*")), *files.unreadable]
+        self._numbers = count(_highest_file_number(names) + 1)
         self._delete_unused()
         self._is_interrupted = False
 
@@ -231,13 +281,18 @@ class PartitionStore:
             raise CorruptFileError(f"the files in {self.folder} can't be used")
         return self._files
 
+    def _check_readable(self, kind: str) -> None:
+        for name in self._usable_files().unreadable:
+            if name.startswith(kind):
+                raise CorruptFileError(f"{self.folder / name} or a later file can't be opened")
+
     @contextmanager
     def _discarding_damage(self) -> Iterator[None]:
         try:
             yield
         except CorruptFileError:
             # Once the files are discarded, a successor may own the folder and its snapshot.
-            if self._files is not None:
+            if self._files is not None and not self.keeps_damage:
                 self.discard()
             raise
 
@@ -286,11 +341,11 @@ class PartitionStore:
                     path.unlink()
 
 
-def _highest_file_number(folder: Path) -> int:
+def _highest_file_number(names: Iterable[str]) -> int:
     """Return the highest number in a file name such as `ids-17`, or 0 if there is none."""
     highest = 0
-    for path in folder.glob("*"):
-        _, _, number = path.stem.rpartition("-")
+    for name in names:
+        _, _, number = name.rpartition("-")
         if number.isdecimal():
             highest = max(highest, int(number))
     return highest

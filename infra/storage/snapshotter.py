@@ -1,6 +1,6 @@
 """The snapshot loop of writers and readers: flush the memtable, write a snapshot, compact.
 
-    start    restore the snapshot; if it is unusable, delete the files, and fetch or replay
+    start    restore the snapshot; if it is unusable and can be replaced, fetch or replay
     due      freeze the state ─▶ flush the memtable, write the snapshot ─▶ compact the files
     stop     write a last snapshot, so that the next start has nothing to replay
 
@@ -41,23 +41,35 @@ class Memtable(Protocol):
         """Keep the entries of a failed flush for the next one."""
 
 
-def restored(
-    name: str, files: PartitionStore, load_state: Callable[[Iterator[bytes]], _T]
-) -> _T | None:
-    """Return `load_state(chunks)` for the snapshot, or None if there is no usable snapshot.
+class UnusableSnapshotError(Exception):
+    """A store's snapshot is damaged, or of a version that this release can't read."""
 
-    Without one, the store is cleared. `name` prefixes log lines. Raise OSError if the folder itself
-    is unusable.
+
+def loaded(files: PartitionStore, load_state: Callable[[Iterator[bytes]], _T]) -> _T | None:
+    """Return `load_state(chunks)` for the snapshot. If there is none, clear the store.
+
+    Raise UnusableSnapshotError, which deletes no snapshot, or OSError if the folder is unusable.
     """
     try:
         chunks = files.load()
         if chunks is not None:
             return load_state(chunks)
-    except Exception as error:  # noqa: BLE001  # even a bug: the journal is the source of truth
+    except Exception as error:  # even a bug: the journal is the source of truth
         if isinstance(error, CorruptFileError):  # a snapshot of another version is not damage
             count_fault(Fault.CORRUPT_STORE)
-        why = f"{type(error).__name__}: {error}"
-        _log.warning("%s: its snapshot is not used: %s. Rebuilding its files", name, why)
+        raise UnusableSnapshotError(f"{type(error).__name__}: {error}") from error
+    files.clear()
+    return None
+
+
+def restored(
+    name: str, files: PartitionStore, load_state: Callable[[Iterator[bytes]], _T]
+) -> _T | None:
+    """Like `loaded`, but clear the store if its snapshot is unusable. `name` prefixes log lines."""
+    try:
+        return loaded(files, load_state)
+    except UnusableSnapshotError as error:
+        _log.warning("%s: its snapshot is not used: %s. Rebuilding its files", name, str(error))
     files.clear()
     return None
 
@@ -174,7 +186,7 @@ class Snapshotter:
         except OSError as error:
             _log.error("%s: %s: %s. Retrying later", self._name, failure, error)
         except CorruptFileError as error:
-            _log.error("%s: %s: %s. Rebuilding the files", self._name, failure, error)
+            _log.error("%s: %s, because of damage: %s", self._name, failure, error)
             self._on_damage(error)
         except StoreInterruptedError:
             pass

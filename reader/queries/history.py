@@ -87,6 +87,7 @@ class History:
         """Yield the parts, newest first. Rows that are flushed meanwhile may come twice."""
         yield from self._memtable.parts
         yield from reversed(self._files.segments)
+        self._files.check_has_oldest_segment()
 
     # --- entries ---
 

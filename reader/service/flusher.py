@@ -4,9 +4,11 @@ Unflushed rows are recovered from the journal after a restart, so neither result
 balances wait for the disk. A flush competes with queries for the GIL, so it is throttled unless
 something waits for it to finish.
 
-If the disk is full, new rows stay in memory until a later flush succeeds. If a file is damaged, a
-new `Partition` rebuilds the whole store. Until that successor takes over, the old one drops its new
-rows instead of flushing them.
+If the disk is full, new rows stay in memory until a later flush succeeds.
+
+If a file is damaged, only the queries that need it fail, because the store may be the last copy of
+the rest. Once a rebuild is known to be possible, the store is discarded, and a new `Partition`
+builds another. Until that successor takes over, the old one drops its new rows.
 """
 
 import asyncio
@@ -22,7 +24,7 @@ from infra.runtime.process import FatalError
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.integrity import Fault, count_fault
 from infra.storage.partition_store import PartitionStore
-from infra.storage.snapshotter import Snapshotter, restored
+from infra.storage.snapshotter import Snapshotter, loaded, restored
 from reader.core.lineage import Cursor
 from reader.core.projection import Projection
 from reader.core.row_sizes import EVENT_BYTES
@@ -42,11 +44,21 @@ _HURRY_FACTOR: Final = 4
 def opened(folder: Path, partition: int) -> tuple[PartitionStore, State]:
     """Return a partition's store and the state in it. Raise FatalError if the folder is unusable.
 
-    Damaged files are deleted, since everything can be rebuilt from the journal.
+    Damaged files are deleted, so the folder must be a copy.
     """
     files = PartitionStore(folder)
     try:
         state = restored(partition_title(partition), files, state_in)
+    except OSError as error:
+        raise FatalError(f"{folder} can't be used: {error}") from error
+    return files, state or State(Cursor(genesis(partition), 0))
+
+
+def opened_despite_damage(folder: Path, partition: int) -> tuple[PartitionStore, State]:
+    """Like `opened`, but keep damaged files. Also raise UnusableSnapshotError."""
+    files = PartitionStore(folder, keeps_damage=True)
+    try:
+        state = loaded(files, state_in)
     except OSError as error:
         raise FatalError(f"{folder} can't be used: {error}") from error
     return files, state or State(Cursor(genesis(partition), 0))
@@ -70,8 +82,11 @@ class Flusher:
         Many accounts or holds raise that size. `compaction` is held during a compaction. A
         throttled flush pauses for `pause_s` between slices of rows.
         """
-        self.is_lost = asyncio.Event()
-        """Set once a file was found damaged and no thread writes to the folder any more."""
+        self.is_damaged = asyncio.Event()
+        """Set once a file was found damaged."""
+        self._is_discarding = asyncio.Event()
+        self._is_discarded = asyncio.Event()
+        """Set once no thread writes to the folder any more, and its snapshot is gone."""
         self._partition = partition
         self._projection = projection
         self._memtable = projection.memtable
@@ -85,13 +100,15 @@ class Flusher:
             due_events=due_events,
             compaction=compaction,
             spawn=self._tasks.create_task,
-            on_damage=self.give_up,
+            on_damage=self.note_damage,
         )
         self._snapshotter.stream_sequence = projection.cursor.stream_sequence
-        self._is_damaged = asyncio.Event()
         self._is_urgent = threading.Event()
         """Ends the throttling of the flush in progress."""
         self._is_stopping = False
+        if files.unreadable:
+            names = ", ".join(files.unreadable)
+            self.note_damage(CorruptFileError(f"{names} in {files.folder} can't be used"))
 
     @property
     def stored_sequence(self) -> int:
@@ -110,7 +127,7 @@ class Flusher:
 
     async def renew(self) -> None:
         """Begin a flush if there are new frames and the store is free. Part of `LocalSnapshot`."""
-        is_busy = self._snapshotter.is_writing or self._is_damaged.is_set()
+        is_busy = self._snapshotter.is_writing or self._is_discarding.is_set()
         if not is_busy and self._projection.cursor.stream_sequence > self.stream_sequence:
             await self._begin_flush()
 
@@ -119,15 +136,15 @@ class Flusher:
         await self._snapshotter.written()
 
     async def run(self) -> None:
-        """Run flushes and compactions until a file is damaged, then discard the store."""
+        """Run flushes and compactions until `discard` is called."""
         async with self._tasks:
             try:
-                await self._is_damaged.wait()
+                await self._is_discarding.wait()
             finally:
                 self._files.interrupt()
                 self._is_urgent.set()
         self._files.discard()  # from now on, lookups that need the files fail
-        self.is_lost.set()
+        self._is_discarded.set()
 
     async def added(self) -> None:
         """Note that a frame was projected.
@@ -156,10 +173,10 @@ class Flusher:
 
         tip, stream_sequence = self._projection.cursor
         parts = self._memtable.begin_flush()
-        if self._is_damaged.is_set():
-            # A damaged store takes no more rows, so they are dropped. That must wait until the
-            # store is discarded: then a lookup of those rows fails, instead of finding nothing.
-            await self.is_lost.wait()
+        if self._is_discarding.is_set():
+            # The store takes no more rows, so they are dropped. That must wait until the store is
+            # discarded: then a lookup of those rows fails, instead of finding nothing.
+            await self._is_discarded.wait()
             self._memtable.finish_flush()
             return
 
@@ -169,15 +186,20 @@ class Flusher:
         work = partial(store, self._files, parts, dump_state(self._projection), pause)
         self._snapshotter.write(tip.sequence, stream_sequence, self._memtable, work)
 
-    def give_up(self, reason: CorruptFileError) -> None:
-        """Stop using the store, because one of its files is damaged."""
-        if self._is_damaged.is_set():
+    def note_damage(self, reason: CorruptFileError) -> None:
+        """Report that one of the store's files is damaged. The others stay in use."""
+        if self.is_damaged.is_set():
             return
-        self._is_damaged.set()
+        self.is_damaged.set()
         count_fault(Fault.CORRUPT_STORE)
         _log.error(
             "partition %s: the reader's history is damaged: %s. New transfers and present balances "
-            "go on. Statements and retries of old transfers wait until it is built again.",
+            "go on. Statements and retries of old transfers may wait until it is built again.",
             self._partition,
             reason,
         )
+
+    async def discard(self) -> None:
+        """Give the store up, and wait until `run` has freed its folder for a successor."""
+        self._is_discarding.set()
+        await self._is_discarded.wait()

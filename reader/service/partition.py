@@ -30,7 +30,7 @@ from reader.queries.journal_cache import JournalCache
 from reader.queries.read_index import ReadIndex
 from reader.queries.scheduler import QueryScheduler
 from reader.service.changes import Changes
-from reader.service.flusher import Flusher, opened
+from reader.service.flusher import Flusher, opened_despite_damage
 from reader.service.results import ResultSender
 
 T = TypeVar("T")
@@ -60,13 +60,13 @@ class Partition:
     def __init__(
         self, number: int, folder: Path, shared: Shared, high_water_mark: HighWaterMarkFile
     ) -> None:
-        """Open the store in `folder`. This may block for seconds."""
+        """Open the store in `folder`. It may take seconds, or raise UnusableSnapshotError."""
         self.number = number
         self._shared = shared
         self._high_water_mark = high_water_mark
         self._folder = folder
         memtable = Memtable()
-        files, state = opened(folder, number)
+        files, state = opened_despite_damage(folder, number)
         self._history = History(memtable, files)
         self._projection = Projection(state, memtable)
         self.flusher = Flusher(
@@ -287,7 +287,7 @@ class Partition:
             self._projected,
             self._read_index.catch_up,
             history=self._history,
-            on_damage=self.flusher.give_up,
+            on_damage=self.flusher.note_damage,
             journal=self._shared.journal,
         )
         handler = partial(self._shared.queries.receive, dispatcher)

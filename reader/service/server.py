@@ -1,8 +1,10 @@
 """Runs all partitions of one reader. A failing partition is quarantined; the others go on."""
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
+from typing import Final
 
 from contracts.messages.status import WITH_METRICS, ReaderMetrics, ReaderStatus, encode_status
 from contracts.subjects import status_subject
@@ -17,7 +19,13 @@ from reader.service.changes import send_changes
 from reader.service.flusher import Flusher
 from reader.service.partition import Partition, Shared
 
+_log = logging.getLogger(__name__)
+
 ROLE = "reader"
+
+_REBUILD_RETRY_S: Final = 10.0
+_REBUILD_RETRY_S_MAX: Final = 600.0
+"""Each attempt may read much of the backup."""
 
 Factory = Callable[[], Awaitable[Partition]]
 
@@ -32,8 +40,14 @@ class ReaderServer:
         factories: Mapping[int, Factory],
         quarantine: Quarantine,
         monitor: Monitor,
+        *,
+        can_rebuild: Callable[[int], Awaitable[bool]],
     ) -> None:
-        """Serve the partitions that `factories` create."""
+        """Serve the partitions that `factories` create.
+
+        `can_rebuild` tells whether a partition's files could be replaced now.
+        """
+        self._can_rebuild = can_rebuild
         self._name = name
         self._shared = shared
         self._factories = factories
@@ -100,7 +114,21 @@ class ReaderServer:
                 current = successor
                 self._serving[number] = partition
                 self._note_started(number, ready)
-                await partition.flusher.is_lost.wait()
+                await partition.flusher.is_damaged.wait()
+                await self._until_rebuildable(number)
+                await partition.flusher.discard()
+
+    async def _until_rebuildable(self, number: int) -> None:
+        """Wait until there is a replacement for a partition's files."""
+        delay_s = _REBUILD_RETRY_S
+        while not await self._can_rebuild(number):
+            _log.error(
+                "partition %s: its damaged files are kept, because the backup can't replace them"
+                " now. Don't delete them. Repair the backup: see `ewallet backup status`.",
+                number,
+            )
+            await asyncio.sleep(delay_s)  # noqa: TID251  # a location has to be polled
+            delay_s = min(2 * delay_s, _REBUILD_RETRY_S_MAX)
 
     def _note_started(self, number: int, ready: Callable[[], None]) -> None:
         """Record a partition as served or quarantined, and call `ready` after the last one."""

@@ -104,7 +104,7 @@ async def test_a_changed_file_of_an_older_snapshot_is_found(world: BackedUpWorld
 
 async def test_a_forgotten_idempotency_key_is_found(world: BackedUpWorld) -> None:
     files = PartitionStore(history_folder(world.settings.data_dir, 0, "writer"))
-    (runs, _), chunks = read_snapshot(files.folder)
+    (runs, *_), chunks = read_snapshot(files.folder)
     records = np.concatenate([part for run in runs for part in run.parts()])
     records[0, 0] ^= 1
     files.clear()

@@ -12,7 +12,7 @@ import pytest
 
 from infra.storage import checked_file, partition_store, segments, sorted_runs
 from infra.storage.checked_file import CorruptFileError
-from infra.storage.partition_store import PartitionStore, StoreInterruptedError
+from infra.storage.partition_store import PartitionStore, StoreInterruptedError, snapshot_files
 from infra.storage.sorted_runs import KEY_BYTES, Records
 from tests.infra.storage.notes import Note
 
@@ -169,6 +169,20 @@ def test_unreadable_ids_are_never_reported_as_unused(tmp_path: Path) -> None:
         with pytest.raises(CorruptFileError):
             history.find(names(0, 3_000))
     assert PartitionStore(tmp_path).load() is None, "and not used after a restart"
+
+
+def test_a_store_that_keeps_damage_never_forgets_a_missing_file(tmp_path: Path) -> None:
+    stored(tmp_path, 2)
+    missing = snapshot_files(tmp_path)[-2]
+    missing.unlink()
+    for number in (2, 3):
+        history = PartitionStore(tmp_path, keeps_damage=True)
+        history.load()
+        assert missing.name in history.unreadable
+        store(history, number)
+        assert len(history.segments) == number - 1
+        with pytest.raises(CorruptFileError):
+            history.check_has_oldest_segment()
 
 
 def test_corruption_found_during_a_snapshot_aborts_it(tmp_path: Path) -> None:
