@@ -49,7 +49,7 @@ from infra.runtime.process import (
 )
 from infra.runtime.quarantine import Quarantine
 from infra.runtime.settings import JournalSettings
-from infra.runtime.snapshot_fetch import fetch_snapshot
+from infra.runtime.snapshot_fetch import fetch_snapshot, has_replacement
 from infra.storage.partition_store import FILES_MAX, PartitionStore, history_folder
 from infra.storage.snapshotter import write_last_snapshots
 from writer.config import WriterSettings, read_writer_settings
@@ -277,9 +277,10 @@ def make_writers(
         snapshots = Snapshots(
             broker,
             partition,
-            PartitionStore(history_folder(settings.data_dir, partition, name)),
+            PartitionStore(history_folder(settings.data_dir, partition, name), keeps_damage=True),
             due_events=settings.snapshot_events,
             restore_lock=restore_lock,
+            has_replacement=partial(has_replacement, broker, settings, partition, "writer"),
             fetch=fetch if settings.backup_secret else None,
         )
         context = PartitionContext(shared, partition, leadership, high_water_mark, snapshots)

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from functools import partial
 from itertools import count
 from pathlib import Path
 
@@ -24,7 +25,8 @@ from contracts.subjects import (
 )
 from infra.broker.high_water_mark import HighWaterMarkFile
 from infra.runtime.cluster_version import ClusterVersion
-from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT
+from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
+from infra.runtime.snapshot_fetch import has_replacement
 from infra.storage.partition_store import PartitionStore
 from simulation.broker.broker import MemoryBroker, MemoryServer
 from tests.chained_frames import decode_event_frame, expiring
@@ -74,6 +76,7 @@ class OnePartition:
         self.replay_stall_s_max = REPLAY_STALL_S_MAX
         """How long the replay of writers that are started from now on may stall."""
         self._folder = folder
+        self._settings = JournalSettings(nats_url="", partition_count=1, data_dir=folder)
         self._requests = count(1)
         self.leaderships: dict[str, Leadership] = {}
         """Leadership by writer name."""
@@ -95,9 +98,10 @@ class OnePartition:
             snapshots = Snapshots(
                 broker,
                 0,
-                PartitionStore(self.folder_of(name)),
+                PartitionStore(self.folder_of(name), keeps_damage=True),
                 due_events=snapshot_events,
                 restore_lock=asyncio.Lock(),
+                has_replacement=partial(has_replacement, broker, self._settings, 0, "writer"),
             )
             shared = Shared(
                 name,

@@ -16,8 +16,10 @@ from contracts.partitions import COORDINATOR, partition_title
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import Broker, StoredMessage
 from infra.runtime.journal_check import check_journal
+from infra.runtime.process import FatalError
+from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import PartitionStore
-from infra.storage.snapshotter import Snapshotter, restored
+from infra.storage.snapshotter import Snapshotter, UnusableSnapshotError, loaded
 from infra.storage.sorted_runs import FingerprintList
 from writer.core.machine import Machine
 from writer.core.snapshot import Head, dump_state, load_state
@@ -58,21 +60,30 @@ class Snapshots:
         *,
         due_events: int,
         restore_lock: asyncio.Lock,
+        has_replacement: Callable[[], Awaitable[bool]],
         fetch: Callable[[Path, int], Awaitable[bool]] | None = None,
     ) -> None:
         """Take a snapshot every `due_events` events, or less often if there are many accounts.
 
-        `restore_lock` lets only one partition of the process restore its files at a time. `fetch`
-        is `infra.runtime.snapshot_fetch.fetch_snapshot`.
+        `restore_lock` lets only one partition of the process restore its files at a time.
+        `has_replacement` and `fetch` come from `infra.runtime.snapshot_fetch`. `history` must keep
+        its damage.
         """
         self._broker = broker
         self._partition = partition
         self._name = partition_title(partition)
         self._history = history
         self._restore_lock = restore_lock
+        self._has_replacement = has_replacement
         self._fetch = fetch
+        self._damage = ""
+        """Why the files can't be used any more, or "" if no damage has been found."""
         self._snapshotter = Snapshotter(
-            self._name, history, due_events=due_events, compaction=asyncio.Lock()
+            self._name,
+            history,
+            due_events=due_events,
+            compaction=asyncio.Lock(),
+            on_damage=self._note_damage,
         )
         self._restored: Machine | None = None
         """The machine that was restored last."""
@@ -108,7 +119,8 @@ class Snapshots:
 
         Also return the last journal message that the machine reflects; None for a fresh machine.
         Raise JournalMismatchError if the journal lacks the snapshot's frame, because clients have
-        seen its outcomes. The machine of the previous call is freed first, and becomes unusable.
+        seen its outcomes, or FatalError if the files are unusable and can't be rebuilt. The machine
+        of the previous call is freed first, and becomes unusable.
         """
         await self._snapshotter.interrupt()
         previous = self._restored
@@ -142,13 +154,28 @@ class Snapshots:
     async def _load(self, fresh: Callable[[], Machine]) -> tuple[Machine, Head | None]:
         """Return the snapshot's machine and head, or a fresh machine and None if it is unusable."""
         machine = fresh()
-        async with self._restore_lock:
-            load = partial(_load_checked, machine)
-            head = await asyncio.to_thread(restored, self._name, self._history, load)
-        if head is None:
-            await dispose(machine)  # it may be partially restored
-            machine = fresh()
-        return machine, head
+        problem = self._damage
+        if not problem:
+            load = partial(_load_checked, machine, self._history)
+            try:
+                async with self._restore_lock:
+                    return machine, await asyncio.to_thread(loaded, self._history, load)
+            except UnusableSnapshotError as error:
+                problem = str(error)
+        await dispose(machine)  # it may be partially restored
+        if not await self._has_replacement():
+            raise FatalError(
+                f"{self._name}: the files in {self.folder} can't be used ({problem}), and the"
+                " backup lacks what a rebuild needs. The files are kept. Repair the backup, or make"
+                " a base from another writer with `ewallet backup base`."
+            )
+        _log.warning("%s: its snapshot is not used: %s. Rebuilding its files", self._name, problem)
+        await asyncio.to_thread(self._history.clear)
+        self._damage = ""
+        return fresh(), None
+
+    def _note_damage(self, error: CorruptFileError) -> None:
+        self._damage = str(error)
 
     # --- idempotency records ---
 
@@ -157,7 +184,13 @@ class Snapshots:
 
         Raise CorruptFileError if a file is damaged; the caller must then recover.
         """
-        return self._history.find(keys)
+        if self._damage:
+            raise CorruptFileError(self._damage)
+        try:
+            return self._history.find(keys)
+        except CorruptFileError as error:
+            self._note_damage(error)
+            raise
 
     # --- new snapshots ---
 
@@ -169,7 +202,7 @@ class Snapshots:
         """
         # An empty lookup raises if the files are known to be damaged. A standby makes no other
         # lookups, so it would otherwise notice the damage only when it leads.
-        self._history.find(())
+        self.find(())
         sequence = machine.tip.sequence
         events = sequence - self._sequence
         frames = stream_sequence - self._stream_sequence
@@ -225,7 +258,9 @@ class Snapshots:
         self._snapshotter.stop()
 
 
-def _load_checked(machine: Machine, chunks: Iterator[bytes]) -> Head:
+def _load_checked(machine: Machine, files: PartitionStore, chunks: Iterator[bytes]) -> Head:
+    if files.unreadable:  # every decision needs all idempotency records
+        raise CorruptFileError(f"{', '.join(files.unreadable)} in {files.folder} can't be opened")
     head = load_state(machine, chunks)
     machine.rules.check()
     return head

@@ -1,4 +1,4 @@
-"""A reader whose files are damaged keeps them until the backup can replace them."""
+"""A reader or writer whose files are damaged keeps them until the backup can replace them."""
 
 import asyncio
 import os
@@ -16,7 +16,9 @@ from contracts.messages.queries import (
     TransferResponse,
 )
 from contracts.subjects import query_subject
+from ewallet.backup.snapshots import stored_accounts_digest
 from infra.runtime.process import FatalError
+from infra.storage.checked_file import CheckedFile
 from infra.storage.partition_store import SNAPSHOT, history_folder, snapshot_files
 from reader.bootstrap import serve_on
 from tests.ewallet.backup.archived_wallet import files_in
@@ -51,9 +53,10 @@ def readers_folder(world: Services) -> Path:
     return history_folder(world.settings.data_dir, 0, "reader")
 
 
-def ruin(world: Services, kind: str) -> Path:
-    """Overwrite the reader's oldest file of a kind, in place."""
-    path = next(each for each in snapshot_files(readers_folder(world)) if kind in each.name)
+def ruin(world: Services, kind: str, owner: str = "reader") -> Path:
+    """Overwrite a process's oldest file of a kind, in place."""
+    folder = history_folder(world.settings.data_dir, 0, owner)
+    path = next(each for each in snapshot_files(folder) if kind in each.name)
     with path.open("r+b") as file:
         file.write(os.urandom(path.stat().st_size))
     return path
@@ -145,3 +148,25 @@ async def test_a_base_from_a_healthy_reader_repairs_a_damaged_one(world: Service
             await new_base(world)
         async with world.reader():
             assert await statement(world, 500) == whole
+
+
+async def test_a_writer_keeps_its_damaged_files_until_they_can_be_rebuilt(
+    world: Services, caplog: pytest.LogCaptureFixture
+) -> None:
+    part = mislay_part(world)
+    folder = history_folder(world.settings.data_dir, 0, "writer")
+    retry = Transfer(IDS[0], IDS[1], 1, "USD", "a-1", memo="a")
+    accounts = stored_accounts_digest(folder, "writer", 0, world.slots)
+    async with started(world) as gateway:
+        damaged = ruin(world, "ids", "writer")
+        assert await submit(gateway, retry) == [None]
+    assert "The files are kept" in caplog.text
+    assert damaged in snapshot_files(folder)
+    assert damaged.exists()
+
+    folder_of(world).with_name("mislaid").rename(part)
+    async with world.writer():
+        await asyncio.sleep(5)
+    for path in snapshot_files(folder):
+        CheckedFile(path).scrub()
+    assert stored_accounts_digest(folder, "writer", 0, world.slots) == accounts
