@@ -7,12 +7,12 @@ The snapshots were built by the live wallet, and are taken on trust. This module
 them into the state that the rules would have had, so no check needs to know of a base. What
 happened before the base counts as having happened at time 0, so no event precedes such a cause.
 
-Two sets of types meet here. A `Partition`, and all that is reached through it, is the writer's
-state, which is only read. `Books`, `Rules` and the types of `payments/` are the auditor's.
+The writer's state is read only through `writer.core.view`. `Books`, `Rules` and the types of
+`payments/` are the auditor's.
 """
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
@@ -45,16 +45,21 @@ from ewallet.audit.payments.refunds import Pair, RefundTotals, legs_of
 from ewallet.audit.rules import Rules
 from ewallet.backup.history import DamagedHistoryError, History
 from infra.runtime.process import FatalError
-from infra.storage import sorted_runs
 from infra.storage.partition_store import read_snapshot
 from infra.storage.sorted_runs import Run
-from writer.core.accounts.idempotency import IdempotencyStore, Tombstone
-from writer.core.coordination.branches import PayerBranch
-from writer.core.coordination.coordinator import CoordinatedTransfer, Coordinator
 from writer.core.machine import Machine
-from writer.core.partition import Partition
 from writer.core.snapshot import load_state
-from writer.core.transactions.driver import Driven
+from writer.core.view import (
+    CoordinatedView,
+    KeyView,
+    Outcome,
+    PartitionView,
+    PayeeView,
+    PayerView,
+    TransactionView,
+    coordinated_transfers,
+    partition_view,
+)
 
 JOURNAL_FORMAT_AT_BASE: Final = 11
 """Snapshots don't record the format of their epoch. No release that makes a base writes less."""
@@ -92,30 +97,13 @@ _COMPLETING_STEPS: Final = {
 """The steps of a transfer that completes."""
 
 
-class Snapshot:
+class Snapshot(NamedTuple):
     """A writer's snapshot of one journal at the base."""
 
-    def __init__(self, machine: Machine, runs: Sequence[Run] = ()) -> None:
-        self.machine = machine
-        """The rules start from this state. `ewallet.audit.snapshots` then replays it further."""
-        self.runs = runs
-        """The files with the idempotency records from before the base."""
-        self.outcomes = IdempotencyStore()
-        """Has only the records that `fetch` has read last."""
-        self.outcomes.load_state(machine.rules.outcomes.dump_state())
-        self.in_flight: set[bytes] = set()
-        """The fingerprints of the keys of unfinished payments and open holds."""
-        if isinstance(machine.rules, Partition):
-            layer = machine.rules.layer
-            self.in_flight.update(layer.keys.claims)
-            self.in_flight.update(self.outcomes.hold_fingerprint(*key) for key in layer.holds.open)
-
-    def fetch(self, fingerprint: bytes) -> IdempotencyStore:
-        """Return a store in which one fingerprint can be looked up."""
-        records = sorted_runs.find(self.runs, [fingerprint])
-        records.setdefault(fingerprint, b"")  # an empty record tells the store that there is none
-        self.outcomes.prefetch([fingerprint], records)
-        return self.outcomes
+    machine: Machine
+    """The rules start from this state. `ewallet.audit.snapshots` then replays it further."""
+    runs: Sequence[Run]
+    """The files with the idempotency records from before the base."""
 
 
 class BaseState:
@@ -126,12 +114,17 @@ class BaseState:
         self.slots = slots
         self.snapshots = snapshots
         self.tips = {number: snapshot.machine.tip for number, snapshot in snapshots.items()}
-        self._partitions = {
-            number: snapshot.machine.partition
-            for number, snapshot in snapshots.items()
-            if number != COORDINATOR
-        }
-        """By number, the writers' state of the partitions that have accounts."""
+        self._partitions: dict[int, PartitionView] = {}
+        """By number, the partitions that have accounts."""
+        self._keys: dict[int, KeyView] = {}
+        """The idempotency keys of the same partitions."""
+        self._coordinated: dict[IdempotencyKey, CoordinatedView] = {}
+        for number, (machine, runs) in snapshots.items():
+            if number == COORDINATOR:
+                self._coordinated = coordinated_transfers(machine)
+            else:
+                self._partitions[number] = partition_view(machine)
+                self._keys[number] = KeyView(machine, runs)
         self._refunding_minor = Counter[Pair]()
         """The refunds whose debits are reserved at the base. `start` counts them."""
 
@@ -143,11 +136,11 @@ class BaseState:
         """Put new rules into the state that they would have at the base, given its `books`."""
         for number, partition in self._partitions.items():
             rules.add_currencies(partition.assets, _currencies_of(partition))
-            for hold in partition.layer.holds.open.values():
-                rules.holds.add(hold.placed)
+            for hold in partition.holds:
+                rules.holds.add(hold)
             for receiver in range(self.slots.partition_count):
                 rules.outboxes.add(number, receiver, self._outbox(partition, receiver))
-            for driven in partition.transactions.driven.values():
+            for driven in partition.transactions:
                 rules.transactions.add(self._transaction(number, driven))
         for transfer in self._coordinated_transfers():
             rules.branches.add(transfer)
@@ -165,14 +158,11 @@ class BaseState:
             if len(chunk.names) == 0:  # as from a batch that has only duplicates
                 continue
             # A partition that a later split has created has its ancestor's records.
-            snapshot = self.snapshots.get(chunk.partition % self.slots.partition_count)
-            if snapshot is None:
+            known = self._keys.get(chunk.partition % self.slots.partition_count)
+            if known is None:
                 continue
-            fingerprints = _fingerprints_of(snapshot.outcomes, chunk.account_ids, chunk.names)
-            used = snapshot.in_flight.intersection(fingerprints)
-            used.update(sorted_runs.find(snapshot.runs, fingerprints))
-            if used:
-                first_row = [fingerprint in used for fingerprint in fingerprints].index(True)
+            first_row = known.first_used(chunk.account_ids, chunk.names, _hold_ids(chunk.names))
+            if first_row is not None:
                 account_id = chunk.account_ids[first_row].decode()
                 name = chunk.names[first_row].decode()
                 sequence = int(chunk.sequences[first_row])
@@ -182,12 +172,11 @@ class BaseState:
 
     def refund_totals(self, pair: Pair) -> RefundTotals:
         """Return what was refunded and what was in flight at the base."""
-        snapshot = self.snapshots.get(self.slots.partition_of(pair.payer))
-        if snapshot is None:
+        known = self._keys.get(self.slots.partition_of(pair.payer))
+        if known is None:
             return RefundTotals(refunded_minor=0, in_flight_minor=0)
         original_key = pair.original_payer, pair.original_id
-        fingerprint = snapshot.outcomes.refund_fingerprint(original_key, (pair.payer, pair.payee))
-        refunded_minor = snapshot.fetch(fingerprint).total(fingerprint)
+        refunded_minor = known.refunded_minor(original_key, pair.payer, pair.payee)
         return RefundTotals(refunded_minor, in_flight_minor=self._refunding_minor[pair])
 
     def may_have_paid(self, key: IdempotencyKey) -> bool:
@@ -195,39 +184,33 @@ class BaseState:
 
         What it paid is unknown, because a record has only a fingerprint of accounts and amounts.
         """
-        payer_id, transaction_id = key
-        snapshot = self.snapshots.get(self.slots.partition_of(payer_id))
-        if snapshot is None:
+        payer_id, _ = key
+        known = self._keys.get(self.slots.partition_of(payer_id))
+        if known is None:
             return False
-        fingerprint = snapshot.outcomes.fingerprint(payer_id, transaction_id)
-        if fingerprint in snapshot.in_flight:
-            return True
-        record = snapshot.fetch(fingerprint).get(fingerprint)
-        return record is not None and record.reason is None
+        return known.is_in_flight(key) or known.outcome(key) == Outcome(reason=None)
 
-    def _outcomes_for(self, partition: int, key: IdempotencyKey) -> IdempotencyStore | None:
-        """Return a store in which a key can be looked up, or None if the journal is empty."""
-        snapshot = self.snapshots.get(partition)
-        if snapshot is None:
-            return None
-        return snapshot.fetch(snapshot.outcomes.fingerprint(*key))
+    def _outcome(self, partition: int, key: IdempotencyKey) -> Outcome | None:
+        """Return how a partition's part in a payment has ended, if it has."""
+        known = self._keys.get(partition)
+        return None if known is None else known.outcome(key)
 
     # --- outboxes ---
 
-    def _outbox(self, sender: Partition, receiver: int) -> Outbox:
+    def _outbox(self, sender: PartitionView, receiver: int) -> Outbox:
         """Return an outbox, from what its sender and its receiver know of it."""
         outbox = Outbox()
-        outbox.sent = sender.outboxes.next_offset(receiver)
-        reasons_by_offset: dict[int, Rejection] = {}
+        outbox.sent = sender.outboxes[receiver].next_offset
+        reasons_by_offset: Mapping[int, Rejection] = {}
         if receiver in self._partitions:
-            inboxes = self._partitions[receiver].inboxes
-            outbox.received = inboxes.next_offset(sender.number)
-            reasons_by_offset = inboxes.rejections(sender.number)
+            inbox = self._partitions[receiver].inboxes[sender.number]
+            outbox.received = inbox.next_offset
+            reasons_by_offset = inbox.rejections
 
         # An unsettled transfer has not arrived yet, or was rejected, or was credited. The rules
         # need nothing more of a credited one.
         outbox.settled = outbox.sent
-        for offset, sequence, transfer in sender.outboxes.unsettled(receiver):
+        for offset, sequence, transfer in sender.outboxes[receiver].unsettled:
             outbox.settled = min(outbox.settled, offset)
             debit = Debit(content_of(transfer), sequence)
             if offset >= outbox.received:
@@ -241,7 +224,7 @@ class BaseState:
 
     # --- transactions ---
 
-    def _transaction(self, driver: int, driven: Driven) -> shares.Transaction:
+    def _transaction(self, driver: int, driven: TransactionView) -> shares.Transaction:
         """Return a transaction in flight. Each share is reserved, has ended, or is untouched."""
         begun = driven.begun
         key = begun.from_account_id, begun.transaction_id
@@ -250,23 +233,17 @@ class BaseState:
             partition = self._partitions.get(number)
             if partition is None:  # its journal is empty
                 continue
-            if reserved := partition.transactions.shares.reserved.get(key):
+            if reserved := partition.shares.get(key):
                 share.unreserved_sides &= ~reserved.sides
                 share.held_minor = shares.held_by_account(reserved.reservations)
                 if reserved.sides & Sides.DEBITS:
                     self._count_refunding(begun, share.payers)
             elif number == driver:
                 if driven.is_decided:  # the driver's share ends with the decision
-                    reason = driven.failure.reason if driven.failure else None
-                    _end_share(share, begun, reason)
-            elif tombstone := self._tombstone(number, key):
-                _end_share(share, begun, tombstone.reason)
+                    _end_share(share, begun, driven.reason)
+            elif outcome := self._outcome(number, key):
+                _end_share(share, begun, outcome.reason)
         return shares.Transaction(begun, _BEFORE_BASE_MS, driver, shares_by_partition)
-
-    def _tombstone(self, partition: int, key: IdempotencyKey) -> Tombstone | None:
-        """Return the record that an ended share leaves in a partition that isn't its driver."""
-        outcomes = self._outcomes_for(partition, key)
-        return None if outcomes is None else outcomes.find_tombstone(key)
 
     def _count_refunding(self, begun: TransactionBegun, payers: set[str]) -> None:
         """If a transaction is a refund, count the reserved debits of some payers as in flight."""
@@ -281,16 +258,14 @@ class BaseState:
 
         Payees' branches need no search: while one is open, the coordinator has its transfer.
         """
-        running: dict[IdempotencyKey, CoordinatedTransfer] = {}
-        if snapshot := self.snapshots.get(COORDINATOR):
-            assert isinstance(snapshot.machine.rules, Coordinator)  # noqa: S101 - by its number
-            running = snapshot.machine.rules.running
-        unfinished: dict[IdempotencyKey, PayerBranch | CoordinatedTransfer] = {**running}
+        running = self._coordinated
+        unfinished: dict[IdempotencyKey, PayerView | CoordinatedView] = {**running}
         for partition in self._partitions.values():
-            unfinished |= partition.branches.payers
+            unfinished |= partition.payers
 
         for key, stored in unfinished.items():
-            transfer = branches.Transfer(content_of(stored), stored.coordination, _BEFORE_BASE_MS)
+            content = content_of(stored.payment)
+            transfer = branches.Transfer(content, stored.coordination, _BEFORE_BASE_MS)
             self._start_payee(transfer, key)
             self._start_payer(transfer, key)
             taken_steps = transfer.payer_steps + transfer.payee_steps
@@ -304,14 +279,13 @@ class BaseState:
     def _start_payee(self, transfer: branches.Transfer, key: IdempotencyKey) -> None:
         """Infer the steps of the payee's branch, which is open, has ended, or has not begun."""
         number = self.slots.partition_of(transfer.content.to_account_id)
-        outcomes = self._outcomes_for(number, key)
-        if outcomes is None:
+        if number not in self._partitions:  # its journal is empty
             return
         all_steps = _COMPLETING_STEPS[transfer.coordination].payee
         only_first_step = all_steps[:1]
-        if key in self._partitions[number].branches.payees:
+        if key in self._partitions[number].payees:
             transfer.payee_steps = only_first_step
-        elif record := outcomes.find(*key):
+        elif record := self._outcome(number, key):
             transfer.is_payee_done = True
             transfer.is_paid = record.reason is None
             transfer.payee_steps = all_steps if transfer.is_paid else only_first_step
@@ -320,13 +294,12 @@ class BaseState:
         """Infer the steps of the payer's branch, which is open or has ended."""
         payer_id, transaction_id = key
         number = self.slots.partition_of(payer_id)
-        if branch := self._partitions[number].branches.payers.get(key):
+        if branch := self._partitions[number].payers.get(key):
             transfer.payer_steps = _PAYER_STEPS[branch.state]
             return
 
         # The branch has ended, so only its idempotency record is left.
-        outcomes = self._outcomes_for(number, key)
-        record = outcomes.find(payer_id, transaction_id) if outcomes else None
+        record = self._outcome(number, key)
         if record is None:
             evidence = f"the base lacks the payer's branch of {transaction_id} from {payer_id}"
             raise _damaged(number, evidence)
@@ -383,7 +356,7 @@ def _damaged(partition: int, evidence: str) -> DamagedHistoryError:
 # --- translating the writer's state ---
 
 
-def _books_of(partition: Partition) -> Books:
+def _books_of(partition: PartitionView) -> Books:
     """Return a partition's accounts and unfinished branches as the auditor's books."""
     accounts = partition.accounts
     # `len(accounts)` also counts the accounts that have left in a split, unlike `accounts.numbers`.
@@ -404,32 +377,31 @@ def _books_of(partition: Partition) -> Books:
         )
         books.add_account(account, journal_number)
 
-    open_branches = partition.branches.payers | partition.branches.payees
+    open_branches: dict[IdempotencyKey, PayerView | PayeeView] = {
+        **partition.payers,
+        **partition.payees,
+    }
     for key, branch in open_branches.items():
-        books.branches[key] = OpenBranch(branch.amount_minor, branch.currency, branch.state)
-    for payer in partition.branches.payers.values():
-        if payer.state is BranchState.LOCKED:
-            books.prepared_minor[books.numbers[payer.from_account_id]] = payer.amount_minor
+        payment = branch.payment
+        books.branches[key] = OpenBranch(payment.amount_minor, payment.currency, branch.state)
+    for payment, _, state in partition.payers.values():
+        if state is BranchState.LOCKED:
+            books.prepared_minor[books.numbers[payment.from_account_id]] = payment.amount_minor
     return books
 
 
-def _currencies_of(partition: Partition) -> Iterator[str]:
+def _currencies_of(partition: PartitionView) -> Iterator[str]:
     """Yield the currencies of a partition's assets, and then those of its accounts."""
     for code, asset in partition.assets.items():
         yield asset_currency(code, asset.decimals)
     yield from partition.accounts.currencies
 
 
-def _fingerprints_of(outcomes: IdempotencyStore, account_ids: Texts, names: Texts) -> list[bytes]:
-    """Return the fingerprints that a writer gives to the keys of a chunk of `ConsumedKeys`."""
-    assert outcomes.fingerprints is not None  # noqa: S101 - a journal begins with an epoch
-    # Treat all keys as those of payments, and then correct the rows of holds one by one.
-    fingerprints: list[bytes] = outcomes.fingerprints.of_keys(account_ids, names).tolist()
+def _hold_ids(names: Texts) -> dict[int, str]:
+    """Return row → hold id, for the holds among the names of a chunk of `ConsumedKeys`."""
     is_hold = np.char.endswith(names, HOLD_SUFFIX.encode())
-    for row in np.flatnonzero(is_hold).tolist():
-        hold_id = names[row].decode().removesuffix(HOLD_SUFFIX)
-        fingerprints[row] = outcomes.hold_fingerprint(account_ids[row].decode(), hold_id)
-    return fingerprints
+    rows = np.flatnonzero(is_hold).tolist()
+    return {row: names[row].decode().removesuffix(HOLD_SUFFIX) for row in rows}
 
 
 def _end_share(share: shares.Share, begun: TransactionBegun, reason: Rejection | None) -> None:
@@ -466,7 +438,7 @@ def _requested_steps(coordination: Coordination, phase: Phase) -> set[Step]:
 # --- maximum balances and spending limits ---
 
 
-def _start_limits(limits: AccountLimits, partition: Partition) -> None:
+def _start_limits(limits: AccountLimits, partition: PartitionView) -> None:
     """Add a partition's limits, with what its holds and its payments in flight have counted."""
     accounts = partition.accounts
     for number, current in accounts.current_limits.items():
@@ -490,32 +462,33 @@ def _window_of(spending: Spending, account_id: str) -> Window | None:
     return Window(number, stored.first_sequence, stored.spent_minor)
 
 
-def _count_holds(limits: AccountLimits, partition: Partition) -> None:
+def _count_holds(limits: AccountLimits, partition: PartitionView) -> None:
     spending = partition.accounts.spending
-    for account_id, hold_id in partition.layer.holds.open:
+    for hold in partition.holds:
+        account_id = hold.account_id
         if window := limits.window_of(account_id):
             last_ms = spending.windows[account_id].ends_ms - 1
-            counted_minor = spending.counted_minor(account_id, hold_id, last_ms)
-            limits.add_hold(account_id, hold_id, window, counted_minor)
+            counted_minor = spending.counted_minor(account_id, hold.hold_id, last_ms)
+            limits.add_hold(account_id, hold.hold_id, window, counted_minor)
 
 
-def _count_outboxes(limits: AccountLimits, partition: Partition) -> None:
-    for receiver in range(partition.slots.partition_count):
-        for offset, _, sent in partition.outboxes.unsettled(receiver):
+def _count_outboxes(limits: AccountLimits, partition: PartitionView) -> None:
+    for receiver, outbox in enumerate(partition.outboxes):
+        for offset, _, sent in outbox.unsettled:
             limits.keep_room_in_outbox(sent.from_account_id, sent.amount_minor, receiver, offset)
 
 
-def _count_branches(limits: AccountLimits, partition: Partition) -> None:
-    for key, payee in partition.branches.payees.items():
-        limits.reserve_room(payee.to_account_id, payee.amount_minor, key)
-    for key, payer in partition.branches.payers.items():
-        _count_debit(limits, partition.accounts.spending, key, payer.from_account_id)
-        if payer.state is BranchState.DEBITED:
-            limits.keep_room(payer.from_account_id, payer.amount_minor, key)
+def _count_branches(limits: AccountLimits, partition: PartitionView) -> None:
+    for key, (payment, _) in partition.payees.items():
+        limits.reserve_room(payment.to_account_id, payment.amount_minor, key)
+    for key, (payment, _, state) in partition.payers.items():
+        _count_debit(limits, partition.accounts.spending, key, payment.from_account_id)
+        if state is BranchState.DEBITED:
+            limits.keep_room(payment.from_account_id, payment.amount_minor, key)
 
 
-def _count_shares(limits: AccountLimits, partition: Partition) -> None:
-    for key, share in partition.transactions.shares.reserved.items():
+def _count_shares(limits: AccountLimits, partition: PartitionView) -> None:
+    for key, share in partition.shares.items():
         for reservation in share.reservations:
             kept_minor = reservation.incoming_minor - reservation.passing_minor
             limits.reserve_room(reservation.account_id, kept_minor, key)
