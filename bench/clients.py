@@ -1,8 +1,9 @@
 """`python -m bench.clients REVISION`: compare the clients with those of an earlier git revision.
 
 One application process keeps BENCH_CONNECTIONS calls of `transfer` in progress, with asyncio, with
-threads, or in TypeScript. Both clients use this checkout's wallet, in slices that alternate in
-random order. The gain is the mean ratio of paired slices, with its standard error.
+threads, or in TypeScript. Both clients have `coalesce` turned on, so the revision must be 2.0 or
+later. They use this checkout's wallet, in slices that alternate in random order. The gain is the
+mean ratio of paired slices, with its standard error.
 
 TypeScript needs Node, and the packages that `make typescript` installs.
 """

@@ -5,7 +5,7 @@ partitions are divided among four groups. The workloads are:
 
   batches       Arrow batches of 100,000 transfers between random accounts of all partitions
   payroll       the same from one payer, with a reference on each transfer
-  coalesced     64 transfers per request, as the clients send concurrent calls, over 8 connections
+  coalesced     64 transfers per request, as clients with `coalesce` send them, over 8 connections
   singles       one transfer per request, over 256 connections
   transactions  one transaction per request, of three transfers between six random accounts
   reads         linearizable reads of random accounts, over 256 connections

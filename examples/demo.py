@@ -351,7 +351,7 @@ async def present(folder: Path, stop: asyncio.Event, options: argparse.Namespace
             return None
         await asyncio.sleep(POLL_S)
     url = ready[1]
-    async with AsyncWalletClient(url, timeout_s=TIMEOUT_S) as client:
+    async with AsyncWalletClient(url, timeout_s=TIMEOUT_S, coalesce=True) as client:
         market = Marketplace(client)
         link = http_url(name_in_links(options.http_host), urlsplit(url).port or 80)
         await race(until(stop), introduce(market, link))

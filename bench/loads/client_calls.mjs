@@ -8,7 +8,7 @@ import { createInterface } from "node:readline";
 const [clientModule, url, currency, accountsPath] = process.argv.slice(2);
 const { WalletClient } = await import(clientModule);
 const accountIds = readFileSync(accountsPath, "utf8").trim().split(/\s+/);
-const wallet = new WalletClient(url, { coalesce: true }); // the default needs a key
+const wallet = new WalletClient(url, { coalesce: true });
 
 async function task(untilMs) {
   let count = 0;

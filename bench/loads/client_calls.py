@@ -4,7 +4,8 @@ Arguments: `asyncio` or `threads`, the wallet's URL, the currency, and a file of
 each input line "CALLS SECONDS" it keeps that many calls in progress for that long, and prints the
 number of transfers, the seconds that they took, and its own CPU seconds.
 
-It imports nothing else of this checkout, so it also runs with the client of another release.
+It imports nothing else of this checkout, so it also runs with the client of any release from 2.0
+on. It turns coalescing on.
 """
 
 import asyncio
@@ -21,8 +22,8 @@ from ewallet_client import AsyncWalletClient, WalletClient
 
 def main(mode: str, url: str, currency: str, accounts_path: str) -> None:
     account_ids = Path(accounts_path).read_text().split()
-    async_wallet = AsyncWalletClient(url)
-    wallet = WalletClient(url)
+    async_wallet = AsyncWalletClient(url, coalesce=True)
+    wallet = WalletClient(url, coalesce=True)
 
     def payment() -> tuple[str, str, str, str, str]:
         payer, payee = random.sample(account_ids, 2)

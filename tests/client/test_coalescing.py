@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
-from functools import wraps
 from typing import Any, Final, NamedTuple
 
 import aiohttp
@@ -59,6 +58,10 @@ async def wallet() -> AsyncIterator[HttpWallet]:
         yield served
 
 
+def coalescing(url: str, **options: Any) -> AsyncWalletClient:
+    return AsyncWalletClient(url, coalesce=True, **options)
+
+
 def pay(client: AsyncWalletClient, number: int, **options: Any) -> asyncio.Task[Any]:
     call = client.transfer("issuer", "ann", "1.00", "USD", f"t{number}", **options)
     return asyncio.create_task(call)
@@ -103,15 +106,18 @@ def test_the_client_knows_the_limits_of_a_coalesced_request() -> None:
 async def test_concurrent_calls_share_a_request_and_get_their_own_records(
     wallet: HttpWallet,
 ) -> None:
-    async with AsyncWalletClient(wallet.url) as client:
+    async with coalescing(wallet.url) as client:
         records = await asyncio.gather(*pay_many(client, 100))
         assert shared_requests(wallet) == 1
         assert records == [await pay(client, number) for number in range(100)]
         assert shared_requests(wallet) == 1, "a call that finds the client idle goes alone"
 
 
-async def test_coalescing_can_be_turned_off(wallet: HttpWallet) -> None:
-    async with AsyncWalletClient(wallet.url, coalesce=False) as client:
+@pytest.mark.parametrize("options", [{}, {"coalesce": False}, {"coalesce": "false"}])
+async def test_calls_go_alone_unless_the_application_asks_for_coalescing(
+    wallet: HttpWallet, options: dict[str, Any]
+) -> None:
+    async with AsyncWalletClient(wallet.url, **options) as client:
         await asyncio.gather(*pay_many(client, 10))
     assert shared_requests(wallet) == 0
 
@@ -131,7 +137,7 @@ async def test_a_burst_of_any_size_stays_within_the_limits_of_the_wallet(
     wallet: HttpWallet,
 ) -> None:
     wallet.gateway.pause()
-    async with AsyncWalletClient(wallet.url, timeout_s=DEADLINE_S) as client:
+    async with coalescing(wallet.url, timeout_s=DEADLINE_S) as client:
         calls = pay_many(client, 600)
         calls += [pay(client, number, reference="💶" * 140) for number in range(600, 800)]
         oversized = outcome_of(pay(client, 800, reference="x" * COALESCED_BYTES_MAX))
@@ -147,7 +153,7 @@ async def test_a_burst_of_any_size_stays_within_the_limits_of_the_wallet(
 
 async def test_calls_with_different_commit_protocols_keep_them() -> None:
     protocols = ["tcc", "orchestration", "choreography"] * 4
-    async with run_wallet(2) as wallet, AsyncWalletClient(wallet.url) as client:
+    async with run_wallet(2) as wallet, coalescing(wallet.url) as client:
         await wallet.open(NEAR, overdraft="100.00")
         await wallet.open(FAR)
         records = await asyncio.gather(
@@ -164,7 +170,7 @@ async def test_a_stalled_partition_holds_up_only_its_own_calls() -> None:
     async with (
         asyncio.timeout(DEADLINE_S),
         run_wallet(2, absent=[1]) as wallet,
-        AsyncWalletClient(wallet.url, timeout_s=10 * DEADLINE_S) as client,
+        coalescing(wallet.url, timeout_s=10 * DEADLINE_S) as client,
     ):
         stalled = []
         for _ in range(5):  # more than the requests that the client prefers to have in flight
@@ -179,7 +185,7 @@ async def test_a_stalled_partition_holds_up_only_its_own_calls() -> None:
 @pytest.mark.slow
 async def test_each_call_ends_at_its_own_deadline_as_it_would_alone(wallet: HttpWallet) -> None:
     wallet.gateway.pause()
-    async with AsyncWalletClient(wallet.url, timeout_s=3) as client:
+    async with coalescing(wallet.url, timeout_s=3) as client:
         alone, *shared = await outcomes_of(pay_many(client, 3))
     assert shared_requests(wallet) == 1
     assert alone[0] is UnknownOutcomeError
@@ -189,7 +195,7 @@ async def test_each_call_ends_at_its_own_deadline_as_it_would_alone(wallet: Http
 async def test_calls_end_at_their_deadline_if_no_response_arrives(wallet: HttpWallet) -> None:
     async with (
         run_relay(wallet.url) as relay,
-        AsyncWalletClient(relay.url, timeout_s=0.2) as client,
+        coalescing(relay.url, timeout_s=0.2) as client,
     ):
         relay.is_silent = True
         alone, *shared = await outcomes_of(pay_many(client, 3))
@@ -199,7 +205,7 @@ async def test_calls_end_at_their_deadline_if_no_response_arrives(wallet: HttpWa
 
 async def test_cancelling_a_call_leaves_the_others_of_its_request_alone(wallet: HttpWallet) -> None:
     wallet.gateway.pause()
-    async with AsyncWalletClient(wallet.url) as client:
+    async with coalescing(wallet.url) as client:
         calls = pay_many(client, 4)
         await until(lambda: wallet.gateway.submitted == 4)
         calls.pop(1).cancel()
@@ -213,7 +219,7 @@ async def test_a_call_that_is_cancelled_before_it_is_sent_is_never_sent(
     wallet: HttpWallet, turns: int
 ) -> None:
     wallet.gateway.pause()
-    async with AsyncWalletClient(wallet.url, connections=1) as client:
+    async with coalescing(wallet.url, connections=1) as client:
         calls = pay_many(client, 4)
         for _ in range(turns):
             await asyncio.sleep(0)
@@ -227,7 +233,7 @@ async def test_a_request_whose_calls_were_all_cancelled_frees_its_connection(
     wallet: HttpWallet,
 ) -> None:
     wallet.gateway.pause()
-    async with AsyncWalletClient(wallet.url, connections=2, timeout_s=10 * DEADLINE_S) as client:
+    async with coalescing(wallet.url, connections=2, timeout_s=10 * DEADLINE_S) as client:
         first, *shared = pay_many(client, 3)
         await until(lambda: wallet.gateway.submitted == 3)
         for call in shared:
@@ -242,7 +248,7 @@ async def test_calls_that_are_gathering_when_the_client_closes_end_like_those_in
     wallet: HttpWallet,
 ) -> None:
     wallet.gateway.pause()
-    async with AsyncWalletClient(wallet.url, timeout_s=10 * DEADLINE_S) as client:
+    async with coalescing(wallet.url, timeout_s=10 * DEADLINE_S) as client:
         calls = pay_many(client, 3)
         await until(lambda: wallet.gateway.submitted == 3)
         calls += [pay(client, 3), pay(client, 4)]
@@ -285,7 +291,7 @@ async def test_a_shared_request_is_sent_in_the_context_of_one_of_its_calls(
         return post(session, url, **options)
 
     monkeypatch.setattr(aiohttp.ClientSession, "post", instrumented)
-    async with AsyncWalletClient(wallet.url, coalesce=True) as client:
+    async with coalescing(wallet.url) as client:
         calls = []
         for number in range(4):
             caller.set(number)
@@ -308,7 +314,7 @@ async def test_each_call_is_denied_as_it_would_be_alone(credential: str) -> None
     async with (
         run_wallet(authenticator=authenticator) as wallet,
         AsyncWalletClient(wallet.url, key=keys["bank"]) as bank,
-        AsyncWalletClient(wallet.url, key=keys[credential]) as client,
+        coalescing(wallet.url, key=keys[credential]) as client,
     ):
         await bank.open_account("issuer", "USD", "10.00")
         alone, *shared = await outcomes_of(pay_many(client, 4))
@@ -317,28 +323,21 @@ async def test_each_call_is_denied_as_it_would_be_alone(credential: str) -> None
 
 
 @pytest.mark.parametrize("has_key", [False, True])
-@pytest.mark.parametrize("method", ["request", "_request", "_prepare_headers", "update_headers"])
-async def test_a_call_never_gets_the_key_that_a_wrapper_of_aiohttp_adds_for_another(
-    monkeypatch: pytest.MonkeyPatch, method: str, *, has_key: bool
+async def test_a_call_never_gets_the_key_that_other_code_adds_for_another_user(
+    monkeypatch: pytest.MonkeyPatch, *, has_key: bool
 ) -> None:
     office, office_record = key_for("office", *Scope)
     ann, anns_record = key_for("ann", Scope.TRANSFER)
     authenticator = Authenticator()
     authenticator.use_keys([office_record, anns_record])
     users_key = ContextVar("users_key", default=office)
-    wrapped = aiohttp.ClientRequest if method == "update_headers" else aiohttp.ClientSession
-    original = getattr(wrapped, method)
 
-    @wraps(original)
-    def with_users_key(*arguments: Any, **options: Any) -> Any:
-        authorization = {"Authorization": f"Bearer {users_key.get()}"}
-        if method.endswith("_headers"):
-            instance, headers = arguments
-            return original(instance, {**headers, **authorization})
-        options["headers"] = {**options["headers"], **authorization}
-        return original(*arguments, **options)
+    class WithUsersKey(aiohttp.TCPConnector):
+        async def connect(self, req: aiohttp.ClientRequest, *others: Any, **options: Any) -> Any:
+            req.headers["Authorization"] = f"Bearer {users_key.get()}"
+            return await super().connect(req, *others, **options)
 
-    monkeypatch.setattr(wrapped, method, with_users_key)
+    monkeypatch.setattr(aiohttp, "TCPConnector", WithUsersKey)
     async with (
         run_wallet(authenticator=authenticator) as wallet,
         AsyncWalletClient(wallet.url, key=office if has_key else None) as client,
@@ -357,7 +356,7 @@ async def test_a_call_never_gets_the_key_that_a_wrapper_of_aiohttp_adds_for_anot
 async def test_throttled_calls_wait_for_the_rate_limit_and_then_complete() -> None:
     async with (
         run_wallet(callers=Callers(Limits(requests_per_s=20))) as wallet,
-        AsyncWalletClient(wallet.url, timeout_s=DEADLINE_S) as client,
+        coalescing(wallet.url, timeout_s=DEADLINE_S) as client,
     ):
         await wallet.open("issuer", overdraft="1000.00")
         await wallet.open("ann")
@@ -389,7 +388,7 @@ async def test_calls_go_alone_if_a_server_in_between_fails_their_shared_request(
     application.router.add_post("/wallet/transfer", forward)
     async with (
         TestServer(application, host="127.0.0.1") as server,
-        AsyncWalletClient(str(server.make_url(""))) as client,
+        coalescing(str(server.make_url(""))) as client,
     ):
         *_, invalid = await outcomes_of([*pay_many(client, 5), pay(client, 5, hold_id="no id")])
         await asyncio.gather(*pay_many(client, 5))

@@ -113,7 +113,7 @@ async def test_coalesced_calls_dont_wait_for_a_stalled_one(tmp_path: Path, route
     async with run_wallet(2, absent=[1]) as wallet:
         with run_nginx(tmp_path, wallet.url) as nginx:
             url, authority = getattr(nginx, route), str(nginx.pair.certificate)
-            async with AsyncWalletClient(url, ca_file=authority) as client:
+            async with AsyncWalletClient(url, ca_file=authority, coalesce=True) as client:
                 *stalled, healthy = (
                     asyncio.create_task(client.transfer(each, each, "1.00", "USD", "t"))
                     for each in (far, far, near)
@@ -130,7 +130,9 @@ async def test_concurrent_calls_go_alone_if_together_they_are_too_large(
 ) -> None:
     client.open_account("crowd-left", "USD", "100.00")
     client.open_account("crowd-right", "USD")
-    async with AsyncWalletClient(nginx.small_url, key=key, timeout_s=COMMAND_S_MAX) as crowd:
+    async with AsyncWalletClient(
+        nginx.small_url, key=key, timeout_s=COMMAND_S_MAX, coalesce=True
+    ) as crowd:
         await asyncio.gather(
             *(crowd.transfer("crowd-left", "crowd-right", "1", "USD", f"t{n}") for n in range(50))
         )

@@ -86,7 +86,7 @@ class Bank:
 async def open_accounts(
     url: str, account_ids: Iterable[str] = ACCOUNTS, overdraft_limit: str = "20.00"
 ) -> None:
-    async with AsyncWalletClient(url, timeout_s=STALL_S_MAX) as client:
+    async with AsyncWalletClient(url, timeout_s=STALL_S_MAX, coalesce=True) as client:
         for account_id in account_ids:
             await client.open_account(account_id, "USD", overdraft_limit)
 
@@ -117,7 +117,7 @@ async def read_model(
 async def some_transfers(url: str, count: int) -> None:
     """Open accounts `a` and `b`, and make `count` transfers of 1.00 between them."""
     await open_accounts(url, "ab", "1000.00")
-    async with AsyncWalletClient(url, timeout_s=STALL_S_MAX) as client:
+    async with AsyncWalletClient(url, timeout_s=STALL_S_MAX, coalesce=True) as client:
         for number in range(count):
             await client.transfer("a", "b", "1.00", "USD", f"t{number}")
 

@@ -48,7 +48,7 @@ async def test_steady_work_and_reconnections_leave_no_garbage(stack: Stack, tmp_
         EWALLET_BACKUP_METRICS_PORT=str(metrics_port),
     ).start()
     await open_accounts(stack.url)
-    async with AsyncWalletClient(stack.url, timeout_s=STALL_S_MAX) as client:
+    async with AsyncWalletClient(stack.url, timeout_s=STALL_S_MAX, coalesce=True) as client:
         await client.open_account(PAYER, "USD", "1000000.00")
     _await_backup_log(stack, "The backup is up to date")
     await _work(stack.url)
@@ -104,7 +104,7 @@ async def _interrupt_nats(stack: Stack) -> None:
 async def _work(url: str) -> None:
     """Send each kind of everyday request, on new connections."""
     async with (
-        AsyncWalletClient(url, timeout_s=STALL_S_MAX) as client,
+        AsyncWalletClient(url, timeout_s=STALL_S_MAX, coalesce=True) as client,
         client.subscribe(*PAYEES) as updates,
     ):
         await anext(aiter(updates))

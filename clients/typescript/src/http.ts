@@ -18,18 +18,6 @@ export interface HttpResponse {
   retryAfter: string | undefined;
 }
 
-/** The source text of a browser's `fetch`. A bound function or a Proxy has no name there. */
-const NATIVE_FETCH = /^function fetch\(\) \{\s*\[native code\]\s*\}$/;
-
-/** Node's `fetch` is JavaScript, which loads a module that no application can. */
-const NODE_FETCH = /require\('internal\/deps\/undici\/undici'\)/;
-
-/** Return whether a `fetch` is the platform's own. One that isn't recognised counts as a wrapper. */
-export function isBuiltIn(send: typeof fetch): boolean {
-  const source = Function.prototype.toString.call(send);
-  return NATIVE_FETCH.test(source) || NODE_FETCH.test(source);
-}
-
 export async function readResponse(response: Response): Promise<HttpResponse> {
   const { status, headers } = response;
   return {

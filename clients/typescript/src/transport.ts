@@ -11,7 +11,7 @@ import {
   isNextSignal,
 } from "./errors.js";
 import type { WalletError } from "./errors.js";
-import { isBuiltIn, readResponse } from "./http.js";
+import { readResponse } from "./http.js";
 import type { HttpRequest, HttpResponse } from "./http.js";
 import { Backoff, isDecision, isRetryable, within } from "./retries.js";
 import type { CallOptions, ClientOptions, Problem, TransferOptions } from "./types.js";
@@ -53,7 +53,7 @@ export class Transport {
   readonly #key: ClientOptions["key"];
   readonly #fetch: ClientOptions["fetch"];
   readonly #cache: RequestInit;
-  readonly #coalesce: boolean | undefined;
+  readonly #coalesce: boolean;
   readonly #coalescer = new Coalescer((request) => this.#send(request));
 
   constructor(url: string | URL, options: ClientOptions) {
@@ -70,21 +70,8 @@ export class Transport {
     this.#key = key;
     this.#fetch = fetch;
     this.#cache = withoutCache(href);
-    this.#coalesce = options.coalesce;
-  }
-
-  /**
-   * Return whether a payment with this key may share a request with others that have the same key.
-   *
-   * A shared request has one identity. By default, the client must therefore know that its own key
-   * is the identity: without one, or with another `fetch`, something may add each caller's.
-   */
-  #mayCoalesce(key: string | undefined): boolean {
-    if (this.#coalesce !== undefined) return this.#coalesce;
-    // Cloudflare Workers cancel a request when the invocation that sent it ends.
-    if ("WebSocketPair" in globalThis) return false;
-    if (!key || this.#fetch) return false;
-    return isBuiltIn(fetch);
+    // A setting such as the string "false" must not turn coalescing on.
+    this.#coalesce = options.coalesce === true;
   }
 
   /** Return the key. Throw RejectedError if it is malformed, or UnavailableError. */
@@ -190,7 +177,7 @@ export class Transport {
         const key = await this.key();
         const request = { method, path, headers, body, signal };
         if (key) request.headers = { ...headers, Authorization: `Bearer ${key}` };
-        if (canShare && this.#mayCoalesce(key)) {
+        if (canShare && this.#coalesce) {
           return resultOf(await this.#coalescer.attempt(request), parse);
         }
         return resultOf(await readResponse(await this.#send(request)), parse);

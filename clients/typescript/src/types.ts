@@ -51,9 +51,9 @@ export interface ClientOptions {
   /** Sends HTTP requests instead of the global `fetch`. It must pass on all of `init`. */
   fetch?: ((url: string, init: RequestInit) => Promise<Response>) | undefined;
   /**
-   * Whether concurrent calls of `transfer` or `transaction` share requests. By default they do
-   * only if they have the same `key`, `fetch` is the platform's own, and this is no Cloudflare
-   * Worker. Set it to true only if nothing adds a caller's credentials to the requests.
+   * Lets concurrent calls of `transfer` or `transaction` with the same `key` share requests. A
+   * shared request has the credentials of its first call, so turn this on only if nothing in your
+   * process adds a caller's credentials to requests.
    */
   coalesce?: boolean | undefined;
   /** Returns a new WebSocket, of the platform or of the package `ws`, for a subscription. */

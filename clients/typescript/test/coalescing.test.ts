@@ -19,6 +19,9 @@ import {
   wallet,
 } from "./wallet.js";
 
+const coalescing = (url: string, options: ClientOptions = {}) => {
+  return clientOf(url, { coalesce: true, ...options });
+};
 const ids = (count: number) => Array.from({ length: count }, (_, number) => `t${number}`);
 const lineCounts = (relay: Relay) => relay.bodies.map((body) => body.split("\n").length).sort();
 
@@ -45,7 +48,7 @@ function hiding(isShown: (line: string) => boolean, signals: AbortSignal[]): Cli
     });
     return new Response(body, response);
   };
-  return { fetch: hide, coalesce: true };
+  return { fetch: hide };
 }
 
 test("concurrent calls share a request, and each gets what it gets alone", async (t) => {
@@ -64,7 +67,7 @@ test("concurrent calls share a request, and each gets what it gets alone", async
   const transactions = ["1.00", "2.00", "5000.00"].map((amount, index) => {
     return { transaction_id: `x${index}`, transfers: [{ ...route, amount }] };
   });
-  const client = clientOf(relay.url);
+  const client = coalescing(relay.url);
   const together = await Promise.all([
     ...bodies.map((body) => outcomeOf(client.transfer(body))),
     ...transactions.map((body) => outcomeOf(client.transaction(body))),
@@ -76,9 +79,9 @@ test("concurrent calls share a request, and each gets what it gets alone", async
   assert.deepEqual(together, alone);
 });
 
-test("calls go alone if coalescing is off, which is the default with a custom fetch", async (t) => {
+test("calls go alone unless the application asks for coalescing", async (t) => {
   const { payment } = await twoAccounts();
-  for (const options of [{ coalesce: false }, { fetch }]) {
+  for (const options of [{}, { coalesce: false }, { coalesce: "false" as never }]) {
     const relay = await Relay.start(t);
     const client = clientOf(relay.url, options);
     await Promise.all(ids(3).map((id) => client.transfer(payment(id))));
@@ -86,18 +89,19 @@ test("calls go alone if coalescing is off, which is the default with a custom fe
   }
 });
 
-test("a call never gets the key that a wrapper of the global fetch adds for another", async (t) => {
+test("a call never gets the key that an interceptor of undici adds for another user", async (t) => {
   const { payee, payment } = await twoAccounts();
   const keys = new AsyncLocalStorage<string>();
-  const clients = [clientOf(WALLET_URL), clientOf(WALLET_URL, { key: undefined })];
-  const original = globalThis.fetch;
-  t.after(() => (globalThis.fetch = original));
-  globalThis.fetch = function fetch(url, init) {
-    const headers = new Headers(init?.headers);
+  // What undici's `getGlobalDispatcher` returns, and Node's `fetch` uses.
+  const dispatcher = Reflect.get(globalThis, Symbol.for("undici.globalDispatcher.1"));
+  const dispatch = dispatcher.dispatch.bind(dispatcher);
+  type Dispatched = { headers: Record<string, string> };
+  t.mock.method(dispatcher, "dispatch", (request: Dispatched, handler: object) => {
+    const headers = new Headers(request.headers);
     headers.set("Authorization", `Bearer ${keys.getStore() ?? KEY}`);
-    return original(url, { ...init, headers });
-  };
-  for (const client of clients) {
+    return dispatch({ ...request, headers: Object.fromEntries(headers) }, handler);
+  });
+  for (const client of [clientOf(WALLET_URL), clientOf(WALLET_URL, { key: undefined })]) {
     const allowed = ids(2).map((id) => client.transfer(payment(id)));
     const theft = keys.run(MONITOR_KEY, () => client.transfer(payment("theft")));
     await Promise.all([...allowed, assert.rejects(theft, { code: "insufficient_scope" })]);
@@ -105,20 +109,10 @@ test("a call never gets the key that a wrapper of the global fetch adds for anot
   assert.equal(await balanceOf(payee), "2.00");
 });
 
-test("calls without a key go alone, because something else may identify them", async (t) => {
-  const { payment } = await twoAccounts();
-  for (const key of [undefined, () => ""]) {
-    const relay = await Relay.start(t);
-    const client = clientOf(relay.url, { key });
-    await Promise.allSettled(ids(3).map((id) => client.transfer(payment(id))));
-    assert.deepEqual(lineCounts(relay), [1, 1, 1]);
-  }
-});
-
 test("a burst of any size stays within the limits of the wallet", async (t) => {
   const { payee, payment } = await twoAccounts();
   const relay = await Relay.start(t);
-  const client = clientOf(relay.url);
+  const client = coalescing(relay.url);
   const reference = (index: number) => (index < 600 ? "" : "💶".repeat(140));
   await Promise.all(
     ids(800).map((id, index) => client.transfer({ ...payment(id), reference: reference(index) })),
@@ -131,7 +125,7 @@ test("a burst of any size stays within the limits of the wallet", async (t) => {
 test("each call is sent with its own key and commit protocol", async () => {
   const { payee, payment } = await twoAccounts();
   const keys = new AsyncLocalStorage<string>();
-  const client = clientOf(WALLET_URL, { key: () => keys.getStore()! });
+  const client = coalescing(WALLET_URL, { key: () => keys.getStore()! });
   const cases = [
     [KEY, "tcc", "tcc"],
     [KEY, "orchestration", "orchestration"],
@@ -151,7 +145,7 @@ test("each call is sent with its own key and commit protocol", async () => {
 test("a stalled call holds up no other, and aborting it frees its request", async () => {
   const { payment } = await twoAccounts();
   const signals: AbortSignal[] = [];
-  const client = clientOf(
+  const client = coalescing(
     WALLET_URL,
     hiding((line) => !line.includes("stalled"), signals),
   );
@@ -177,7 +171,7 @@ test("a stalled call holds up no other, and aborting it frees its request", asyn
 
 test("any number of stalled calls hold up others only briefly", async () => {
   const { payment } = await twoAccounts();
-  const client = clientOf(
+  const client = coalescing(
     WALLET_URL,
     hiding((line) => !line.includes("stalled"), []),
   );
@@ -201,7 +195,7 @@ test("a shared request is sent in the async context of one of its calls", async 
     senders.push([caller.getStore()!, String(init.body)]);
     return fetch(url, init);
   };
-  const client = clientOf(WALLET_URL, { fetch: instrumented, coalesce: true });
+  const client = coalescing(WALLET_URL, { fetch: instrumented });
   await Promise.all(ids(600).map((id) => caller.run(id, () => client.transfer(payment(id)))));
   for (const [id, body] of senders) assert.ok(body.includes(`"${id}"`), id);
 });
@@ -210,7 +204,7 @@ test("one key's failure doesn't stop other calls from sharing requests", async (
   const { payment } = await twoAccounts();
   const relay = await Relay.start(t);
   let key = "wrong";
-  const client = clientOf(relay.url, { key: () => key });
+  const client = coalescing(relay.url, { key: () => key });
   await Promise.allSettled(ids(3).map((id) => client.transfer(payment(id))));
   key = KEY;
   await Promise.all(ids(4).map((id) => client.transfer(payment(id))));
@@ -219,7 +213,7 @@ test("one key's failure doesn't stop other calls from sharing requests", async (
 
 test("calls without a response end at their deadline", async () => {
   const { payment } = await twoAccounts();
-  const client = clientOf(WALLET_URL, { ...hiding(() => false, []), timeoutMs: 300 });
+  const client = coalescing(WALLET_URL, { ...hiding(() => false, []), timeoutMs: 300 });
   const [first, ...shared] = ids(3).map((id) => client.transfer(payment(id)));
   const expected = { name: "UnknownOutcomeError", message: /no response in time/ };
   await Promise.all([outcomeOf(first!), ...shared.map((call) => assert.rejects(call, expected))]);
@@ -228,7 +222,7 @@ test("calls without a response end at their deadline", async () => {
 test("an abort ends only its own call, which is not sent if it was still gathering", async (t) => {
   const { payment } = await twoAccounts();
   const relay = await Relay.start(t);
-  const client = clientOf(relay.url);
+  const client = coalescing(relay.url);
   const [early, late] = [new AbortController(), new AbortController()];
   relay.onRequest = () => late.abort();
   const signals = [undefined, early.signal, late.signal, undefined];
@@ -245,9 +239,8 @@ test("calls whose shared request fails are retried alone, and pay once", async (
     const { payee, payment } = await twoAccounts();
     const failing = await Relay.start(t, fault);
     const route = (url: string) => (url.endsWith("/coalesced") ? failing.url : WALLET_URL);
-    const client = clientOf(WALLET_URL, {
+    const client = coalescing(WALLET_URL, {
       fetch: (url, init) => fetch(route(url) + new URL(url).pathname, init),
-      coalesce: true,
     });
     for (const _ of [1, 2]) await Promise.all(ids(4).map((id) => client.transfer(payment(id))));
     assert.equal(await balanceOf(payee), "4.00");
@@ -258,7 +251,7 @@ test("calls whose shared request fails are retried alone, and pay once", async (
 
 test("concurrent calls work behind nginx, whether or not they fit into one request", async () => {
   const { payee, payment } = await twoAccounts();
-  const client = clientOf(NGINX_URL);
+  const client = coalescing(NGINX_URL);
   for (const count of [5, 50]) {
     await Promise.all(ids(count).map((id) => client.transfer(payment(id))));
   }

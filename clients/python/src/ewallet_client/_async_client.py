@@ -86,10 +86,9 @@ class AsyncWalletClient:
     During a failover the wallet holds requests for seconds. At most `connections` requests are in
     flight; further ones wait, and the wait counts towards their deadline.
 
-    Concurrent calls of `transfer` or `transaction` share requests, unless `coalesce` is False. Each
-    keeps its own result, deadline and retries. A call that finds the client idle is sent at once.
-    While other code wraps aiohttp, it may add each caller's credentials, so calls go alone unless
-    `coalesce` is True.
+    With `coalesce=True`, concurrent calls of `transfer` or `transaction` share requests. Each keeps
+    its own result, deadline and retries. A shared request has the credentials of its first call, so
+    turn this on only if nothing in your process adds a caller's credentials to requests.
 
     `metadata` is a dict of up to 16 strings. It is stored for ever, like a `reference`, so put your
     own ids into both, and no personal data. Listings return one page, which may be short or empty
@@ -108,14 +107,14 @@ class AsyncWalletClient:
         connections: int = CONNECTIONS,
         key: str | None = None,
         ca_file: str | None = None,
-        coalesce: bool | None = None,
+        coalesce: bool = False,
     ) -> None:
         self._transport = Transport(
             url, timeout_s=timeout_s, connections=connections, key=key, ca_file=ca_file
         )
-        self._coalescer = Coalescer(self._transport, connections, trusts_wrappers=bool(coalesce))
-        may_coalesce = coalesce is None or coalesce
-        self._first_attempt = self._coalescer.attempt if may_coalesce else None
+        self._coalescer = Coalescer(self._transport, connections)
+        # A setting such as the string "false" must not turn coalescing on.
+        self._first_attempt = self._coalescer.attempt if coalesce is True else None
 
     async def __aenter__(self) -> Self:
         return self

@@ -4,8 +4,8 @@ As in Nagle's algorithm, a call that finds the client idle is sent at once. Othe
 requests are in flight, and share the next one. The wallet streams back the response that each would
 have got alone. Only first attempts are coalesced, so every call keeps its own retries.
 
-A shared request has one identity. Code that wraps aiohttp may add each caller's credentials, so by
-default calls go alone while aiohttp is wrapped.
+A shared request has one identity, and other code in the process may add each caller's credentials.
+Only the application knows whether any does, so it must ask for coalescing.
 """
 
 import asyncio
@@ -17,7 +17,6 @@ from copy import copy
 from enum import Enum, auto
 from http import HTTPStatus
 from time import monotonic
-from types import FunctionType
 from typing import Final
 
 import aiohttp
@@ -50,15 +49,9 @@ _CALLS_IN_FLIGHT_MAX: Final = 512
 """Further calls wait in the client. A caller's quota in the wallet is twice as large."""
 
 _PAUSE_S: Final = 60.0
-"""How long calls go alone after a coalesced request turned out to be unsupported or unsafe."""
+"""How long calls go alone after a coalesced request turned out to be unsupported."""
 
 _JSON_LINES: Final = "application/x-ndjson"
-
-_SENDING_METHODS: Final = {
-    "ClientSession": ("__init__", "request", "post", "_request", "_prepare_headers"),
-    "ClientRequest": ("__init__", "update_headers", "update_auto_headers", "update_auth", "send"),
-}
-"""By class of aiohttp, the methods that applications and libraries wrap to add headers."""
 
 
 class _Line(Struct):
@@ -88,26 +81,11 @@ class _Call(Struct):
     coalesced: "_CoalescedRequest | None" = None
 
 
-def _is_aiohttp_wrapped() -> bool:
-    """Return whether a method that sends requests is not aiohttp's own."""
-    for class_name, names in _SENDING_METHODS.items():
-        for name in names:
-            method = getattr(getattr(aiohttp, class_name), name, None)
-            # A wrapper can copy a function's `__module__`, and a proxy object its `__class__`.
-            if type(method) is not FunctionType:
-                return True
-            if not method.__globals__.get("__name__", "").startswith("aiohttp."):
-                return True
-    return False
-
-
 class Coalescer:
     """Makes the first attempts of one client's payments, on any event loop."""
 
-    def __init__(self, transport: Transport, connections: int, *, trusts_wrappers: bool) -> None:
+    def __init__(self, transport: Transport, connections: int) -> None:
         self.transport: Final = transport
-        self.trusts_wrappers: Final = trusts_wrappers
-        """Whether the application has said that nothing adds a caller's credentials."""
         self.calls_max: Final = max(connections, _CALLS_IN_FLIGHT_MAX)
         self.tasks: Final = set[asyncio.Task[None]]()
         """Kept here, because a loop refers to its tasks only weakly."""
@@ -259,8 +237,6 @@ class _CoalescedRequest:
             self.task.cancel()
 
     async def _run(self, first: _Call) -> None:
-        if not self._coalescer.trusts_wrappers and _is_aiohttp_wrapped():
-            self._coalescer.pause()
         if not self._coalescer.is_usable:
             self._resolve_all(_Fallback.SEND_ALONE)
             return

@@ -60,7 +60,7 @@ class WalletClient:
         connections: int = CONNECTIONS,
         key: str | None = None,
         ca_file: str | None = None,
-        coalesce: bool | None = None,
+        coalesce: bool = False,
     ) -> None:
         self._new_client = partial(
             AsyncWalletClient,
