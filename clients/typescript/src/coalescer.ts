@@ -223,17 +223,19 @@ class CoalescedRequest {
   /** The calls without a response, by the index of their line. */
   readonly #unresolved: Map<number, Call>;
   readonly #controller = new AbortController();
+  #hasResponse = false;
 
   constructor(coalescer: Coalescer, calls: Call[]) {
     this.#coalescer = coalescer;
     this.#unresolved = new Map(calls.entries());
-    for (const call of calls) call.onAbort = () => this.#abortIfAbandoned();
+    for (const call of calls) call.onAbort = () => this.#withdraw();
   }
 
   /** Send the request, and settle each of its calls. */
   async run(): Promise<void> {
     try {
       const response = await this.#send();
+      this.#hasResponse = true;
       const { status } = response;
       if (status === 200 && hasType(response, JSON_LINES)) {
         await this.#readLines(response);
@@ -292,6 +294,15 @@ class CoalescedRequest {
 
   #resolveAll(outcome: Outcome): void {
     for (const call of this.#unresolved.values()) call.resolve(outcome);
+  }
+
+  /**
+   * Keep a call that has been aborted from being sent. Until the response begins, `fetch` may still
+   * be connecting, and one line can't be taken out of its body. The other calls then retry alone.
+   */
+  #withdraw(): void {
+    if (this.#hasResponse) this.#abortIfAbandoned();
+    else this.#controller.abort();
   }
 
   /** Free the connection if only aborted calls still lack a response. */

@@ -233,6 +233,22 @@ test("an abort ends only its own call, which is not sent if it was still gatheri
   assert.ok(!relay.bodies.join().includes('"t1"'));
 });
 
+test("a call that is aborted while its shared request is connecting is never paid", async () => {
+  const { payee, payment } = await twoAccounts();
+  const controller = new AbortController();
+  const abortWhileConnecting = (url: string, init: RequestInit) => {
+    if (url.endsWith("/coalesced")) controller.abort();
+    return fetch(url, init);
+  };
+  const client = coalescing(WALLET_URL, { fetch: abortWhileConnecting });
+  const others = ids(2).map((id) => client.transfer(payment(id)));
+  const aborted = client.transfer(payment("aborted", "100.00"), { signal: controller.signal });
+  await Promise.all([...others, assert.rejects(aborted, { name: "UnknownOutcomeError" })]);
+  // Its id is still free. Had it been sent, this would conflict with it.
+  await wallet.transfer(payment("aborted", "5.00"));
+  assert.equal(await balanceOf(payee), "7.00");
+});
+
 test("calls whose shared request fails are retried alone, and pay once", async (t) => {
   const statuses = [200, 302, 403, 404, 413, 429, 501, 502].map((status) => ({ status }));
   for (const fault of ["lose" as const, ...statuses]) {

@@ -73,6 +73,7 @@ export class Relay {
     const { method, headers } = incoming;
     const forwarded = request(WALLET_URL + incoming.url, { method, headers, agent: false });
     forwarded.on("error", () => response.destroy());
+    response.on("close", () => forwarded.destroy()); // or it would keep the process alive
     forwarded.on("response", (real) => {
       if (fault === "lose") real.resume().on("end", () => response.destroy());
       else real.pipe(response.writeHead(real.statusCode!, real.headers));
