@@ -26,8 +26,11 @@ FOLDER: Final = Path(__file__).parent / "reference"
 ERRORS: Final = """\
 # Error codes
 
-Every unsuccessful request gets a problem document (RFC 9457) with a stable `code`. This
-page is generated from `proxy/problems.py` by `make docs`.
+Every unsuccessful request gets a problem document (RFC 9457) with a stable `code`. It has
+`"decided": true` if the ledger rejected the request, after checking its idempotency key.
+Any other error says nothing about earlier attempts.
+
+This page is generated from `proxy/problems.py` by `make docs`.
 
 """
 SERVICES: Final = {

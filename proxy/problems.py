@@ -68,15 +68,18 @@ class Problem(Exception):
         leg: int | None = None,
         headers: Iterable[tuple[str, str]] = (),
         retry_after_s: int = RETRY_AFTER_S,
+        is_decided: bool = False,
     ) -> None:
         """`detail` overrides the kind's default text. `errors` lists field-level errors.
 
-        `leg` is the index of the transfer that made a transaction fail.
+        `leg` is the index of the transfer that made a transaction fail. `is_decided` says that a
+        writer rejected the request, after its idempotency check.
         """
         self.kind = kind
         self.detail = detail or kind.detail
         self.errors = errors or []
         self.leg = leg
+        self.is_decided = is_decided
         self.cursor = ""
         """Where the event feed can resume, after HISTORY_REPLACED."""
         self.headers = headers
@@ -97,6 +100,15 @@ class ProblemDocument(TypedDict):
     status: int
     detail: str
     code: Annotated[ErrorCode, Meta(description="Stable, machine-readable error code.")]
+    decided: NotRequired[
+        Annotated[
+            bool,
+            Meta(
+                description="`true` if the ledger rejected the request, after checking its"
+                " idempotency key. Any other error says nothing about earlier attempts."
+            ),
+        ]
+    ]
     leg: NotRequired[LegIndex]
     cursor: NotRequired[
         Annotated[str, Meta(description="Where the event feed can resume after a restore.")]
@@ -116,6 +128,8 @@ def document(problem: Problem) -> ProblemDocument:
         "detail": problem.detail,
         "code": kind.code,
     }
+    if problem.is_decided:
+        body["decided"] = True
     if problem.leg is not None:
         body["leg"] = problem.leg
     if problem.cursor:

@@ -19,12 +19,14 @@ import (
 
 const bank, alice, shop = "go-bank", "go-alice", "go-shop"
 
-// Rejection means that the last attempt had no effect. An error such as a 401 says nothing about
-// earlier attempts, so send the same request again once you have removed its cause.
+// Rejection means that no attempt had an effect.
 type Rejection struct {
 	// Code is a string, because the generated enum fails on codes that a later release adds.
 	Code   string `json:"code"`
 	Detail string `json:"detail"`
+	// Decided marks the ledger's own rejection. Any other, such as a 401, says nothing about
+	// earlier attempts.
+	Decided bool `json:"decided"`
 }
 
 func (r Rejection) Error() string { return r.Code + ": " + r.Detail }
@@ -35,6 +37,7 @@ var ErrUnknownOutcome = errors.New("the outcome is unknown")
 // retry sends the same request until it succeeds, is rejected, or ctx ends.
 func retry[T any](ctx context.Context, send func() (T, *http.Response, error)) (T, error) {
 	var none T
+	isInDoubt := false // whether an earlier attempt may have taken effect
 	for backoff := 100 * time.Millisecond; ; backoff = min(2*backoff, 2*time.Second) {
 		result, response, err := send()
 		delay := backoff/2 + rand.N(backoff/2)
@@ -48,11 +51,18 @@ func retry[T any](ctx context.Context, send func() (T, *http.Response, error)) (
 		case isRejection(response.StatusCode):
 			rejection := Rejection{Detail: response.Status}
 			_ = json.NewDecoder(response.Body).Decode(&rejection) // a gateway may send HTML
+			if isInDoubt && !rejection.Decided {
+				// With %v, so that errors.As finds no Rejection in it.
+				return none, fmt.Errorf("%w: %v", ErrUnknownOutcome, rejection)
+			}
 			return none, rejection
 		default:
 			if seconds, err := strconv.Atoi(response.Header.Get("Retry-After")); err == nil {
 				delay = time.Duration(seconds) * time.Second
 			}
+		}
+		if response == nil || response.StatusCode != http.StatusTooManyRequests {
+			isInDoubt = true
 		}
 		select {
 		case <-time.After(delay):

@@ -155,7 +155,9 @@ def _rejected(
     else:
         leg = None
         detail = _DETAILS.get(type(command), {}).get(kind, "")
-    problem = Problem(kind, detail, leg=leg, headers=headers)
+    # A writer that doesn't own the account has not seen its idempotency keys.
+    is_decided = result.rejection is not Rejection.WRONG_PARTITION
+    problem = Problem(kind, detail, leg=leg, headers=headers, is_decided=is_decided)
     if isinstance(command, PlaceHold) and result.rejection in _WRONG_ACCOUNT:
         raise problem
     return problem_response(problem)

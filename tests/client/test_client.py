@@ -16,9 +16,8 @@ from aiohttp.test_utils import TestServer
 
 from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError, UnknownOutcomeError
 from ewallet_client._retries import Backoff, is_retryable
-from ewallet_client._transport import DECISIONS, wait_s
+from ewallet_client._transport import wait_s
 from ewallet_client.types import LegRequest
-from proxy.problems import BY_REJECTION
 
 DONE = {
     "status": "completed",
@@ -185,7 +184,7 @@ async def test_an_api_key_that_lapses_between_attempts_leaves_the_outcome_unknow
         await transfer(wallet)
 
 
-@pytest.mark.parametrize("code", [403, "Forbidden", "invalid_request", "headers_too_large"])
+@pytest.mark.parametrize("code", [403, "Forbidden", "invalid_request", "account_not_owned"])
 async def test_after_a_lost_response_only_a_writer_rejects(
     wallet: ScriptedApi, code: object
 ) -> None:
@@ -194,8 +193,12 @@ async def test_after_a_lost_response_only_a_writer_rejects(
         await transfer(wallet)
 
 
-def test_the_client_knows_every_rejection_of_a_writer() -> None:
-    assert set(DECISIONS) == {kind.code for kind in BY_REJECTION.values()}
+async def test_after_a_lost_response_a_decision_with_a_new_code_is_a_rejection(
+    wallet: ScriptedApi,
+) -> None:
+    wallet.script = [(502, {}), (422, {"code": "of_a_later_release", "decided": True})]
+    with pytest.raises(RejectedError, match="of_a_later_release"):
+        await transfer(wallet)
 
 
 async def test_an_account_that_changes_owner_between_attempts_leaves_a_hold_unknown(

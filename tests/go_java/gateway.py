@@ -23,8 +23,10 @@ class Fault(Enum):
     RESPONSE_LOST = auto()
     BAD_GATEWAY = auto()
     RATE_LIMITED = auto()
+    KEY_EXPIRED = auto()
 
 
+TRANSIENT: Final = (Fault.WRITER_PAUSED, Fault.RESPONSE_LOST, Fault.BAD_GATEWAY, Fault.RATE_LIMITED)
 FORWARDED: Final = ("Authorization", "Content-Type")
 
 
@@ -37,7 +39,13 @@ class Gateway:
         """The paths at which the wallet has responded with 202."""
         self._wallet = wallet
         self._session = session
+        self._faults: tuple[Fault, ...] = TRANSIENT
         self._attempts: Counter[tuple[str, bytes]] = Counter()
+
+    def start_over(self, *faults: Fault) -> None:
+        """Forget all attempts, and meet the next ones with these faults."""
+        self._faults = faults
+        self._attempts.clear()
 
     async def handle(self, request: web.BaseRequest) -> web.Response:
         body = await request.read()
@@ -46,6 +54,8 @@ class Gateway:
             return web.Response(status=502, text="<h1>Bad Gateway</h1>", content_type="text/html")
         if fault is Fault.RATE_LIMITED:
             return web.Response(status=429, headers={hdrs.RETRY_AFTER: "1"})
+        if fault is Fault.KEY_EXPIRED:
+            return web.json_response({"code": "unauthenticated"}, status=401)
         headers = {name: request.headers[name] for name in FORWARDED if name in request.headers}
         if fault is Fault.WRITER_PAUSED:
             headers["Prefer"] = "wait=0"
@@ -69,10 +79,9 @@ class Gateway:
         )
 
     def _next_fault(self, path: str, body: bytes) -> Fault | None:
-        faults = list(Fault)
         earlier = self._attempts[path, body]
         self._attempts[path, body] += 1
-        return faults[earlier] if earlier < len(faults) else None
+        return self._faults[earlier] if earlier < len(self._faults) else None
 
 
 @asynccontextmanager

@@ -10,7 +10,7 @@ from typing import Final
 import pytest
 
 from proxy.access.identity import Scope
-from tests.go_java.gateway import run_gateway
+from tests.go_java.gateway import Fault, run_gateway
 from tests.system.commands import ewallet
 from tests.system.embedded_stack import Stack
 from tests.system.examples import ROOT, Example, Terminal, blocks_of
@@ -33,13 +33,14 @@ def wallet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stack]:
         stack.end()
 
 
-def paste(language: str, folder: Path, url: str, key: str) -> str:
-    """Run the guide's commands on a clean copy of an example, and return the last one's output."""
+def paste(language: str, folder: Path, url: str, key: str) -> Terminal:
+    """Run the guide's commands on a clean copy of an example, and check the last one's output."""
     generated = shutil.ignore_patterns("wallet", "target")
     shutil.copytree(ROOT / "examples" / language, folder / "examples" / language, ignore=generated)
     terminal = Terminal(folder, url, EWALLET_KEY=key)
     outputs = [output_of(terminal, command) for command in COMMANDS[language]]
-    return outputs[-1]
+    assert OUTPUT in outputs[-1]
+    return terminal
 
 
 def output_of(terminal: Terminal, command: Example) -> str:
@@ -58,9 +59,13 @@ async def test_a_generated_client_pays_once_however_often_it_retries(
     scopes = [f"--scope={scope}" for scope in Scope]
     key = ewallet("keys", "create", language, f"--data-dir={wallet.data}", *scopes).strip()
     async with run_gateway(wallet) as gateway:
-        assert OUTPUT in await asyncio.to_thread(paste, language, tmp_path / "1", gateway.url, key)
-    assert "/wallet/transfer" in gateway.accepted
-    assert OUTPUT in await asyncio.to_thread(paste, language, tmp_path / "2", wallet.url, key)
+        terminal = await asyncio.to_thread(paste, language, tmp_path / "1", gateway.url, key)
+        assert "/wallet/transfer" in gateway.accepted
+
+        gateway.start_over(Fault.RESPONSE_LOST, Fault.BAD_GATEWAY, Fault.KEY_EXPIRED)
+        ended = await asyncio.to_thread(terminal.shell, COMMANDS[language][-1].code)
+        assert "the outcome is unknown" in ended.stdout + ended.stderr
+    await asyncio.to_thread(paste, language, tmp_path / "2", wallet.url, key)
 
 
 @pytest.mark.parametrize("language", PROGRAMS)

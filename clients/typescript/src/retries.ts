@@ -1,55 +1,11 @@
 /** The retry policy: which responses are retried, how soon, and for how long. */
 
-import type { RejectionCode } from "./types.js";
-
 const BACKOFF_MS_FIRST = 100;
 const BACKOFF_MS_MAX = 2_000;
 
 /** Return whether an HTTP status leaves the outcome of a request open. */
 export function isRetryable(status: number): boolean {
   return status === 202 || status === 408 || status === 429 || status >= 500;
-}
-
-const DECISIONS: Record<RejectionCode, true> = {
-  wrong_partition: true,
-  account_not_owned: true,
-  idempotency_conflict: true,
-  asset_exists: true,
-  too_many_assets: true,
-  account_exists: true,
-  account_limit_reached: true,
-  account_changed: true,
-  account_in_use: true,
-  same_account: true,
-  from_account_not_found: true,
-  to_account_not_found: true,
-  from_account_not_open: true,
-  to_account_closed: true,
-  currency_mismatch: true,
-  insufficient_funds: true,
-  balance_limit_exceeded: true,
-  hold_expired: true,
-  coordination_timed_out: true,
-  cancelled: true,
-  hold_binding: true,
-  hold_not_found: true,
-  hold_captured: true,
-  hold_voided: true,
-  hold_exceeded: true,
-  expiry_in_past: true,
-  too_many_holds: true,
-  spending_limit_exceeded: true,
-  max_balance_exceeded: true,
-  original_not_found: true,
-  refund_exceeded: true,
-};
-
-/**
- * Return whether a writer gave this rejection, after its idempotency check. Any other comes from a
- * proxy or from a server in between, and says nothing about earlier attempts.
- */
-export function isDecision(code: string | undefined): boolean {
-  return code !== undefined && Object.hasOwn(DECISIONS, code);
 }
 
 /** Exponential backoff with jitter, up to a deadline. */

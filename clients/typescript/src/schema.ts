@@ -622,6 +622,8 @@ export interface components {
             code: components["schemas"]["ErrorCode"];
             /** @description Where the event feed can resume after a restore. */
             cursor?: string;
+            /** @description `true` if the ledger rejected the request, after checking its idempotency key. Any other error says nothing about earlier attempts. */
+            decided?: boolean;
             detail: string;
             /** @description One entry per invalid field. */
             errors?: components["schemas"]["FieldProblem"][];

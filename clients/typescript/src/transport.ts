@@ -13,7 +13,7 @@ import {
 import type { WalletError } from "./errors.js";
 import { readResponse } from "./http.js";
 import type { HttpRequest, HttpResponse } from "./http.js";
-import { Backoff, isDecision, isRetryable, within } from "./retries.js";
+import { Backoff, isRetryable, within } from "./retries.js";
 import type { CallOptions, ClientOptions, Problem, TransferOptions } from "./types.js";
 
 const TIMEOUT_MS = 30_000;
@@ -150,7 +150,9 @@ export class Transport {
       if ("document" in attempt) return attempt.document;
       const { error, retryAfterMs } = attempt;
       if (error instanceof RejectedError) {
-        throw isInDoubt && !isDecision(error.code) ? unknownOutcome(write, error) : error;
+        // Only a writer's decision says anything about earlier attempts.
+        const isDecided = error.problem?.decided === true;
+        throw isInDoubt && !isDecided ? unknownOutcome(write, error) : error;
       }
       if (error.status === 429) backoff.rateLimited(retryAfterMs);
       else isInDoubt = true;

@@ -93,6 +93,7 @@ test("after a lost response, only the ledger's decision is a rejection", async (
     problem(404, "NotFound"),
     problem(400, "invalid_request"),
     problem(431, "headers_too_large"),
+    problem(422, "insufficient_funds"), // without the mark, as from a proxy of 2.1
   ]) {
     const client = clientOf((await Relay.start(t, "lose", fault)).url);
     await assert.rejects(client.transfer(payment("t")), { name: "UnknownOutcomeError" });
@@ -101,6 +102,13 @@ test("after a lost response, only the ledger's decision is a rejection", async (
   const client = clientOf((await Relay.start(t, "lose", "pass")).url);
   const expected = { name: "RejectedError", code: "insufficient_funds" };
   await assert.rejects(client.transfer(payment("v", "1000.01")), expected);
+});
+
+test("after a lost response, a decision with a new code is a rejection", async (t) => {
+  const { payment } = await twoAccounts();
+  const body = { code: "of_a_later_release", detail: "Injected.", decided: true };
+  const client = clientOf((await Relay.start(t, { status: 502 }, { status: 422, body })).url);
+  await assert.rejects(client.transfer(payment("t")), { name: "RejectedError", code: body.code });
 });
 
 test("a password in the URL is rejected without being shown", () => {

@@ -55,43 +55,6 @@ _TOO_LARGE: Final = (
     " limit, such as nginx's client_max_body_size"
 )
 
-DECISIONS: Final = (
-    "wrong_partition",
-    "account_not_owned",
-    "idempotency_conflict",
-    "asset_exists",
-    "too_many_assets",
-    "account_exists",
-    "account_limit_reached",
-    "account_changed",
-    "account_in_use",
-    "same_account",
-    "from_account_not_found",
-    "to_account_not_found",
-    "from_account_not_open",
-    "to_account_closed",
-    "currency_mismatch",
-    "insufficient_funds",
-    "balance_limit_exceeded",
-    "hold_expired",
-    "coordination_timed_out",
-    "cancelled",
-    "hold_binding",
-    "hold_not_found",
-    "hold_captured",
-    "hold_voided",
-    "hold_exceeded",
-    "expiry_in_past",
-    "too_many_holds",
-    "spending_limit_exceeded",
-    "max_balance_exceeded",
-    "original_not_found",
-    "refund_exceeded",
-)
-"""The rejections that a writer gives, after its idempotency check. Any other comes from a proxy or
-from a server in between, and says nothing about earlier attempts.
-"""
-
 
 class Write(Struct, frozen=True):
     """A request that changes the wallet. All but a PATCH are idempotent."""
@@ -273,7 +236,9 @@ class Transport:
                 retry_after_s = response.retry_after_s
                 return _result(response, parse)
             except RejectedError as error:
-                if is_in_doubt and error.code not in DECISIONS:
+                # Only a writer's decision says anything about earlier attempts.
+                is_decided = error.problem is not None and error.problem.get("decided") is True
+                if is_in_doubt and not is_decided:
                     raise unknown_outcome("", error) from error
                 raise
             except UnavailableError as error:

@@ -20,13 +20,18 @@ class FieldProblem(TypedDict):
 
 
 class Problem(TypedDict):
-    """Why a request failed (RFC 9457). Only HTTP responses have `type` and `status`."""
+    """Why a request failed (RFC 9457). Only HTTP responses have `type` and `status`.
+
+    `decided` is true if the ledger rejected the request. Any other error says nothing about earlier
+    attempts.
+    """
 
     type: NotRequired[str]
     status: NotRequired[int]
     code: str
     title: str
     detail: str
+    decided: NotRequired[bool]
     leg: NotRequired[int]
     cursor: NotRequired[str]
     errors: NotRequired[list[FieldProblem]]

@@ -1,7 +1,10 @@
+import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
+import com.fasterxml.jackson.databind.node.MissingNode;
 import java.io.IOException;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.Objects;
 import java.util.concurrent.ThreadLocalRandom;
 import wallet.ApiClient;
 import wallet.ApiException;
@@ -21,25 +24,22 @@ public class Checkout {
   static final String ALICE = "java-alice";
   static final String SHOP = "java-shop";
 
-  /**
-   * The last attempt had no effect. An error such as a 401 says nothing about earlier attempts, so
-   * send the same request again once you have removed its cause.
-   */
+  /** No attempt had an effect. */
   static class Rejection extends Exception {
     /** A string, because the generated enum fails on codes that a later release adds. */
     final String code;
 
     Rejection(ApiException response) {
       super(response);
-      code = codeIn(response.getResponseBody());
+      code = problemIn(response).path("code").asText();
     }
+  }
 
-    static String codeIn(String body) {
-      try {
-        return new ObjectMapper().readTree(body).path("code").asText();
-      } catch (IOException notJson) { // a gateway may send HTML
-        return "";
-      }
+  static JsonNode problemIn(ApiException response) {
+    try {
+      return new ObjectMapper().readTree(Objects.toString(response.getResponseBody(), ""));
+    } catch (IOException notJson) { // a gateway may send HTML
+      return MissingNode.getInstance();
     }
   }
 
@@ -58,6 +58,7 @@ public class Checkout {
   static <T> T retry(Request<T> request) throws Rejection, UnknownOutcome, InterruptedException {
     var deadline = Instant.now().plusSeconds(120);
     ApiException last = null;
+    boolean isInDoubt = false; // whether an earlier attempt may have taken effect
     for (long backoffMs = 100; ; backoffMs = Math.min(2 * backoffMs, 2000)) {
       long delayMs = ThreadLocalRandom.current().nextLong(backoffMs / 2, backoffMs);
       try {
@@ -65,9 +66,17 @@ public class Checkout {
         if (response.getStatusCode() != 202) {
           return response.getData();
         }
+        isInDoubt = true;
       } catch (ApiException error) { // its code is 0 if there is no response that can be decoded
         if (isRejection(error.getCode())) {
+          // Only the ledger's own rejection says anything about earlier attempts. A 401 doesn't.
+          if (isInDoubt && !problemIn(error).path("decided").asBoolean()) {
+            throw new UnknownOutcome(error);
+          }
           throw new Rejection(error);
+        }
+        if (error.getCode() != 429) {
+          isInDoubt = true;
         }
         if (error.getResponseHeaders() != null) {
           long seconds = error.getResponseHeaders().firstValueAsLong("Retry-After").orElse(0);

@@ -1,0 +1,55 @@
+"""What the client reports of a payment is what the wallet has said about it."""
+
+from collections.abc import AsyncIterator
+from functools import partial
+
+import pytest
+
+from ewallet_client import AsyncWalletClient, RejectedError
+from ewallet_client.types import LegRequest
+from tests.client.relay import run_relay
+from tests.proxy.conftest import HttpWallet, run_wallet
+
+pytestmark = pytest.mark.server
+
+
+@pytest.fixture
+async def wallet() -> AsyncIterator[HttpWallet]:
+    """A wallet with the accounts `shop`, which may owe 100.00 USD, and `ann`."""
+    async with run_wallet() as served:
+        await served.open("shop", overdraft="100.00")
+        await served.open("ann")
+        yield served
+
+
+def leg(payer: str, payee: str, usd: str) -> LegRequest:
+    return {"from_account_id": payer, "to_account_id": payee, "amount": usd, "currency": "USD"}
+
+
+async def test_every_kind_of_write_learns_its_rejection_after_a_lost_response(
+    wallet: HttpWallet,
+) -> None:
+    async with run_relay(wallet.url) as relay, AsyncWalletClient(relay.url) as client:
+        for code, write in (
+            ("insufficient_funds", partial(client.transfer, "ann", "shop", "1", "USD", "a")),
+            ("insufficient_funds", partial(client.transaction, [leg("ann", "shop", "1")], "b")),
+            ("insufficient_funds", partial(client.place_hold, "ann", "c", "1")),
+            ("hold_not_found", partial(client.void_hold, "ann", "d")),
+            ("account_exists", partial(client.open_account, "ann", "EUR")),
+        ):
+            relay.cut_in = 0
+            with pytest.raises(RejectedError, match=code):
+                await write()
+            assert relay.cut_in == -1, "the first response was lost"
+
+
+async def test_a_rejection_that_no_writer_has_decided_lacks_the_mark(wallet: HttpWallet) -> None:
+    async with AsyncWalletClient(wallet.url) as client:
+        for code, call in (
+            ("invalid_request", partial(client.transfer, "ann", "shop", "-1", "USD", "a")),
+            ("hold_not_found", partial(client.hold, "ann", "b")),
+        ):
+            with pytest.raises(RejectedError, match=code) as rejected:
+                await call()
+            assert rejected.value.problem is not None
+            assert "decided" not in rejected.value.problem
