@@ -271,6 +271,9 @@ def transfer_text(found: Any) -> str:
     reason = f" ({found['code']})" if "code" in found else ""
     balance = f", new balance {found['balance']}" if "balance" in found else ""
     terms = _terms_text(found)
+    if found.get("replayed"):
+        terms += ", replayed from an earlier request"
+        balance = ""  # it is that of the first time
     memo = memo_text(found)
     at = found.get("completed_at") or found.get("rejected_at") or found["started_at"]
     where = f"partition {found['partition']}, sequence {found['sequence']}, {at}"

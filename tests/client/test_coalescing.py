@@ -109,7 +109,8 @@ async def test_concurrent_calls_share_a_request_and_get_their_own_records(
     async with coalescing(wallet.url) as client:
         records = await asyncio.gather(*pay_many(client, 100))
         assert shared_requests(wallet) == 1
-        assert records == [await pay(client, number) for number in range(100)]
+        replays = [await pay(client, number) for number in range(100)]
+        assert replays == [each | {"replayed": True} for each in records]
         assert shared_requests(wallet) == 1, "a call that finds the client idle goes alone"
 
 
@@ -402,8 +403,8 @@ async def test_calls_go_alone_if_a_server_in_between_fails_their_shared_request(
 
 PAYERS: Final = [f"payer-{number}" for number in range(6)]
 PAYEES: Final = ["payee-1", "payee-2", "nobody", "not an id"]
-VARYING: Final = {"sequence", "to_sequence", "sequences"}
-"""Concurrent calls may be made in any order."""
+VARYING: Final = {"sequence", "to_sequence", "sequences", "replayed"}
+"""Concurrent calls may be made in any order, and any copy of a call may come first."""
 
 
 class Call(NamedTuple):

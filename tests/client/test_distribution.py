@@ -56,6 +56,7 @@ def shape(kind: Any) -> Any:
     """Return a type's structure, without names and descriptions."""
     if is_typeddict(kind):
         hints = get_type_hints(kind)
+        hints.pop("replayed", None)  # the client adds it to single results, from a header
         return {name: (name in kind.__required_keys__, shape(hints[name])) for name in hints}
     origin = Union if get_origin(kind) is UnionType else get_origin(kind)
     return (origin, [shape(each) for each in get_args(kind)]) if origin else kind

@@ -1,7 +1,9 @@
 """What the client reports of a payment is what the wallet has said about it."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from functools import partial
+from uuid import uuid4
 
 import pytest
 
@@ -53,3 +55,29 @@ async def test_a_rejection_that_no_writer_has_decided_lacks_the_mark(wallet: Htt
                 await call()
             assert rejected.value.problem is not None
             assert "decided" not in rejected.value.problem
+
+
+async def test_a_replay_says_so_because_its_balance_is_that_of_the_first_time(
+    wallet: HttpWallet,
+) -> None:
+    async with AsyncWalletClient(wallet.url) as client:
+        for write in (
+            partial(client.transfer, "shop", "ann", "10", "USD", "a"),
+            partial(client.transaction, [leg("shop", "ann", "10")], "b"),
+            partial(client.place_hold, "shop", "c", "10"),
+            partial(client.open_account, "bob", "USD"),
+            partial(client.define_asset, "PTS", 0),
+        ):
+            first = await write()
+            await client.transfer("shop", "ann", "5", "USD", uuid4().hex)
+            assert "replayed" not in first
+            assert await write() == {**first, "replayed": True}
+
+
+async def test_each_call_of_a_shared_request_has_its_own_mark(wallet: HttpWallet) -> None:
+    async with AsyncWalletClient(wallet.url, coalesce=True) as client:
+        pay = partial(client.transfer, "shop", "ann", "1", "USD")
+        await pay("old")
+        results = await asyncio.gather(*map(pay, ("alone", "old", "new")))
+    assert wallet.app.exporter.responses["/wallet/transfer/coalesced", 200] == 1
+    assert [each.get("replayed") for each in results] == [None, True, None]

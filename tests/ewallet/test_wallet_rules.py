@@ -25,6 +25,8 @@ async def test_commands_refund_force_and_pay_what_is_available(wallet: HttpWalle
     for account_id in ("ann", "bob"):
         await wallet.open(account_id)
     await run(wallet, "transfer bank ann 12 USD --transaction-id pay")
+    repeated = await output(wallet, "transfer bank ann 12 USD --transaction-id pay")
+    assert "to ann, replayed from an earlier request (" in repeated
     refund = "transfer ann bank {} USD --refund-of bank pay"
     assert "to bank, refund of bank/pay," in await output(wallet, refund.format(4))
     assert "(refund_exceeded)" in await output(wallet, refund.format(9))

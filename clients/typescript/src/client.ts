@@ -100,7 +100,9 @@ export class WalletClient {
    * Move an amount from one account to another, exactly once.
    *
    * `transaction_id` is the payer's idempotency key: calling again with the same one returns the
-   * first outcome. Give at most one of these, or `force` with either `hold_id` or `refund_of`:
+   * first outcome, with `replayed` and the `balance` of that time.
+   *
+   * Give at most one of these, or `force` with either `hold_id` or `refund_of`:
    *
    * - `hold_id` captures that hold of the payer.
    * - `refund_of` names a payment. All its refunds together return at most what it paid.

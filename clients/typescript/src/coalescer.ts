@@ -271,8 +271,9 @@ class CoalescedRequest {
         const { index, status, headers, body }: Schemas["CoalescedResponse"] = JSON.parse(line);
         const text = JSON.stringify(body);
         const retryAfter = headers["Retry-After"];
+        const isReplay = "Idempotent-Replayed" in headers;
         const call = this.#unresolved.get(index);
-        call?.resolve({ status, text, isRedirect: false, requestId, retryAfter });
+        call?.resolve({ status, text, isRedirect: false, isReplay, requestId, retryAfter });
         this.#unresolved.delete(index);
       }
       this.#abortIfAbandoned();

@@ -14,6 +14,7 @@ export interface HttpResponse {
   status: number;
   text: string;
   isRedirect: boolean;
+  isReplay: boolean;
   requestId: string | undefined;
   retryAfter: string | undefined;
 }
@@ -24,6 +25,7 @@ export async function readResponse(response: Response): Promise<HttpResponse> {
     status,
     text: await response.text(),
     isRedirect: isRedirect(response),
+    isReplay: headers.has("Idempotent-Replayed"),
     requestId: headers.get("X-Request-Id") ?? undefined,
     retryAfter: headers.get("Retry-After") ?? undefined,
   };

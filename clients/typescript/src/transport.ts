@@ -256,6 +256,7 @@ function resultOf<T>(response: HttpResponse, parse: Parser<T>): Attempt<T> {
     return { error: new UnavailableError(message, { status }), retryAfterMs: 0 };
   }
   const document = status === 200 || status === 201 ? parse(text) : undefined;
+  if (document && response.isReplay) Object.assign(document, { replayed: true });
   if (document !== undefined) return { document };
   const problem = status >= 400 ? documentWith<Problem>("code")(text) : undefined;
   let message = `The response (HTTP status ${status}) does not come from a wallet. Check the URL`;

@@ -4,17 +4,25 @@ import type { components, operations } from "./schema.js";
 
 export type Schemas = components["schemas"];
 
+interface Replayable {
+  /**
+   * True in the result of a write that an earlier request has decided. That may be a retry within
+   * the same call. The client takes this from the header `Idempotent-Replayed`.
+   */
+  replayed?: boolean;
+}
+
 export type AccountItem = Schemas["AccountItem"];
-export type AccountOpened = Schemas["AccountOpened"];
+export type AccountOpened = Schemas["AccountOpened"] & Replayable;
 export type AccountOutcome = Schemas["AccountOutcome"];
 export type AccountState = Schemas["AccountState"];
-export type AssetDefinition = Schemas["AssetDefinition"];
+export type AssetDefinition = Schemas["AssetDefinition"] & Replayable;
 export type ChangeAccountRequest = Schemas["ChangeAccountRequest"];
 export type ChangeMessage = Schemas["ChangeMessage"];
 export type ErrorCode = Schemas["ErrorCode"];
 export type EventPage = Schemas["EventPage"];
 export type FeedEvent = Schemas["FeedEvent"];
-export type Hold = Schemas["Hold"];
+export type Hold = Schemas["Hold"] & Replayable;
 export type HoldRequest = Schemas["HoldRequest"];
 export type LegRequest = Schemas["LegRequest"];
 export type OpenAccountRequest = Schemas["OpenAccountRequest"];
@@ -24,10 +32,10 @@ export type SingleTransferRequest = Schemas["SingleTransferRequest"];
 export type StateMessage = Schemas["StateMessage"];
 export type StatementEntry = Schemas["StatementEntry"];
 export type StatusResponse = Schemas["StatusResponse"];
-export type TransactionCompleted = Schemas["TransactionCompleted"];
+export type TransactionCompleted = Schemas["TransactionCompleted"] & Replayable;
 export type TransactionRecord = Schemas["TransactionRecord"];
 export type TransactionRequest = Schemas["TransactionRequest"];
-export type TransferCompleted = Schemas["TransferCompleted"];
+export type TransferCompleted = Schemas["TransferCompleted"] & Replayable;
 export type TransferOutcome = Schemas["TransferOutcome"];
 export type TransferRecord = Schemas["TransferRecord"];
 export type TransferRequest = Schemas["TransferRequest"];

@@ -25,11 +25,12 @@ const coalescing = (url: string, options: ClientOptions = {}) => {
 const ids = (count: number) => Array.from({ length: count }, (_, number) => `t${number}`);
 const lineCounts = (relay: Relay) => relay.bodies.map((body) => body.split("\n").length).sort();
 
-/** Return a call's record, or all that its error tells apart from the request id. */
+/** Return a call's record or error, apart from the mark of a replay and the request id. */
 function outcomeOf(call: Promise<object>): Promise<object> {
-  return call.catch(({ name, message, status, problem }: WalletError) => {
-    return { name, message, status, problem };
-  });
+  return call.then(
+    (record) => ({ ...record, replayed: undefined }),
+    ({ name, message, status, problem }: WalletError) => ({ name, message, status, problem }),
+  );
 }
 
 /** A `fetch` that passes on only those lines of a shared response for which `isShown` holds. */
@@ -77,6 +78,16 @@ test("concurrent calls share a request, and each gets what it gets alone", async
   for (const body of bodies) alone.push(await outcomeOf(wallet.transfer(body)));
   for (const body of transactions) alone.push(await outcomeOf(wallet.transaction(body)));
   assert.deepEqual(together, alone);
+});
+
+test("a result says whether it is a replay, alone or in a shared request", async () => {
+  const { payment } = await twoAccounts();
+  const client = coalescing(WALLET_URL);
+  const marks = (count: number) => {
+    return Promise.all(ids(count).map(async (id) => (await client.transfer(payment(id))).replayed));
+  };
+  assert.deepEqual(await marks(2), [undefined, undefined]);
+  assert.deepEqual(await marks(3), [true, true, undefined]);
 });
 
 test("calls go alone unless the application asks for coalescing", async (t) => {

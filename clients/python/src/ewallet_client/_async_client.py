@@ -227,8 +227,9 @@ class AsyncWalletClient:
         """Move an amount, such as "10.50", from one account to another, exactly once.
 
         `transaction_id` is the payer's idempotency key: calling again with the same one returns the
-        first outcome. `reference` is up to 140 characters for both statements. `coordination`
-        selects the cross-partition commit protocol; None leaves that to the wallet.
+        first outcome, with `replayed` and the `balance` of that time. `reference` is up to 140
+        characters for both statements. `coordination` selects the cross-partition commit protocol;
+        None leaves that to the wallet.
 
         Give at most one of these, or `force` with either `hold_id` or `refund_of`:
 

@@ -26,6 +26,7 @@ from msgspec import Raw, Struct
 from ewallet_client._retries import is_retryable
 from ewallet_client._transport import (
     CLOSED,
+    REPLAYED,
     REQUEST_ID,
     Response,
     Transport,
@@ -274,9 +275,11 @@ class _CoalescedRequest:
                 call = self._unresolved.pop(line.index, None)
                 if call is None or call.response.cancelled():
                     continue
-                body = bytes(line.body)
                 retry_after_s = retry_after_in(line.headers)
-                call.response.set_result(Response(line.status, body, retry_after_s, request_id))
+                is_replay = REPLAYED in line.headers
+                call.response.set_result(
+                    Response(line.status, bytes(line.body), retry_after_s, request_id, is_replay)
+                )
             self.cancel_if_abandoned()
 
     def _resolve_all(self, outcome: Response | _Fallback) -> None:

@@ -36,6 +36,7 @@ WAIT_S_MAX: Final = 60
 """The longest `Prefer: wait` that the API accepts."""
 
 REQUEST_ID: Final = "X-Request-Id"
+REPLAYED: Final = "Idempotent-Replayed"
 
 _CONNECT_S_MAX: Final = 3.0
 """A write retries a connection that takes longer, TLS included. A load balancer may have sent it to
@@ -73,6 +74,7 @@ class Response(Struct, frozen=True):
     body: bytes
     retry_after_s: float | None
     request_id: str | None = None
+    is_replay: bool = False
 
     def json(self) -> Any:
         """Return the body's JSON document, or None if it has none."""
@@ -360,6 +362,7 @@ async def read_response(response: aiohttp.ClientResponse) -> Response:
         body=await response.read(),
         retry_after_s=retry_after_in(response.headers),
         request_id=response.headers.get(REQUEST_ID),
+        is_replay=REPLAYED in response.headers,
     )
 
 
@@ -425,6 +428,8 @@ def _result(response: Response, parse: Parser) -> Any:
     """Return the document of a successful response. Raise RejectedError or UnavailableError."""
     status = response.status
     if status in _SUCCESSES and (document := parse(response)) is not None:
+        if response.is_replay and isinstance(document, dict):
+            document["replayed"] = True
         return document
     origin: dict[str, Any] = {"status": status, "request_id": response.request_id}
     if status == HTTPStatus.ACCEPTED:

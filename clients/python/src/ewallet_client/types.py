@@ -58,6 +58,13 @@ class RefundOf(TypedDict):
     transaction_id: str
 
 
+class _Replayable(TypedDict):
+    replayed: NotRequired[bool]
+    """True in the result of a write that an earlier request has decided. That may be a retry within
+    the same call. The client takes this from the header `Idempotent-Replayed`.
+    """
+
+
 class _Limits(TypedDict):
     max_balance: str | None
     spending_limit: SpendingLimit | None
@@ -72,7 +79,7 @@ class _Terms(_Refund):
     requested_amount: NotRequired[str]
 
 
-class AccountOpened(_Limits):
+class AccountOpened(_Limits, _Replayable):
     """An account as it was opened."""
 
     account_id: str
@@ -99,7 +106,7 @@ class AccountOutcome(TypedDict):
     errors: NotRequired[list[FieldProblem]]
 
 
-class AssetDefinition(TypedDict):
+class AssetDefinition(_Replayable):
     """A custom asset. Its `code` is used like that of a currency."""
 
     code: str
@@ -213,7 +220,7 @@ class _Transfer(_Terms):
     sequence: int
 
 
-class TransferCompleted(_Transfer):
+class TransferCompleted(_Transfer, _Replayable):
     """A transfer that has moved its amount, durably. `balance` is the payer's, just after it."""
 
     status: Literal["completed"]
@@ -324,7 +331,7 @@ class RefundedPair(TypedDict):
     refunded: str
 
 
-class TransactionCompleted(_Transaction):
+class TransactionCompleted(_Transaction, _Replayable):
     """A transaction whose transfers have all moved, durably. `balance` is the first payer's."""
 
     status: Literal["completed"]
@@ -355,7 +362,7 @@ RecordedTransaction = TransactionCompleted | TransactionRejected | TransactionSt
 """The record of a transaction."""
 
 
-class Hold(TypedDict):
+class Hold(_Replayable):
     """Reserved funds. The status is `open`, `captured`, `voided`, `expired` or `rejected`.
 
     It is `binding` if someone other than the account's owner placed it. Then only its expiry, or a
