@@ -5,6 +5,7 @@ import { once } from "node:events";
 import { createServer } from "node:net";
 import type { AddressInfo } from "node:net";
 import { test } from "node:test";
+import { inspect } from "node:util";
 
 import type { WalletClient } from "ewallet-client";
 
@@ -113,6 +114,22 @@ test("after a lost response, a decision with a new code is a rejection", async (
 
 test("a password in the URL is rejected without being shown", () => {
   assert.throws(() => clientOf("https://me:hunter2@wallet"), /^(?!.*hunter2).*credentials/);
+});
+
+test("neither a client nor its errors show the key", async (t) => {
+  const { payment } = await twoAccounts();
+  const lossy = clientOf((await Relay.start(t, "lose")).url, { timeoutMs: 300 });
+  const malformed = clientOf(NGINX_URL, { key: `${KEY}\n.` });
+  const down = clientOf("http://127.0.0.1:9", { timeoutMs: 300 });
+  const calls = [
+    wallet.account("nobody"),
+    lossy.transfer(payment("t")),
+    malformed.account("nobody"),
+    down.subscribe(["nobody"]).next(),
+  ];
+  const errors = await Promise.all(calls.map((call) => call.catch((error) => error)));
+  assert.ok(errors.every((each) => each instanceof Error));
+  assert.ok(!inspect([wallet, errors], { depth: null, showHidden: true }).includes(KEY));
 });
 
 test("a change of an account is retried only while it can't have taken effect", async (t) => {

@@ -15,6 +15,7 @@ from ewallet_client._batch_sender import BatchSeries
 from ewallet_client._batch_split import Transfers
 from ewallet_client._coalescer import Coalescer
 from ewallet_client._columns import METADATA_PREFIX
+from ewallet_client._connection import hidden
 from ewallet_client._feed import PAGE_EVENTS, Feed, read_events
 from ewallet_client._openings import NewAccounts, OpeningSeries
 from ewallet_client._pages import async_items
@@ -109,6 +110,7 @@ class AsyncWalletClient:
         ca_file: str | None = None,
         coalesce: bool = False,
     ) -> None:
+        key = hidden(key)
         self._transport = Transport(
             url, timeout_s=timeout_s, connections=connections, key=key, ca_file=ca_file
         )

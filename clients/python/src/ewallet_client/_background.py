@@ -10,6 +10,7 @@ from contextlib import closing
 from typing import Any, Final, TypeVar
 
 from ewallet_client._async_client import AsyncWalletClient
+from ewallet_client._clock import real_time_s
 
 T = TypeVar("T")
 
@@ -34,6 +35,13 @@ class _DaemonExecutor(ThreadPoolExecutor):
         return future
 
 
+class _RealTimeLoop(asyncio.SelectorEventLoop):
+    """A loop whose timers fire even while the application's test freezes time."""
+
+    def time(self) -> float:
+        return real_time_s()
+
+
 def _cancel(coroutine: Coroutine[Any, Any, Any]) -> None:
     """Cancel the task that runs `coroutine`, if there is one."""
     for task in asyncio.all_tasks():
@@ -47,7 +55,7 @@ class BackgroundLoop:
     def __init__(self) -> None:
         # Unlike epoll, poll has no kernel state that a forked child would share with its parent.
         selector = getattr(selectors, "PollSelector", selectors.SelectSelector)()
-        self._loop = asyncio.SelectorEventLoop(selector)
+        self._loop = _RealTimeLoop(selector)
         self._loop.set_default_executor(_DaemonExecutor())
         self.clients: dict[object, AsyncWalletClient] = {}
         """The asyncio client of each synchronous client that this process has used."""

@@ -16,13 +16,13 @@ from contextvars import Context, copy_context
 from copy import copy
 from enum import Enum, auto
 from http import HTTPStatus
-from time import monotonic
 from typing import Final
 
 import aiohttp
 import msgspec
 from msgspec import Raw, Struct
 
+from ewallet_client._clock import real_time_s
 from ewallet_client._retries import is_retryable
 from ewallet_client._transport import (
     CLOSED,
@@ -96,11 +96,11 @@ class Coalescer:
     @property
     def is_usable(self) -> bool:
         """Whether calls may share requests now."""
-        return not self.transport.is_closed and monotonic() >= self._paused_until_s
+        return not self.transport.is_closed and real_time_s() >= self._paused_until_s
 
     def pause(self) -> None:
         """Send calls alone for a while."""
-        self._paused_until_s = monotonic() + _PAUSE_S
+        self._paused_until_s = real_time_s() + _PAUSE_S
 
     def abort(self) -> None:
         """End all coalesced requests. Closing its connection doesn't wake the reader of a body."""

@@ -9,7 +9,6 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping
 from concurrent.futures import Future
 from functools import partial, wraps
 from queue import Empty, SimpleQueue
-from time import monotonic
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from ewallet_client._async_client import (
@@ -21,6 +20,8 @@ from ewallet_client._async_client import (
 from ewallet_client._background import background_loop, started_loop
 from ewallet_client._batch_sender import BatchSeries
 from ewallet_client._batch_split import Transfers
+from ewallet_client._clock import real_time_s
+from ewallet_client._connection import hidden
 from ewallet_client._feed import PAGE_EVENTS, Feed
 from ewallet_client._openings import NewAccounts, OpeningSeries
 from ewallet_client._pages import blocking_items
@@ -62,6 +63,7 @@ class WalletClient:
         ca_file: str | None = None,
         coalesce: bool = False,
     ) -> None:
+        key = hidden(key)
         self._new_client = partial(
             AsyncWalletClient,
             url,
@@ -245,9 +247,9 @@ class Subscription:
             self._next = future
         if not self._next.running():  # Ctrl-C may have interrupted an earlier submission
             self._loop.submit(self._receive_into(self._next))
-        deadline_s = None if timeout_s is None else monotonic() + timeout_s
+        deadline_s = None if timeout_s is None else real_time_s() + timeout_s
         while not (self._next.done() and self._events.empty()):
-            remaining_s = None if deadline_s is None else max(0.0, deadline_s - monotonic())
+            remaining_s = None if deadline_s is None else max(0.0, deadline_s - real_time_s())
             try:
                 event = self._events.get(timeout=remaining_s)
             except Empty:

@@ -20,7 +20,13 @@ import aiohttp
 import msgspec
 from msgspec import Struct
 
-from ewallet_client._connection import authorization, forward_proxy, is_header_value, public_url
+from ewallet_client._connection import (
+    authorization,
+    forget_frames,
+    forward_proxy,
+    is_header_value,
+    public_url,
+)
 from ewallet_client._pools import Pools
 from ewallet_client._retries import BACKOFF_S_FIRST, Backoff, is_retryable
 from ewallet_client.errors import (
@@ -334,6 +340,7 @@ class Transport:
 
     def unreachable(self, cause: Exception) -> UnavailableError:
         """Return the error for a connection that failed."""
+        forget_frames(cause)
         if isinstance(cause, TimeoutError):
             return UnavailableError(f"{self.url} did not respond in time")
         if isinstance(cause, aiohttp.ClientPayloadError):
