@@ -111,7 +111,7 @@ _REFUND_OF: Final = _single_option(
 @click.option(
     "--allow-float-ids",
     is_flag=True,
-    help="Accept transaction ids such as 1001.0 in the file, which are usually rewritten integers.",
+    help="The file's ids such as 1001.10 or 007 are meant, although tools rewrite them.",
 )
 @_TRANSACTION_ID
 @_REFERENCE

@@ -10,7 +10,7 @@ import pyarrow as pa
 import pytest
 
 from ewallet_client import AsyncWalletClient, RejectedError
-from tests.float_ids import FLOAT_IDS, OTHER_IDS
+from tests.float_ids import FLOAT_IDS, FRAGILE_IDS, OTHER_IDS
 from tests.proxy.conftest import run_wallet
 
 pytestmark = pytest.mark.server
@@ -184,3 +184,23 @@ async def test_a_table_whose_ids_were_rewritten_as_floats_is_paid_only_if_they_a
     for transaction_id in OTHER_IDS:
         outcomes += await send(wallet, table(transaction_id=["1", transaction_id], **amounts))
     assert {each["status"] for each in outcomes} == {"completed"}
+
+
+@pytest.mark.parametrize("column", ["from_account_id", "to_account_id"])
+async def test_an_account_id_that_is_a_number_with_a_fraction_stops_a_table_too(
+    wallet: AsyncWalletClient, column: str
+) -> None:
+    with pytest.raises(RejectedError, match=f"its {column} '42.10' looks like"):
+        await send(wallet, table(**{column: ["42", "42.10"]}))
+
+
+async def test_tables_with_other_ids_that_a_tool_would_rewrite_are_paid_with_one_warning(
+    wallet: AsyncWalletClient,
+) -> None:
+    for transaction_id in FRAGILE_IDS:
+        tables = [table(transaction_id=["1", transaction_id])] * 2
+        with pytest.warns(UserWarning, match=f"transaction_id '{transaction_id}'") as warned:
+            outcomes = [each async for each in wallet.transfer_batch(tables)]
+        assert len(warned) == 1
+        outcomes += [each async for each in wallet.transfer_batch(tables, allow_float_ids=True)]
+        assert {each["status"] for each in outcomes} == {"completed"}

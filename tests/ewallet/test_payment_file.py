@@ -24,7 +24,7 @@ from ewallet.cli.payment_file.loader import CsvOptions, load
 from proxy.requests.fields import COORDINATION_HEADER
 from proxy.requests.schemas import TransferRequest
 from proxy.requests.transactions import HoldRequest, SingleTransferRequest, TransactionRequest
-from tests.float_ids import FLOAT_IDS, OTHER_IDS
+from tests.float_ids import FLOAT_IDS, FRAGILE_IDS, OTHER_IDS
 
 HEADER = "transaction_id,from,to,amount,currency,reference\n"
 PLAIN = HEADER + "t1,firm,ann,10.50,USD,Café\nt2,firm,bob,2500,USD,\n"
@@ -280,3 +280,24 @@ def test_an_id_that_was_rewritten_as_a_float_is_rejected_unless_it_is_meant(
 @pytest.mark.parametrize("transaction_id", OTHER_IDS)
 def test_other_ids_with_dots_and_digits_are_valid(transaction_id: str) -> None:
     assert read(with_id("CSV", transaction_id))[1][0] == transaction_id
+    assert dry_run(with_id("CSV", transaction_id)).stderr == ""
+
+
+def test_an_account_id_that_is_a_number_with_a_fraction_is_rejected_too() -> None:
+    result = dry_run(f"{HEADER}t1,firm,42.10,1,USD,\n")
+    assert result.exit_code == 2
+    assert "line 2: to_account_id '42.10' looks like a floating-point number" in result.stderr
+
+
+@pytest.mark.parametrize("transaction_id", FRAGILE_IDS)
+def test_other_ids_that_a_tool_would_rewrite_are_valid_with_one_warning(
+    transaction_id: str,
+) -> None:
+    text = with_id("CSV", transaction_id)
+    assert isinstance(text, str)
+    text += "0099,firm,ann,1,USD,\n"
+    result = dry_run(text)
+    (warning,) = result.stderr.splitlines()
+    assert result.exit_code == 0
+    assert warning.startswith(f"line 3: transaction_id {transaction_id!r} looks like a number")
+    assert dry_run(text, "--allow-float-ids").stderr == ""

@@ -22,9 +22,10 @@ from ewallet.cli.payment_file.validation import (
     Problem,
     find_duplicates,
     find_float_ids,
+    find_fragile_id,
     validate,
 )
-from ewallet_client._columns import FLOAT_ID_ADVICE
+from ewallet_client._columns import FLOAT_ID_ADVICE, FRAGILE_ID_ADVICE
 from infra.runtime.packages import install_command
 
 if TYPE_CHECKING:
@@ -90,10 +91,16 @@ def load(
             results = (validate(raw, separator, lookup) for raw in reader.batches())
             _check(file.unit, _spool_valid(results, file))
         if not allow_float_ids:
-            advice = f"{FLOAT_ID_ADVICE} --allow-float-ids."
-            _check(file.unit, find_float_ids(file.batches()), advice)
+            _check_ids(file, warn)
         _check(file.unit, find_duplicates(file.batches, file.unit))
         yield file
+
+
+def _check_ids(file: PaymentFile, warn: Callable[[str], None]) -> None:
+    """Raise InvalidFileError for numbers with a fraction, and warn once about other fragile ids."""
+    _check(file.unit, find_float_ids(file.batches()), f"{FLOAT_ID_ADVICE} --allow-float-ids.")
+    if found := find_fragile_id(file.batches()):
+        warn(f"{file.unit} {found.number}: {found.text} {FRAGILE_ID_ADVICE} --allow-float-ids.")
 
 
 def _reader(

@@ -27,11 +27,16 @@ from contracts.money import (
 )
 from contracts.references import is_reference, reference_problem
 from ewallet.cli.payment_file.columns import RawBatch, quoted
-from ewallet_client._columns import FLOAT_ID_PATTERN, METADATA_PREFIX
+from ewallet_client._columns import (
+    FLOAT_ID_PATTERN,
+    FRAGILE_ID_PATTERN,
+    ID_COLUMNS,
+    METADATA_PREFIX,
+)
 
-_ID_FIELDS: Final = ("transaction_id", "from_account_id", "to_account_id")
 _SWAP_SEPARATORS: Final = str.maketrans(",.", ".,")
-_FLOAT_ID: Final = re.compile(FLOAT_ID_PATTERN)
+_FLOAT_ID: Final = re.compile(FLOAT_ID_PATTERN, re.MULTILINE)
+_FRAGILE_ID: Final = re.compile(FRAGILE_ID_PATTERN, re.MULTILINE)
 _MINOR_UNITS: Final = re.compile(r"[0-9]{1,19}")
 _MAYBE_THOUSANDS: Final = re.compile(r"[1-9][0-9]{0,2}\.[0-9]{3}")
 """An amount such as `12.500`, whose point may group thousands."""
@@ -101,7 +106,7 @@ def validate(
     amounts_minor = [amount for amount in amounts.parsed if isinstance(amount, int)]
     is_valid = (
         len(amounts_minor) == len(amounts.parsed)
-        and all(are_identifiers(texts[field]) for field in _ID_FIELDS)
+        and all(are_identifiers(texts[field]) for field in ID_COLUMNS)
         and all(currency_by_code.values())
         and all(map(is_reference, set(texts.get("reference", ()))))
         and not metadata_problems
@@ -125,7 +130,7 @@ def validate(
 
 def _text_columns(raw: RawBatch) -> dict[str, list[str]]:
     """Return the trimmed ids and currency codes, and the references if any transfer has one."""
-    texts = {field: list(map(str.strip, raw.cells[field])) for field in _ID_FIELDS}
+    texts = {field: list(map(str.strip, raw.cells[field])) for field in ID_COLUMNS}
     texts["currency"] = [code.strip().upper() for code in raw.cells["currency"]]
     references = raw.cells.get("reference", ())
     if any(references):
@@ -268,10 +273,28 @@ def _repeated_values(values: Numbers) -> set[int]:
 
 
 def find_float_ids(batches: Iterable[Batch]) -> Iterator[Problem]:
-    """Yield a problem for each transaction id that a tool has probably rewritten as a float."""
+    """Yield a problem for each id that is a number with a fraction, which tools rewrite."""
     for batch in batches:
-        for number, text in zip(batch.numbers, batch.texts["transaction_id"], strict=True):
-            if "." in text and _FLOAT_ID.match(text):
-                yield Problem(
-                    number, f"transaction_id {quoted(text)} looks like a floating-point number"
-                )
+        for number, found in _matching_ids(batch, _FLOAT_ID):
+            yield Problem(number, f"{found} looks like a floating-point number")
+
+
+def find_fragile_id(batches: Iterable[Batch]) -> Problem | None:
+    """Return the first other id that a tool would rewrite, such as `007`, with its column."""
+    for batch in batches:
+        for number, found in _matching_ids(batch, _FRAGILE_ID):
+            return Problem(number, found)
+    return None
+
+
+def _matching_ids(batch: Batch, pattern: re.Pattern[str]) -> Iterator[tuple[int, str]]:
+    """Yield the line or row number of each id that matches, and its column and value as a text."""
+    # One search of a whole column is much faster than one for each id, and usually finds nothing.
+    fields = [field for field in ID_COLUMNS if pattern.search("\n".join(batch.texts[field]))]
+    if not fields:
+        return
+    for row, number in enumerate(batch.numbers):
+        for field in fields:
+            text = batch.texts[field][row]
+            if pattern.match(text):
+                yield number, f"{field} {quoted(text)}"

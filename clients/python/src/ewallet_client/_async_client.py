@@ -372,8 +372,9 @@ class AsyncWalletClient:
         A batch can't have `refund_of`, `force` or `up_to`. Nothing of a list or table with such a
         field is sent; a generator stops with RejectedError before the batch that has it.
 
-        Nothing of a table with a transaction id such as "1001.0" or "1.001e3" is sent either,
-        unless `allow_float_ids` is True. A tool may have rewritten 1001, which would pay again.
+        Nothing of a table with an id such as "1001.0" or "1001.10" is sent either, and one such as
+        "007" gives a warning. Tools rewrite such ids, and a transfer whose id has changed is paid
+        again. `allow_float_ids=True` says that they are meant.
         """
 
         async def outcomes() -> AsyncIterator[TransferOutcome]:

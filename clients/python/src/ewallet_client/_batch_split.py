@@ -50,7 +50,8 @@ def _batches_of_tables(tables: Iterable[ArrowTable], *, allow_float_ids: bool) -
         raise ModuleNotFoundError(
             f"Tables of transfers need pyarrow. Install it with: {command}", name="pyarrow"
         )
-    from ewallet_client._tables import table_batches  # noqa: PLC0415 - pyarrow is optional
+    from ewallet_client._tables import IdCheck, table_batches  # noqa: PLC0415 - pyarrow is optional
 
+    ids = None if allow_float_ids else IdCheck()
     for table in tables:
-        yield from table_batches(table, allow_float_ids=allow_float_ids)
+        yield from table_batches(table, ids)

@@ -9,19 +9,34 @@ from typing import Any, Final
 
 METADATA_PREFIX: Final = "metadata."
 
-FLOAT_ID_PATTERN: Final = r"^-?[0-9]+\.(0*|[0-9]*[eE][+-]?[0-9]+)$"
-"""A transaction id such as `1001.0` or `1.001e3`, which a tool has probably rewritten from `1001`.
+ID_COLUMNS: Final = ("transaction_id", "from_account_id", "to_account_id")
 
-The wallet would take it for a new id, and pay again. An exponent without a dot doesn't match,
-because hexadecimal ids such as `12e45678` have that form. Both `re` and pyarrow read this syntax.
+FLOAT_ID_PATTERN: Final = r"^-?([0-9]+\.[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?$"
+"""An id that is a number with a fraction, which a tool has rewritten or would rewrite.
+
+The wallet would take `1001.1` and `1001.10` for two ids, and pay again. Both `re` and pyarrow read
+the syntax of these patterns.
 """
 
 FLOAT_ID_ADVICE: Final = (
-    "pandas and spreadsheets rewrite 1001 as 1001.0 or 1.001e3, and a transfer whose id has changed"
-    " is paid again. If the ids were rewritten, restore the original ones. If they are meant, or"
-    " were already paid in this form, changing them would pay again: keep them, and use"
+    "pandas and spreadsheets rewrite 1001 as 1001.0, and 1001.10 as 1001.1, and a transfer whose id"
+    " has changed is paid again. If the ids were rewritten, restore the original ones. If they are"
+    " meant, or were already paid in this form, changing them would pay again: keep them, and use"
 )
 """Ends with the name of the option that allows such ids."""
+
+FRAGILE_ID_PATTERN: Final = r"^(-?(0[0-9]+|[0-9]{16,}|[0-9]+[eE]-?[0-9]+)|-0)$"
+"""An id that a tool would rewrite too, but that is too common to reject.
+
+It has leading zeros, more digits than a spreadsheet keeps, or is hexadecimal like `12e45678`.
+"""
+
+FRAGILE_ID_ADVICE: Final = (
+    "looks like a number that pandas or a spreadsheet would rewrite, as 007 to 7. A transfer whose"
+    " id has changed is paid again, so keep the ids exactly as they are for any repeat. To silence"
+    " this warning, use"
+)
+"""Follows the id, and ends with the name of the option."""
 
 _CAPTURE: Final = "a batch can't capture holds. Send each capture as a single transfer"
 _ATOMIC: Final = "a batch is not atomic. Send each transaction on its own"

@@ -3,6 +3,7 @@
 Importing this module needs pyarrow, which is optional.
 """
 
+import warnings
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, Self
 
@@ -14,6 +15,9 @@ from ewallet_client._batches import JSON_TRANSFERS_MAX, ArrowTable, Batch, json_
 from ewallet_client._columns import (
     FLOAT_ID_ADVICE,
     FLOAT_ID_PATTERN,
+    FRAGILE_ID_ADVICE,
+    FRAGILE_ID_PATTERN,
+    ID_COLUMNS,
     METADATA_PREFIX,
     metadata_column,
     problem_of_ignoring,
@@ -32,7 +36,7 @@ A batch with metadata has half as many.
 ARROW_METADATA_COLUMNS_MAX: Final = 32
 """The API's limit on the metadata columns of an Arrow batch."""
 
-_REQUIRED: Final = ("transaction_id", "from_account_id", "to_account_id", "currency")
+_REQUIRED: Final = (*ID_COLUMNS, "currency")
 _AMOUNTS: Final = ("amount", "amount_minor")
 _COLUMNS: Final = (*_REQUIRED, *_AMOUNTS, "reference")
 
@@ -87,7 +91,25 @@ class ArrowBatch:
         return list(map(with_nested_metadata, self._table.to_pylist()))
 
 
-def table_batches(source: ArrowTable, *, allow_float_ids: bool) -> Iterator[Batch]:
+class IdCheck:
+    """Looks for ids that a tool rewrites, in a series of tables. It warns at most once."""
+
+    def __init__(self) -> None:
+        self._has_warned = False
+
+    def check(self, table: Any) -> None:
+        """Raise RejectedError for a number with a fraction, and warn about other such ids."""
+        if found := _first_id(table, FLOAT_ID_PATTERN):
+            raise _rejected(
+                f"its {found} looks like a floating-point number."
+                f" {FLOAT_ID_ADVICE} allow_float_ids=True"
+            )
+        if not self._has_warned and (found := _first_id(table, FRAGILE_ID_PATTERN)):
+            self._has_warned = True
+            warnings.warn(f"The {found} {FRAGILE_ID_ADVICE} allow_float_ids=True.", stacklevel=1)
+
+
+def table_batches(source: ArrowTable, ids: IdCheck | None) -> Iterator[Batch]:
     """Yield the batches of a table. Raise RejectedError, before the first, if it is unusable."""
     try:
         table = pa.RecordBatchReader.from_stream(source).read_all()
@@ -96,8 +118,8 @@ def table_batches(source: ArrowTable, *, allow_float_ids: bool) -> Iterator[Batc
     if not table.num_rows:
         return
     table = pa.table({name: _column(name, table.column(at)) for name, at in _find(table).items()})
-    if not allow_float_ids:
-        _check_no_float_ids(table["transaction_id"])
+    if ids is not None:
+        ids.check(table)
     optional = [name for name in table.column_names if name not in (*_REQUIRED, *_AMOUNTS)]
     table = table.drop_columns([name for name in optional if table[name].null_count == len(table)])
     key_count = sum(name.startswith(METADATA_PREFIX) for name in table.column_names)
@@ -159,13 +181,13 @@ def _column(name: str, column: Any) -> Any:
     return column
 
 
-def _check_no_float_ids(ids: Any) -> None:
-    suspects = ids.filter(pc.match_substring_regex(ids, FLOAT_ID_PATTERN))
-    if len(suspects):
-        raise _rejected(
-            f"its transaction_id {suspects[0].as_py()!r} looks like a floating-point number."
-            f" {FLOAT_ID_ADVICE} allow_float_ids=True"
-        )
+def _first_id(table: Any, pattern: str) -> str | None:
+    """Return the column and the value of the first id that matches a pattern, for a message."""
+    for name in ID_COLUMNS:
+        matches = table[name].filter(pc.match_substring_regex(table[name], pattern))
+        if len(matches):
+            return f"{name} {matches[0].as_py()!r}"
+    return None
 
 
 def _decoded(chunk: Any) -> Any:
