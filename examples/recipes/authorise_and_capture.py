@@ -7,10 +7,9 @@ import os
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
-from attempts import current_attempt, repeat_after_timeout
+from ewallet_client import Attempts, RejectedError, WalletClient
 
-from ewallet_client import RejectedError, WalletClient
-
+ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, RIDER, DRIVER, FEES = (f"{name}-{RUN}" for name in ("bank", "rider", "driver", "fees"))
 
@@ -22,7 +21,7 @@ def authorise(wallet: WalletClient, ride_id: str, estimate: str, booked_at: date
     return hold["status"] in {"open", "captured"}
 
 
-@repeat_after_timeout
+@ATTEMPTS.repeat_after_timeout
 def capture(wallet: WalletClient, ride_id: str, fare: str, fee: str) -> None:
     """Pay the driver and the platform from the hold, and release the rest of it."""
     wallet.transaction(
@@ -30,7 +29,7 @@ def capture(wallet: WalletClient, ride_id: str, fare: str, fee: str) -> None:
             {"from_account_id": RIDER, "to_account_id": DRIVER, "amount": fare, "currency": "USD"},
             {"from_account_id": RIDER, "to_account_id": FEES, "amount": fee, "currency": "USD"},
         ],
-        transaction_id=current_attempt(wallet, RIDER, "ride", ride_id).id,
+        transaction_id=ATTEMPTS.current(wallet, RIDER, "ride", ride_id).id,
         hold_id=ride_id,
     )
 

@@ -9,11 +9,10 @@ from decimal import Decimal
 from functools import partial
 from uuid import uuid4
 
-from attempts import current_attempt, derive_id, find_record, repeat_after_timeout
-
-from ewallet_client import RejectedError, WalletClient
+from ewallet_client import Attempts, RejectedError, WalletClient
 from ewallet_client.types import Hold
 
+ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, CARD, NETWORK = (f"{name}-{RUN}" for name in ("bank", "card", "network"))
 DECLINES = {
@@ -29,7 +28,7 @@ HOLD_CLOSED = {"hold_voided", "hold_captured", "hold_expired"}
 def authorise(wallet: WalletClient, auth_id: str, usd: Decimal, until: datetime) -> bool:
     """Return whether to approve a purchase: False also for a repeat whose hold was released."""
     try:
-        wallet.place_hold(CARD, derive_id("card", auth_id), usd, expires_at=until.isoformat())
+        wallet.place_hold(CARD, ATTEMPTS.id("card", auth_id), usd, expires_at=until.isoformat())
     except RejectedError as error:
         if error.code not in DECLINES:
             raise
@@ -39,7 +38,7 @@ def authorise(wallet: WalletClient, auth_id: str, usd: Decimal, until: datetime)
 
 def adjust(wallet: WalletClient, auth_id: str, message_id: str, change: Decimal) -> bool:
     """Apply an increment, or a reversal if `change` is negative. Return whether to approve it."""
-    hold_id = derive_id("card-change", f"{auth_id} {message_id}")
+    hold_id = ATTEMPTS.id("card-change", f"{auth_id} {message_id}")
     while True:  # until no other message comes in between
         # In this order: if the current hold includes this message, then its own hold is found too.
         old = current_hold(wallet, auth_id)
@@ -67,7 +66,7 @@ def resize(wallet: WalletClient, old: Hold, hold_id: str, usd: Decimal) -> bool:
     return True
 
 
-@repeat_after_timeout
+@ATTEMPTS.repeat_after_timeout
 def clear(
     wallet: WalletClient, auth_id: str, clearing_id: str, usd: Decimal, *, is_final: bool = True
 ) -> None:
@@ -75,16 +74,16 @@ def clear(
     # With the metadata, another authorisation's clearing with this id can't pass for a repeat.
     debit = partial(wallet.transfer, CARD, NETWORK, metadata={"authorisation": auth_id}, force=True)
     while True:
-        attempt = current_attempt(wallet, CARD, "clearing", clearing_id)
+        attempt = ATTEMPTS.current(wallet, CARD, "clearing", clearing_id)
         hold = current_hold(wallet, auth_id)
-        if attempt.amount:  # a repeat must name the same hold
-            hold_id = find_record(wallet, CARD, attempt.id).get("hold_id")
+        if attempt.record:  # a repeat must name the same hold
+            hold_id = attempt.record.get("hold_id")
         else:
             hold_id = hold["hold_id"] if is_final and hold and is_open(hold) else None
         try:
             debit(usd, "USD", attempt.id, hold_id=hold_id)
         except RejectedError as error:
-            is_overtaken = error.code == "idempotency_conflict" and not attempt.amount
+            is_overtaken = error.code == "idempotency_conflict" and not attempt.record
             if error.code not in HOLD_CLOSED and not is_overtaken:
                 raise
         else:
@@ -95,7 +94,7 @@ def clear(
 
 def current_hold(wallet: WalletClient, auth_id: str) -> Hold | None:
     """Return the last hold of an authorisation, or None if that has not arrived."""
-    hold = find_hold(wallet, derive_id("card", auth_id))
+    hold = find_hold(wallet, ATTEMPTS.id("card", auth_id))
     while hold and "replaced_by" in hold:
         hold = wallet.hold(CARD, hold["replaced_by"])
     return hold

@@ -6,10 +6,9 @@ Start a wallet (`make up`), then run this file. For another one, set EWALLET_URL
 import os
 from uuid import uuid4
 
-from attempts import current_attempt
+from ewallet_client import Attempts, WalletClient, WalletError
 
-from ewallet_client import WalletClient, WalletError
-
+ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 CARDS, ANN = (f"{name}-{RUN}" for name in ("cards", "ann"))
 
@@ -17,7 +16,7 @@ CARDS, ANN = (f"{name}-{RUN}" for name in ("cards", "ann"))
 def top_up(wallet: WalletClient, charge_id: str, account_id: str, amount: str) -> int:
     """Credit a card charge. Return the webhook's HTTP status: 503 asks for another delivery."""
     try:
-        attempt = current_attempt(wallet, CARDS, "top-up", charge_id)
+        attempt = ATTEMPTS.current(wallet, CARDS, "top-up", charge_id)
         metadata = {"charge": charge_id}
         wallet.transfer(CARDS, account_id, amount, "USD", attempt.id, metadata=metadata)
     except WalletError as error:

@@ -9,47 +9,46 @@ from functools import partial
 from typing import Any
 from uuid import uuid4
 
-from attempts import current_attempt, repeat_after_timeout
-
-from ewallet_client import UnavailableError, WalletClient
+from ewallet_client import Attempts, UnavailableError, WalletClient
 from ewallet_client.types import RefundOf
 
+ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 CARDS, SHOP, SUPPLIER = (f"{name}-{RUN}" for name in ("cards", "shop", "supplier"))
 
 
-@repeat_after_timeout
+@ATTEMPTS.repeat_after_timeout
 def charge_back(wallet: WalletClient, dispute_id: str, order_id: str, usd: Decimal) -> Decimal:
     """Debit the shop, whatever it has left. Return the part that counts as a refund."""
     debit = partial(wallet.transfer, SHOP, CARDS, metadata={"dispute": dispute_id}, force=True)
     # In this order: if `refunded` includes this chargeback, then its attempt is found too.
     paid: Any = wallet.recorded_transfer(CARDS, order_id)
-    attempt = current_attempt(wallet, SHOP, "chargeback", dispute_id)
+    attempt = ATTEMPTS.current(wallet, SHOP, "chargeback", dispute_id)
     if "refunded" not in paid:
         raise UnavailableError(f"What is refunded of {order_id} is unknown. Try again.")
     left = Decimal(paid["amount"]) - Decimal(paid["refunded"])
-    linked = Decimal(attempt.amount or min(usd, left))
+    linked = Decimal(attempt.record["amount"]) if attempt.record else min(usd, left)
     if linked:
         original = RefundOf(from_account_id=CARDS, transaction_id=order_id)
         debit(linked, "USD", attempt.id, refund_of=original)
     if linked < usd:
-        debit(usd - linked, "USD", current_attempt(wallet, SHOP, "chargeback-rest", dispute_id).id)
+        debit(usd - linked, "USD", ATTEMPTS.current(wallet, SHOP, "chargeback-rest", dispute_id).id)
     return linked
 
 
-@repeat_after_timeout
+@ATTEMPTS.repeat_after_timeout
 def win_dispute(wallet: WalletClient, dispute_id: str, order_id: str, usd: Decimal) -> str | None:
     """Return a chargeback to the shop. Return the id that later refunds name, if there is one."""
     linked = charge_back(wallet, dispute_id, order_id, usd)  # in case the verdict arrives first
     credit = partial(wallet.transfer, CARDS, SHOP, metadata={"dispute": dispute_id}, force=True)
     if linked < usd:  # as a refund, so that it can't be refunded to the customer a second time
-        rest_id = current_attempt(wallet, SHOP, "chargeback-rest", dispute_id).id
+        rest_id = ATTEMPTS.current(wallet, SHOP, "chargeback-rest", dispute_id).id
         rest = RefundOf(from_account_id=SHOP, transaction_id=rest_id)
-        attempt = current_attempt(wallet, CARDS, "won-rest", dispute_id)
+        attempt = ATTEMPTS.current(wallet, CARDS, "won-rest", dispute_id)
         credit(usd - linked, "USD", attempt.id, refund_of=rest)
     if not linked:
         return None
-    attempt = current_attempt(wallet, CARDS, "won", dispute_id)
+    attempt = ATTEMPTS.current(wallet, CARDS, "won", dispute_id)
     return credit(linked, "USD", attempt.id)["transaction_id"]
 
 

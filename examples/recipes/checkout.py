@@ -8,11 +8,10 @@ from decimal import Decimal
 from functools import partial
 from uuid import uuid4
 
-from attempts import pay_or_decline
-
-from ewallet_client import RejectedError, WalletClient
+from ewallet_client import Attempts, RejectedError, WalletClient
 from ewallet_client.types import LegRequest
 
+ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, BUYER, SELLER, FEES = (f"{name}-{RUN}" for name in ("bank", "buyer", "seller", "fees"))
 
@@ -24,7 +23,7 @@ def checkout(wallet: WalletClient, order_id: str, price: Decimal) -> str:
         {"from_account_id": BUYER, "to_account_id": SELLER, "amount": price, "currency": "USD"},
         {"from_account_id": SELLER, "to_account_id": FEES, "amount": fee, "currency": "USD"},
     ]
-    return pay_or_decline(partial(wallet.transaction, legs), order_id)["transaction_id"]
+    return ATTEMPTS.pay_or_decline(partial(wallet.transaction, legs), order_id)["transaction_id"]
 
 
 def main(wallet: WalletClient) -> None:

@@ -8,11 +8,10 @@ from decimal import ROUND_DOWN, Decimal
 from functools import partial
 from uuid import uuid4
 
-from attempts import pay_or_decline
-
-from ewallet_client import RejectedError, WalletClient
+from ewallet_client import Attempts, RejectedError, WalletClient
 from ewallet_client.types import LegRequest
 
+ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, ANN_USD, ANN_KRW, FX_USD, FX_KRW = (
     f"{name}-{RUN}" for name in ("bank", "ann-usd", "ann-krw", "fx-usd", "fx-krw")
@@ -26,7 +25,7 @@ def exchange(wallet: WalletClient, quote_id: str, usd: Decimal, rate: Decimal) -
         {"from_account_id": ANN_USD, "to_account_id": FX_USD, "amount": usd, "currency": "USD"},
         {"from_account_id": FX_KRW, "to_account_id": ANN_KRW, "amount": krw, "currency": "KRW"},
     ]
-    pay_or_decline(partial(wallet.transaction, legs), quote_id)
+    ATTEMPTS.pay_or_decline(partial(wallet.transaction, legs), quote_id)
 
 
 def main(wallet: WalletClient) -> None:

@@ -7,17 +7,16 @@ import os
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
-from attempts import current_attempt, derive_id, repeat_after_timeout
+from ewallet_client import Attempts, RejectedError, WalletClient
 
-from ewallet_client import RejectedError, WalletClient
-
+ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, USER, REVENUE = (f"{name}-{RUN}" for name in ("bank", "user", "revenue"))
 
 
 def reserve(wallet: WalletClient, request_id: str, estimate: str, until: datetime) -> bool:
     """Hold the estimate, and return whether to serve the request: False if its id is a repeat."""
-    hold_id = derive_id("hold", request_id)
+    hold_id = ATTEMPTS.id("hold", request_id)
     call = {"call": uuid4().hex}  # so that any other call with this request id conflicts
     try:
         wallet.place_hold(USER, hold_id, estimate, expires_at=until.isoformat(), metadata=call)
@@ -28,13 +27,13 @@ def reserve(wallet: WalletClient, request_id: str, estimate: str, until: datetim
     return True
 
 
-@repeat_after_timeout
+@ATTEMPTS.repeat_after_timeout
 def settle(wallet: WalletClient, request_id: str, cost: str) -> None:
     """Bill a request that was served, whatever it cost and whatever became of its hold."""
     closed = {"hold_expired", "hold_voided", "hold_captured"}
     while True:
-        attempt = current_attempt(wallet, USER, "usage", request_id)
-        hold_id = derive_id("hold", request_id) if closed.isdisjoint(attempt.rejections) else None
+        attempt = ATTEMPTS.current(wallet, USER, "usage", request_id)
+        hold_id = ATTEMPTS.id("hold", request_id) if closed.isdisjoint(attempt.rejections) else None
         try:
             wallet.transfer(USER, REVENUE, cost, "USD", attempt.id, hold_id=hold_id, force=True)
         except RejectedError as error:

@@ -8,10 +8,9 @@ from datetime import date
 from functools import partial
 from uuid import uuid4
 
-from attempts import derive_id, pay_or_decline
+from ewallet_client import Attempts, RejectedError, WalletClient
 
-from ewallet_client import RejectedError, WalletClient
-
+ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, SELLER = (f"{name}-{RUN}" for name in ("bank", "seller"))
 
@@ -20,7 +19,7 @@ def pay_out(wallet: WalletClient, seller: str, day: date) -> str:
     """Move up to 10,000 to the bank's account, and return the amount to wire to the seller."""
     pay = partial(wallet.transfer, seller, BANK, "10000.00", "USD", up_to=True)
     try:
-        paid = pay_or_decline(pay, derive_id("payout", f"{seller} {day}"))
+        paid = ATTEMPTS.pay_or_decline(pay, ATTEMPTS.id("payout", f"{seller} {day}"))
     except RejectedError as error:
         if error.code not in {"insufficient_funds", "spending_limit_exceeded"}:
             raise

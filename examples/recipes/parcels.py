@@ -8,10 +8,9 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
-from attempts import current_attempt, derive_id, repeat_after_timeout
+from ewallet_client import Attempts, RejectedError, WalletClient
 
-from ewallet_client import RejectedError, WalletClient
-
+ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, BUYER, SHOP = (f"{name}-{RUN}" for name in ("bank", "buyer", "shop"))
 ORDERED_AT = datetime.now(UTC)
@@ -25,7 +24,7 @@ def reserve(wallet: WalletClient, prices: Mapping[str, str], until: datetime) ->
     placed = []
     try:
         for item_id, price in prices.items():
-            hold_id = derive_id("item", item_id)
+            hold_id = ATTEMPTS.id("item", item_id)
             placed.append(wallet.place_hold(BUYER, hold_id, price, expires_at=until.isoformat()))
     except RejectedError:
         for hold in placed:
@@ -35,11 +34,11 @@ def reserve(wallet: WalletClient, prices: Mapping[str, str], until: datetime) ->
     return all(hold["status"] in {"open", "captured"} for hold in placed)
 
 
-@repeat_after_timeout
+@ATTEMPTS.repeat_after_timeout
 def ship(wallet: WalletClient, item_id: str, price: str) -> None:
     """Charge for an item. Send it only after this has returned."""
-    attempt = current_attempt(wallet, BUYER, "parcel", item_id)
-    wallet.transfer(BUYER, SHOP, price, "USD", attempt.id, hold_id=derive_id("item", item_id))
+    attempt = ATTEMPTS.current(wallet, BUYER, "parcel", item_id)
+    wallet.transfer(BUYER, SHOP, price, "USD", attempt.id, hold_id=ATTEMPTS.id("item", item_id))
 
 
 def main(wallet: WalletClient) -> None:

@@ -7,23 +7,22 @@ import os
 from decimal import ROUND_DOWN, Decimal
 from uuid import uuid4
 
-from attempts import current_attempt, repeat_after_timeout
-
-from ewallet_client import RejectedError, WalletClient
+from ewallet_client import Attempts, RejectedError, WalletClient
 from ewallet_client.types import LegRequest
 
+ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, BUYER, SELLER, FEES = (f"{name}-{RUN}" for name in ("bank", "buyer", "seller", "fees"))
 
 
-@repeat_after_timeout
+@ATTEMPTS.repeat_after_timeout
 def refund(wallet: WalletClient, order_id: str, claim_id: str, usd: Decimal) -> None:
     """Return an amount to the buyer, and the fee of 3 % on it to the seller."""
     legs = [leg(SELLER, BUYER, usd)]
     # Rounded down, so that the parts never add up to more than the order's fee.
     if fee := (usd * Decimal("0.03")).quantize(Decimal("0.01"), ROUND_DOWN):
         legs.append(leg(FEES, SELLER, fee))
-    attempt = current_attempt(wallet, SELLER, "refund", claim_id)
+    attempt = ATTEMPTS.current(wallet, SELLER, "refund", claim_id)
     wallet.transaction(
         legs, attempt.id, refund_of={"from_account_id": BUYER, "transaction_id": order_id}
     )

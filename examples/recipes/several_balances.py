@@ -10,11 +10,10 @@ from itertools import count
 from typing import Any, NamedTuple
 from uuid import uuid4
 
-from attempts import TIMEOUTS_MAX, current_attempt, derive_id, find_record, repeat_after_timeout
-
-from ewallet_client import RejectedError, UnknownOutcomeError, WalletClient
+from ewallet_client import Attempts, RejectedError, UnknownOutcomeError, WalletClient
 from ewallet_client.types import LegRequest, Problem, RefundOf
 
+ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, SHOP = (f"{name}-{RUN}" for name in ("bank", "shop"))
 CASH, TILL, ESCROW = (f"{name}-{RUN}" for name in ("cash", "till", "escrow"))  # one per customer
@@ -22,6 +21,8 @@ CREDIT = f"{CASH}:credit:"
 """Begins the ids of the customer's credit accounts, of which each last day has one."""
 SHARES_MAX = 13
 """Credit accounts in one step. Of a transaction's 16 legs, the till, escrow and cash need three."""
+TIMEOUTS_MAX = 3
+"""Steps that an order may lose to `coordination_timed_out`. Each takes ten seconds or more."""
 REJECTIONS_MAX = 1_000
 """Rejected steps after which an order is declined, so that no fault makes it loop for ever."""
 
@@ -37,12 +38,12 @@ def credit_account(last_day: date) -> str:
     return f"{CREDIT}{(date.max - last_day).days:07}:{last_day}"
 
 
-@repeat_after_timeout
+@ATTEMPTS.repeat_after_timeout
 def give_grant(wallet: WalletClient, grant_id: str, usd: str, last_day: date) -> str:
     """Give credit once for each grant id. Return the account that has it."""
     account_id = credit_account(last_day)
     wallet.open_account(account_id, "USD", owner="grants")
-    attempt = current_attempt(wallet, BANK, "grant", grant_id)
+    attempt = ATTEMPTS.current(wallet, BANK, "grant", grant_id)
     wallet.transfer(BANK, account_id, usd, "USD", attempt.id, metadata={"grant": grant_id})
     return account_id
 
@@ -127,18 +128,28 @@ def take_step(
     wallet: WalletClient, order: Order, number: int, escrowed: Decimal, today: date
 ) -> Any:
     """Return a step's outcome. Of concurrent repeats, the first to send it chooses its legs."""
-    step_id = derive_id("charge", order.id, number)
-    step = find_record(wallet, TILL, step_id)
+    step_id = ATTEMPTS.id("charge", order.id, number)
+    step = find_step(wallet, step_id)
     while step is None or step["status"] == "pending":
         if step is None:
             step = {"transfers": plan(wallet, order, escrowed, today), "metadata": order._asdict()}
         try:
             return wallet.transaction(step["transfers"], step_id, metadata=step["metadata"])
         except RejectedError:
-            step = find_record(wallet, TILL, step_id)
+            step = find_step(wallet, step_id)
             if step is None:
                 raise
     return step
+
+
+def find_step(wallet: WalletClient, step_id: str) -> Any:
+    """Return the record of a step, or None if there is none."""
+    try:
+        return wallet.recorded_transfer(TILL, step_id)
+    except RejectedError as error:
+        if error.code != "transfer_not_found":
+            raise
+        return None
 
 
 def plan(wallet: WalletClient, order: Order, escrowed: Decimal, today: date) -> list[LegRequest]:
@@ -150,7 +161,7 @@ def plan(wallet: WalletClient, order: Order, escrowed: Decimal, today: date) -> 
         # An unaffordable order gathers nothing. Its legs leave the till short, so it is rejected.
         needs_escrow = len(shares) > SHARES_MAX and has_cash(wallet, cash)
         if needs_escrow:
-            ticket_id = derive_id("ticket", f"{order.id} {order.price}")
+            ticket_id = ATTEMPTS.id("ticket", f"{order.id} {order.price}")
             wallet.place_hold(ESCROW, ticket_id, "0.01", metadata=order._asdict())
         if (needs_escrow or cash) and finish_earlier_order(wallet, order, today):
             continue
@@ -174,7 +185,7 @@ def finish_earlier_order(wallet: WalletClient, order: Order, today: date) -> boo
     return True
 
 
-@repeat_after_timeout
+@ATTEMPTS.repeat_after_timeout
 def give_back(wallet: WalletClient, step: Any) -> None:
     """Refund a step, once. To refund an order, give back all its steps, the last one first."""
     legs = [
@@ -182,7 +193,7 @@ def give_back(wallet: WalletClient, step: Any) -> None:
         for each in step["transfers"]
     ]
     original = RefundOf(from_account_id=TILL, transaction_id=step["transaction_id"])
-    attempt = current_attempt(wallet, legs[0]["from_account_id"], "back", step["transaction_id"])
+    attempt = ATTEMPTS.current(wallet, legs[0]["from_account_id"], "back", step["transaction_id"])
     wallet.transaction(legs, attempt.id, refund_of=original)
 
 

@@ -7,26 +7,25 @@ import os
 from decimal import Decimal
 from uuid import uuid4
 
-from attempts import current_attempt, derive_id, repeat_after_timeout
+from ewallet_client import Attempts, RejectedError, WalletClient
 
-from ewallet_client import RejectedError, WalletClient
-
+ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, DINER, COURIER = (f"{name}-{RUN}" for name in ("bank", "diner", "courier"))
 
 
-@repeat_after_timeout
+@ATTEMPTS.repeat_after_timeout
 def pay_with_tip(wallet: WalletClient, order_id: str, price: Decimal, tip: Decimal) -> str:
     """Capture the order's hold, with the tip if the diner can afford it. Return the amount paid."""
     expires_at = wallet.hold(DINER, order_id)["expires_at"]
-    hold_id = derive_id("tip", order_id)
+    hold_id = ATTEMPTS.id("tip", order_id)
     total = price + tip
     try:
         wallet.place_hold(DINER, hold_id, total, expires_at=expires_at, replaces=order_id)
     except RejectedError:  # the first hold is as it was
         hold_id = order_id
         total = price
-    attempt = current_attempt(wallet, DINER, "meal", order_id)
+    attempt = ATTEMPTS.current(wallet, DINER, "meal", order_id)
     return wallet.transfer(DINER, COURIER, total, "USD", attempt.id, hold_id=hold_id)["amount"]
 
 

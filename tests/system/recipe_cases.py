@@ -26,7 +26,7 @@ def top_up(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
     def deliver() -> object:
         if recipe.top_up(wallet.platform, "x", recipe.ANN, "40") == 200:
             return None
-        attempt = recipe.current_attempt(wallet.platform, recipe.CARDS, "top-up", "x")
+        attempt = recipe.ATTEMPTS.current(wallet.platform, recipe.CARDS, "top-up", "x")
         return attempt.rejections[-1] if attempt.rejections else 503
 
     return deliver

@@ -219,7 +219,7 @@ def serve(partition_count: int = 4) -> Iterator[RecipeWallet]:
 
 
 def load(name: str) -> SimpleNamespace:
-    """Return a recipe, with new account ids. RECIPES must be on `sys.path`."""
+    """Return a recipe, with new account ids."""
     return SimpleNamespace(**runpy.run_path(str(RECIPES / f"{name}.py")))
 
 

@@ -12,7 +12,6 @@ import pytest
 from tests.polling import until
 from tests.system.recipe_cases import DAY
 from tests.system.recipe_wallet import (
-    RECIPES,
     RecipeWallet,
     TappedClient,
     at_once,
@@ -26,8 +25,7 @@ pytestmark = [pytest.mark.server, pytest.mark.slow, pytest.mark.xdist_group("car
 
 @pytest.fixture(scope="module")
 def wallet() -> Iterator[RecipeWallet]:
-    with pytest.MonkeyPatch.context() as patch, serve() as served:
-        patch.syspath_prepend(RECIPES)
+    with serve() as served:
         yield served
 
 

@@ -20,7 +20,6 @@ from ewallet_client import RejectedError, UnknownOutcomeError, WalletClient
 from tests.polling import until
 from tests.system.recipe_cases import DAY, TODAY, closed_payee
 from tests.system.recipe_wallet import (
-    RECIPES,
     CrashError,
     RecipeWallet,
     TappedClient,
@@ -36,8 +35,7 @@ pytestmark = [pytest.mark.server, pytest.mark.slow, pytest.mark.xdist_group("cre
 
 @pytest.fixture(scope="module", params=[1, 4], ids=["one partition", "four partitions"])
 def wallet(request: pytest.FixtureRequest) -> Iterator[RecipeWallet]:
-    with pytest.MonkeyPatch.context() as patch, serve(request.param) as served:
-        patch.syspath_prepend(RECIPES)
+    with serve(request.param) as served:
         yield served
 
 

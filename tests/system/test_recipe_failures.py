@@ -57,7 +57,6 @@ from tests.system.recipe_cases import (
     usage,
 )
 from tests.system.recipe_wallet import (
-    RECIPES,
     WRITES,
     RecipeWallet,
     TappedClient,
@@ -71,8 +70,7 @@ pytestmark = [pytest.mark.server, pytest.mark.slow, pytest.mark.xdist_group("rec
 
 @pytest.fixture(scope="module")
 def wallet() -> Iterator[RecipeWallet]:
-    with pytest.MonkeyPatch.context() as patch, serve() as served:
-        patch.syspath_prepend(RECIPES)
+    with serve() as served:
         yield served
 
 
@@ -309,18 +307,18 @@ def test_a_top_up_that_its_coordinator_aborts_is_credited_by_the_next_delivery(
 
     with_tcc = TappedClient(wallet.platform, choose_tcc)
     deliver = partial(recipe.top_up, with_tcc, "x", ann, "40")
-    find_record = load("attempts").find_record
-    first_id = recipe.current_attempt(wallet.office, cards, "top-up", "x").id
+    attempt = partial(recipe.ATTEMPTS.current, wallet.office, cards, "top-up", "x")
 
     def steps() -> list[str]:
-        record = find_record(wallet.office, cards, first_id)
-        return [each["name"] for each in record["steps"]] if record else []
+        with suppress(RejectedError):  # the transfer may not have arrived yet
+            record: Any = wallet.office.recorded_transfer(cards, recipe.ATTEMPTS.id("top-up", "x"))
+            return [each["name"] for each in record["steps"]]
+        return []
 
     with ThreadPoolExecutor(1) as thread, wallet.stalled(ann):
         delivery = thread.submit(deliver)
         until(steps, lambda names: "cancel_debit" in names)
     assert delivery.result() == 503
-    attempt = partial(recipe.current_attempt, wallet.office, cards, "top-up", "x")
     until(attempt, lambda current: current.rejections == ["coordination_timed_out"])
     assert at_once(deliver, deliver) == [200, 200]
     assert wallet.balance(ann) == 40
@@ -590,8 +588,9 @@ def test_a_chargeback_ends_refunds_and_a_won_dispute_allows_what_was_left(
 
     assert refund_of("order", Decimal("0.01")) == "refund_exceeded"
     if refunded:
-        rest = recipe.current_attempt(wallet.platform, recipe.CARDS, "won-rest", "x")
-        assert (rest.amount, refund_of(rest.id, 1)) == (f"{refunded}.00", "original_not_found")
+        rest = recipe.ATTEMPTS.current(wallet.platform, recipe.CARDS, "won-rest", "x")
+        assert rest.record["amount"] == f"{refunded}.00"
+        assert refund_of(rest.id, 1) == "original_not_found"
     if refunded == 40:
         assert payment_id is None
     else:

@@ -72,7 +72,6 @@ def test_a_recipe_moves_the_money_that_it_promises_once(
     wallet: Stack, name: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("EWALLET_URL", wallet.url)
-    monkeypatch.syspath_prepend(RECIPES)  # as for a script
     program = runpy.run_path(str(RECIPES / f"{name}.py"), run_name="__main__")
     assert capsys.readouterr().out.splitlines() == OUTPUTS[name]
     if name not in SHOW_PASSING_STATES:
@@ -90,6 +89,6 @@ def test_the_guide_quotes_every_recipe_verbatim() -> None:
     guide = (ROOT / "docs" / "guide" / "recipes.md").read_text()
     quotes = re.findall(r"(?s)recipes/(\w+)\.py\)\n\n```python\n(.*?)```", guide)
     quoted = {name for name, _ in quotes}
-    assert quoted == {"attempts", *OUTPUTS} == {path.stem for path in RECIPES.glob("*.py")}
+    assert quoted == set(OUTPUTS) == {path.stem for path in RECIPES.glob("*.py")}
     for name, quote in quotes:
         assert quote in (RECIPES / f"{name}.py").read_text(), name

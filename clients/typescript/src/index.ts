@@ -1,3 +1,5 @@
+export { Attempts } from "./attempts.js";
+export type { Attempt } from "./attempts.js";
 export { WalletClient } from "./client.js";
 export { RejectedError, UnavailableError, UnknownOutcomeError, WalletError } from "./errors.js";
 export type { components, operations, paths } from "./schema.js";

@@ -7,6 +7,7 @@ import type { AddressInfo } from "node:net";
 import { test } from "node:test";
 import { inspect } from "node:util";
 
+import { Attempts } from "ewallet-client";
 import type { WalletClient } from "ewallet-client";
 
 import { Relay } from "./relay.js";
@@ -256,4 +257,41 @@ test("dividing a batch does not hide that it may have been paid", async (t) => {
   const sent = clientOf(relay.url).transferBatch([payment("a"), payment("b")]);
   await assert.rejects(sent, { name: "UnknownOutcomeError" });
   assert.equal(relay.bodies.length, 3);
+});
+
+const attempts = new Attempts(Buffer.from("example"));
+
+test("attempts have the ids that they have in Python", async () => {
+  assert.equal(await attempts.id("top-up", "charge-1"), "top-up-bf994f478c330e163b4788722a4ee02d");
+  const unusual = await attempts.id("retry", 'é💶"\x7f\n', 2);
+  assert.equal(unusual, "retry-8ac7c90d91467ea58a960ab8beb3347e");
+  await assert.rejects(attempts.id("top-up", 7 as never), TypeError);
+});
+
+test("only a recorded rejection starts the next attempt", async () => {
+  const { payer, payee, payment } = await twoAccounts();
+  const current = () => attempts.current(wallet, payer, "top-up", "x");
+  const pay = async (amount: string) => wallet.transfer(payment((await current()).id, amount));
+  await assert.rejects(pay("5000.00"), { code: "insufficient_funds" });
+  await Promise.all([pay("5.00"), pay("5.00")]);
+  await assert.rejects(pay("6.00"), { code: "idempotency_conflict" });
+  await pay("5.00");
+  const { record, rejections } = await current();
+  assert.deepEqual([record?.status, rejections], ["completed", ["insufficient_funds"]]);
+  assert.equal(await balanceOf(payee), "5.00");
+});
+
+test("only a timeout gets a payment a new id, and the third one is final", async (t) => {
+  const { payment } = await twoAccounts();
+  const ids = ["x", await attempts.id("retry", "x", 2), await attempts.id("retry", "x", 3)];
+  for (const [code, count] of [
+    ["coordination_timed_out", 3],
+    ["insufficient_funds", 1],
+  ] as const) {
+    const relay = await Relay.start(t, problem(422, code));
+    const pay = (id: string) => clientOf(relay.url).transfer(payment(id));
+    await assert.rejects(attempts.payOrDecline(pay, "x"), { code });
+    const sent = relay.bodies.map((body) => JSON.parse(body).transaction_id);
+    assert.deepEqual(sent, ids.slice(0, count));
+  }
 });

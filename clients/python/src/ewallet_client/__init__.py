@@ -8,6 +8,7 @@
 """
 
 from ewallet_client._async_client import AsyncWalletClient
+from ewallet_client._attempts import AsyncAttempts, Attempt, Attempts
 from ewallet_client._batches import ArrowTable
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._sync_client import Subscription, WalletClient
@@ -22,8 +23,11 @@ from ewallet_client.errors import (
 __all__ = [
     "NO_LIMIT",
     "ArrowTable",
+    "AsyncAttempts",
     "AsyncSubscription",
     "AsyncWalletClient",
+    "Attempt",
+    "Attempts",
     "NoLimit",
     "RejectedError",
     "Subscription",

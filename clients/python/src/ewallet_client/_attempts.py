@@ -1,0 +1,149 @@
+"""Numbered attempts: transaction ids for a payment that may need several, but pays once.
+
+A rejection consumes its id for good, and the payer's owner can use up an id that she can guess. So
+each attempt's id is an HMAC of the payment's name and the attempt's number. The wallet's records
+say which attempt is the current one, so concurrent workers agree without storing anything.
+
+The derivation must never change, and is the same in the TypeScript client.
+"""
+
+import hmac
+import json
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from functools import wraps
+from itertools import count
+from typing import Any, Final, NamedTuple, ParamSpec, TypeVar
+
+from ewallet_client._async_client import AsyncWalletClient
+from ewallet_client._sync_client import WalletClient
+from ewallet_client.errors import RejectedError
+
+_TIMEOUTS_MAX: Final = 3
+"""Attempts that one call may lose to `coordination_timed_out`. Each takes ten seconds or more."""
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class Attempt(NamedTuple):
+    """The first attempt at a payment that has not been rejected."""
+
+    id: str
+    record: Any
+    """What `recorded_transfer` returns for it, if it is pending or completed. Otherwise None."""
+    rejections: list[str]
+    """The error codes of the attempts before it."""
+
+
+class _Ids:
+    def __init__(self, secret: bytes) -> None:
+        if not secret:
+            raise ValueError("The secret is empty. Load 32 random bytes from your secret store.")
+        self._hmac = hmac.new(secret, digestmod="sha256")
+
+    def id(self, purpose: str, business_id: str, number: int = 1) -> str:
+        """Return an id that is the same on every call, and that can't be guessed.
+
+        It begins with `purpose`, which may have up to 31 characters of an id.
+        """
+        if not isinstance(business_id, str):  # 7 and "7" would be two payments
+            raise TypeError(f"business_id must be a string, not {type(business_id).__name__}.")
+        digest = self._hmac.copy()
+        digest.update(json.dumps([purpose, business_id, number]).encode())
+        return f"{purpose}-{digest.hexdigest()[:32]}"
+
+    def _ids_from(self, first_id: str) -> Iterator[str]:
+        yield first_id
+        for number in count(2):
+            yield self.id("retry", first_id, number)
+
+
+class Attempts(_Ids):
+    """Numbered attempts at payments through a WalletClient. No client uses them by itself.
+
+    Keep `secret` for as long as a repeat can arrive: with another one, the repeat pays again.
+    """
+
+    def current(self, wallet: WalletClient, payer: str, purpose: str, business_id: str) -> Attempt:
+        """Return the attempt to send. Only a rejection that the wallet has recorded ends one."""
+        rejections: list[str] = []
+        while True:
+            attempt_id = self.id(purpose, business_id, len(rejections) + 1)
+            try:
+                record = wallet.recorded_transfer(payer, attempt_id)
+            except RejectedError as error:
+                if error.code != "transfer_not_found":
+                    raise
+                return Attempt(attempt_id, None, rejections)
+            if record["status"] != "rejected":
+                return Attempt(attempt_id, record, rejections)
+            rejections.append(record["code"])
+
+    @staticmethod
+    def repeat_after_timeout(pay: Callable[P, T]) -> Callable[P, T]:
+        """Decorate a function that uses `current`, so that a timeout starts the next attempt.
+
+        The third `coordination_timed_out` of one call is raised.
+        """
+
+        @wraps(pay)
+        def repeating(*args: P.args, **kwargs: P.kwargs) -> T:
+            for _ in range(_TIMEOUTS_MAX - 1):
+                try:
+                    return pay(*args, **kwargs)
+                except RejectedError as error:
+                    if error.code != "coordination_timed_out":
+                        raise
+            return pay(*args, **kwargs)
+
+        return repeating
+
+    def pay_or_decline(self, pay: Callable[[str], T], first_id: str) -> T:
+        """Call `pay` with a transaction id, and with the next one only after a timeout.
+
+        The third `coordination_timed_out` is final, because a repeat replays all three.
+        """
+        ids = self._ids_from(first_id)
+        return self.repeat_after_timeout(lambda: pay(next(ids)))()
+
+
+class AsyncAttempts(_Ids):
+    """The same attempts, with the same ids, through an AsyncWalletClient. See Attempts."""
+
+    async def current(
+        self, wallet: AsyncWalletClient, payer: str, purpose: str, business_id: str
+    ) -> Attempt:
+        """Return the attempt to send. Only a rejection that the wallet has recorded ends one."""
+        rejections: list[str] = []
+        while True:
+            attempt_id = self.id(purpose, business_id, len(rejections) + 1)
+            try:
+                record = await wallet.recorded_transfer(payer, attempt_id)
+            except RejectedError as error:
+                if error.code != "transfer_not_found":
+                    raise
+                return Attempt(attempt_id, None, rejections)
+            if record["status"] != "rejected":
+                return Attempt(attempt_id, record, rejections)
+            rejections.append(record["code"])
+
+    @staticmethod
+    def repeat_after_timeout(pay: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+        """Decorate a function that uses `current`, so that a timeout starts the next attempt."""
+
+        @wraps(pay)
+        async def repeating(*args: P.args, **kwargs: P.kwargs) -> T:
+            for _ in range(_TIMEOUTS_MAX - 1):
+                try:
+                    return await pay(*args, **kwargs)
+                except RejectedError as error:
+                    if error.code != "coordination_timed_out":
+                        raise
+            return await pay(*args, **kwargs)
+
+        return repeating
+
+    async def pay_or_decline(self, pay: Callable[[str], Awaitable[T]], first_id: str) -> T:
+        """Call `pay` with a transaction id, and with the next one only after a timeout."""
+        ids = self._ids_from(first_id)
+        return await self.repeat_after_timeout(lambda: pay(next(ids)))()

@@ -1,0 +1,119 @@
+/**
+ * Numbered attempts: transaction ids for a payment that may need several, but pays once.
+ *
+ * A rejection consumes its id for good, and the payer's owner can use up an id that she can guess.
+ * So each attempt's id is an HMAC of the payment's name and the attempt's number. The wallet's
+ * records say which attempt is the current one, so concurrent workers agree without storing anything.
+ *
+ * The derivation must never change, and is the same in the Python client.
+ */
+
+import type { WalletClient } from "./client.js";
+import { RejectedError } from "./errors.js";
+import type { TransactionRecord, TransferRecord } from "./types.js";
+
+/** Attempts that one call may lose to `coordination_timed_out`. Each takes ten seconds or more. */
+const TIMEOUTS_MAX = 3;
+
+const HMAC = { name: "HMAC", hash: "SHA-256" };
+
+/** The first attempt at a payment that has not been rejected. */
+export interface Attempt {
+  id: string;
+  /** Its record, if it is pending or completed. */
+  record: TransferRecord | TransactionRecord | undefined;
+  /** The error codes of the attempts before it. */
+  rejections: string[];
+}
+
+/**
+ * Numbered attempts at payments. No client uses them by itself.
+ *
+ * Keep `secret` for as long as a repeat can arrive: with another one, the repeat pays again.
+ */
+export class Attempts {
+  readonly #secret: Uint8Array<ArrayBuffer>;
+
+  constructor(secret: Uint8Array) {
+    if (!(secret instanceof Uint8Array) || secret.length === 0) {
+      throw new TypeError("The secret must be a Uint8Array. Load 32 random bytes into it.");
+    }
+    this.#secret = new Uint8Array(secret);
+  }
+
+  /**
+   * Return an id that is the same on every call, and that can't be guessed.
+   *
+   * It begins with `purpose`, which may have up to 31 characters of an id.
+   */
+  async id(purpose: string, businessId: string, number = 1): Promise<string> {
+    // 7 and "7" would be two payments.
+    if (typeof businessId !== "string") throw new TypeError("businessId must be a string.");
+    const message = `[${asciiJson(purpose)}, ${asciiJson(businessId)}, ${number}]`;
+    const key = await crypto.subtle.importKey("raw", this.#secret, HMAC, false, ["sign"]);
+    const digest = await crypto.subtle.sign(HMAC, key, new TextEncoder().encode(message));
+    const digits = Array.from(new Uint8Array(digest, 0, 16), (byte) => hex(byte, 2));
+    return `${purpose}-${digits.join("")}`;
+  }
+
+  /** Return the attempt to send. Only a rejection that the wallet has recorded ends one. */
+  async current(
+    wallet: WalletClient,
+    payer: string,
+    purpose: string,
+    businessId: string,
+  ): Promise<Attempt> {
+    const rejections: string[] = [];
+    for (;;) {
+      const id = await this.id(purpose, businessId, rejections.length + 1);
+      const record = await wallet.recordedTransfer(payer, id).catch((error) => {
+        if (!isRejection(error, "transfer_not_found")) throw error;
+        return undefined;
+      });
+      if (record?.status !== "rejected") return { id, record, rejections };
+      rejections.push(record.code);
+    }
+  }
+
+  /**
+   * Call a function that uses `current`, and again after a timeout, which starts the next attempt.
+   *
+   * The third `coordination_timed_out` is thrown.
+   */
+  async repeatAfterTimeout<T>(pay: () => Promise<T>): Promise<T> {
+    for (let number = 1; number < TIMEOUTS_MAX; number++) {
+      try {
+        return await pay();
+      } catch (error) {
+        if (!isRejection(error, "coordination_timed_out")) throw error;
+      }
+    }
+    return pay();
+  }
+
+  /**
+   * Call `pay` with a transaction id, and with the next one only after a timeout.
+   *
+   * The third `coordination_timed_out` is final, because a repeat replays all three.
+   */
+  async payOrDecline<T>(pay: (transactionId: string) => Promise<T>, firstId: string): Promise<T> {
+    let number = 0;
+    return this.repeatAfterTimeout(async () => {
+      number++;
+      return pay(number === 1 ? firstId : await this.id("retry", firstId, number));
+    });
+  }
+}
+
+function isRejection(error: unknown, code: string): boolean {
+  return error instanceof RejectedError && error.code === code;
+}
+
+/** Encode a string as Python's `json.dumps` does, which escapes all but printable ASCII. */
+function asciiJson(text: string): string {
+  return JSON.stringify(text).replace(/[^ -~]/g, (unit) => `\\u${hex(unit.charCodeAt(0), 4)}`);
+}
+
+function hex(value: number, digits: number): string {
+  return value.toString(16).padStart(digits, "0");
+}

@@ -1,0 +1,58 @@
+"""Numbered attempts with asyncio. The recipes' tests cover those of the synchronous client."""
+
+import asyncio
+from typing import Any, Final
+
+import pytest
+
+from ewallet_client import AsyncAttempts, AsyncWalletClient, Attempts, RejectedError
+from tests.proxy.conftest import run_wallet
+
+ATTEMPTS: Final = AsyncAttempts(b"example")
+
+
+@pytest.mark.parametrize("kind", [Attempts, AsyncAttempts])
+def test_the_ids_never_change_because_a_repeat_would_pay_again(kind: Any) -> None:
+    """These are the ids of the recipes of 2.1, and of the TypeScript client."""
+    attempts = kind(b"example")
+    assert attempts.id("top-up", "charge-1") == "top-up-bf994f478c330e163b4788722a4ee02d"
+    assert attempts.id("retry", 'é💶"\x7f\n', 2) == "retry-8ac7c90d91467ea58a960ab8beb3347e"
+    with pytest.raises(TypeError, match="must be a string"):
+        attempts.id("top-up", 7)
+    with pytest.raises(ValueError, match="empty"):
+        kind(b"")
+
+
+@pytest.mark.server
+async def test_only_a_recorded_rejection_starts_the_next_attempt() -> None:
+    async def pay(usd: str) -> None:
+        attempt = await ATTEMPTS.current(client, "shop", "top-up", "x")
+        await client.transfer("shop", "ann", usd, "USD", attempt.id)
+
+    async with run_wallet() as wallet, AsyncWalletClient(wallet.url) as client:
+        await wallet.open("shop", overdraft="100.00")
+        await wallet.open("ann")
+        with pytest.raises(RejectedError, match="insufficient_funds"):
+            await pay("500")
+        await asyncio.gather(pay("5"), pay("5"))
+        with pytest.raises(RejectedError, match="idempotency_conflict"):
+            await pay("6")
+        await pay("5")
+        attempt = await ATTEMPTS.current(client, "shop", "top-up", "x")
+        assert (attempt.record["amount"], attempt.rejections) == ("5.00", ["insufficient_funds"])
+        assert (await client.account("ann"))["balance"] == "5.00"
+
+
+@pytest.mark.parametrize(("code", "count"), [("coordination_timed_out", 3), ("hold_expired", 1)])
+async def test_only_a_timeout_gets_a_payment_a_new_id_and_the_third_one_is_final(
+    code: str, count: int
+) -> None:
+    sent = []
+
+    async def pay(transaction_id: str) -> None:
+        sent.append(transaction_id)
+        raise RejectedError(code, problem={"code": code, "title": "", "detail": ""})
+
+    with pytest.raises(RejectedError, match=code):
+        await ATTEMPTS.pay_or_decline(pay, "x")
+    assert sent == ["x", ATTEMPTS.id("retry", "x", 2), ATTEMPTS.id("retry", "x", 3)][:count]
