@@ -15,16 +15,18 @@ BANK, RIDER, DRIVER, FEES = (f"{name}-{RUN}" for name in ("bank", "rider", "driv
 
 
 def authorise(wallet: WalletClient, ride_id: str, estimate: str, booked_at: datetime) -> bool:
-    """Reserve the estimate for a day. Return False for a repeat whose hold has been released."""
+    """Reserve the estimate for a day. Return False for a repeat that was released or refunded."""
     expires_at = (booked_at + timedelta(days=1)).isoformat()  # the same in every retry
     hold = wallet.place_hold(RIDER, ride_id, estimate, expires_at=expires_at)
-    return hold["status"] in {"open", "captured"}
+    if capture_id := hold["transaction_id"]:
+        return wallet.net_amount(RIDER, capture_id) > 0
+    return hold["status"] == "open"
 
 
 @ATTEMPTS.repeat_after_timeout
 def capture(wallet: WalletClient, ride_id: str, fare: str, fee: str) -> None:
     """Pay the driver and the platform from the hold, and release the rest of it."""
-    wallet.transaction(
+    paid = wallet.transaction(
         [
             {"from_account_id": RIDER, "to_account_id": DRIVER, "amount": fare, "currency": "USD"},
             {"from_account_id": RIDER, "to_account_id": FEES, "amount": fee, "currency": "USD"},
@@ -32,6 +34,8 @@ def capture(wallet: WalletClient, ride_id: str, fare: str, fee: str) -> None:
         transaction_id=ATTEMPTS.current(wallet, RIDER, "ride", ride_id).id,
         hold_id=ride_id,
     )
+    if paid.get("replayed") and not wallet.net_amount(RIDER, paid["transaction_id"]):
+        raise RejectedError(f"{ride_id} was paid and refunded. Use a new ride id.")
 
 
 def main(wallet: WalletClient) -> None:

@@ -48,8 +48,10 @@ def win_dispute(wallet: WalletClient, dispute_id: str, order_id: str, usd: Decim
         credit(usd - linked, "USD", attempt.id, refund_of=rest)
     if not linked:
         return None
+    chargeback = ATTEMPTS.current(wallet, SHOP, "chargeback", dispute_id)
+    metadata = {"dispute": dispute_id, "reverses_refund": chargeback.id}  # it is no new sale
     attempt = ATTEMPTS.current(wallet, CARDS, "won", dispute_id)
-    return credit(linked, "USD", attempt.id)["transaction_id"]
+    return credit(linked, "USD", attempt.id, metadata=metadata)["transaction_id"]
 
 
 def main(wallet: WalletClient) -> None:

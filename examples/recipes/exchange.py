@@ -25,7 +25,9 @@ def exchange(wallet: WalletClient, quote_id: str, usd: Decimal, rate: Decimal) -
         {"from_account_id": ANN_USD, "to_account_id": FX_USD, "amount": usd, "currency": "USD"},
         {"from_account_id": FX_KRW, "to_account_id": ANN_KRW, "amount": krw, "currency": "KRW"},
     ]
-    ATTEMPTS.pay_or_decline(partial(wallet.transaction, legs), quote_id)
+    paid = ATTEMPTS.pay_or_decline(partial(wallet.transaction, legs), quote_id)
+    if paid.get("replayed") and not wallet.net_amount(ANN_USD, paid["transaction_id"]):
+        raise RejectedError(f"{quote_id} was paid and refunded. Use a new quote id.")
 
 
 def main(wallet: WalletClient) -> None:

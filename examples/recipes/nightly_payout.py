@@ -24,6 +24,8 @@ def pay_out(wallet: WalletClient, seller: str, day: date) -> str:
         if error.code not in {"insufficient_funds", "spending_limit_exceeded"}:
             raise
         return "0.00"
+    if paid.get("replayed"):  # what the bank has sent back since belongs to a later payout
+        return str(wallet.net_amount(seller, paid["transaction_id"]))
     return paid["amount"]
 
 

@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
 from ewallet_client import Attempts, RejectedError, WalletClient
+from ewallet_client.types import Hold
 
 ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
@@ -19,7 +20,7 @@ ORDERED_AT = datetime.now(UTC)
 def reserve(wallet: WalletClient, prices: Mapping[str, str], until: datetime) -> bool:
     """Hold the price of each item, by the item's id. If one is rejected, release the others.
 
-    Return False for a repeat after one of the holds has been released.
+    Return False for a repeat after one of the holds has been released, or an item refunded.
     """
     placed = []
     try:
@@ -31,14 +32,24 @@ def reserve(wallet: WalletClient, prices: Mapping[str, str], until: datetime) ->
             if hold["status"] == "open":
                 wallet.void_hold(BUYER, hold["hold_id"])
         raise
-    return all(hold["status"] in {"open", "captured"} for hold in placed)
+    return all(is_covered(wallet, hold) for hold in placed)
+
+
+def is_covered(wallet: WalletClient, hold: Hold) -> bool:
+    """Return whether an item's price is still reserved, or is paid and not refunded."""
+    if capture_id := hold["transaction_id"]:
+        return wallet.net_amount(BUYER, capture_id) > 0
+    return hold["status"] == "open"
 
 
 @ATTEMPTS.repeat_after_timeout
 def ship(wallet: WalletClient, item_id: str, price: str) -> None:
     """Charge for an item. Send it only after this has returned."""
     attempt = ATTEMPTS.current(wallet, BUYER, "parcel", item_id)
-    wallet.transfer(BUYER, SHOP, price, "USD", attempt.id, hold_id=ATTEMPTS.id("item", item_id))
+    hold_id = ATTEMPTS.id("item", item_id)
+    paid = wallet.transfer(BUYER, SHOP, price, "USD", attempt.id, hold_id=hold_id)
+    if paid.get("replayed") and not wallet.net_amount(BUYER, paid["transaction_id"]):
+        raise RejectedError(f"{item_id} was paid and refunded. Use a new item id.")
 
 
 def main(wallet: WalletClient) -> None:

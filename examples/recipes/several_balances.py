@@ -89,6 +89,8 @@ def charge(wallet: WalletClient, order_id: str, price: Decimal, today: date) -> 
         raise rejection("idempotency_conflict", f"{order_id} has another price. Use a new id.")
     if last["status"] == "rejected":
         raise rejection(last["code"], last["detail"])
+    if last.get("replayed") and not wallet.net_amount(TILL, last["transaction_id"]):
+        raise RejectedError(f"{order_id} was paid and refunded. Use a new order id.")
     return steps
 
 
@@ -139,7 +141,7 @@ def take_step(
             step = find_step(wallet, step_id)
             if step is None:
                 raise
-    return step
+    return step | {"replayed": True}
 
 
 def find_step(wallet: WalletClient, step_id: str) -> Any:

@@ -26,7 +26,10 @@ def pay_with_tip(wallet: WalletClient, order_id: str, price: Decimal, tip: Decim
         hold_id = order_id
         total = price
     attempt = ATTEMPTS.current(wallet, DINER, "meal", order_id)
-    return wallet.transfer(DINER, COURIER, total, "USD", attempt.id, hold_id=hold_id)["amount"]
+    paid = wallet.transfer(DINER, COURIER, total, "USD", attempt.id, hold_id=hold_id)
+    if paid.get("replayed") and not wallet.net_amount(DINER, paid["transaction_id"]):
+        raise RejectedError(f"{order_id} was paid and refunded. Use a new order id.")
+    return paid["amount"]
 
 
 def main(wallet: WalletClient) -> None:

@@ -242,6 +242,17 @@ async def test_reads_go_on_while_the_wallet_holds_transfers() -> None:
             assert (await client.account("a"))["account_id"] == "a"
 
 
+async def test_a_net_amount_waits_until_the_wallet_knows_the_refunds(wallet: ScriptedApi) -> None:
+    known = DONE | {"refunded": "0.25"}
+    wallet.script = [(200, DONE | {"status": "pending"}), (200, DONE), (200, known)]
+    async with AsyncWalletClient(wallet.url) as client:
+        assert await client.net_amount("a", "t1") == Decimal("0.75")
+    wallet.script = [(200, DONE)]
+    async with AsyncWalletClient(wallet.url, timeout_s=0.1) as client:
+        with pytest.raises(UnavailableError):
+            await client.net_amount("a", "t1")
+
+
 async def test_a_query_is_not_retried(wallet: ScriptedApi) -> None:
     wallet.script = [(503, {"detail": "No reader answers.", "code": "unavailable"})]
     async with AsyncWalletClient(wallet.url, timeout_s=5) as client:

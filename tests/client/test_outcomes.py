@@ -2,13 +2,14 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from decimal import Decimal
 from functools import partial
 from uuid import uuid4
 
 import pytest
 
-from ewallet_client import AsyncWalletClient, RejectedError
-from ewallet_client.types import LegRequest
+from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError
+from ewallet_client.types import LegRequest, RefundOf
 from tests.client.relay import run_relay
 from tests.proxy.conftest import HttpWallet, run_wallet
 
@@ -81,3 +82,25 @@ async def test_each_call_of_a_shared_request_has_its_own_mark(wallet: HttpWallet
         results = await asyncio.gather(*map(pay, ("alone", "old", "new")))
     assert wallet.app.exporter.responses["/wallet/transfer/coalesced", 200] == 1
     assert [each.get("replayed") for each in results] == [None, True, None]
+
+
+async def test_the_net_amount_of_a_payment_is_what_its_payer_has_not_got_back(
+    wallet: HttpWallet,
+) -> None:
+    async with AsyncWalletClient(wallet.url) as client:
+        await client.transfer("shop", "ann", "1", "USD", "spare")
+        await client.transfer("shop", "ann", "10", "USD", "a")
+        await client.transaction([*[leg("shop", "ann", "5")] * 2, leg("ann", "shop", "1")], "b")
+        for paid_id in ("a", "b"):
+            original = RefundOf(from_account_id="shop", transaction_id=paid_id)
+            assert await client.net_amount("shop", paid_id) == 10
+            for usd, left in (("9.95", "0.05"), ("0.05", "0.00")):
+                await client.transfer("ann", "shop", usd, "USD", paid_id + usd, refund_of=original)
+                assert str(await client.net_amount("shop", paid_id)) == left
+        assert await client.net_amount("ann", "a9.95") == Decimal("9.95")
+
+        with pytest.raises(RejectedError):
+            await client.transfer("shop", "ann", "999", "USD", "rejected")
+        assert await client.net_amount("shop", "rejected") == 0
+        with pytest.raises(UnavailableError, match="transfer_not_found"):
+            await client.net_amount("shop", "missing")

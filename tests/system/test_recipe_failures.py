@@ -12,7 +12,7 @@ from decimal import Decimal
 from functools import partial
 from itertools import count
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, Final
 from uuid import uuid4
 
 import pytest
@@ -43,11 +43,13 @@ from tests.system.recipe_cases import (
     frozen,
     full,
     limited,
+    many_grants,
     no_payee,
     no_payer,
     nothing,
     own_key,
     parcel,
+    payout,
     refund,
     ride,
     several_balances,
@@ -55,12 +57,15 @@ from tests.system.recipe_cases import (
     tip,
     top_up,
     usage,
+    won_dispute,
 )
 from tests.system.recipe_wallet import (
     WRITES,
+    CrashError,
     RecipeWallet,
     TappedClient,
     at_once,
+    crashing,
     load,
     serve,
 )
@@ -145,9 +150,133 @@ def test_a_payee_in_another_currency_gets_nothing(
     assert funds_of(wallet, recipe) == funds
 
 
-# --- timeouts and unknown outcomes ---
+# --- crashes and refunds ---
 
 Prepare = Callable[[RecipeWallet, SimpleNamespace], Step]
+
+
+def funded(wallet: RecipeWallet, prepare: Prepare) -> tuple[SimpleNamespace, str, str]:
+    """Return a recipe, its funded payer, and its payee."""
+    case = CASES[prepare]
+    recipe = load(case.recipe)
+    payer = getattr(recipe, case.payer)
+    payee = getattr(recipe, case.payee)
+    wallet.fund(payer)
+    wallet.fund(payee, 0)
+    return recipe, payer, payee
+
+
+# test_recipe_credits.py crashes an order with many grants at each request.
+@pytest.mark.parametrize("prepare", [each for each in CASES if each is not many_grants])
+def test_a_step_that_crashed_at_any_request_pays_once_when_it_is_repeated(
+    wallet: RecipeWallet, prepare: Prepare
+) -> None:
+    for requests in count(1):
+        recipe, _, payee = funded(wallet, prepare)
+        tapped: Any = TappedClient(wallet.platform, lambda _name, call: call())
+        step = prepare(replace(wallet, platform=tapped), recipe)
+        before = wallet.balance(payee)
+        tapped.carry = crashing(wallet.platform, requests).carry
+        try:
+            step()
+        except CrashError:
+            assert len(set(at_once(step, step))) == 1
+            assert wallet.balance(payee) == before + 40, requests
+        else:
+            assert requests > 1
+            break
+
+
+def refund_last_payment(wallet: RecipeWallet, payee: str, share: Decimal = Decimal(1)) -> None:
+    """Refund a share of each transfer of the last payment to an account."""
+    transaction_id = next(wallet.office.iter_entries(payee))["transaction_id"]
+    paid: Any = next(
+        each
+        for each in wallet.office.iter_transfers(transaction_id=transaction_id)
+        if payee in {leg["to_account_id"] for leg in each["transfers"] or [each]}
+    )
+    legs = [
+        LegRequest(
+            from_account_id=leg["to_account_id"],
+            to_account_id=leg["from_account_id"],
+            amount=Decimal(leg["amount"]) * share,
+            currency=leg["currency"],
+        )
+        for leg in paid["transfers"] or [paid]
+    ]
+    original = RefundOf(from_account_id=paid["from_account_id"], transaction_id=transaction_id)
+    wallet.office.transaction(legs, uuid4().hex, refund_of=original)
+
+
+ONLY_BOOK: Final = (top_up, usage, clearing, won_dispute)
+ARE_REFUNDS: Final = (refund, chargeback)
+"""Their payments can't be refunded."""
+
+
+@pytest.mark.parametrize("prepare", [each for each in CASES if each not in ARE_REFUNDS])
+def test_a_repeat_after_a_refund_moves_nothing_and_is_not_taken_for_paid(
+    wallet: RecipeWallet, prepare: Prepare
+) -> None:
+    recipe, _, payee = funded(wallet, prepare)
+    step = prepare(wallet, recipe)
+    outcome = step()
+    refund_last_payment(wallet, payee)
+    funds = funds_of(wallet, recipe)
+    if prepare in ONLY_BOOK:
+        assert step() == outcome
+    elif prepare is payout:
+        assert step() == "0.00"
+    else:
+        with pytest.raises(RejectedError, match=r"was paid and refunded\. Use a new \w+ id"):
+            step()
+    assert funds_of(wallet, recipe) == funds
+
+
+def test_an_order_that_is_refunded_in_part_is_still_paid(wallet: RecipeWallet) -> None:
+    recipe, _, seller = funded(wallet, checkout)
+    step = checkout(wallet, recipe)
+    paid_id = step()
+    refund_last_payment(wallet, seller, Decimal("0.5"))
+    assert step() == paid_id
+
+
+@pytest.mark.parametrize("share", ["1", "0.5"])
+def test_a_payout_that_the_bank_sent_back_is_wired_once(wallet: RecipeWallet, share: str) -> None:
+    recipe = load("nightly_payout")
+    wallet.fund(recipe.SELLER, 70)
+    wallet.fund(recipe.BANK, 0)
+    pay_out = partial(recipe.pay_out, wallet.platform, recipe.SELLER)
+    assert pay_out(TODAY) == "70.00"
+    refund_last_payment(wallet, recipe.BANK, Decimal(share))
+    wired = Decimal(pay_out(TODAY)) + Decimal(pay_out(TODAY + DAY))
+    assert wired == wallet.balance(recipe.BANK) == 70
+
+
+def test_a_reservation_whose_payment_was_refunded_is_not_confirmed(wallet: RecipeWallet) -> None:
+    now = wallet.now()
+    rides, _, driver = funded(wallet, ride)
+    wallet.fund(rides.FEES, 0)
+    parcels, _, shop = funded(wallet, parcel)
+    for reserve, capture, payee in (
+        (
+            partial(rides.authorise, wallet.platform, "x", "45", now),
+            partial(rides.capture, wallet.platform, "x", "40", "2"),
+            driver,
+        ),
+        (
+            partial(parcels.reserve, wallet.platform, {"x": "40"}, now + DAY),
+            partial(parcels.ship, wallet.platform, "x", "40"),
+            shop,
+        ),
+    ):
+        assert reserve()
+        capture()
+        assert reserve()
+        refund_last_payment(wallet, payee)
+        assert not reserve()
+
+
+# --- timeouts and unknown outcomes ---
 
 
 def across_partitions(wallet: RecipeWallet, prepare: Prepare) -> tuple[SimpleNamespace, str, str]:
@@ -594,6 +723,8 @@ def test_a_chargeback_ends_refunds_and_a_won_dispute_allows_what_was_left(
     if refunded == 40:
         assert payment_id is None
     else:
+        reversal = wallet.office.recorded_transfer(recipe.CARDS, payment_id)
+        assert "reverses_refund" in reversal["metadata"], "so that no report takes it for a sale"
         assert refund_of(payment_id, 10) == "completed"
         assert refund_of(payment_id, 31 - refunded) == "refund_exceeded"
         assert refund_of(payment_id, 30 - refunded) == "completed"

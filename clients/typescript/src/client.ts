@@ -1,8 +1,10 @@
 /** The client: one method per task. Requests and results are the API's JSON documents. */
 
 import { checkNoTerms, sendBatches } from "./batches.js";
-import { checkedId, invalidRequest } from "./errors.js";
+import { RejectedError, UnavailableError, checkedId, invalidRequest } from "./errors.js";
 import { metadataFilters, withCheckedMetadata } from "./metadata.js";
+import { netAmountOf } from "./refunds.js";
+import { Backoff } from "./retries.js";
 import { subscribe } from "./subscription.js";
 import { Transport, documentWith } from "./transport.js";
 import type { QueryValues, Write } from "./transport.js";
@@ -150,6 +152,31 @@ export class WalletClient {
   ) {
     const path = `${accountPath(fromAccountId)}/transfers/${checkedId(transactionId)}`;
     return this.#query<T.TransferRecord | T.TransactionRecord>(path, "transaction_id", options);
+  }
+
+  /**
+   * Return what a payment took from its (first) payer, less what was refunded to that payer.
+   *
+   * A `replayed` result shows the payment as it was. This is zero if it has been refunded in full
+   * since, or was rejected. While it is pending, or its refunds are unknown, the client waits.
+   *
+   * This throws UnavailableError instead of RejectedError, which could pass for the payment's own.
+   */
+  async netAmount(fromAccountId: string, transactionId: string, options: T.CallOptions = {}) {
+    const backoff = new Backoff(this.#transport.timeoutMs);
+    const unknown = `What is left of the payment ${transactionId} is not known`;
+    try {
+      do {
+        const record = await this.recordedTransfer(fromAccountId, transactionId, options);
+        const amount = netAmountOf(record);
+        if (amount !== undefined) return amount;
+      } while (await backoff.wait(options.signal));
+    } catch (cause) {
+      if (!(cause instanceof RejectedError)) throw cause;
+      throw new UnavailableError(`${unknown}: ${cause.message}`, { cause });
+    }
+    options.signal?.throwIfAborted();
+    throw new UnavailableError(`${unknown} yet. Try again`);
   }
 
   /**

@@ -295,3 +295,30 @@ test("only a timeout gets a payment a new id, and the third one is final", async
     assert.deepEqual(sent, ids.slice(0, count));
   }
 });
+
+test("the net amount of a payment is what its payer has not got back", async (t) => {
+  const { payer, payee, route, payment } = await twoAccounts();
+  const back = { ...route, from_account_id: payee, to_account_id: payer };
+  const refund = (original: string, amount: string) => {
+    const refund_of = { from_account_id: payer, transaction_id: original };
+    return wallet.transfer({ ...back, amount, transaction_id: original + amount, refund_of });
+  };
+  await wallet.transfer(payment("one", "10.00"));
+  const leg = { ...route, amount: "5.00" };
+  const transfers = [leg, leg, { ...back, amount: "1.00" }];
+  await wallet.transaction({ transaction_id: "two", transfers });
+  await wallet.transfer(payment("spare", "1.00"));
+  for (const id of ["one", "two"]) {
+    assert.equal(await wallet.netAmount(payer, id), "10.00");
+    await refund(id, "9.95");
+    assert.equal(await wallet.netAmount(payer, id), "0.05");
+    await refund(id, "0.05");
+    assert.equal(await wallet.netAmount(payer, id), "0.00");
+  }
+  assert.equal(await wallet.netAmount(payee, "one9.95"), "9.95");
+  await assert.rejects(wallet.netAmount(payer, "missing"), { name: "UnavailableError" });
+
+  const withoutRefunds = { status: 200, body: { ...payment("one", "10.00"), status: "completed" } };
+  const relay = await Relay.start(t, withoutRefunds, "pass");
+  assert.equal(await clientOf(relay.url).netAmount(payer, "one"), "0.00");
+});

@@ -134,6 +134,27 @@ async def test_the_guides_reports_tell_refunds_from_sales(
     assert json.loads(capsys.readouterr().out) == {"metadata": {"type": "tip"}}
 
 
+async def test_the_guides_report_counts_a_refund_that_came_back_and_was_sent_again_once(
+    tmp_path: Path,
+) -> None:
+    market, broker = Market(1), new_broker()
+    for paid_id, metadata in (("order", {}), ("reversal", {"reverses_refund": "refund-of-order"})):
+        paid = market.transaction("ann bob 40", paid_id)
+        memo = memo_of("", metadata)
+        paid = replace(paid, transfers=tuple(replace(leg, memo=memo) for leg in paid.transfers))
+        back = market.transaction("bob ann 40", f"refund-of-{paid_id}")
+        market.run(paid)
+        market.run(replace(back, terms=refund_of(paid, back.transfers)))
+    await store(broker, [(0, data) for data in market.journals[0]])
+    await catch_up(tmp_path / "copy", broker, 1)
+    monthly, *_ = re.findall(r"```sql\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    of_the_order = monthly.replace(
+        "where", "where transaction_id similar to '.*(order|reversal)' and"
+    )
+    _, (*_, paid_usd, refunded_usd) = run_query(tmp_path / "copy", of_the_order)
+    assert (paid_usd, refunded_usd) == (Decimal("0.40"), Decimal("0.40"))
+
+
 async def test_refunds_shows_what_each_payment_paid_and_got_back(tmp_path: Path) -> None:
     market, broker = Market(1), new_broker()
     original = market.transaction("ann bob 20, ann bob 8, bob cat 5, ann dan 1", "order")

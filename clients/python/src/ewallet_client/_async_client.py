@@ -7,6 +7,7 @@ import warnings
 import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing
+from decimal import Decimal
 from typing import Any, Final, Literal, Self
 
 import msgspec
@@ -19,6 +20,7 @@ from ewallet_client._connection import hidden
 from ewallet_client._feed import PAGE_EVENTS, Feed, read_events
 from ewallet_client._openings import NewAccounts, OpeningSeries
 from ewallet_client._pages import async_items
+from ewallet_client._retries import Backoff
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._transport import Transport, Write, document_with
 from ewallet_client._values import (
@@ -36,7 +38,7 @@ from ewallet_client._values import (
     object_of,
 )
 from ewallet_client._watched_accounts import WatchedAccounts
-from ewallet_client.errors import UnavailableError, invalid_request
+from ewallet_client.errors import RejectedError, UnavailableError, invalid_request
 from ewallet_client.types import (
     AccountOpened,
     AccountOutcome,
@@ -396,6 +398,26 @@ class AsyncWalletClient:
         path = f"{_account_path(from_account_id)}/transfers/{name}"
         return await self._query(path, "transaction_id", consistency=consistency)
 
+    async def net_amount(self, from_account_id: str, transaction_id: str) -> Decimal:
+        """Return what a payment took from its (first) payer, less what was refunded to that payer.
+
+        A `replayed` result shows the payment as it was. This is 0 if it has been refunded in full
+        since, or was rejected. While it is pending, or its refunds are unknown, the client waits.
+
+        Every failure raises UnavailableError, so that none can pass for the payment's rejection.
+        """
+        backoff = Backoff(self._transport.timeout_s)
+        unknown = f"What is left of the payment {transaction_id} is not known"
+        while backoff.remaining_s:
+            try:
+                record = await self.recorded_transfer(from_account_id, transaction_id)
+            except RejectedError as error:
+                raise UnavailableError(f"{unknown}: {error}") from error
+            if (amount := _net_amount(record)) is not None:
+                return amount
+            await backoff.wait()
+        raise UnavailableError(f"{unknown} yet. Try again")
+
     async def transfers(
         self,
         *,
@@ -591,6 +613,22 @@ async def _whole_statement(chunks: AsyncGenerator[bytes]) -> AsyncGenerator[byte
             yield chunk
     if not re.search(rb"\n[^,\n]*,closing_balance,.*\n\Z", tail):
         raise UnavailableError("The statement is incomplete. Request it again")
+
+
+def _net_amount(record: Any) -> Decimal | None:
+    """Return what is left of a recorded payment, or None if the record doesn't say yet."""
+    if record["status"] != "completed":
+        return Decimal(0) if record["status"] == "rejected" else None
+    legs = record.get("transfers", [record])
+    pairs = record.get("refunds", [record])
+    if "refund_of" in record:  # a refund can't be refunded
+        pairs = []
+    if not all("refunded" in each for each in pairs):
+        return None
+    payer = legs[0]["from_account_id"]
+    paid = sum(Decimal(each["amount"]) for each in legs if each["from_account_id"] == payer)
+    back = sum(Decimal(each["refunded"]) for each in pairs if each["from_account_id"] == payer)
+    return Decimal(paid - back)
 
 
 def _json(values: Mapping[str, object], /, **texts: str | None) -> bytes:

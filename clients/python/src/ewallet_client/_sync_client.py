@@ -102,6 +102,7 @@ class WalletClient:
     hold = _blocking(AsyncWalletClient.hold)
     holds = _blocking(AsyncWalletClient.holds)
     recorded_transfer = _blocking(AsyncWalletClient.recorded_transfer)
+    net_amount = _blocking(AsyncWalletClient.net_amount)
     transfers = _blocking(AsyncWalletClient.transfers)
     unfinished_transfers = _blocking(AsyncWalletClient.unfinished_transfers)
     account = _blocking(AsyncWalletClient.account)

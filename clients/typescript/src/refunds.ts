@@ -1,0 +1,33 @@
+/** What is left of a payment after its refunds. */
+
+import type { TransactionRecord, TransferRecord } from "./types.js";
+
+/** A transfer, or what a transaction paid between two accounts. */
+interface Part {
+  from_account_id: string;
+  amount: string;
+  refunded?: string;
+}
+
+/** Return what a payment still costs its first payer, or undefined if the record doesn't say yet. */
+export function netAmountOf(record: TransferRecord | TransactionRecord): string | undefined {
+  if (record.status !== "completed") return record.status === "rejected" ? "0" : undefined;
+  const legs: Part[] = "transfers" in record ? record.transfers : [record];
+  let pairs: Part[] | undefined = "transfers" in record ? record.refunds : [record];
+  if (record.refund_of) pairs = []; // a refund can't be refunded
+  if (!pairs?.every((each) => each.refunded !== undefined)) return undefined;
+
+  const { from_account_id: payer, amount } = legs[0]!;
+  let minor = 0n;
+  for (const leg of legs) if (leg.from_account_id === payer) minor += minorOf(leg.amount);
+  for (const pair of pairs) if (pair.from_account_id === payer) minor -= minorOf(pair.refunded!);
+
+  const decimals = amount.split(".")[1]?.length ?? 0;
+  const digits = String(minor).padStart(decimals + 1, "0");
+  return decimals ? `${digits.slice(0, -decimals)}.${digits.slice(-decimals)}` : digits;
+}
+
+/** The wallet writes every amount with all of its currency's decimals. */
+function minorOf(amount: string): bigint {
+  return BigInt(amount.replace(".", ""));
+}
