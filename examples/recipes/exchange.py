@@ -4,6 +4,8 @@ Start a wallet (`make up`), then run this file. For another one, set EWALLET_URL
 """
 
 import os
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from decimal import ROUND_DOWN, Decimal
 from functools import partial
 from uuid import uuid4
@@ -16,16 +18,26 @@ RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, ANN_USD, ANN_KRW, FX_USD, FX_KRW = (
     f"{name}-{RUN}" for name in ("bank", "ann-usd", "ann-krw", "fx-usd", "fx-krw")
 )
+QUOTED_AT = datetime.now(UTC)
 
 
-def exchange(wallet: WalletClient, quote_id: str, usd: Decimal, rate: Decimal) -> None:
+def exchange(
+    wallet: WalletClient, quote_id: str, usd: Decimal, rate: Decimal, until: datetime
+) -> None:
     """Sell Ann's dollars for won at a quoted rate, rounded down to whole won."""
     krw = (usd * rate).quantize(Decimal(1), ROUND_DOWN)
     legs: list[LegRequest] = [
         {"from_account_id": ANN_USD, "to_account_id": FX_USD, "amount": usd, "currency": "USD"},
         {"from_account_id": FX_KRW, "to_account_id": ANN_KRW, "amount": krw, "currency": "KRW"},
     ]
-    paid = ATTEMPTS.pay_or_decline(partial(wallet.transaction, legs), quote_id)
+    hold_id = ATTEMPTS.id("exchange", quote_id)
+    wallet.place_hold(ANN_USD, hold_id, usd, expires_at=until.isoformat())
+    try:
+        paid = ATTEMPTS.pay_or_decline(partial(wallet.transaction, legs, hold_id=hold_id), quote_id)
+    except RejectedError:
+        with suppress(RejectedError):  # the hold may have expired
+            wallet.void_hold(ANN_USD, hold_id)
+        raise
     if paid.get("replayed") and not wallet.net_amount(ANN_USD, paid["transaction_id"]):
         raise RejectedError(f"{quote_id} was paid and refunded. Use a new quote id.")
 
@@ -38,12 +50,13 @@ def main(wallet: WalletClient) -> None:
     wallet.open_account(ANN_USD, "USD")
     wallet.open_account(ANN_KRW, "KRW")
     wallet.transfer(BANK, ANN_USD, "60.00", "USD", "top-up-1")
+    until = QUOTED_AT + timedelta(minutes=10)
 
-    exchange(wallet, "quote-1", Decimal("50.00"), rate=Decimal("1400.01"))
+    exchange(wallet, "quote-1", Decimal("50.00"), Decimal("1400.01"), until)
     try:
-        exchange(wallet, "quote-2", Decimal("50.00"), rate=Decimal("1400.01"))
+        exchange(wallet, "quote-2", Decimal("50.00"), Decimal("1400.01"), until)
     except RejectedError as error:
-        print(f"quote-2: {error.code} in leg {error.leg}")
+        print(f"quote-2: {error.code}")
 
     for account in map(wallet.account, (ANN_USD, ANN_KRW)):
         print(account["balance"], account["currency"])

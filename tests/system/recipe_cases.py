@@ -40,7 +40,7 @@ def checkout(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
 def exchange(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
     wallet.office.open_account(recipe.FX_KRW, "KRW", "1000000")
     wallet.office.open_account(recipe.ANN_KRW, "KRW", owner="ann")
-    return partial(recipe.exchange, wallet.platform, "x", FORTY, Decimal(1400))
+    return partial(recipe.exchange, wallet.platform, "x", FORTY, Decimal(1400), wallet.now() + DAY)
 
 
 def several_balances(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
@@ -238,6 +238,7 @@ CHECKOUT: Final = READABLE_ID | {  # the seller is a payer too
     no_payee: "from_account_not_found",
     closed_payee: "from_account_not_open",
 }
+EXCHANGE: Final = READABLE_ID | {no_payer: "account_not_found"}  # it begins with a hold
 REFUND: Final = ANY_PAYMENT | {frozen: "from_account_not_open", short: "insufficient_funds"}
 PAYOUT: Final = PLAIN | {short: "0.00", limited: "0.00"}
 
@@ -246,7 +247,7 @@ AFTER_PAYMENT: Final = (no_payer, no_payee)
 
 CASES: Final[dict[Callable[[RecipeWallet, SimpleNamespace], Step], Case]] = {
     checkout: Case("checkout", "BUYER", "SELLER", CHECKOUT, is_final=True),
-    exchange: Case("exchange", "ANN_USD", "FX_USD", READABLE_ID, is_final=True),
+    exchange: Case("exchange", "ANN_USD", "FX_USD", EXCHANGE, is_final=True),
     several_balances: Case("several_balances", "CASH", "SHOP", PLAIN, is_final=True),
     many_grants: Case("several_balances", "CASH", "SHOP", PLAIN, is_final=True),
     payout: Case("nightly_payout", "SELLER", "BANK", PAYOUT, is_final=True),

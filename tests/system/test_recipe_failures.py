@@ -116,7 +116,8 @@ def test_a_step_pays_once_or_moves_nothing(
     outcomes = [*at_once(step, step, step), *at_once(step)]
 
     assert len(set(outcomes)) == 1
-    if rejection is not None and case.is_final:
+    consumes_id = rejection not in {None, "account_not_found"}
+    if consumes_id and case.is_final:
         assert (outcomes[0], wallet.balance(payee)) == (rejection, before)
     else:
         assert outcomes[0] not in READABLE_ID.values()
@@ -485,7 +486,7 @@ def test_a_step_whose_outcome_stays_unknown_until_all_holds_have_expired_pays_at
         at_once(*late)
     (outcome,) = set(at_once(step, step))
     at_once(*late)
-    has_expired = prepare in {ride, tip, parcel} and lost != "response"
+    has_expired = prepare in {exchange, ride, tip, parcel} and lost != "response"
     assert (outcome == "hold_expired") is has_expired
     assert wallet.balance(payee) == before + (0 if has_expired else 40)
 
@@ -627,6 +628,24 @@ def test_the_courier_gets_the_price_whatever_becomes_of_the_tip(
         assert all(each["expires_at"] for each in wallet.office.iter_holds(recipe.DINER))
     assert at_once(pay, pay) == [f"{paid}.00"] * 2
     assert wallet.balance(recipe.COURIER) == paid
+
+
+def test_a_customer_reserves_no_more_of_the_pool_than_her_own_funds_can_buy(
+    wallet: RecipeWallet,
+) -> None:
+    recipe, _, _ = funded(wallet, exchange)
+    exchange(wallet, recipe)
+    requests: list[str] = []
+
+    def note(name: str, call: Callable[[], object]) -> object:
+        requests.append(name)
+        return call()
+
+    sell = partial(recipe.exchange, TappedClient(wallet.platform, note))
+    terms = (FORTY, Decimal(1400), wallet.now() + DAY)
+    outcomes = at_once(*(partial(sell, f"quote-{number}", *terms) for number in range(30)))
+    assert outcomes.count("insufficient_funds") == 29
+    assert requests.count("transaction") == 1, "only a transaction reserves the pool"
 
 
 def test_an_order_in_parcels_is_reserved_whole_or_not_at_all(wallet: RecipeWallet) -> None:

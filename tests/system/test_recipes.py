@@ -49,7 +49,7 @@ OUTPUTS: Final = {
         *("3 February: 70.00", "3 February: 70.00", "4 February: 25.00", "5 February: 0.00"),
         "seller 0.00",
     ],
-    "exchange": ["quote-2: insufficient_funds in leg 0", "10.00 USD", "70000 KRW"],
+    "exchange": ["quote-2: insufficient_funds", "10.00 USD", "70000 KRW"],
     "reconciliation": ["discrepancies: []", "the shop closed with 30.00"],
 }
 
