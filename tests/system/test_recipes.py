@@ -25,6 +25,11 @@ OUTPUTS: Final = {
         "captured: balance 26.50, available 26.50",
         "hold_voided: balance 26.50, available 26.50",
     ],
+    "own_database": [
+        *("order-1 paid", "order-1 paid"),
+        "crashed: balance 90.00, held 50.00",
+        "recovered: balance 70.00, held 0.00",
+    ],
     "partial_refund": ["claim-2: refund_exceeded", "buyer 70.00", "seller 29.10", "fees 0.90"],
     "chargeback": ["charged back: -35.00", "won and refunded: 1.00"],
     "card_top_up": [
@@ -59,6 +64,7 @@ SHOW_PASSING_STATES: Final = {
     "card_top_up",
     "chargeback",
     "low_balance",
+    "own_database",
     "reconciliation",
 }
 """These print states on the way, which a second run no longer sees."""
