@@ -229,8 +229,8 @@ available after clocks were set back by hours.
 """
 
 COMMAND_AGE_MS_MAX: Final = 2 * WAIT_MS_MAX
-"""How long after it is sent a command reaches its deadline, and how long a queue retains it. By
-then no proxy waits for its result.
+"""Time from sending a command to its deadline. A queue retains a command for as long. By then no
+proxy waits for its result.
 """
 
 FENCE_MS: Final = 2 * COMMAND_AGE_MS_MAX

@@ -37,7 +37,7 @@ cluster version 2.1 their leases.
 LEASES_SUBJECTS: Final = "$KV.LEASES.>"
 """The bucket's keys."""
 
-HEARTBEAT_SUBJECT: Final = "wallet.heartbeat"
+RENEWAL_SUBJECT: Final = "wallet.renewal"
 """Each writer renews its lease here, and all writers subscribe. No stream stores it."""
 
 JOURNAL_STREAM_PREFIX: Final = "EVT_"

@@ -318,7 +318,7 @@ def writer_status(writers: Writers) -> WriterStatus:
     """Return this process's status. It reports no partition as led that it can't write."""
     now_ms = writers.shared.clock.now_ms()
     leaders = []
-    if writers.election.quorum.can_store:
+    if writers.election.quorum.had_quorum_recently:
         leaders = [writer.leader for writer in writers.all_partitions if writer.leader]
         leaders = [leader for leader in leaders if not leader.is_stalled]
     return WriterStatus(

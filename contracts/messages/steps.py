@@ -189,10 +189,7 @@ class ShareResponse(StrictStruct, frozen=True, tag=13):
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the share's debits wait for funds or for their turn.
-
-        Release 2.0 sends no such response, and its drivers take it as one that confirms nothing.
-        """
+        """Whether the share's debits wait for funds or for their turn."""
         return self.reserved is Sides.NONE and not self.end_sequence
 
 

@@ -2,7 +2,7 @@
 
 An attacker with one role's password can't do another role's work. A proxy can't write a journal or
 send a step, and a reader can't send a command. No role can delete, purge or change a stream, except
-that writers may purge the archived messages of journals, and replace the queues and the leases.
+that writers may purge the archived messages of journals, and replace the transient streams.
 
 Streams are listed one by one, because a NATS wildcard stands for a whole token.
 """
@@ -93,7 +93,7 @@ def _writer(partitions: Sequence[int]) -> Permissions:
             subjects.API_KEYS_SUBJECT,  # `ewallet keys` has the writers' password
             subjects.BASE_SUBJECT,
             subjects.LEASES_SUBJECTS,
-            subjects.HEARTBEAT_SUBJECT,
+            subjects.RENEWAL_SUBJECT,
             subjects.snapshot_subject(Role.WRITER.value),
             subjects.snapshot_subject(Role.READER.value),
             subjects.EXIT_SUBJECT,
@@ -106,7 +106,7 @@ def _writer(partitions: Sequence[int]) -> Permissions:
             _inbox(Role.WRITER),
             _ELECTIONS,
             subjects.LAME_DUCK_SUBJECTS,
-            subjects.HEARTBEAT_SUBJECT,
+            subjects.RENEWAL_SUBJECT,
             subjects.status_subject(Role.WRITER.value),
             subjects.snapshot_subject(Role.WRITER.value),
             subjects.consumer_subject("*"),

@@ -98,8 +98,9 @@ class Guard:
         self._probes.forget_health()  # if all are paused, the first two to continue are no quorum
         began_s = time.monotonic()
         _log.warning(
-            "This NATS server is paused, because it has lost contact with all the others. Check"
-            " the network, and whether their hosts run."
+            "This NATS server is paused, because it has lost contact with all the others. It is"
+            " restarted unless contact returns at once. Check the network, and whether their hosts"
+            " run."
         )
         outcome = None
         while outcome is None and not self._signals:

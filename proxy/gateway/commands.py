@@ -41,7 +41,7 @@ _STOPPING: Final = "This proxy is stopping; nothing was sent. Send the request a
 _RETRY_S: Final = 0.1
 """Delay before a command is resent to a queue that did not accept it."""
 _UNSTAMPED_AGE_MS_MAX: Final = COMMAND_AGE_MS_MAX + 3 * WAIT_MS_DEFAULT
-"""How long a command may execute if it has no deadline, because the cluster version is 2.1.
+"""How long after it is sent a command may execute without a deadline, under cluster version 2.1.
 
 The queue retains it for COMMAND_AGE_MS_MAX, and it may then wait WAIT_MS_DEFAULT for a locked
 account. The remainder is a margin.
@@ -88,7 +88,7 @@ class Commands:
         self._work = [asyncio.Event() for _ in range(slots.partition_count)]
         """For each partition, the event that wakes the task which sends its frames."""
         self._timer: asyncio.TimerHandle | None = None
-        """One timer for all deadlines of the held requests. It fires at `_timer_at_ms`."""
+        """One timer for all timeouts of the held requests. It fires at `_timer_at_ms`."""
         self._timer_at_ms = 0
         self._is_stopping = False
 
@@ -120,7 +120,7 @@ class Commands:
             held.round_trip = timing.begin(held.partition)
         payer_partition, _, _ = route
         self._wake_sender(payer_partition)
-        self._schedule_timer(held.deadline_ms)
+        self._schedule_timer(held.timeout_at_ms)
         return held
 
     def reserve_numbers(self, count: int) -> int:
@@ -141,6 +141,13 @@ class Commands:
                 return await self._deliver(partition, stamped, is_resend=is_resend)
             except (DisconnectedError, NotAcceptedError) as error:
                 await self._wait_for_queue(partition, error)
+
+    def final_at_ms(self, partition: int) -> int:
+        """Return the time after which a command that is sent now can't execute, Unix ms."""
+        now_ms = self._clocks.now_ms(partition)
+        if self._cluster_version.active < DEADLINES_SINCE:
+            return now_ms + _UNSTAMPED_AGE_MS_MAX
+        return now_ms + COMMAND_AGE_MS_MAX
 
     def stop_waiting(self) -> None:
         """Time out all held requests, and reject new commands."""
@@ -174,11 +181,10 @@ class Commands:
 
     def _stamp(self, partition: int, data: bytes) -> tuple[int, bytes]:
         """Give an encoded frame its deadline. Return when it expires, and the message to send."""
-        now_ms = self._clocks.now_ms(partition)
+        final_at_ms = self.final_at_ms(partition)
         if self._cluster_version.active < DEADLINES_SINCE:
-            return now_ms + _UNSTAMPED_AGE_MS_MAX, data
-        deadline_ms = now_ms + COMMAND_AGE_MS_MAX
-        return deadline_ms, EXPIRING_FRAME.encode(ExpiringFrame(deadline_ms, data))
+            return final_at_ms, data
+        return final_at_ms, EXPIRING_FRAME.encode(ExpiringFrame(final_at_ms, data))
 
     async def _deliver(self, partition: int, data: bytes, *, is_resend: bool) -> None:
         """Send a frame, requesting an acknowledgement for a resend or after a failure.
@@ -244,13 +250,13 @@ class Commands:
         for partition in acknowledged_partitions:
             self._wake_sender(partition)
 
-    def _schedule_timer(self, deadline_ms: int) -> None:
-        """Schedule the timer to fire no later than `deadline_ms`."""
-        if self._timer is None or deadline_ms < self._timer_at_ms:
+    def _schedule_timer(self, at_ms: int) -> None:
+        """Schedule the timer to fire no later than `at_ms`."""
+        if self._timer is None or at_ms < self._timer_at_ms:
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer_at_ms = deadline_ms
-            self._timer = self._loop.call_at(deadline_ms / 1_000, self._on_timer)
+            self._timer_at_ms = at_ms
+            self._timer = self._loop.call_at(at_ms / 1_000, self._on_timer)
 
     def _on_timer(self) -> None:
         """Time out the requests that are due, resend overdue ones, and set the next timer."""
@@ -261,9 +267,9 @@ class Commands:
         self._held.tick(now_ms)
         for partition in range(self._slots.partition_count):
             self._wake_sender(partition)
-        deadline_ms = self._held.next_deadline_ms()
-        if deadline_ms is not None:
-            self._schedule_timer(deadline_ms)
+        at_ms = self._held.next_timer_ms()
+        if at_ms is not None:
+            self._schedule_timer(at_ms)
 
     def _wake_sender(self, partition: int) -> None:
         if self._held.has_work(partition):

@@ -206,6 +206,10 @@ class Gateway:
         """Estimate the present time by the journal of an account's partition, Unix ms."""
         return self._clocks.now_ms(self.slots.partition_of(account_id))
 
+    def final_at_ms(self, command: Command) -> int:
+        """Return the time after which a command could not execute if it were sent now, Unix ms."""
+        return self._commands.final_at_ms(self.slots.partition_of(command.routing_account_id))
+
     def stop_waiting(self) -> None:
         """Time out all commands and queries in progress, and reject new commands."""
         self._commands.stop_waiting()
@@ -238,7 +242,7 @@ class Gateway:
             raise
 
         if result is not None and result.duplicate:
-            result = await self._replay(command, result, until_s=held.deadline_ms / 1_000)
+            result = await self._replay(command, result, until_s=held.timeout_at_ms / 1_000)
         if result is None:
             self.metrics.pending += 1
             return Pending(held.final_at_ms)

@@ -1,10 +1,10 @@
 """The table of held requests: what to send, what to resend, and when to time out.
 
-It owns request numbers, frames in flight, resends and deadlines, and is independent of HTTP, NATS
-and the clock. Time goes in as `now_ms` of any monotonic clock, and the next deadline comes out.
+It owns request numbers, frames in flight, resends and timeouts, and is independent of HTTP, NATS
+and the clock. Time goes in as `now_ms` of any monotonic clock, and the next timer comes out.
 
     waiting ─▶ sent ─▶ resolved       its result arrived
-       ▲        │ └──▶ timed out      its deadline passed
+       ▲        │ └──▶ timed out      its wait has ended
        └────────┘                     no result in time, or no connection
 
 Each request has one command. Commands are idempotent, so those without a result can be resent. The
@@ -18,7 +18,7 @@ A frame's first result acknowledges it, because the writer has then read all of 
 counts as acknowledged after ACKNOWLEDGED_AFTER_MS, since it may contain only transfers that wait
 for other partitions, and these must not cause head-of-line blocking.
 
-Requests for a partition without a leader are held until their deadline. As a bulkhead, one route
+Requests for a partition without a leader are held until they time out. As a bulkhead, one route
 may use at most as much capacity as it leaves free for the others.
 """
 
@@ -81,7 +81,7 @@ class Held(Struct, Generic[W], eq=False):
     route: Route
     waiter: W
     wait_ms: int
-    deadline_ms: int
+    timeout_at_ms: int
     is_settled: bool = False
     """Whether the request was resolved or timed out. Later results are ignored."""
     numbers: list[int] = []
@@ -164,7 +164,7 @@ class HeldRequests(Generic[W]):
         self._frames: deque[SentFrame[W]] = deque()
         """Frames not yet due for a resend, oldest first. Finished ones are dropped lazily."""
         self._by_wait_ms: defaultdict[int, dict[Held[W], None]] = defaultdict(dict)
-        """Requests grouped by timeout. Each group is an ordered set, and so in deadline order."""
+        """Requests grouped by timeout. Each group is an ordered set, and so the oldest first."""
 
     def __len__(self) -> int:
         return self._count
@@ -276,10 +276,10 @@ class HeldRequests(Generic[W]):
         return held
 
     def give_up(self, now_ms: int) -> list[Held[W]]:
-        """Settle and return the requests whose deadline has passed."""
+        """Settle and return the requests whose wait has ended."""
         given_up: list[Held[W]] = []
         for same_wait in self._by_wait_ms.values():
-            given_up += takewhile(lambda held: held.deadline_ms <= now_ms, same_wait)
+            given_up += takewhile(lambda held: held.timeout_at_ms <= now_ms, same_wait)
         return self._settle_all(given_up)
 
     def tick(self, now_ms: int) -> None:
@@ -293,21 +293,21 @@ class HeldRequests(Generic[W]):
         while self._frames and self._frames[0].late_at_ms <= now_ms:
             self._requeue(self._frames.popleft())
 
-    def next_deadline_ms(self) -> int | None:
+    def next_timer_ms(self) -> int | None:
         """Return when `give_up` or `tick` is next due; None if nothing is held."""
         # `give_up` and `tick` work from oldest to newest, so only the oldest entries matter.
-        deadlines = []
+        times_ms = []
         for same_wait in self._by_wait_ms.values():
             if same_wait:
                 oldest = next(iter(same_wait))
-                deadlines.append(oldest.deadline_ms)
+                times_ms.append(oldest.timeout_at_ms)
         for sent in self._frames:
             if sent.is_in_flight:
-                deadlines.append(sent.acknowledged_at_ms)
+                times_ms.append(sent.acknowledged_at_ms)
                 break
         if self._frames:
-            deadlines.append(self._frames[0].late_at_ms)
-        return min(deadlines, default=None)
+            times_ms.append(self._frames[0].late_at_ms)
+        return min(times_ms, default=None)
 
     def _drop_done(self) -> None:
         """Stop tracking the oldest frames, up to the first one with an unsettled request."""

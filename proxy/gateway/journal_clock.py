@@ -1,7 +1,8 @@
 """A proxy's estimate of the journals' clocks, from which it derives the deadlines of commands.
 
 A writer checks a deadline against its journal's clock, so no promise depends on this estimate. If
-it is too early, commands are dropped and resent. If it is too late, so is `final_at`.
+it is behind, commands are dropped and resent. If it is ahead, clients wait longer for `final_at`,
+and a provisional rejection may become a `202`.
 
 The estimate is this machine's wall clock, corrected by the leaders' status reports, so that a proxy
 whose clock is wrong can still pay. Each partition has its own correction, because one journal's

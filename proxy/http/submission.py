@@ -7,7 +7,7 @@ from aiohttp import web
 
 from contracts.assets import Asset
 from contracts.coordination import COORDINATION_NAMES, Coordination
-from contracts.limits import COMMAND_AGE_MS_MAX, WAIT_MS_DEFAULT
+from contracts.limits import WAIT_MS_DEFAULT
 from contracts.messages.commands import (
     ChangeAccount,
     ClientCommand,
@@ -135,7 +135,7 @@ async def submit(
         if body is None:
             body = await _queried_body(app, command, result)
     except Problem:  # the command succeeded, so a 503 would be wrong
-        final_at_ms = app.gateway.journal_ms(command.routing_account_id) + COMMAND_AGE_MS_MAX
+        final_at_ms = app.gateway.final_at_ms(command)
         return _pending(command, final_at_ms, is_transfer=is_transfer)
     headers = _headers(result, shown_timing, is_transfer=is_transfer)
     headers.append(("Location", _location(command)))

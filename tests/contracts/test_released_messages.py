@@ -19,14 +19,14 @@ RECORDED_RELEASE, *RELEASED = RECORDING.read_text().splitlines()
 ADDED: Final[dict[str, str]] = {
     "WriterPartition.now_ms": "An old proxy ignores it, and without it a proxy uses its own clock.",
     "EXPIRING_FRAME": "sent only after finalization",
-    "subjects.HEARTBEAT_SUBJECT": "used only after finalization",
+    "subjects.RENEWAL_SUBJECT": "used only after finalization",
     "subjects.probe_subject": "likewise",
-    "writer may publish to wallet.heartbeat": "likewise",
-    "writer may subscribe to wallet.heartbeat": "likewise",
+    "writer may publish to wallet.renewal": "likewise",
+    "writer may subscribe to wallet.renewal": "likewise",
 }
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""
 
-GATED: Final[tuple[str, ...]] = ("ExpiringFrame", "Heartbeat")
+GATED: Final[tuple[str, ...]] = ("ExpiringFrame", "LeaseMessage")
 """New structs, which are neither sent nor journaled before finalization."""
 
 

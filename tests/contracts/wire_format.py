@@ -39,7 +39,7 @@ from proxy.access.keys import ApiKey
 from proxy.requests.feed_cursor import FeedCursor
 from proxy.requests.page_tokens import CLOSED_HOLDS, PageToken, entries_listing
 from proxy.responses.recorded import transfer_list
-from writer.leadership.leases import LEASE_MS, LEASE_RENEWED_MS, Heartbeat, Renewal
+from writer.leadership.leases import LEASE_MS, LEASE_RENEWED_MS, LeaseMessage, Renewal
 
 RECORDING: Final = Path(__file__).with_name("released_messages.txt")
 """The number of a minor release, followed by its facts."""
@@ -53,7 +53,7 @@ _MESSAGES: Final[dict[str, Any]] = {
     "response": queries.Response,
     "status report": status.ServiceStatus,
     "lease": Renewal,
-    "heartbeat": Heartbeat,
+    "lease message": LeaseMessage,
     "consumer request": _Request,
     "slot map": SlotMap,
     "API key": ApiKey,

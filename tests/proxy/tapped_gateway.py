@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from contracts.limits import COMMAND_AGE_MS_MAX
 from contracts.messages.commands import Command
 from contracts.messages.queries import Query, Response
 from contracts.messages.results import Result
@@ -49,7 +48,7 @@ class TappedGateway(Gateway):
                     self._waits.add(limit)
                     await self._flowing.wait()
             except TimeoutError:
-                return Pending(self.journal_ms(command.routing_account_id) + COMMAND_AGE_MS_MAX)
+                return Pending(self.final_at_ms(command))
             finally:
                 self._waits.discard(limit)
         return await super().submit(command, wait_ms=wait_ms, timing=timing)

@@ -169,13 +169,13 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NatsCluster]:
         yield servers
 
 
-async def test_no_partition_moves_when_the_leader_of_the_lease_stream_is_lost(
+async def test_no_partition_moves_when_a_nats_server_is_lost(
     cluster: NatsCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A round doesn't count if a writer heard only itself for too long, as on a slow machine.
 
-    The lost server may lead journals too. A writer whose journal fails gives up that partition, and
-    another writer may get it. No writer counts as dead then either.
+    The lost server may lead journals too. A writer that is opening an epoch then gives up that
+    partition, and another writer may get it. No writer counts as dead then either.
     """
     async with AsyncExitStack() as stack:
         heard = [

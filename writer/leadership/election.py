@@ -20,12 +20,12 @@ import msgspec
 
 from contracts.messages.frames import DECODE_ERRORS
 from contracts.partitions import partition_title
-from contracts.subjects import HEARTBEAT_SUBJECT
+from contracts.subjects import RENEWAL_SUBJECT
 from infra.broker.port import APPEND_S_MAX, Broker, BrokerError
 from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.process import retry_until_success
 from writer.leadership.leadership import Leadership
-from writer.leadership.leases import LEASE_MS, LEASE_RENEWED_MS, Heartbeat, Leases, Renewal
+from writer.leadership.leases import LEASE_MS, LEASE_RENEWED_MS, LeaseMessage, Leases, Renewal
 from writer.leadership.legacy import Legacy
 from writer.leadership.quorum import QuorumProbe
 from writer.leadership.skew import SkewMonitor
@@ -37,7 +37,7 @@ _LEAVING_S_MAX: Final = APPEND_S_MAX + 1.0
 timeout, because the journal's stream may have no leader.
 """
 _RENEWED_S: Final = LEASE_RENEWED_MS / 1_000
-_HEARTBEATS: Final = msgspec.json.Decoder(Heartbeat)
+_MESSAGES: Final = msgspec.json.Decoder(LeaseMessage)
 
 
 class Election:
@@ -65,8 +65,8 @@ class Election:
         self._received = asyncio.Event()
         """Set when there is a renewal or a stored probe that `_decide` has not seen."""
         self._subscribed_ms = inf
-        """Since when this process has received heartbeats."""
-        self._heartbeat_senders: set[str] = set()
+        """Since when this process has received published renewals."""
+        self._publishers: set[str] = set()
         """While leases are also stored, the writers whose stored renewals are ignored."""
         self.leaderships = {
             partition: Leadership(self._changed.set, self._is_isolated)
@@ -88,7 +88,7 @@ class Election:
 
     async def _listen_and_probe(self) -> None:
         await self.legacy.finalized.wait()
-        subscribe = partial(self._broker.subscribe, HEARTBEAT_SUBJECT, self._receive_heartbeat)
+        subscribe = partial(self._broker.subscribe, RENEWAL_SUBJECT, self._receive_published)
         await retry_until_success(self._broker, subscribe, "the leases")
         self._subscribed_ms = self._now_ms()
         await self.quorum.run(on_stored=self._received.set)
@@ -161,9 +161,9 @@ class Election:
     async def _publish(self, renewal: Renewal | None) -> None:
         """Send all writers this process's renewal, or with None the end of its lease."""
         if self.legacy.finalized.is_set():
-            data = msgspec.json.encode(Heartbeat(self._writer_id, renewal))
+            data = msgspec.json.encode(LeaseMessage(self._writer_id, renewal))
             with suppress(BrokerError):  # the broker logs a lost connection
-                await self._broker.publish(HEARTBEAT_SUBJECT, data)
+                await self._broker.publish(RENEWAL_SUBJECT, data)
         await self.legacy.store(renewal)
 
     def _is_isolated(self) -> bool:
@@ -174,29 +174,29 @@ class Election:
 
     # --- reacting to renewals ---
 
-    def _receive_heartbeat(self, data: bytes) -> None:
+    def _receive_published(self, data: bytes) -> None:
         try:
-            heartbeat = _HEARTBEATS.decode(data)
+            message = _MESSAGES.decode(data)
         except DECODE_ERRORS:  # a reader can make NATS send its responses to any subject
             return
         if self.legacy.is_active:
-            self._heartbeat_senders.add(heartbeat.writer_id)
-        self._receive(heartbeat)
+            self._publishers.add(message.writer_id)
+        self._receive(message)
 
-    def _receive_stored(self, heartbeat: Heartbeat) -> None:
-        # A stored renewal is slower than its heartbeat, and could overwrite a newer one.
-        if heartbeat.writer_id not in self._heartbeat_senders:
-            self._receive(heartbeat)
+    def _receive_stored(self, message: LeaseMessage) -> None:
+        # A stored renewal is slower than its published copy, and could overwrite a newer one.
+        if message.writer_id not in self._publishers:
+            self._receive(message)
         # While this writer is isolated, the renewal may have waited in a backlog.
-        if heartbeat.renewal is not None and not self._is_isolated():
-            self.legacy.note_leaders(heartbeat.renewal)
+        if message.renewal is not None and not self._is_isolated():
+            self.legacy.note_leaders(message.renewal)
 
-    def _receive(self, heartbeat: Heartbeat) -> None:
+    def _receive(self, message: LeaseMessage) -> None:
         """Record a writer's renewal, or the end of its lease."""
-        if heartbeat.renewal is None:
-            self.leases.ended(heartbeat.writer_id)
+        if message.renewal is None:
+            self.leases.ended(message.writer_id)
         else:
-            self.leases.renewed(heartbeat.writer_id, heartbeat.renewal, self._now_ms())
+            self.leases.renewed(message.writer_id, message.renewal, self._now_ms())
         self._received.set()
 
     def _check_clock(self) -> None:

@@ -42,7 +42,7 @@ class Leadership:
         self._changed()
 
     def withdraw(self) -> None:
-        """Make this process step down as soon as its in-flight frame is durable."""
+        """Make this process step down once its in-flight frame is durable, or a retry fails."""
         self.is_new = True
         self.granted.clear()
         if self.on_withdrawn is not None:

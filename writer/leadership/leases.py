@@ -42,8 +42,8 @@ class Renewal(Struct, frozen=True):
     ready: frozenset[int]
     """Partitions that it could take over immediately."""
     leads: dict[int, int]
-    """Partition → epoch, for those that it leads or still has a frame in flight for. The epoch is 0
-    until it has been opened.
+    """Partition → epoch, for those that it leads or still has a frame in flight for, unless that
+    append is stalled. The epoch is 0 until it has been opened.
     """
     is_new: bool = False
     """Whether it is replaying a journal or has only just caught up. Others are then preferred."""
@@ -53,7 +53,7 @@ class Renewal(Struct, frozen=True):
     """Its clocks when it sent this renewal. Only stored leases have them."""
 
 
-class Heartbeat(Struct, frozen=True):
+class LeaseMessage(Struct, frozen=True):
     """The message with which a writer renews or ends its lease."""
 
     writer_id: str

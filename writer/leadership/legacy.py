@@ -8,6 +8,9 @@
 
 Both continue for OVERLAP_S after a writer has noticed the finalization, because other processes
 notice it later. From then on, the writer drops client commands that have no deadline.
+
+Delete with this module: `Election._receive_stored`, `Renewal.sent`, `subjects.lease_subject`, the
+`discard` of `restore_queue`, `fencing.FENCES_MIN`, and every use of `DEADLINES_SINCE`.
 """
 
 import asyncio
@@ -30,7 +33,7 @@ from infra.broker.port import Broker, BrokerError, StoredMessage
 from infra.runtime.cluster_version import REFRESH_S, ClusterVersion
 from infra.runtime.process import retry_until_success
 from writer.leadership.leadership import Leadership
-from writer.leadership.leases import LEASE_RENEWED_MS, Heartbeat, Renewal
+from writer.leadership.leases import LEASE_RENEWED_MS, LeaseMessage, Renewal
 from writer.leadership.quorum import VALUE_TTL_S, QuorumProbe
 from writer.leadership.skew import SkewMonitor
 
@@ -73,7 +76,7 @@ class Legacy:
         self.is_active = cluster_version.active < DEADLINES_SINCE
         """Whether leases are stored, and commands without a deadline are accepted."""
         self.finalized = asyncio.Event()
-        """Set once this writer may send heartbeats and probes."""
+        """Set once this writer may publish its renewals and store probes."""
         if not self.is_active:
             self.finalized.set()
         self._sightings: dict[int, _Sighting] = {}
@@ -81,7 +84,7 @@ class Legacy:
 
     # --- stored leases ---
 
-    async def run(self, receive: Callable[[Heartbeat], None]) -> None:
+    async def run(self, receive: Callable[[LeaseMessage], None]) -> None:
         """Pass the stored renewals to `receive`, and return when they are no longer needed."""
         if not self.is_active:
             return
@@ -97,29 +100,29 @@ class Legacy:
         self.finalized.set()
         await asyncio.sleep(OVERLAP_S)  # noqa: TID251  # the others poll the cluster version
 
-    async def _consume(self, receive: Callable[[Heartbeat], None]) -> None:
+    async def _consume(self, receive: Callable[[LeaseMessage], None]) -> None:
         consume = partial(self._broker.consume, LEASES_STREAM, after=None, may_rewind=True)
         consumer = await retry_until_success(self._broker, consume, "the leases")
         try:
             async for messages in consumer:
                 for message in messages:
-                    if heartbeat := self._decode(message):
-                        receive(heartbeat)
+                    if lease := self._decode(message):
+                        receive(lease)
         finally:
             await consumer.close()
 
-    def _decode(self, message: StoredMessage) -> Heartbeat | None:
+    def _decode(self, message: StoredMessage) -> LeaseMessage | None:
         """Return what a stored lease says. An own renewal also serves as a quorum probe."""
         writer_id = message.subject.removeprefix(_LEASE_PREFIX)
         if not message.data:
-            return Heartbeat(writer_id, None)
+            return LeaseMessage(writer_id, None)
         try:
             renewal = _RENEWALS.decode(message.data)
         except DECODE_ERRORS:  # a probe, or what a reader has made NATS store here
             return None
         if writer_id == self._writer_id:
             self._quorum.note_stored(renewal.sent, message)
-        return Heartbeat(writer_id, renewal)
+        return LeaseMessage(writer_id, renewal)
 
     async def store(self, renewal: Renewal | None) -> None:
         """Store this writer's renewal, or the end of its lease. A failure is ignored."""

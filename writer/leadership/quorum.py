@@ -45,8 +45,8 @@ class QuorumProbe:
         return self._loop.time() - self._stored_s < _QUORUM_S
 
     @property
-    def can_store(self) -> bool:
-        """Whether it has in the last QUEUE_OUTAGE_MS_MAX, which is longer than an election."""
+    def had_quorum_recently(self) -> bool:
+        """Whether NATS has stored one within QUEUE_OUTAGE_MS_MAX, which outlasts an election."""
         return self._loop.time() - self._stored_s < QUEUE_OUTAGE_MS_MAX / 1_000
 
     def note_stored(self, sent: Reading, message: StoredMessage) -> None:

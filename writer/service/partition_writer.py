@@ -1,6 +1,7 @@
 """One partition's lifecycle in a writer: stand by, lead while elected, stand by again.
 
-A state machine that has led is rebuilt from durable data. A standby's survives errors of NATS.
+The state machine is rebuilt from durable data when an epoch ends. An error of NATS ends none: a
+leader repeats a failed append, and a standby keeps its machine.
 """
 
 import asyncio

@@ -1,7 +1,8 @@
 """Hot standby: keeps a partition's state machine caught up with its journal, for fast failover.
 
 The machine is built from a snapshot and the journal. The hash chain must pass through this
-writer's high-water mark. The machine survives errors of NATS, until it has opened an epoch.
+writer's high-water mark. After an error of NATS, the replay resumes with the same machine, unless
+that machine has led.
 """
 
 import asyncio
@@ -57,7 +58,7 @@ class Standby:
         self._kept_tip: Tip | None = None
         """The tip to which it was replayed. If its tip differs, it has opened an epoch since."""
         self.has_caught_up = False
-        """Whether the replay has reached the journal's end since the machine was last restored."""
+        """Whether the current replay has reached the journal's end."""
         self._stopwatch_ns = shared.clock.stopwatch_ns
         self._received = 0
         """The highest stream sequence that this process has seen stored."""

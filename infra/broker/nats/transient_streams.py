@@ -45,7 +45,7 @@ _ATTEMPTS_MAX: Final = 16
 
 
 class TransientStreams:
-    """Creates and replaces the queues and the leases, on one connection."""
+    """Creates and replaces the transient streams, on one connection."""
 
     def __init__(self, connection: NatsMessages, replicas: int) -> None:
         """`replicas` is the replication factor of the wallet's journals."""
@@ -145,7 +145,7 @@ async def convert_streams(connection: NatsMessages, partition_count: int) -> Non
     """Replace the streams that are replicated in memory. NATS can't edit a stream's storage.
 
     The caller must know that no process of release 2.0 will run again. All servers must be running,
-    or NATS can't place the leases. Raise BrokerError. After an interruption, call this again.
+    or NATS can't place the bucket. Raise BrokerError. After an interruption, call this again.
     """
     wallet = stream_info(await connection.api(f"STREAM.INFO.{WALLET_STREAM}"), WALLET_STREAM)
     replicas = wallet["config"]["num_replicas"]

@@ -107,12 +107,12 @@ def test_an_overdue_frame_counts_as_sent() -> None:
 def test_a_request_is_resent_as_often_as_its_frame_is_late() -> None:
     held = table()
     add(held, "a")
-    assert held.next_deadline_ms() == WAIT_MS
+    assert held.next_timer_ms() == WAIT_MS
     for send, (now_ms, late_ms) in enumerate(pairwise((0, 500, 1_500, 2_500, 3_500))):
         assert names(held, now_ms) == (send + 1, ["a"])
-        assert held.next_deadline_ms() == now_ms + ACKNOWLEDGED_AFTER_MS
+        assert held.next_timer_ms() == now_ms + ACKNOWLEDGED_AFTER_MS
         held.tick(now_ms + ACKNOWLEDGED_AFTER_MS)
-        assert held.next_deadline_ms() == late_ms
+        assert held.next_timer_ms() == late_ms
         held.tick(late_ms)
 
 
@@ -205,7 +205,7 @@ def test_a_request_times_out_at_its_own_deadline() -> None:
     add(held, "hasty", wait_ms=500)
     names(held)
     held.tick(ACKNOWLEDGED_AFTER_MS)
-    assert held.next_deadline_ms() == 500
+    assert held.next_timer_ms() == 500
     assert [request.waiter for request in held.give_up(499)] == []
     assert [request.waiter for request in held.give_up(500)] == ["hasty"]
     assert [request.waiter for request in held.give_up(2_000)] == ["patient"]

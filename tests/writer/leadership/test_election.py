@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from contracts.limits import ELECTION_MS_MAX, QUEUE_OUTAGE_MS_MAX
-from contracts.subjects import HEARTBEAT_SUBJECT, journal_subject
+from contracts.subjects import RENEWAL_SUBJECT, journal_subject
 from infra.broker.port import APPEND_S_MAX, AppendTimeoutError, NoResponseError
 from tests.writer.running import ALL, PARTITIONS, WriterCluster, faulty, never
 from writer.bootstrap import writer_status
@@ -117,7 +117,7 @@ async def test_messages_that_are_not_leases_stop_no_writer(wallet: WriterCluster
     async with wallet.writer("a"), wallet.writer("b"):
         await wallet.until_even()
         for wrong in (acknowledgement, b"\xff\x00"):
-            await wallet.client.publish(HEARTBEAT_SUBJECT, wrong)
+            await wallet.client.publish(RENEWAL_SUBJECT, wrong)
         async with wallet.writer("c"):
             await wallet.until_even()
 

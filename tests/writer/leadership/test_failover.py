@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from contracts.subjects import HEARTBEAT_SUBJECT, journal_subject
+from contracts.subjects import RENEWAL_SUBJECT, journal_subject
 from tests.writer.running import ALL, PARTITIONS, WriterCluster, faulty, never
-from writer.leadership.leases import Heartbeat
+from writer.leadership.leases import LeaseMessage
 
 pytestmark = pytest.mark.virtual_time
 
@@ -115,13 +115,13 @@ async def test_a_dead_writers_last_renewal_gets_no_partition_when_it_arrives_lat
     async with wallet.writer("a"), wallet.writer("b") as dead:
         await wallet.until_even()
         await wallet.until(lambda: not dead.election.present.is_new)
-        last = msgspec.json.encode(Heartbeat("b", dead.election.present))
+        last = msgspec.json.encode(LeaseMessage("b", dead.election.present))
         wallet.connections["b"].die()
         wallet.running.pop("b")
         await wallet.until(lambda: wallet.load()["a"] == len(ALL))
         await asyncio.sleep(20)
         epochs = wallet.epochs()
-        await wallet.client.publish(HEARTBEAT_SUBJECT, last)
+        await wallet.client.publish(RENEWAL_SUBJECT, last)
         await asyncio.sleep(20)
         assert wallet.epochs() == epochs
 

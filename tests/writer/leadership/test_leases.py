@@ -194,7 +194,7 @@ REGULAR = 30 * [LEASE_RENEWED_MS]
 def test_while_no_renewals_arrive_no_writer_is_presumed_dead(
     silent_ms: int, later_ms: int, of_a: list[int], of_b: list[int]
 ) -> None:
-    """The lease bucket is briefly leaderless, and all writers keep trying to renew."""
+    """NATS briefly delivers no renewals, and all writers keep sending them."""
     silence = range(1_000, 1_000 + silent_ms)
     tried = heard("a", accumulate(of_a, initial=0)) + heard("b", accumulate(of_b, initial=later_ms))
     renewals = [(at_ms, writer_id) for at_ms, writer_id in tried if at_ms not in silence]

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from contracts.messages.events import AccountOpened
-from contracts.subjects import HEARTBEAT_SUBJECT, LEASES_STREAM, lease_subject
+from contracts.subjects import LEASES_STREAM, RENEWAL_SUBJECT, lease_subject
 from contracts.versions import OLDEST_COMPATIBLE, RELEASE
 from infra.runtime.cluster_version import REFRESH_S, ClusterVersion
 from tests.writer.running import ALL, WriterCluster
@@ -33,13 +33,13 @@ def openings(wallet: WriterCluster) -> int:
 async def test_before_finalization_writers_fail_over_with_only_stored_leases(
     wallet: WriterCluster,
 ) -> None:
-    heartbeats: list[bytes] = []
-    await wallet.client.subscribe(HEARTBEAT_SUBJECT, heartbeats.append)
+    published: list[bytes] = []
+    await wallet.client.subscribe(RENEWAL_SUBJECT, published.append)
     async with wallet.writer("a"), wallet.writer("b"):
         await wallet.until_even()
         wallet.connections["a"].die()
         await wallet.until(lambda: wallet.load()["b"] == len(ALL))
-    assert heartbeats == []
+    assert published == []
     assert set(stored_subjects(wallet)) == {lease_subject("a"), lease_subject("b")}
 
 

@@ -17,8 +17,8 @@ from contracts.messages.frames import decode_events
 from contracts.messages.queries import AccountQuery, AccountResponse
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.subjects import (
-    HEARTBEAT_SUBJECT,
     LEASES_STREAM,
+    RENEWAL_SUBJECT,
     journal_stream,
     journal_subject,
     queue_stream,
@@ -153,7 +153,7 @@ async def test_constant_reading_does_not_keep_a_successor_out(
     publish = cluster.server.publish
 
     def lose_renewals(subject: str, data: bytes) -> None:
-        if subject != HEARTBEAT_SUBJECT or json.loads(data)["writer_id"] != "w":
+        if subject != RENEWAL_SUBJECT or json.loads(data)["writer_id"] != "w":
             publish(subject, data)
 
     async with cluster.gateway() as gateway, cluster.writer(COORDINATOR), cluster.reader():
