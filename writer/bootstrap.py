@@ -317,6 +317,8 @@ def _writer_metrics(writers: Writers) -> WriterMetrics:
 def writer_status(writers: Writers) -> WriterStatus:
     """Return this process's status. It reports no partition as led that it can't write."""
     now_ms = writers.shared.clock.now_ms()
+    # A single server keeps the probes in memory, so only its journals show that its disk is full.
+    is_stalled = any(each.is_stalled for each in writers.election.leaderships.values())
     leaders = []
     if writers.election.quorum.had_quorum_recently:
         leaders = [writer.leader for writer in writers.all_partitions if writer.leader]
@@ -337,7 +339,7 @@ def writer_status(writers: Writers) -> WriterStatus:
         nats_errors=sorted(writers.nats_errors.values()),
         clock_error=writers.election.clock_error or writers.shared.clock.error,
         memory_percent=memory_percent(),
-        has_quorum=writers.election.quorum.has_quorum,
+        has_quorum=writers.election.quorum.has_quorum and not is_stalled,
     )
 
 

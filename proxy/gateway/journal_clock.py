@@ -29,9 +29,12 @@ class JournalClocks:
     def observe(self, writers: Iterable[WriterStatus], requested_ms: int) -> None:
         """Adopt the clocks in the responses to a request that was sent at `requested_ms`."""
         received_ms = self.wall_ms()
-        reports = [report for writer in writers for report in writer.partitions if report.now_ms]
+        reports = [report for writer in writers for report in writer.partitions]
         # Later epochs come last, and overwrite the reports of deposed leaders.
         for report in sorted(reports, key=attrgetter("epoch")):
+            if not report.now_ms:  # a writer of 2.1, whose reports would never correct an offset
+                self._offsets_ms.pop(report.partition, None)
+                continue
             # The report was made between the two readings, so only a time outside them is skew.
             nearest_ms = min(max(report.now_ms, requested_ms), received_ms)
             self._offsets_ms[report.partition] = report.now_ms - nearest_ms

@@ -7,7 +7,7 @@ from msgspec import Struct
 from contracts.chain import Tip
 from contracts.messages.commands import Caller
 from contracts.messages.events import Event
-from contracts.messages.frames import Source
+from contracts.messages.frames import NO_DEADLINE, Source
 from writer.core.rules import Outgoing
 
 
@@ -30,6 +30,8 @@ class Draft:
         """Sequence of the last event added."""
         self.at_ms = at_ms
         """Time of the events, Unix ms: the writer's, or the partition's if that is ahead."""
+        self.deadline_ms = NO_DEADLINE
+        """The earliest deadline of the commands that caused the events."""
         self.events: list[Event] = []
         self.outgoing: list[Outgoing] = []
         self._runs: list[_Run] = []

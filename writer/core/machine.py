@@ -166,6 +166,8 @@ class Decision(Struct, frozen=True):
     """Messages to send when the frame is durable."""
     resumed: Sequence[QueuedFrame] = ()
     """Messages whose wait for a settlement has ended. Decide them before any others."""
+    deadline_ms: int = NO_DEADLINE
+    """The earliest deadline of the frame's commands. Don't send the frame again after it."""
 
 
 class _UncertainAccounts(Struct, frozen=True):
@@ -345,7 +347,9 @@ class Machine:
         outgoing: list[Outgoing] = []
         for outbox_range in decided.ranges:
             outgoing += self.partition.outboxes.credits(outbox_range)
-        return self._chain(frame, DECIDED_BATCH.encode(frame), outgoing, batch.at_ms)
+        return self._chain(
+            frame, DECIDED_BATCH.encode(frame), outgoing, batch.at_ms, queued.deadline_ms
+        )
 
     def decide_credits(self, commit_group: Sequence[QueuedCredits], now_ms: int) -> Decision:
         """Decide ranges of credits, and chain their events to the tip.
@@ -446,6 +450,8 @@ class Machine:
         event = decided
         if event is not None:
             draft.add(event, envelope.sender_id, envelope.number, caller)
+            if envelope.deadline_ms < draft.deadline_ms:  # noqa: PLR1730  # quicker than `min`
+                draft.deadline_ms = envelope.deadline_ms
             rules.evolve(event, draft.sequence, draft.at_ms)
             if type(event) in FENCING_EVENTS:
                 self.fences.advance(envelope.sender_id, caller, envelope.number, event, draft.at_ms)
@@ -578,14 +584,21 @@ class Machine:
             callers=callers,
             caller_indexes=caller_indexes,
         )
-        return self._chain(frame, EVENT_FRAME.encode(frame), draft.outgoing, draft.now_ms)
+        return self._chain(
+            frame, EVENT_FRAME.encode(frame), draft.outgoing, draft.now_ms, draft.deadline_ms
+        )
 
     def _chain(
-        self, frame: JournalFrame, data: bytes, outgoing: list[Outgoing], now_ms: int
+        self,
+        frame: JournalFrame,
+        data: bytes,
+        outgoing: list[Outgoing],
+        now_ms: int,
+        deadline_ms: int = NO_DEADLINE,
     ) -> Decision:
         """Advance the tip past a frame, whose encoding is `data`."""
         self.tip = advance_tip(self.tip, frame, data)
-        return Decision(data, self.tip, outgoing, self._resume(now_ms))
+        return Decision(data, self.tip, outgoing, self._resume(now_ms), deadline_ms)
 
 
 def _resumed_frame(awaited: Awaits, envelope: Envelope) -> QueuedFrame:

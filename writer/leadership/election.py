@@ -36,6 +36,10 @@ _LEAVING_S_MAX: Final = APPEND_S_MAX + 1.0
 """How long a stopping process waits for its in-flight frames and for NATS. It covers the append
 timeout, because the journal's stream may have no leader.
 """
+_CUT_OFF_MS: Final = 2 * APPEND_S_MAX * 1_000
+"""A writer is cut off from JetStream once only the others have had a quorum for this long. After an
+outage of NATS, their probes may succeed first, by up to one probe's timeout.
+"""
 _RENEWED_S: Final = LEASE_RENEWED_MS / 1_000
 _MESSAGES: Final = msgspec.json.Decoder(LeaseMessage)
 
@@ -55,6 +59,8 @@ class Election:
         self._skew = skew
         self._is_barred = False
         """Whether this process must not lead, because its clock is ahead."""
+        self._is_cut_off = False
+        """Whether this process must not lead, because it can't reach JetStream and others can."""
         self._broker = broker
         self._writer_id = writer_id
         self.leases = Leases(writer_id)
@@ -64,6 +70,8 @@ class Election:
         """Set when this process's state changes, to renew the lease early."""
         self._received = asyncio.Event()
         """Set when there is a renewal or a stored probe that `_decide` has not seen."""
+        self._not_cut_off_ms = inf
+        """The last time at which this process had a quorum, or no other writer had one."""
         self._subscribed_ms = inf
         """Since when this process has received published renewals."""
         self._publishers: set[str] = set()
@@ -129,10 +137,9 @@ class Election:
     def present(self) -> Renewal:
         """This process's current state, as its next renewal will report it."""
         leaderships = self.leaderships.items()
+        may_lead = not self._is_barred and not self._is_cut_off
         ready = frozenset(
-            partition
-            for partition, leadership in leaderships
-            if leadership.is_ready and not self._is_barred
+            partition for partition, leadership in leaderships if leadership.is_ready and may_lead
         )
         leads = {
             partition: leadership.epoch
@@ -144,6 +151,7 @@ class Election:
             leads=leads,
             is_new=any(leadership.is_new for leadership in self.leaderships.values()),
             is_ahead=bool(self._skew.ahead_ms),
+            has_quorum=self.quorum.has_quorum,
         )
 
     async def _renew(self) -> None:
@@ -193,6 +201,8 @@ class Election:
 
     def _receive(self, message: LeaseMessage) -> None:
         """Record a writer's renewal, or the end of its lease."""
+        if self._is_isolated():  # after a pause or a reconnect, the next probe needs time too
+            self._not_cut_off_ms = self._now_ms()
         if message.renewal is None:
             self.leases.ended(message.writer_id)
         else:
@@ -213,6 +223,24 @@ class Election:
         elif was_barred and not self._is_barred:
             _log.info("This writer's clock no longer keeps it from leading")
 
+    def _check_quorum(self) -> None:
+        """Give up all partitions while this process is heard, but only the others can commit."""
+        others_have_quorum = any(renewal.has_quorum for renewal in self.leases.live.values())
+        now_ms = self._now_ms()
+        if self.quorum.has_quorum or not others_have_quorum:
+            self._not_cut_off_ms = now_ms
+        self._is_cut_off = now_ms - self._not_cut_off_ms > _CUT_OFF_MS
+        if not self._is_cut_off:
+            return
+        for partition, leadership in self.leaderships.items():
+            if leadership.granted.is_set():
+                _log.warning(
+                    "%s: stepping down, because NATS stores only the other writers' quorum probes."
+                    " Check the routes of this writer's NATS server",
+                    partition_title(partition),
+                )
+                leadership.withdraw()
+
     def _decide(self) -> None:
         """Grant and withdraw leadership according to the current assignment."""
         if self._is_leaving:
@@ -221,6 +249,7 @@ class Election:
         if not is_view_current:
             return  # this process may be isolated
         self._check_clock()
+        self._check_quorum()
         self.leases.live[self._writer_id] = self.present  # the last renewal may be outdated
         if self._is_barred:
             return
@@ -229,6 +258,10 @@ class Election:
         assigned = self.leases.assigned()
         for partition, leadership in self.leaderships.items():
             is_opening = leadership.is_used and not leadership.epoch
+            is_replaced = self.leases.newest_epoch(partition) > leadership.epoch
+            if leadership.is_stalled and is_replaced:
+                leadership.withdraw()
+                continue
             if is_opening or leadership.is_stalled:
                 # Another writer may be appending too. The journal decides: the first append wins.
                 continue

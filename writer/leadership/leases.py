@@ -51,6 +51,8 @@ class Renewal(Struct, frozen=True):
     """Whether its clock is too far ahead of NATS's (`writer.leadership.skew`)."""
     sent: Reading = (0, 0)
     """Its clocks when it sent this renewal. Only stored leases have them."""
+    has_quorum: bool = False
+    """Whether NATS has just stored its quorum probe."""
 
 
 class LeaseMessage(Struct, frozen=True):
@@ -123,6 +125,10 @@ class Leases:
         )
         # Claims with later epochs come last, and overwrite the others.
         return {partition: writer_id for _, writer_id, partition in claims}
+
+    def newest_epoch(self, partition: int) -> int:
+        """Return the latest epoch in which a live writer claims to lead a partition, or 0."""
+        return max((renewal.leads.get(partition, 0) for renewal in self.live.values()), default=0)
 
     @property
     def is_nats_behind(self) -> bool:

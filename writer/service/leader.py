@@ -113,6 +113,8 @@ class Leader:
             context.shared.clock.stopwatch_ns, self._woken, context.leadership.is_isolated
         )
         self._pauses = PauseDetector(context.shared.legacy, context.shared.clock.stopwatch_ns)
+        self._began_without_deadlines = context.shared.legacy.is_active
+        """If so, commands of unknown age may be buffered, so an append is repeated only briefly."""
         self._end_requests: SubjectSubscription | None = None
         """Set if the journal is replicated. Otherwise readers ask NATS where it ends."""
 
@@ -149,7 +151,7 @@ class Leader:
         shared.clock.note_journal(machine.tip.at_ms)
         opened = machine.open_epoch(shared.writer_id, shared.fresh_key(), shared.clock.now_ms())
         assert opened.data is not None, "an epoch is an event"
-        await self._append(opened.data)
+        await self._append(opened.data, opened.deadline_ms)
         self._note_durable(opened)
         self._leadership.epoch = self.epoch
 
@@ -297,7 +299,9 @@ class Leader:
             # Make the events durable. Nothing is awaited between the decision and the append, so
             # frames are appended in the order in which they were decided.
             if decision.data is not None:
-                await self._append(decision.data, format_decision_times(taken_us, decide_us))
+                await self._append(
+                    decision.data, decision.deadline_ms, format_decision_times(taken_us, decide_us)
+                )
                 self._note_durable(decision)
                 hops["append"].observe(1e6 * (perf_counter() - decided_s))
                 self._snapshots.take_if_due(self.machine, self.journal_sequence)
@@ -379,11 +383,11 @@ class Leader:
 
     # --- appends ---
 
-    async def _append(self, data: bytes, note: str = "") -> None:
+    async def _append(self, data: bytes, deadline_ms: int, note: str = "") -> None:
         """Store a frame as the journal's next message, also across an outage of NATS.
 
         `note` is for diagnostics, and is no part of the frame. Raise DeposedError, or another
-        BrokerError if leadership is withdrawn while the frame is in doubt.
+        BrokerError if the frame is still in doubt when leadership is withdrawn or at its deadline.
         """
         # The read lease runs from this first attempt, because this may be the one that is stored.
         self._read_lease.sending(self.journal_sequence + 1)
@@ -397,7 +401,10 @@ class Leader:
             error.__traceback__ = None  # it refers to the future that holds the error
         else:
             return
-        await self._resolve_doubt(data, note)
+        if self._began_without_deadlines:
+            now_ms = self._shared.clock.now_ms()
+            deadline_ms = min(deadline_ms, self.machine.timestamp(now_ms) + QUEUE_OUTAGE_MS_MAX)
+        await self._resolve_doubt(data, deadline_ms, note)
 
     async def _send(self, data: bytes, note: str) -> None:
         """Append a frame once, on condition that the journal still ends at the last durable one."""
@@ -411,11 +418,12 @@ class Leader:
         if await acknowledged != self.journal_sequence + 1:
             raise DeposedError(self.journal_sequence)
 
-    async def _resolve_doubt(self, data: bytes, note: str) -> None:
+    async def _resolve_doubt(self, data: bytes, deadline_ms: int, note: str) -> None:
         """Repeat an append until the journal has this frame or another. See `_append`.
 
-        There is no time limit, because giving up would only add a replay to the outage. But if
-        the fault may be this writer's own, the others are invited to take over.
+        Giving up adds a replay to the outage, so the only time limit is the frame's deadline, after
+        which its commands must not take effect. But the fault may be this writer's own, so once an
+        election would have ended, the other writers may take over.
         """
         loop = asyncio.get_running_loop()
         stall = partial(self._leadership.note_stalled, is_stalled=True)
@@ -424,6 +432,7 @@ class Leader:
             while True:
                 try:
                     if not await self._is_stored(data):
+                        self._check_deadline(deadline_ms)
                         await self._send(data, note)
                 except (DeposedError, FatalBrokerError):
                     raise
@@ -431,12 +440,17 @@ class Leader:
                     error.__traceback__ = None  # as in `_append`
                     if self._is_withdrawn:
                         raise
+                    self._check_deadline(deadline_ms)
                 else:
                     return
                 await asyncio.sleep(_RETRY_S)  # noqa: TID251  # poll: a new leader isn't announced
         finally:
             timer.cancel()
             self._leadership.note_stalled(is_stalled=False)
+
+    def _check_deadline(self, deadline_ms: int) -> None:
+        if self.machine.timestamp(self._shared.clock.now_ms()) > deadline_ms:
+            raise BrokerError("NATS did not store a frame before the deadline of its commands")
 
     async def _is_stored(self, data: bytes) -> bool:
         """Return whether the journal ends with this frame, as opposed to the last durable one.

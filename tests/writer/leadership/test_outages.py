@@ -7,11 +7,12 @@ from typing import Any
 
 import pytest
 
-from contracts.limits import ELECTION_MS_MAX, QUEUE_OUTAGE_MS_MAX
+from contracts.limits import COMMAND_AGE_MS_MAX, ELECTION_MS_MAX, QUEUE_OUTAGE_MS_MAX
 from contracts.messages.events import AccountOpened
-from contracts.subjects import end_subject, journal_stream
+from contracts.subjects import end_subject, journal_stream, queue_stream
+from contracts.versions import OLDEST_COMPATIBLE, RELEASE, Version
 from infra.broker.port import AppendTimeoutError, NoResponseError
-from tests.writer.running import ALL, WriterCluster, faulty
+from tests.writer.running import ALL, WriterCluster, faulty, never
 from writer.bootstrap import Writers, writer_status
 from writer.service.read_lease import READ_LEASE_NS
 
@@ -83,7 +84,7 @@ async def test_a_frame_in_flight_during_an_election_costs_no_epoch_and_no_replay
         assert "replayed" not in replays.text
 
 
-async def test_a_lone_writer_keeps_its_epoch_however_long_its_frame_is_in_doubt(
+async def test_a_lone_writer_keeps_its_epoch_while_its_frame_is_in_doubt(
     wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with wallet.writer("a") as a:
@@ -94,6 +95,7 @@ async def test_a_lone_writer_keeps_its_epoch_however_long_its_frame_is_in_doubt(
             await wallet.open_account(0)
             await asyncio.sleep(100)
             assert 0 not in [each.partition for each in writer_status(a).partitions]
+            assert not writer_status(a).has_quorum
         await wallet.until(lambda: openings(wallet) == 1)
         await asyncio.sleep(1)
         assert wallet.epochs() == epochs
@@ -112,8 +114,59 @@ async def test_a_standby_takes_over_from_a_leader_that_is_heard_but_cannot_appen
             await wallet.open_account(partition)
             await asyncio.sleep(QUEUE_OUTAGE_MS_MAX / 1_000 + 2)
             assert partition in [each.partition for each in b.all_partitions if each.leader]
+            assert partition not in a.shared.steps.local, "steps go to the new leader"
         await wallet.until_even()
         assert openings(wallet, partition) == 1
+
+
+@pytest.mark.parametrize("version", [OLDEST_COMPATIBLE, RELEASE], ids=["2.1", "deadlines"])
+async def test_a_frame_is_not_sent_again_after_the_deadline_of_its_commands(
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch, version: Version
+) -> None:
+    """A single server at its storage limit still serves reads, which show that nothing happened."""
+    wallet.server.is_replicated = False
+    wallet.version.active = version
+    async with wallet.writer("a"):
+        await wallet.until_even()
+        with monkeypatch.context() as outage:
+            outage.setattr(wallet.connections["a"], "append", faulty)
+            await wallet.open_account(0)
+            await asyncio.sleep(1)
+            wallet.server.lose_tail(queue_stream(0), 1)  # as the queue's maximum age would
+            wallet.version.active = RELEASE
+            await asyncio.sleep(COMMAND_AGE_MS_MAX / 1_000)
+        await asyncio.sleep(5)
+        assert openings(wallet) == 0
+        await wallet.open_account(0)
+        await wallet.until(lambda: openings(wallet) == 1)
+
+
+async def test_an_idle_leader_steps_down_if_it_is_heard_but_only_the_others_reach_jetstream(
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with wallet.writer("a"), wallet.writer("b"):
+        await wallet.until_even()
+        with monkeypatch.context() as cut_link:
+            cut_link.setattr(wallet.connections["a"], "put", faulty)
+            await asyncio.sleep(10)
+            assert wallet.load() == {"a": 0, "b": len(ALL)}
+        await wallet.until_even()
+
+
+async def test_no_partition_moves_if_one_writers_probe_succeeds_first_after_an_outage(
+    wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with wallet.writer("a"), wallet.writer("b"):
+        await wallet.until_even()
+        epochs = wallet.epochs()
+        with monkeypatch.context() as longer:
+            longer.setattr(wallet.connections["a"], "put", never)
+            with monkeypatch.context() as shorter:
+                shorter.setattr(wallet.connections["b"], "put", faulty)
+                await asyncio.sleep(60)
+            await asyncio.sleep(1)
+        await asyncio.sleep(20)
+        assert wallet.epochs() == epochs
 
 
 async def test_a_standby_keeps_its_state_when_it_cannot_take_over_at_first(
