@@ -64,7 +64,7 @@ class Shop:
         with self._connect(timeout_s) as db:
             self.recipe.recover(client or self.wallet.platform, db, [self.recipe.BUYER])
 
-    def books(self) -> tuple[dict[str, str], Decimal, Decimal]:
+    def books(self) -> tuple[object, ...]:
         """Return the state of each order, the shop's balance, and what is held of the buyer's."""
         with self._connect() as db:
             states = dict(db.execute("SELECT order_id, state FROM orders WHERE order_id NOT NULL"))
