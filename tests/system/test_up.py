@@ -59,7 +59,7 @@ def test_a_wallet_shuts_down_completely_and_restarts_with_its_data(stack: Stack)
         assert [child for child in children if is_alive(child)] == []
         assert cli(stack, "balance", "anna")["balance"] == "12.34"
         assert cli(stack, "balance", "bank")["balance"] == "-12.34"
-        assert pay(stack) == done
+        assert pay(stack) == done | {"replayed": True}
     stack.stop(signal.SIGHUP)
     assert "Set EWALLET_PARTITIONS=1" in stack.refuses_to_start("--partitions", "2")
 
@@ -73,7 +73,7 @@ def test_a_wallet_survives_kill_9_without_what_only_linux_has(stack: Stack) -> N
     stack.stop(signal.SIGKILL)
 
     stack.start()
-    assert pay(stack) == done
+    assert pay(stack) == done | {"replayed": True}
     children += stack.children()
     stack.stop(signal.SIGINT)
     assert [child for child in children if is_alive(child)] == []
