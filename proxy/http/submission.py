@@ -77,6 +77,8 @@ _DETAILS: Final = {
     VoidHold: HOLD_DETAILS,
 }
 _WRONG_ACCOUNT: Final = (Rejection.ACCOUNT_NOT_OWNED, Rejection.CURRENCY_MISMATCH)
+_BEFORE_IDEMPOTENCY_CHECK: Final = (Rejection.WRONG_PARTITION, Rejection.ACCOUNT_NOT_OWNED)
+"""A writer gives these even if an earlier attempt has paid, for example with another API key."""
 _UPDATES: Final = (ChangeAccount, VoidHold)
 """The commands that create nothing, and so succeed with 200."""
 
@@ -155,8 +157,7 @@ def _rejected(
     else:
         leg = None
         detail = _DETAILS.get(type(command), {}).get(kind, "")
-    # A writer that doesn't own the account has not seen its idempotency keys.
-    is_decided = result.rejection is not Rejection.WRONG_PARTITION
+    is_decided = result.rejection not in _BEFORE_IDEMPOTENCY_CHECK
     problem = Problem(kind, detail, leg=leg, headers=headers, is_decided=is_decided)
     if isinstance(command, PlaceHold) and result.rejection in _WRONG_ACCOUNT:
         raise problem

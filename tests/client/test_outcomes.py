@@ -8,9 +8,12 @@ from uuid import uuid4
 
 import pytest
 
-from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError
+from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError, UnknownOutcomeError
 from ewallet_client.types import LegRequest, RefundOf
+from proxy.access.authentication import Authenticator
+from proxy.access.identity import Scope
 from tests.client.relay import run_relay
+from tests.proxy.access.issuer import key_for
 from tests.proxy.conftest import HttpWallet, run_wallet
 
 pytestmark = pytest.mark.server
@@ -56,6 +59,25 @@ async def test_a_rejection_that_no_writer_has_decided_lacks_the_mark(wallet: Htt
                 await call()
             assert rejected.value.problem is not None
             assert "decided" not in rejected.value.problem
+
+
+async def test_a_retry_with_a_key_that_lacks_a_scope_does_not_call_the_payment_rejected() -> None:
+    old_key, old_stored = key_for("platform", *Scope)
+    new_key, new_stored = key_for("platform", Scope.TRANSFER, key_id="rotated")
+    authenticator = Authenticator()
+    authenticator.use_keys([old_stored, new_stored])
+    async with (
+        run_wallet(authenticator=authenticator) as wallet,
+        run_relay(wallet.url) as relay,
+        AsyncWalletClient(wallet.url, key=old_key) as old,
+        AsyncWalletClient(relay.url, key=new_key) as new,
+    ):
+        await old.open_account("ann", "USD", "100", owner="ann")
+        await old.open_account("shop", "USD")
+        await old.transfer("ann", "shop", "1", "USD", "paid")
+        relay.cut_in = 0
+        with pytest.raises(UnknownOutcomeError, match="account_not_owned"):
+            await new.transfer("ann", "shop", "1", "USD", "paid")
 
 
 async def test_a_replay_says_so_because_its_balance_is_that_of_the_first_time(
