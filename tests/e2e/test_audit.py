@@ -20,11 +20,11 @@ class LittleWallet:
 
     def __init__(self, forgotten: Collection[str] = ()) -> None:
         self._forgotten = forgotten
-        self._responses: dict[str, dict[str, Any]] = {}
+        self.responses: dict[str, dict[str, Any]] = {}
 
     async def transfer(self, request: web.Request) -> web.Response:
         name = (await request.json())["transaction_id"]
-        sequence = len(self._responses) + 1
+        sequence = len(self.responses) + 1
         response = {
             "status": "completed",
             "balance": "1.00",
@@ -32,13 +32,13 @@ class LittleWallet:
             "partition": 0,
             "completed_at": sequence,
         }
-        return web.json_response(self._responses.setdefault(name, response), status=201)
+        return web.json_response(self.responses.setdefault(name, response), status=201)
 
     async def record(self, request: web.Request) -> web.Response:
         name = request.match_info["name"]
-        if name in self._forgotten or name not in self._responses:
+        if name in self._forgotten or name not in self.responses:
             return web.json_response({}, status=404)
-        return web.json_response(self._responses[name])
+        return web.json_response(self.responses[name])
 
     async def start(self) -> tuple[web.AppRunner, str]:
         """Return the runner to clean up, and the address."""
@@ -122,5 +122,23 @@ async def test_a_replayed_response_may_lack_only_the_payees_sequence(
     body, protocol = bank.sent["ann", "t"]
     bank.reported["ann", "t"] = await bank.retry(session, body, protocol) | {changed: 7}
     with nullcontext() if is_same else pytest.raises(AssertionError):
+        await check_retry(session, bank, ("ann", "t"))
+    await runner.cleanup()
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["gained", "lost"])
+async def test_a_replayed_response_may_gain_the_mark_of_a_decision_but_not_lose_it(
+    session: aiohttp.ClientSession, *, is_lost: bool
+) -> None:
+    unmarked = {"code": "insufficient_funds"}
+    marked = unmarked | {"decided": True}
+    first, again = (marked, unmarked) if is_lost else (unmarked, marked)
+    wallet = LittleWallet()
+    wallet.responses["t"] = again
+    runner, url = await wallet.start()
+    bank = bank_at(url)
+    sent(bank, "t")
+    bank.reported["ann", "t"] = first | {"http": 201}
+    with pytest.raises(AssertionError) if is_lost else nullcontext():
         await check_retry(session, bank, ("ann", "t"))
     await runner.cleanup()
