@@ -1,7 +1,9 @@
 """Numbered attempts with asyncio. The recipes' tests cover those of the synchronous client."""
 
 import asyncio
+from functools import partial
 from typing import Any, Final
+from uuid import uuid4
 
 import pytest
 
@@ -56,3 +58,11 @@ async def test_only_a_timeout_gets_a_payment_a_new_id_and_the_third_one_is_final
     with pytest.raises(RejectedError, match=code):
         await ATTEMPTS.pay_or_decline(pay, "x")
     assert sent == ["x", ATTEMPTS.id("retry", "x", 2), ATTEMPTS.id("retry", "x", 3)][:count]
+
+
+async def test_a_first_id_that_is_no_string_fails_at_once_and_not_only_after_a_timeout() -> None:
+    order_id: Any = uuid4()  # `transfer` accepts it as a transaction id
+    with pytest.raises(TypeError, match="first_id must be a string"):
+        Attempts(b"example").pay_or_decline(str, order_id)
+    with pytest.raises(TypeError, match="first_id must be a string"):
+        await ATTEMPTS.pay_or_decline(partial(asyncio.sleep, 0), order_id)

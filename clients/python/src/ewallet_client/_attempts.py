@@ -53,6 +53,9 @@ class _Ids:
         return f"{purpose}-{digest.hexdigest()[:32]}"
 
     def _ids_from(self, first_id: str) -> Iterator[str]:
+        # `transfer` accepts an integer or a UUID, which would then fail only after a timeout.
+        if not isinstance(first_id, str):
+            raise TypeError(f"first_id must be a string, not {type(first_id).__name__}.")
         yield first_id
         for number in count(2):
             yield self.id("retry", first_id, number)
