@@ -71,13 +71,16 @@ def capture(wallet: WalletClient, db: Connection, order_id: str) -> str:
 def recover(wallet: WalletClient, db: Connection, buyers: Iterable[str]) -> None:
     """Capture the orders that have committed, and void the holds of those that never will."""
     for buyer in buyers:
-        for hold in wallet.iter_holds(buyer):
-            if hold["metadata"] == LABEL and is_abandoned(db, hold["hold_id"]):
-                wallet.void_hold(buyer, hold["hold_id"])
+        try:
+            for hold in wallet.iter_holds(buyer):
+                if hold["metadata"] == LABEL and is_abandoned(db, hold["hold_id"]):
+                    wallet.void_hold(buyer, hold["hold_id"])
+        except WalletError as error:  # one buyer must not hold up the others
+            print(f"{buyer} may still have abandoned holds: {error}")
     for (order_id,) in db.execute("SELECT order_id FROM orders WHERE state = 'due'").fetchall():
         try:
             capture(wallet, db, order_id)
-        except WalletError as error:  # one order must not hold up the others
+        except WalletError as error:  # nor must one order
             print(f"{order_id} is still due: {error}")
 
 

@@ -41,19 +41,19 @@ class Shop:
         self._file = file
         wallet.fund(self.recipe.BUYER)
         wallet.fund(self.recipe.SHOP, 0)
-        with self._connect() as db:
+        with self.connect() as db:
             db.execute(self.recipe.SCHEMA)
 
-    def _connect(self, timeout_s: float = 60) -> closing[sqlite3.Connection]:
+    def connect(self, timeout_s: float = 60) -> closing[sqlite3.Connection]:
         return closing(sqlite3.connect(self._file, timeout_s))
 
     def place(self, order_id: str = "x", price: str = "30", client: object = None) -> None:
-        with self._connect() as db:
+        with self.connect() as db:
             client = client or self.wallet.platform
             self.recipe.place_order(client, db, order_id, self.recipe.BUYER, price)
 
     def capture(self, order_id: str = "x", client: object = None) -> Any:
-        with self._connect() as db:
+        with self.connect() as db:
             return self.recipe.capture(client or self.wallet.platform, db, order_id)
 
     def buy(self, order_id: str = "x", price: str = "30", client: object = None) -> Any:
@@ -61,12 +61,12 @@ class Shop:
         return self.capture(order_id, client)
 
     def recover(self, client: object = None, timeout_s: float = 60) -> None:
-        with self._connect(timeout_s) as db:
+        with self.connect(timeout_s) as db:
             self.recipe.recover(client or self.wallet.platform, db, [self.recipe.BUYER])
 
     def books(self) -> tuple[object, ...]:
         """Return the state of each order, the shop's balance, and what is held of the buyer's."""
-        with self._connect() as db:
+        with self.connect() as db:
             states = dict(db.execute("SELECT order_id, state FROM orders WHERE order_id NOT NULL"))
         held = Decimal(self.wallet.office.account(self.recipe.BUYER)["held"])
         return states, self.wallet.balance(self.recipe.SHOP), held
@@ -113,6 +113,15 @@ def test_the_job_finishes_what_a_crash_left_even_if_it_crashes_too(
         shop.recover(crashing_after(requests))
     shop.recover()
     assert shop.books() == ({"committed": "paid", "captured": "paid"}, 20, 0)
+
+
+def test_a_buyer_whose_holds_cannot_be_read_does_not_hold_up_the_job(shop: Shop) -> None:
+    shop.place("committed", "10")
+    with pytest.raises(CrashError):
+        shop.place("rolled back", "10", crashing(shop.wallet.platform, 1))
+    with shop.connect() as db:
+        shop.recipe.recover(shop.wallet.platform, db, ["nobody", shop.recipe.BUYER])
+    assert shop.books() == ({"committed": "paid"}, 10, 0)
 
 
 def test_the_job_voids_no_hold_whose_order_can_still_commit(shop: Shop) -> None:
