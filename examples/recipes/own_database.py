@@ -44,7 +44,7 @@ def place_order(
 
 
 def capture(wallet: WalletClient, db: Connection, order_id: str) -> str:
-    """Pay an order that has committed. Return its state, and deliver it only if that is `paid`."""
+    """Pay an order that has committed. Return `paid`, `refunded` or `cancelled`."""
     if db.in_transaction:
         raise RuntimeError("The order may still roll back. Commit it before you capture it.")
     [(hold_id, buyer, price)] = db.execute(
@@ -62,7 +62,7 @@ def capture(wallet: WalletClient, db: Connection, order_id: str) -> str:
         state = "refunded" if is_refunded else "paid"
     with db:
         db.execute(
-            "UPDATE orders SET state = ? WHERE hold_id = ? AND state != 'refunded'",
+            "UPDATE orders SET state = ? WHERE hold_id = ? AND state IN ('due', 'paid')",
             (state, hold_id),
         )
     return state

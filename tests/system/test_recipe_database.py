@@ -180,3 +180,11 @@ def test_an_order_that_was_refunded_is_not_taken_for_paid(shop: Shop) -> None:
     shop.wallet.office.transfer(seller, buyer, "30", "USD", "refund", refund_of=original)
     assert shop.buy() == "refunded"
     assert shop.books() == ({"x": "refunded"}, 0, 0)
+
+
+def test_a_repeat_does_not_make_a_delivered_order_due_for_delivery_again(shop: Shop) -> None:
+    shop.buy()
+    with shop.connect() as db, db:
+        db.execute("UPDATE orders SET state = 'delivered'")
+    shop.buy()
+    assert shop.books() == ({"x": "delivered"}, 30, 0)
