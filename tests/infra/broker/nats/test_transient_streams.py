@@ -46,6 +46,9 @@ async def broker(cluster: NatsCluster) -> AsyncIterator[NatsBroker]:
         ",".join(cluster.nats_urls("writer")), replicas=SERVERS
     ) as connection:
         await provide(connection, 1)
+        # A replica that restarts before it has stored its first Raft entry looks like a lost disk,
+        # and NATS counts its vote only if all three servers vote.
+        await asyncio.to_thread(cluster.await_healthy)
         await retried(lambda: connection.restore_queue(QUEUE, discard=True))
         yield connection
 
@@ -89,7 +92,8 @@ async def test_they_work_with_one_server_dead_and_another_restarted(
     cluster.kill(dead)
     cluster.kill(restarted)
     cluster.start(restarted)
-    await provide(broker, 1)  # as a writer that starts now
+    async with asyncio.timeout(HANG_S):
+        await provide(broker, 1)  # as a writer that starts now
     await retried(lambda: broker.put(lease_subject("w"), b"lives"))
     await delivered_until(b"after", broker, consumer)
 
