@@ -1,6 +1,7 @@
 # Entry points for developers, the commit hook and CI. Needs Python 3.11 to 3.14, pip and make.
 # macOS has GNU make 3.81 and BSD tools, so use no newer features and no GNU options.
-PYTHON ?= python3
+PYTHON ?= $(shell for each in python3 $(SUPPORTED_PYTHONS); do \
+    $$each -c '$(REQUIRE_SUPPORTED)(1)' 2>/dev/null && echo $$each && exit; done; echo python3)
 TESTS ?= server or not server
 PATHS ?= tests
 SEEDS ?= 200
@@ -32,7 +33,7 @@ CORES = $(shell getconf _NPROCESSORS_ONLN)
 # Server tests are idle a third of the time, so they run with more workers than cores.
 WORKERS ?= $$((2 * $(CORES)))
 
-.PHONY: install site workflow
+.PHONY: help install site workflow
 .PHONY: up demo test test-slow test-all unit fuzz coverage browser docs screenshots e2e chaos lint format sim bench scale requirements wheels clean
 
 PINNED  = requirements/base.txt
@@ -41,10 +42,15 @@ PINNED  = requirements/base.txt
 INSTALL = --disable-pip-version-check --quiet install --no-compile --only-binary :all:
 PIP     = $(BIN)/pip $(INSTALL)
 
-# The lock files have wheels for these versions.
-CHECK_PYTHON = import sys; (3, 11) <= sys.version_info < (3, 15) or sys.exit( \
+# The lock files have wheels for these versions. If `python3` is another, the first that is installed is used.
+SUPPORTED_PYTHONS = python3.14 python3.13 python3.12 python3.11
+REQUIRE_SUPPORTED = import sys; (3, 11) <= sys.version_info < (3, 15) or sys.exit
+CHECK_PYTHON = $(REQUIRE_SUPPORTED)( \
     "The wallet needs Python 3.11 to 3.14, but $(PYTHON) is %d.%d. " % sys.version_info[:2] + \
-    "Install one of those and name it, for example: make $(MAKECMDGOALS) PYTHON=python3.14")
+    "Install one of those. If it is not on the PATH, name it, for example: make $(MAKECMDGOALS) PYTHON=/opt/python/bin/python3.14")
+
+help:                   ## list these targets
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "%-17s %s\n", $$1, $$2 }' Makefile
 
 # The pip that comes with an old Python takes twice as long, so it first installs a newer one. Without
 # PYTHONWARNINGS, setuptools would show a long warning about editable installs.
@@ -227,7 +233,7 @@ workflow:             ## lint the GitHub Actions workflows
 	tests/provide-program actionlint actionlint
 	actionlint .github/workflows/*.yml
 
-format: $(DEV)
+format: $(DEV)        ## fix the style in place
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 

@@ -1,6 +1,8 @@
 """`make up` says at once whether it supports a Python, and never compiles a dependency."""
 
 import os
+import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -12,10 +14,11 @@ ROOT: Final = Path(__file__).parents[1]
 
 
 def make(*arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    inherited = {name: value for name, value in os.environ.items() if name != "PYTHON"}
     return subprocess.run(
         ["make", *arguments],
         cwd=ROOT,
-        env=os.environ | {"MAKEFLAGS": ""} | variables,
+        env=inherited | {"MAKEFLAGS": ""} | variables,
         capture_output=True,
         text=True,
         check=False,
@@ -33,6 +36,36 @@ def test_an_unsupported_python_is_rejected_before_anything_is_installed(
     done = make("up", f"PYTHON={sys.executable}", f"VENV={tmp_path}/new", PYTHONPATH=str(tmp_path))
     assert ("began to install" in done.stderr) == is_supported
     assert ("needs Python 3.11 to 3.14" in done.stderr) != is_supported
+
+
+@pytest.mark.parametrize(
+    ("minors", "chosen"),
+    [
+        ({"python3": 12, "python3.14": 14}, "python3"),
+        ({"python3": 15, "python3.15": 15, "python3.14": 14, "python3.12": 12}, "python3.14"),
+        ({"python3": 9, "python3.11": 11}, "python3.11"),
+        ({"python3.13": 13}, "python3.13"),
+        ({"python3": 15, "python3.15": 15}, "python3"),  # whose check then says what to install
+    ],
+)
+def test_the_newest_supported_python_is_used_if_python3_is_not_supported(
+    tmp_path: Path, minors: dict[str, int], chosen: str
+) -> None:
+    for name, minor in minors.items():
+        site = tmp_path / f"site-{name}"
+        site.mkdir()
+        (site / "sitecustomize.py").write_text(f"import sys; sys.version_info = (3, {minor}, 1)")
+        (tmp_path / name).write_text(f'#!/bin/sh\nPYTHONPATH={site} exec {sys.executable} "$@"')
+        (tmp_path / name).chmod(0o755)
+    (tmp_path / "make").symlink_to(str(shutil.which("make")))
+    done = make("--dry-run", "up", f"VENV={tmp_path}/new", PATH=str(tmp_path))
+    assert f"{chosen} -m venv {tmp_path}/new" in done.stdout.splitlines()
+
+
+def test_help_describes_every_target() -> None:
+    described = {line.split()[0] for line in make("help").stdout.splitlines()}
+    targets = re.findall(r"^([a-z][a-z0-9-]*):", (ROOT / "Makefile").read_text(), re.MULTILINE)
+    assert described == set(targets)
 
 
 def test_dependencies_are_installed_only_from_wheels() -> None:
