@@ -96,8 +96,11 @@ class _Requests(NamedTuple):
 class Planner:
     """Releases the transfers of one batch, given the funds that were read and the outcomes.
 
-    The caller reads funds (`begin_read`, `end_read`), sends the `next_wave`, marks it in `is_sent`,
-    passes the outcomes to `record`, and repeats until all transfers are sent.
+    The caller reads funds (`begin_read`, `end_read`), sends the `next_wave` and reports that with
+    `mark_sent`, passes the outcomes to `record`, and repeats while any transfer `is_to_send`.
+
+        to send ──mark_sent──▶ sent ──record──▶ decided
+           └────withhold─────▶ withheld, which stays pending
     """
 
     def __init__(self, transfers: Transfers, lanes: Lanes) -> None:
@@ -117,8 +120,8 @@ class Planner:
         """A number that transfers with the same idempotency key share, or _UNIQUE."""
         self.is_pending: Final = np.ones(count, np.bool_)
         """Whether the transfer has no recorded outcome yet."""
-        self.is_sent: Final = np.zeros(count, np.bool_)
-        """The caller sets this for each transfer that it sends, or that it cannot send."""
+        self._is_sent = np.zeros(count, np.bool_)
+        self._is_withheld = np.zeros(count, np.bool_)
         self._is_key_used = np.zeros(count, np.bool_)
         """Whether the transfer's key is known to be used, so that it moves no more money."""
         self._may_be_in_funds = np.zeros(count, np.bool_)
@@ -145,6 +148,25 @@ class Planner:
         """The sum of the account's pending credits."""
         self._returnable_minor = sums_by_account(self._payers, self._remote_minor, account_count)
         """The sum of the account's pending cross-partition debits, which may come back."""
+
+    # --- sending ---
+
+    @property
+    def is_to_send(self) -> Mask:
+        """Return, for each transfer, whether it is still to be sent."""
+        is_to_send: Mask = ~(self._is_sent | self._is_withheld)
+        return is_to_send
+
+    def mark_sent(self, rows: Numbers) -> None:
+        """Note that these transfers are on their way to their writers."""
+        self._is_sent[rows] = True
+
+    def withhold(self, is_withheld: Mask) -> None:
+        """Never release these transfers, of which some may have been sent already.
+
+        One that is unsent gets no outcome and keeps its locks, so those that depend on it wait too.
+        """
+        self._is_withheld |= is_withheld
 
     # --- reading funds ---
 
@@ -175,14 +197,14 @@ class Planner:
         self._may_fill_up[accounts] = lacks_headroom | is_huge
 
         # The read may include the credit of any sent transfer, so `record` must not add that again.
-        if self.is_sent.any():
+        if self._is_sent.any():
             was_read = np.zeros(self._account_count, np.bool_)
             was_read[accounts] = True
-            self._may_be_in_funds |= self.is_sent & was_read[self._payees]
+            self._may_be_in_funds |= self._is_sent & was_read[self._payees]
 
     def lacks_allowance(self) -> bool:
         """Return whether the unsent debits of any payer may exceed its spending limit."""
-        unsent_minor = np.where(self.is_sent, 0, self._amounts_minor)
+        unsent_minor = np.where(self.is_to_send, self._amounts_minor, 0)
         needed_minor = sums_by_account(self._payers, unsent_minor, self._account_count)
         return bool((needed_minor > self._allowance_minor).any())
 
@@ -224,7 +246,7 @@ class Planner:
         Otherwise each duplicate would take a wave, in every retry.
         """
         has_same_hash = np.isin(self._repeated_keys, self._repeated_keys[rows])
-        candidates = np.flatnonzero(has_same_hash & ~self.is_sent & ~self._is_key_used)
+        candidates = np.flatnonzero(has_same_hash & self.is_to_send & ~self._is_key_used)
         # Hashes can collide, so compare the keys themselves.
         used_keys = set(self._transfers.keys_of(rows))
         candidate_keys = self._transfers.keys_of(candidates)
@@ -247,9 +269,9 @@ class Planner:
     def next_wave(self, horizon: int) -> Wave:
         """Return the unsent transfers that may be sent now, among the first `horizon` pending."""
         pending = np.flatnonzero(self.is_pending)[:horizon]
-        # Both masks have one entry per transfer of the batch. A sent transfer can't be in the wave,
-        # and it holds its locks until it has an outcome.
-        must_wait = self.is_sent.copy()
+        # Both masks have one entry per transfer of the batch. A sent or withheld transfer can't be
+        # in the wave, and it holds its locks until it has an outcome.
+        must_wait = ~self.is_to_send
         is_chained = np.zeros(len(self._transfers), np.bool_)
 
         may_move_money = ~self._is_key_used[pending]
@@ -421,9 +443,9 @@ def _propagate_waiting(
     `must_wait` and `is_chained` have one entry per transfer, and `is_home` has one per request.
     """
     for _ in range(_PROPAGATION_ROUNDS_MAX):
-        is_waiting = must_wait[requests.rows]
-        is_blocked = _conflicts(requests, is_held=is_waiting | ~is_home)
-        newly_waiting = requests.rows[is_blocked & ~is_waiting]
+        is_to_send = must_wait[requests.rows]
+        is_blocked = _conflicts(requests, is_held=is_to_send | ~is_home)
+        newly_waiting = requests.rows[is_blocked & ~is_to_send]
         if len(newly_waiting) == 0:
             return
         must_wait[newly_waiting] = True

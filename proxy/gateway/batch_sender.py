@@ -138,7 +138,7 @@ class _Submission:
             sent_rows = self._send_without_plan()
             if len(sent_rows) < len(self._transfers):
                 planner = Planner(self._transfers, self._lanes)
-                planner.is_sent[sent_rows] = True
+                planner.mark_sent(sent_rows)
                 await self._send_waves(planner)
                 for read in self._reads.values():
                     read.cancel()
@@ -160,13 +160,13 @@ class _Submission:
         horizon = len(self._transfers)
         wave_count = 0
         await self._read(planner, may_look_up=False)
-        while not planner.is_sent.all():
+        while planner.is_to_send.any():
             await self._update(planner, wave_count)
             self._changed.clear()
 
             wave = self._next_wave(planner, horizon)
             in_flight = self._send(wave)
-            planner.is_sent[in_flight.rows] = True
+            planner.mark_sent(in_flight.rows)
             wave_count += 1
             # Planning takes time for each transfer that it considers, so look only a little further
             # ahead than this wave reached.
@@ -196,9 +196,7 @@ class _Submission:
         """Plan a wave of the next `horizon` pending transfers, or of all if those must wait."""
         admission = self._delivery.admission
         if admission:
-            # Transfers that are not admitted count as sent, but never get an outcome. They keep
-            # their locks, so the transfers that depend on them stay pending too.
-            planner.is_sent[self._lanes.not_admitted(admission)] = True
+            planner.withhold(self._lanes.not_admitted(admission))
         wave = planner.next_wave(horizon)
         count = len(self._transfers)
         if len(wave.rows) == 0 and horizon < count:
@@ -267,10 +265,10 @@ class _Submission:
     def _accounts_to_read(self, planner: Planner) -> Numbers:
         """Return the contended accounts of the unsent transfers, as indexes into `account_ids`."""
         transfers = self._transfers
-        is_unsent = ~planner.is_sent
+        is_to_send = planner.is_to_send
         is_involved = np.zeros(len(transfers.account_ids), np.bool_)
-        is_involved[transfers.payers[is_unsent]] = True
-        is_involved[transfers.payees[is_unsent]] = True
+        is_involved[transfers.payers[is_to_send]] = True
+        is_involved[transfers.payees[is_to_send]] = True
         return np.flatnonzero(is_involved & planner.is_contended)
 
     async def _read_partition(
@@ -322,7 +320,7 @@ class _Submission:
         """Return a partition's next unsent transfers whose payers the caller may read."""
         is_eligible_account = self._is_visible & (self._lanes.partitions == partition)
         has_eligible_payer = is_eligible_account[self._transfers.payers]
-        is_unknown = ~planner.is_sent & ~self._is_looked_up
+        is_unknown = planner.is_to_send & ~self._is_looked_up
         rows = np.flatnonzero(has_eligible_payer & is_unknown)
         return rows[:_LOOKUP_KEYS_MAX]
 

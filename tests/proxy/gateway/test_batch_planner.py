@@ -110,7 +110,7 @@ class Request:
         """Return the next wave as runs of transfers. Only the order within a run is kept."""
         runs = []
         for lane in self.lanes.split(*self.planner.next_wave(horizon)):
-            self.planner.is_sent[lane.rows] = True
+            self.planner.mark_sent(lane.rows)
             for rows, _ in lane.parts:
                 is_ordered = self.lanes.is_ordered[rows].all()
                 runs += [rows.tolist()] if is_ordered else [[row] for row in rows.tolist()]
@@ -162,7 +162,7 @@ class Request:
             if steps > 0 and random.random() < 0.05:
                 keys = self.columns.keys_of(np.arange(len(self.transfers)))
                 used = np.flatnonzero([key in self.ledger.decided for key in keys])
-                self.planner.record_decided(used[~self.planner.is_sent[used]])
+                self.planner.record_decided(used[self.planner.is_to_send[used]])
             chosen = random.choice(running)
             if next(chosen, "done"):
                 running.remove(chosen)
