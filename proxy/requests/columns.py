@@ -15,7 +15,7 @@ from contracts.arrays import Numbers
 from contracts.coordination import Coordination
 from contracts.messages.batches import Texts, texts_in
 from contracts.messages.commands import Caller, Transfer
-from proxy.requests.schemas import TransferRequest
+from proxy.requests.schemas import FastTransfer
 
 Strings = NDArray[Any]
 """An array of `str` objects."""
@@ -76,7 +76,7 @@ class Transfers(Struct, frozen=True):
 
 
 def columns_of(
-    transfers: Sequence[Transfer | TransferRequest],
+    transfers: Sequence[Transfer | FastTransfer],
     amounts_minor: Sequence[int],
     coordination: Coordination,
     caller: Caller | None,
@@ -86,7 +86,7 @@ def columns_of(
 ) -> Transfers:
     """Convert one caller's transfers to columns. Every sequence has one item per transfer.
 
-    A `Transfer` command has its currency and its memo. A `TransferRequest` has only the fields that
+    A `Transfer` command has its currency and its memo. A `FastTransfer` has only the fields that
     the client sent, so for requests, pass the parsed `currencies` and `memos` too.
     """
     if currencies is None:

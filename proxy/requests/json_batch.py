@@ -21,10 +21,10 @@ from contracts.money import CurrencyLookup, iso_currency, parse_amounts
 from contracts.references import is_reference
 from proxy.problems import BODY_TOO_LARGE, INVALID_JSON, Problem
 from proxy.requests.columns import Transfers, columns_of
-from proxy.requests.schemas import REQUIRED_MEMBERS, TransferRequest, may_have_duplicate_keys
+from proxy.requests.schemas import REQUIRED_MEMBERS, FastTransfer, may_have_duplicate_keys
 
 _ARRAYS: Final = msgspec.json.Decoder(list[msgspec.Raw])
-_REQUESTS: Final = msgspec.json.Decoder(list[TransferRequest])
+_REQUESTS: Final = msgspec.json.Decoder(list[FastTransfer])
 
 
 class _TransactionId(Struct):
@@ -77,7 +77,7 @@ def parse_transfers(
     return transfers if are_identifiers(transfers.account_ids) else None
 
 
-def _decode_requests(body: bytes, *, is_lines: bool) -> list[TransferRequest] | None:
+def _decode_requests(body: bytes, *, is_lines: bool) -> list[FastTransfer] | None:
     count = None
     if is_lines:
         lines = [line for line in map(bytes.strip, body.split(b"\n")) if line]

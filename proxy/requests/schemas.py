@@ -50,8 +50,12 @@ MAX_BALANCE: Final = "A credit that would take the balance above it is rejected.
 SPENDING_LIMIT: Final = "A debit or hold that would exceed it is rejected. null for none."
 
 
-class TransferRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """A transfer. The payer and the transaction id form its permanent idempotency key."""
+class FastTransfer(Struct, frozen=True, forbid_unknown_fields=True):
+    """The fields of a transfer that the fast paths handle. Any other sends it to the slow path.
+
+    The fast paths read each field by name, so they would drop one that is only added here. A new
+    field belongs in `TransferRequest`.
+    """
 
     from_account_id: Annotated[
         Identifier, Meta(description="The account to debit.", examples=["bank"])
@@ -72,6 +76,10 @@ class TransferRequest(Struct, frozen=True, forbid_unknown_fields=True):
     ]
     reference: Reference = ""
     metadata: Metadata | UnsetType = UNSET
+
+
+class TransferRequest(FastTransfer, frozen=True, forbid_unknown_fields=True):
+    """A transfer. The payer and the transaction id form its permanent idempotency key."""
 
 
 class SpendingLimitRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -130,9 +138,9 @@ class SignInRequest(Struct, frozen=True, forbid_unknown_fields=True):
 TRANSFER_OPERATION: Final = ("op", "transfer")
 """The JSON member that marks a WebSocket message as a transfer."""
 
-_TRANSFERS: Final = msgspec.json.Decoder(TransferRequest)
+_TRANSFERS: Final = msgspec.json.Decoder(FastTransfer)
 
-REQUIRED_MEMBERS: Final = len(TransferRequest.__struct_fields__) - 2
+REQUIRED_MEMBERS: Final = sum(field.required for field in msgspec.structs.fields(FastTransfer))
 """Number of fields in a transfer without a reference and metadata."""
 
 
@@ -189,7 +197,7 @@ def parse_transfer_fast(
 
 
 def may_have_duplicate_keys(
-    body: bytes, keys: int, requests: Iterable[TransferRequest], memos: Iterable[str]
+    body: bytes, keys: int, requests: Iterable[FastTransfer], memos: Iterable[str]
 ) -> bool:
     """Return whether the JSON of some transfers may have a duplicate key, which msgspec accepts.
 

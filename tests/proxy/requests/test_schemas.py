@@ -13,8 +13,16 @@ from contracts.coordination import Coordination
 from contracts.limits import BODY_BYTES_MAX
 from contracts.messages.commands import AccountStatus, Caller, ChangeAccount, OpenAccount, Transfer
 from contracts.messages.queries import AccountResponse
+from contracts.money import iso_currency
 from proxy.problems import Problem
-from proxy.requests.schemas import parse_account, parse_change, parse_transfer
+from proxy.requests.json_batch import parse_transfers
+from proxy.requests.schemas import (
+    FastTransfer,
+    parse_account,
+    parse_change,
+    parse_transfer,
+    parse_transfer_fast,
+)
 
 VALID = {
     "from_account_id": "ann",
@@ -134,6 +142,20 @@ def test_a_duplicate_key_is_rejected_even_with_the_same_value(field: str, value:
     again = VALID[field] if value == "same" else "9"
     data = body()[:-1] + f', "{field}": "{again}"}}'.encode()
     assert (field, "duplicate_field") in faults(rejected(data))
+
+
+@pytest.mark.parametrize("field", FastTransfer.__struct_fields__)
+def test_the_fast_paths_drop_no_field_that_they_accept(field: str) -> None:
+    other_values = {"amount": "7.00", "currency": "EUR", "metadata": {"order": "1"}}
+    changed = body(**{field: other_values.get(field, "other")})
+    protocol = Coordination.CHOREOGRAPHY
+
+    command = parse_transfer_fast(changed, protocol, None, iso_currency)
+    assert command not in (None, COMMAND)
+
+    batch = parse_transfers(changed, protocol, None, iso_currency, is_lines=True)
+    assert batch is not None
+    assert batch.command(0) == command
 
 
 def test_a_duplicate_key_spelt_with_an_escape_is_rejected() -> None:
