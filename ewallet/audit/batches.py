@@ -37,6 +37,7 @@ from contracts.postings import PostingColumn, batch_postings, net_changes
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from ewallet.audit.books import NO_NUMBER, Books
 from ewallet.audit.findings import ViolationError
+from ewallet.audit.statuses import WITHOUT_MONEY
 
 _SAFE_MINOR: Final = 2**60
 """While balances and the sum of a batch stay below this, no intermediate result overflows."""
@@ -239,7 +240,7 @@ def post(books: Books, batch: Batch, changes: Changes) -> None:
 def may_receive(books: Books, changes: Changes) -> bool:
     """Return whether none of the accounts is closed."""
     statuses = np.frombuffer(books.statuses, np.uint8)[changes.numbers]
-    return bool((statuses != AccountStatus.CLOSED).all())
+    return not any((statuses == status).any() for status in WITHOUT_MONEY)
 
 
 def may_pay(books: Books, batch: Batch, changes: Changes) -> bool:

@@ -8,6 +8,7 @@ from ewallet.audit.books import Books
 from ewallet.audit.findings import ViolationError
 from ewallet.audit.keys import ConsumedKeys
 from ewallet.audit.privileges import Privileges
+from ewallet.audit.statuses import may_pay
 
 
 class Context(Struct, gc=False):
@@ -57,9 +58,9 @@ class Context(Struct, gc=False):
         """Check that a caller may begin a debit of an account now."""
         self.check_owner(account_id, caller)
         status = self.books.statuses[self.books.number_of(account_id)]
-        if passes_freeze and status == AccountStatus.FROZEN:
-            return
-        if status != AccountStatus.OPEN:
+        if status == AccountStatus.OPEN:
+            return  # the common case needs no conversion
+        if not may_pay(AccountStatus(status), passes_freeze=passes_freeze):
             raise ViolationError("account", f"{account_id} pays although it is frozen or closed")
 
     def check_shortfall(self, account_id: str, amount_minor: int) -> None:

@@ -14,7 +14,7 @@ from contracts.assets import ASSET_PARTITION
 from contracts.coordination import Step
 from contracts.messages import events
 from contracts.messages.batches import Columns, ReceivedRange, SentRange, sent_ranges
-from contracts.messages.commands import NO_LIMITS, AccountStatus, Caller, Limits, is_forced
+from contracts.messages.commands import NO_LIMITS, Caller, Limits, is_forced
 from contracts.messages.frames import DecidedBatch
 from contracts.money import asset_currency, currency_code
 from contracts.partitions import COORDINATOR
@@ -33,6 +33,7 @@ from ewallet.audit.payments.outboxes import Debit, Debits, Outboxes
 from ewallet.audit.payments.refunds import Refunds
 from ewallet.audit.payments.transactions import Transactions
 from ewallet.audit.privileges import Grant, LiftedLimits
+from ewallet.audit.statuses import WITHOUT_MONEY
 
 COORDINATOR_EVENTS: Final = frozenset(
     {
@@ -226,7 +227,7 @@ class Rules:
         books = at.books
         number = books.number_of(event.account_id)
         has_balance = books.posted_minor[number] != 0 or books.held_minor[number] != 0
-        if event.status is AccountStatus.CLOSED and has_balance:
+        if event.status in WITHOUT_MONEY and has_balance:
             raise ViolationError("account", f"{event.account_id} is closed with a balance")
         if event.overdraft_limit_minor < books.limit_minor[number]:
             _check_overdraft(books, event.account_id, number, event.overdraft_limit_minor)
@@ -410,7 +411,7 @@ def _check_postings(books: Books, event: events.Event, postings: Postings) -> No
         if account_id is IN_TRANSIT:
             continue
         number = books.numbers[account_id]
-        if books.statuses[number] == AccountStatus.CLOSED:
+        if books.statuses[number] in WITHOUT_MONEY:
             raise ViolationError("account", f"{account_id} is used although it is closed")
         available_change_minor = posting.posted_minor - posting.held_minor
         if available_change_minor >= 0:

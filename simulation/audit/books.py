@@ -10,7 +10,7 @@ from typing import Final
 from contracts.assets import Asset
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.changes import Kind
-from contracts.messages.commands import AccountStatus, Caller, ChangeAccount, Command
+from contracts.messages.commands import Caller, ChangeAccount, Command
 from contracts.messages.events import Event
 from contracts.messages.queries import HoldStatus
 from contracts.rejections import Rejection
@@ -27,6 +27,8 @@ from simulation.audit.records import (
     Spending,
     Transaction,
     Transfer,
+    may_have_money,
+    may_pay,
     window_of,
 )
 from simulation.cases import (
@@ -236,7 +238,7 @@ class Books:
                 f"{account.account_id} is {-account.available_minor} beyond its limit",
             )
         check(account.headroom_minor >= 0, f"{account.account_id} exceeds the largest balance")
-        is_closed = account.settings.status is AccountStatus.CLOSED
+        is_closed = not may_have_money(account.settings.status)
         check(not is_closed or not account.posted_minor, f"{account.account_id} is closed")
 
     def check_unlocked(self, account_id: str, what: str) -> None:
@@ -303,7 +305,7 @@ class Books:
 
         def is_in_use(held_minor: int) -> bool:
             amounts = (account.posted_minor, held_minor, account.incoming_minor)
-            if status is AccountStatus.CLOSED and any(amounts):
+            if any(amounts) and not may_have_money(status):
                 return True
             return limit_minor < min(settings.limit_minor, held_minor - account.posted_minor)
 
@@ -327,7 +329,7 @@ class Books:
             Rejection.TO_ACCOUNT_NOT_FOUND: payee and to_id not in self.accounts,
         }
         if payer and (account := self.accounts.get(from_id)) is not None:
-            reasons[Rejection.FROM_ACCOUNT_NOT_OPEN] = account.settings.status != AccountStatus.OPEN
+            reasons[Rejection.FROM_ACCOUNT_NOT_OPEN] = not may_pay(account.settings.status)
             reasons[Rejection.CURRENCY_MISMATCH] = account.opened.currency != currency
             shortfalls = account.shortfalls(Need(amount, amount), at_ms)
             if given is None and account.locked_by and account.locked_by[0] == from_id:
@@ -337,7 +339,7 @@ class Books:
                 shortfalls = {given}
             reasons |= dict.fromkeys(shortfalls, True)
         if payee and (account := self.accounts.get(to_id)) is not None:
-            reasons[Rejection.TO_ACCOUNT_CLOSED] = account.settings.status == AccountStatus.CLOSED
+            reasons[Rejection.TO_ACCOUNT_CLOSED] = not may_have_money(account.settings.status)
             mismatch = reasons.get(Rejection.CURRENCY_MISMATCH, False)
             reasons[Rejection.CURRENCY_MISMATCH] = mismatch or account.opened.currency != currency
             reasons[Rejection.MAX_BALANCE_EXCEEDED] = account.exceeds_maximum(amount)

@@ -7,10 +7,10 @@ A partition may report any of them, and may accept its share only if there is no
 from collections.abc import Iterator
 
 from contracts.limits import AMOUNT_MINOR_MAX
-from contracts.messages.commands import AccountStatus, Caller, LinkedTransfer
+from contracts.messages.commands import Caller, LinkedTransfer
 from contracts.rejections import Rejection
 from simulation.audit.books import Books
-from simulation.audit.records import Account, Transaction
+from simulation.audit.records import Account, Transaction, may_have_money, may_pay
 from simulation.audit.refunds import refund_faults, restored_minor
 
 Fault = tuple[Rejection, int]
@@ -67,10 +67,7 @@ def _of_payer(
 def _of_account(
     account: Account, transaction: Transaction, transfer: LinkedTransfer, at_ms: int
 ) -> Iterator[Rejection]:
-    status = account.settings.status
-    if status == AccountStatus.CLOSED or (
-        status == AccountStatus.FROZEN and not transaction.is_forced
-    ):
+    if not may_pay(account.settings.status, passes_freeze=transaction.is_forced):
         yield Rejection.FROM_ACCOUNT_NOT_OPEN
     if account.opened.currency != transfer.currency:
         yield Rejection.CURRENCY_MISMATCH
@@ -103,7 +100,7 @@ def _of_payee(
     if account is None:
         yield Rejection.TO_ACCOUNT_NOT_FOUND
         return
-    if account.settings.status == AccountStatus.CLOSED:
+    if not may_have_money(account.settings.status):
         yield Rejection.TO_ACCOUNT_CLOSED
     if account.opened.currency != transfer.currency:
         yield Rejection.CURRENCY_MISMATCH

@@ -23,7 +23,7 @@ from contracts.rejections import Rejection
 from simulation.audit.books import Books, InvariantError, check, compare
 from simulation.audit.journals import Position
 from simulation.audit.phantoms import Phantoms
-from simulation.audit.records import SHORTFALLS, Hold, Need, Spending, hold_name
+from simulation.audit.records import SHORTFALLS, Hold, Need, Spending, hold_name, may_pay
 from simulation.cases import (
     HOLD_CLOSED,
     HOLD_LOWERED_WHILE_FROZEN,
@@ -207,13 +207,13 @@ class Holds:
 
 def _status_allows(status: AccountStatus, command: PlaceHold, old: Hold | None) -> bool:
     """Return whether an account may get a hold. A frozen one may only lower an open hold."""
-    if status != AccountStatus.FROZEN:
-        return status == AccountStatus.OPEN
+    if may_pay(status):
+        return True
     if old is None or not isinstance(command, ReplaceHold):
         return False
     is_smaller = command.amount_minor < old.command.amount_minor
     outlasts = (command.expires_at_ms or inf) > (old.command.expires_at_ms or inf)
-    return is_smaller and not outlasts
+    return may_pay(status, passes_freeze=is_smaller and not outlasts)
 
 
 def _content(command: PlaceHold) -> tuple[int, int, str, str]:

@@ -50,6 +50,26 @@ class Line:
     terms: EntryTerms | None = None
 
 
+def may_pay(status: AccountStatus, *, passes_freeze: bool = False) -> bool:
+    """Return whether a status allows a debit. A forced debit and a lowered hold pass a freeze."""
+    match status:
+        case AccountStatus.OPEN:
+            return True
+        case AccountStatus.FROZEN:
+            return passes_freeze
+        case AccountStatus.CLOSED:
+            return False
+
+
+def may_have_money(status: AccountStatus) -> bool:
+    """Return whether a status allows an account to receive money, and to keep any."""
+    match status:
+        case AccountStatus.OPEN | AccountStatus.FROZEN:
+            return True
+        case AccountStatus.CLOSED:
+            return False
+
+
 @dataclass(frozen=True)
 class AccountSettings:
     """An account's settings, effective from `sequence`."""

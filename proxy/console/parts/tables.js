@@ -60,7 +60,7 @@ function transferRow(record) {
 
 export function accountStatus({ status }) {
   if (status === "open") return html`<span class="note">Open</span>`;
-  return html`<span class="tag warn">${status === "frozen" ? "Frozen" : "Closed"}</span>`;
+  return html`<span class="tag warn">${status[0].toUpperCase()}${status.slice(1)}</span>`;
 }
 
 export function accountTable(accounts) {

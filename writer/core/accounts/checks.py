@@ -10,7 +10,7 @@ because a hold may stay open for months.
 """
 
 from collections.abc import Collection
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
@@ -29,12 +29,36 @@ Verdict = Rejection | Blocked | Awaits | None
 """A rejection, what to wait for before checking again, or None for a pass."""
 
 _OPEN: Final = AccountStatus.OPEN  # an enum's members cost more to look up
-_CLOSED: Final = AccountStatus.CLOSED
 _INSUFFICIENT_FUNDS: Final = Rejection.INSUFFICIENT_FUNDS
 _SHORTFALLS: Final = frozenset({_INSUFFICIENT_FUNDS, Rejection.SPENDING_LIMIT_EXCEEDED})
 """The rejections that money which comes back may avert."""
 _DEPEND_ON_HOLDS: Final = _SHORTFALLS | {Rejection.BALANCE_LIMIT_EXCEEDED}
 """The rejections that closing one of the payer's holds may avert."""
+
+
+class _Permissions(NamedTuple):
+    """What an account of some status may do."""
+
+    may_pay: bool
+    may_pay_past_freeze: bool
+    """Whether a forced debit may take its money, and a hold of it may be lowered."""
+    may_have_money: bool
+    """Whether it may receive money, and keep any."""
+
+
+def _permissions_of(status: AccountStatus) -> _Permissions:
+    match status:
+        case AccountStatus.OPEN:
+            return _Permissions(may_pay=True, may_pay_past_freeze=True, may_have_money=True)
+        case AccountStatus.FROZEN:
+            return _Permissions(may_pay=False, may_pay_past_freeze=True, may_have_money=True)
+        case AccountStatus.CLOSED:
+            return _Permissions(may_pay=False, may_pay_past_freeze=False, may_have_money=False)
+
+
+_PERMISSIONS: Final[dict[int, _Permissions]] = {
+    status: _permissions_of(status) for status in AccountStatus
+}
 
 
 # These two rules take minor units, as integers or as arrays with one row per account. An array's
@@ -257,8 +281,9 @@ class Checks:
             return Rejection.FROM_ACCOUNT_NOT_FOUND
         status = accounts.statuses[number]
         if status != _OPEN:
-            is_frozen = status != _CLOSED
-            if not (is_frozen and passes_freeze):
+            permissions = _PERMISSIONS[status]
+            may_pay = permissions.may_pay_past_freeze if passes_freeze else permissions.may_pay
+            if not may_pay:
                 return Rejection.FROM_ACCOUNT_NOT_OPEN
         return None if accounts.currency(number) == currency else Rejection.CURRENCY_MISMATCH
 
@@ -268,7 +293,8 @@ class Checks:
         number = accounts.numbers.get(account_id)
         if number is None:
             return Rejection.TO_ACCOUNT_NOT_FOUND
-        if accounts.statuses[number] == _CLOSED:
+        status = accounts.statuses[number]
+        if status != _OPEN and not _PERMISSIONS[status].may_have_money:
             return Rejection.TO_ACCOUNT_CLOSED
         return None if accounts.currency(number) == currency else Rejection.CURRENCY_MISMATCH
 
@@ -280,7 +306,7 @@ class Checks:
         posted = accounts.posted_minor[number]
         held = accounts.held_minor[number]
         is_empty = not (posted or held or accounts.incoming_minor[number])
-        closes_with_money = status is _CLOSED and not is_empty
+        closes_with_money = not is_empty and not _PERMISSIONS[status].may_have_money
         is_lowered = overdraft_limit_minor < accounts.current_overdraft_minor[number]
         exceeds_new_limit = is_lowered and not _has_funds(posted, held, overdraft_limit_minor, 0)
         if not closes_with_money and not exceeds_new_limit:
