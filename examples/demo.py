@@ -53,7 +53,9 @@ PAUSE_S: Final = 0.4
 """Mean time between a customer's purchases."""
 STAFF: Final = tuple(f"staff-{number:03}" for number in range(1_000))
 PAYROLL_S: Final = 3.0
-"""The payroll is sized by time, so that it and its audit take seconds on any machine."""
+"""A payroll is sized by time, so that it and its audit take seconds on any machine."""
+WAGES_MAX: Final = 5_000_000
+"""Transfers after which no payroll begins, so that a forgotten demo doesn't fill the disk."""
 COORDINATOR: Final = "c0"
 POLL_S: Final = 0.2
 ATTEMPTS: Final = 3
@@ -142,7 +144,7 @@ def _leg(payer: str, payee: str, amount: Decimal, reference: str) -> LegRequest:
     }
 
 
-def _wages(until_s: float) -> Iterator[dict[str, str]]:
+def _wages(employer: str, until_s: float) -> Iterator[dict[str, str]]:
     """Yield a payment for one shift after the other, until a monotonic time."""
     for shift in count():
         if monotonic() > until_s:
@@ -150,26 +152,26 @@ def _wages(until_s: float) -> Iterator[dict[str, str]]:
         for employee in STAFF:
             yield {
                 "transaction_id": f"shift-{shift}-{employee}",
-                "from_account_id": "employer",
+                "from_account_id": employer,
                 "to_account_id": employee,
                 "amount": "96.00",
                 "currency": "USD",
             }
 
 
-async def run_payroll(client: AsyncWalletClient) -> None:
-    """Pay wages as a batch, and print the rate."""
-    await client.open_account("employer", "USD", overdraft_limit="1000000000000")
-    await client.open_accounts([{"account_id": each, "currency": "USD"} for each in STAFF])
-    print(f"{_clock()} An employer pays the shifts of {len(STAFF):,} staff as a batch.")
+async def run_payroll(client: AsyncWalletClient, employer: str) -> int:
+    """Pay wages as a batch, print the rate, and return the number of transfers."""
+    await client.open_account(employer, "USD", overdraft_limit="1000000000000")
+    print(f"{_clock()} {employer} pays the shifts of {len(STAFF):,} staff as a batch.")
     completed = 0
     began_s = monotonic()
-    async for outcome in client.transfer_batch(_wages(began_s + PAYROLL_S)):
+    async for outcome in client.transfer_batch(_wages(employer, began_s + PAYROLL_S)):
         if outcome["status"] == "completed":
             completed += 1
     elapsed_s = monotonic() - began_s
     rate = f"{completed / elapsed_s:,.0f} per second"
     print(f"{'':8} {completed:,} transfers in {elapsed_s:.1f} s: {rate}, all of them on disk.")
+    return completed
 
 
 def _clock() -> str:
@@ -189,32 +191,37 @@ async def introduce(market: Marketplace, url: str) -> None:
 
 
 async def disturb(market: Marketplace, folder: Path, interval_s: float) -> None:
-    """Run the payroll, and then kill writers until cancelled."""
+    """Run a payroll and kill a writer in turn, until cancelled."""
     print(f"\n{len(CUSTOMERS)} customers keep paying. That load is small on purpose, so that you")
-    print(f"can follow it. A large payroll comes next, then a kill -9 every {interval_s:g} s.")
+    print(f"can follow it. Every {interval_s:g} s or so come a large payroll, and then a kill -9.")
     print("The charts mark each new leader, also when the writers rebalance their partitions.")
     print("Ctrl-C stops, and audits the books.\n")
-    await asyncio.sleep(interval_s / 2)  # time to open the console
-    await run_payroll(market.client)
-    await keep_killing(market, folder, interval_s)
-
-
-async def keep_killing(market: Marketplace, folder: Path, interval_s: float) -> None:
-    """Kill the leader of each journal in turn. `ewallet up` restarts it as a standby."""
+    await market.client.open_accounts([{"account_id": each, "currency": "USD"} for each in STAFF])
     kills: Counter[str] = Counter()
-    while True:
-        await asyncio.sleep(interval_s)
-        leaders = await settled_leaders(market.client)
-        victim = next_victim(leaders, kills)
-        led = [journal for journal, leader in leaders.items() if leader == victim]
-        kills.update(led)
-        market.slowest_s = 0.0
-        with suppress(ProcessLookupError):  # the user was faster
-            os.kill(process_of(victim, folder), signal.SIGKILL)
-        print(f"{_clock()} kill -9 {victim}, the leader of {_in_words(led)}")
-        await settled_leaders(market.client, without=victim)
-        await market.await_payments_in_flight()
-        print(f"{'':8} Recovered. The slowest payment waited {market.slowest_s:.1f} s.")
+    wages = 0
+    for number in count(1):
+        await asyncio.sleep(interval_s / 2)
+        if wages < WAGES_MAX:
+            wages += await run_payroll(market.client, f"employer-{number}")
+            if wages >= WAGES_MAX:
+                print(f"{'':8} That was the last payroll, to spare your disk.")
+        await asyncio.sleep(interval_s / 2)
+        await kill_a_leader(market, folder, kills)
+
+
+async def kill_a_leader(market: Marketplace, folder: Path, kills: Counter[str]) -> None:
+    """Kill the next journal's leader, and count that. `ewallet up` restarts it as a standby."""
+    leaders = await settled_leaders(market.client)
+    victim = next_victim(leaders, kills)
+    led = [journal for journal, leader in leaders.items() if leader == victim]
+    kills.update(led)
+    market.slowest_s = 0.0
+    with suppress(ProcessLookupError):  # the user was faster
+        os.kill(process_of(victim, folder), signal.SIGKILL)
+    print(f"{_clock()} kill -9 {victim}, the leader of {_in_words(led)}")
+    await settled_leaders(market.client, without=victim)
+    await market.await_payments_in_flight()
+    print(f"{'':8} Recovered. The slowest payment waited {market.slowest_s:.1f} s.")
 
 
 def next_victim(leaders: dict[str, str], kills: Counter[str]) -> str:
@@ -269,24 +276,30 @@ async def recall(client: AsyncWalletClient, past: datetime) -> str:
 
 async def audit(folder: Path, moment: str) -> None:
     """Replay a stopped wallet up to a timestamp, take a checkpoint, and verify against it."""
-    print("The wallet has stopped. Its journals alone give the same answer (staff left out):")
+    print("The wallet has stopped. Its journals alone give the same answer:")
     balances = await output_of(folder, "replay", "--until", moment, timeout_status=1)
-    print(re.sub(r"(?m)^staff-.*\n", "", balances), end="")
+    print_lines(balances, "^(account id|alice) ")
 
-    print("\nA checkpoint commits to the whole history (c0 is the coordinator's journal).")
-    print("An auditor who keeps it will detect any later change to that history:")
+    print("\nAn auditor who keeps a checkpoint detects any later change to the history:")
     checkpoint = await output_of(folder, "checkpoint", timeout_status=1)
-    print(checkpoint, end="")
     (folder / CHECKPOINT).write_text(checkpoint)
-
     verify = ("verify", "--checkpoint", CHECKPOINT)
-    print(await output_of(folder, *verify, timeout_status=os.EX_UNAVAILABLE), end="")
+    report = await output_of(folder, *verify, timeout_status=os.EX_UNAVAILABLE)
+    print_lines(report, "^(VERIFIED|The history extends)")
+
+
+def print_lines(output: str, pattern: str) -> None:
+    """Print the lines of a command's output that match a pattern, and mark the others' absence."""
+    print("…")
+    for line in output.splitlines():
+        if re.search(pattern, line):
+            print(line)
 
 
 async def output_of(folder: Path, *arguments: str, timeout_status: int) -> str:
     """Print an `ewallet` command, and return its output. Retry it if it may only have timed out."""
     for _ in range(ATTEMPTS):
-        print("\n$ ewallet", *arguments)
+        print("$ ewallet", *arguments)
         async with ewallet(folder, *arguments, stdout=asyncio.subprocess.PIPE) as process:
             output, _ = await process.communicate()
         if process.returncode != timeout_status:

@@ -14,8 +14,8 @@ from tests.system.demo import Demo, running_demo
 FOLDER: Final = Path(__file__).parents[2] / "docs" / "images"
 BYTES_MAX: Final = 200_000
 KILL_EVERY_S: Final = 30
-RECOVERED_MS: Final = 15_000
-"""Time from the first failover to the pictures, so that their charts show it."""
+RECOVERED_MS: Final = 23_000
+"""Time from the first failover to the pictures, whose charts then show the next payroll too."""
 
 
 def take(page: Page, name: str) -> None:

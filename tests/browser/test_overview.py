@@ -89,6 +89,7 @@ def test_metrics_are_shown_and_survive_a_reload(visit: Visit, wallet: BrowsedWal
         expect(figure(page, "Transfers per second")).to_have_text(re.compile("^[1-9]"))
         expect(figure(page, "99 % within")).to_have_text(re.compile("[1-9].* ms"))
     expect(figure(page, "Transfers per second")).to_have_text("0")
+    expect(figure(page, "Peak")).to_have_text(re.compile("^[1-9]"))
     page.reload()
     slider = page.get_by_role("slider", name="Transfers per second")
     slider.focus()

@@ -15,7 +15,14 @@ import pytest
 from ewallet_client import WalletClient
 from examples.demo import next_victim
 from tests.platforms import is_alive
-from tests.system.demo import running_demo
+from tests.system.demo import Demo, running_demo
+
+
+def check_payroll(demo: Demo, url: str, employer: str) -> None:
+    wages = demo.read_until(r"([\d,]+) transfers in \S+ s: [\d,]+ per second")[1]
+    with WalletClient(url) as client:
+        paid = -Decimal(client.account(employer)["balance"])
+    assert paid == 96 * int(wages.replace(",", "")) > 0
 
 
 def test_the_leaders_are_killed_in_turn() -> None:
@@ -56,17 +63,15 @@ def test_the_demo_pays_through_a_failover_audits_its_books_and_leaves_nothing(
             protocols.append(receipt["coordination"])
         assert protocols == ["choreography", "orchestration", "tcc", "2pc"]
 
-        wages = demo.read_until(r"([\d,]+) transfers in \S+ s: [\d,]+ per second")[1]
-        with WalletClient(url) as client:
-            paid = -Decimal(client.account("employer")["balance"])
-        assert paid == 96 * int(wages.replace(",", "")) > 0
-
+        check_payroll(demo, url, "employer-1")
         killed, partition = demo.read_until(r"kill -9 (\S+), the leader of \w+ (\d)").groups()
         demo.read_until("The slowest payment waited")
         with WalletClient(url) as client:
             leader = client.status()["partitions"][int(partition)]["writer"]
             assert leader is None or leader["id"] != killed  # None during the next failover
             assert client.account("fees")["balance"] != "0.00"
+
+        check_payroll(demo, url, "employer-2")  # for a visitor who comes late
 
         processes = psutil.Process(demo.process.pid).children(recursive=True)
         os.killpg(demo.process.pid, signal.SIGINT)

@@ -4,7 +4,7 @@ import { clock, count, duration, rate } from "../parts/format.js";
 import { healthLine } from "../parts/health.js";
 import { PagedList } from "../parts/paged_list.js";
 import { listEnd, totalsTable, transferTable } from "../parts/tables.js";
-import { scaleTop } from "../parts/time_chart.js";
+import { scaleTop, wholeScale } from "../parts/time_chart.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 import { FirstSteps, hasMovedNothing, isCompleted } from "./first_steps.js";
 
@@ -73,9 +73,11 @@ export class OverviewView {
     const now = this.#status.report?.metrics;
     const share = now && now.rejected_per_s > 0
       ? `${(100 * now.rejected_per_s / (now.completed_per_s + now.rejected_per_s)).toFixed(1)} %` : "";
+    const peak = Math.max(0, ...this.#status.samples[1]);
     return html`<div class="card">
       <div class="figures">
         ${figure("accent", "Transfers per second", now && rate(now.completed_per_s))}
+        ${figure("plain", "Peak", now && rate(peak))}
         ${figure("red", "Rejected per second", now && rate(now.rejected_per_s), share)}
       </div>
       <time-chart .content=${this.#charts[0]}></time-chart></div>`;
@@ -98,9 +100,11 @@ export class OverviewView {
 const hasNoAccounts = (report) => report !== null
   && report.partitions.every((each) => each.writer?.accounts === 0);
 
+/** A burst of payments is what this chart is for, so unlike a spike of latency it is never clipped. */
 function throughputChart([times, completed, rejected]) {
   return {
-    name: "Transfers per second", ...scaled(times, [completed, rejected], rate),
+    name: "Transfers per second", data: [times, completed, rejected], note: seen(times),
+    range: wholeScale([...completed, ...rejected]),
     series: [{ color: "--accent", isFilled: true }, { color: "--bad" }],
     describe: (index) => readout(times[index], completed[index] === null ? "not seen"
       : `${rate(completed[index])} done, ${rate(rejected[index])} rejected`),
