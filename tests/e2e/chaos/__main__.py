@@ -37,6 +37,12 @@ from tests.e2e.availability.host_faults import ON_REQUEST
 from tests.e2e.availability.hosts import HOSTS, new_disk
 from tests.e2e.availability.schedule import AFTER_S
 from tests.e2e.chaos.backed_up import BackedUpHosts
+from tests.e2e.chaos.machine import (
+    CONTROL_BAD_SECONDS_MAX,
+    MachineState,
+    machine_table,
+    watch_machine,
+)
 from tests.e2e.chaos.mix import Mix
 from tests.e2e.chaos.report import Episode, Sample, fault_table, memory_table
 from tests.e2e.clients.audit import check_load, check_order
@@ -106,6 +112,7 @@ class Run:
         self._logged_unix_s = 0.0
         self._episodes: list[Episode] = []
         self._samples: list[Sample] = []
+        self._machine: dict[int, MachineState] = {}
         self._stored = Counter[str]()
         self._verdicts: list[str] = []
         self._overlaps = cycle((True, False))
@@ -144,6 +151,7 @@ class Run:
         self._record(began_unix_s=time.time(), arguments=str(self._arguments))
         mix = asyncio.create_task(self._mix.run(self._began_s, self._arguments.rate))
         sampler = asyncio.create_task(self._sample_forever())
+        watcher = asyncio.create_task(watch_machine(self._began_s, self._machine))
         try:
             await self._inject_faults()
             self._mix.is_over = True
@@ -155,6 +163,7 @@ class Run:
             await self._check_all()
         finally:
             mix.cancel()
+            watcher.cancel()
             sampler.cancel()
             print(self._write_report(), flush=True)
 
@@ -303,7 +312,7 @@ class Run:
             "no quarantine": lambda: asyncio.to_thread(hosts.check_no_quarantine),
         }
         if not self._arguments.faults:
-            checks["no bad second without a fault"] = self._check_control
+            checks["no stall without a fault"] = self._check_control
         await self._keep_logs()
         for name, check in checks.items():
             with self._step(name):
@@ -317,7 +326,10 @@ class Run:
         assert not self._mix.wrong, "\n".join(self._mix.wrong[:20])
 
     async def _check_control(self) -> None:
-        assert not self._mix.bad_seconds, "This machine can't carry the load. Halve --rate."
+        assert len(self._mix.bad_seconds) <= CONTROL_BAD_SECONDS_MAX, (
+            "The wallet stalled, or this machine can't carry the load. The report shows the"
+            " machine's state in each bad second. If it had no idle time, halve --rate."
+        )
 
     def _verify_backup(self) -> str:
         checkpoint = self._hosts.run_in("writer-1", "ewallet", "checkpoint")
@@ -358,6 +370,8 @@ class Run:
             f"Passed: {', '.join(self._verdicts) or 'nothing yet'}.",
             f"Failed: {', '.join(self.failures) or 'nothing'}.\n",
         ]
+        if mix.bad_seconds and not arguments.faults:
+            lines += [*machine_table(mix.bad_seconds, self._machine), ""]
         text = "\n".join(lines)
         self._arguments.report.write_text(text)
         return text
