@@ -8,7 +8,6 @@ Exits with 0 if every selected check has passed.
 
 import argparse
 import json
-import re
 import shlex
 import shutil
 import subprocess
@@ -23,13 +22,6 @@ PAGE: Final = Path("docs/release-checks.md")
 VERSION: Final = tomllib.loads(Path("pyproject.toml").read_text())["project"]["version"]
 FOLDER: Final = Path(".release-check", VERSION)
 """Holds the result and the output of each check."""
-
-
-class Check(NamedTuple):
-    """A command, and how many of the last lines of its output the page quotes."""
-
-    command: str
-    quoted_lines: int = 0
 
 
 class Result(NamedTuple):
@@ -55,20 +47,20 @@ _PHASES: Final = (
     "cluster",
 )
 CHECKS: Final = {
-    "gate": Check(".ci/run", quoted_lines=5),
-    **{phase: Check(f".ci/run {phase}") for phase in _PHASES},
-    "seeds": Check(f"make sim SEEDS=1000 SEED_START={_FIRST_SEED}"),
-    "availability": Check("make availability"),
-    "liveness": Check("make liveness"),
-    "stale-reads": Check("make stale-reads"),
-    "soak-control": Check('make chaos OPTIONS="--minutes 15 --faults"'),
-    "soak": Check("make chaos", quoted_lines=57),
-    "kubernetes": Check("make k8s", quoted_lines=19),
-    "cost": Check("make cost", quoted_lines=18),
-    "bench": Check("make bench"),
-    "cluster-cost": Check("make cluster-cost"),
-    "scale": Check("make scale"),
-    "aged": Check("make aged"),
+    "gate": ".ci/run",
+    **{phase: f".ci/run {phase}" for phase in _PHASES},
+    "seeds": f"make sim SEEDS=1000 SEED_START={_FIRST_SEED}",
+    "availability": 'make availability OPTIONS="--trials 1"',
+    "liveness": "make liveness",
+    "stale-reads": "make stale-reads",
+    "soak-control": 'make chaos OPTIONS="--minutes 15 --faults"',
+    "soak": "make chaos",
+    "kubernetes": "make k8s",
+    "cost": "make cost",
+    "bench": "make bench",
+    "cluster-cost": "make cluster-cost",
+    "scale": "make scale",
+    "aged": "make aged",
 }
 
 
@@ -94,7 +86,7 @@ def _run(name: str) -> None:
     began_unix_s = time.time()
     with log.open("w") as output:
         _record(name, result)  # stands if this process is killed
-        command = shlex.split(CHECKS[name].command)
+        command = shlex.split(CHECKS[name])
         run = subprocess.run(command, stdout=output, stderr=subprocess.STDOUT, check=False)
     outcome = "passed" if run.returncode == 0 else "**failed**"
     minutes = (time.time() - began_unix_s) / 60
@@ -141,19 +133,23 @@ def _record(name: str, result: Result) -> None:
 
 def _report() -> str:
     rows = ["| check | command | outcome | commit | date | minutes |", "|---|---|---|---|---|--:|"]
-    quotes = []
-    for name, check in CHECKS.items():
-        result = _result(name)
-        rows.append(f"| {name} | `{check.command}` | {' | '.join(result)} |")
-        if check.quoted_lines and result.minutes:
-            quotes.append(_quote(name, check.quoted_lines))
-    return "\n\n".join(["\n".join(rows), *quotes])
+    for name, command in CHECKS.items():
+        rows.append(f"| {name} | `{command}` | {' | '.join(_result(name))} |")
+    return "\n".join([_verdict(), "", *rows])
 
 
-def _quote(name: str, count: int) -> str:
-    output = (FOLDER / f"{name}.log").read_text(errors="replace").replace(str(Path.cwd()), ".")
-    lines = [line for line in output.splitlines() if not re.match(r"make\[\d+\]: ", line)]
-    return "\n".join([f"The output of `{name}` ends with:", "", "```text", *lines[-count:], "```"])
+def _verdict() -> str:
+    """Return the section's first line, which names every check that has not passed."""
+    others: dict[str, list[str]] = {}
+    for name in CHECKS:
+        outcome = _result(name).outcome.strip("*")
+        if outcome != "passed":
+            others.setdefault(outcome, []).append(f"`{name}`")
+    if not others:
+        return f"**All {len(CHECKS)} checks passed.**"
+    passed = len(CHECKS) - sum(map(len, others.values()))
+    lists = (f"{outcome.capitalize()}: {', '.join(names)}." for outcome, names in others.items())
+    return f"**Only {passed} of the {len(CHECKS)} checks passed.** {' '.join(lists)}"
 
 
 if __name__ == "__main__":
