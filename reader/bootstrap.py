@@ -100,6 +100,7 @@ async def serve_on(
         due_events=min(settings.snapshot_events, memtable_events_max),
         journal=JournalCache(broker, settings.archive, secret=settings.backup_secret),
         partition_count=settings.partition_count,
+        backup=settings.backup,
     )
     with ExitStack() as files:
         factories: dict[int, Factory] = {}
@@ -117,9 +118,18 @@ async def serve_on(
 
 
 async def _open_partition(
-    settings: JournalSettings, number: int, shared: Shared, high_water_mark: HighWaterMarkFile
+    settings: JournalSettings,
+    number: int,
+    shared: Shared,
+    high_water_mark: HighWaterMarkFile,
+    *,
+    is_successor: bool,
 ) -> Partition:
-    """Open a partition's files. If it has no usable ones, try those of the backup."""
+    """Open a partition's files. If it has no usable ones, try those of the backup.
+
+    The first partition fetches only the state, so that it serves soon. A successor fetches all
+    files, and so falls back on an older snapshot if one of them is lost.
+    """
     folder = history_folder(settings.data_dir, number, ROLE)
     open_files = partial(Partition, number, folder, shared, high_water_mark)
     what = f"the journal {journal_stream(number)}"
@@ -143,6 +153,7 @@ async def _open_partition(
         return partition
     stored_until = partition.flusher.stream_sequence
     fetch = partial(fetch_snapshot, shared.broker, settings, number, "reader", folder, stored_until)
+    fetch = partial(fetch, only_state=not is_successor)
     was_fetched = await retry_until_success(shared.broker, fetch, what)
     if was_fetched:
         return await asyncio.to_thread(open_files)

@@ -262,6 +262,10 @@ class ResponseFrame(Struct, frozen=True, array_like=True):
 
     responses: list[tuple[int, Raw]]
     """For each response: its query's number, and the encoded response."""
+    declined: tuple[int, ...] = ()
+    """The numbers of queries that need history which this reader has yet to download. That is not a
+    response, because another reader may have one.
+    """
 
 
 _T = TypeVar("_T")

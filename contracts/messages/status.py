@@ -150,6 +150,13 @@ class WriterStatus(Struct, frozen=True, tag="writer"):
     """A writer reports these even while they keep it from starting."""
 
 
+class DownloadProgress(Struct, frozen=True):
+    """How much of a partition's history a reader has fetched from the backup."""
+
+    fetched_bytes: Count
+    total_bytes: Count
+
+
 class ReaderPartition(Struct, frozen=True):
     """A partition whose journal a reader consumes."""
 
@@ -169,6 +176,8 @@ class ReaderPartition(Struct, frozen=True):
     """For a scrape: currency → what the partition has sent to others less what it has received."""
     active_sequence: Count = 0
     """See `Projection.active_sequence`."""
+    download: DownloadProgress | None = None
+    """Set while the reader lacks old history. It then gets only the queries for all readers."""
 
 
 class ReaderStatus(Struct, frozen=True, tag="reader"):

@@ -162,11 +162,16 @@ async def hand_over_snapshots(
     source: SnapshotStore,
     target: SnapshotStore | Path,
     base: Base | None = None,
+    *,
+    keeps_location: bool = False,
 ) -> list[int]:
     """Put the newest usable snapshots into the new wallet's backup, or into its data folder.
 
     Call it within `continuing`. Return the partitions that lack one, even in the `base`. Raise
     OSError or BrokerError.
+
+    If the new wallet `keeps_location` of the old one, a reader's data folder gets only the state.
+    The reader downloads its history from there while it serves.
     """
     lacking = set()
     for partition in origin.partitions:
@@ -179,7 +184,10 @@ async def hand_over_snapshots(
                     continue
                 if not await _is_in_journal(broker, partition, manifest):
                     continue
-                if await in_snapshot_thread(_hand_over, manifest, partition, source, target):
+                only_state = keeps_location and role == "reader"
+                if await in_snapshot_thread(
+                    _hand_over, manifest, partition, source, target, only_state=only_state
+                ):
                     break
             else:
                 if not base_sequence:
@@ -193,10 +201,16 @@ async def _is_in_journal(broker: Broker, partition: int, manifest: Manifest) -> 
 
 
 def _hand_over(
-    manifest: Manifest, partition: int, source: SnapshotStore, target: SnapshotStore | Path
+    manifest: Manifest,
+    partition: int,
+    source: SnapshotStore,
+    target: SnapshotStore | Path,
+    *,
+    only_state: bool,
 ) -> bool:
     if isinstance(target, Path):
-        return source.download(manifest, history_folder(target, partition, manifest.role))
+        download = source.download_state if only_state else source.download
+        return download(manifest, history_folder(target, partition, manifest.role))
     if target.location != source.location:
         source.copy(manifest, target)
     return True

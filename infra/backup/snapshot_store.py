@@ -43,7 +43,7 @@ from infra.storage.checked_file import (
 )
 from infra.storage.daemon_threads import DaemonThreads
 from infra.storage.integrity import Fault, count_fault
-from infra.storage.partition_store import SNAPSHOT, snapshot_files
+from infra.storage.partition_store import DOWNLOAD, SNAPSHOT, snapshot_files
 
 _log = logging.getLogger(__name__)
 
@@ -112,6 +112,14 @@ class Manifest(Struct, frozen=True, omit_defaults=True):
     def name_of(self, file: StoredFile) -> str:
         """Return the name of a file's object."""
         return f"{self.prefix}/files/{file.sha256}"
+
+
+def unfinished_download(folder: Path) -> Manifest | None:
+    """Return the manifest of `SnapshotStore.download_state`, while a folder awaits its files."""
+    try:
+        return msgspec.json.decode((folder / DOWNLOAD).read_bytes(), type=Manifest)
+    except (OSError, msgspec.DecodeError):  # without it, a missing file counts as damaged
+        return None
 
 
 def log_rejection(problem: str) -> None:
@@ -196,20 +204,62 @@ class SnapshotStore:
             if not self._provide(manifest.name_of(file), file, verified[file]):
                 return False
         (folder / SNAPSHOT).unlink(missing_ok=True)
+        (folder / DOWNLOAD).unlink(missing_ok=True)
         for file, path in verified.items():
             path.replace(folder / file.name)
         sync_folder(folder)
+        self._log_fetched(manifest, manifest.files, folder, began_s)
+        return True
+
+    def download_state(self, manifest: Manifest, folder: Path) -> bool:
+        """Like `download`, but leave the files that the snapshot references to `download_file`.
+
+        This deletes the folder's files, so it must have no snapshot worth keeping.
+        """
+        began_s = perf_counter()
+        folder.mkdir(parents=True, exist_ok=True)
+        state = manifest.files[-1]
+        verified = folder / f"{state.sha256}.verified"
+        if not self._provide(manifest.name_of(state), state, verified):
+            return False
+        (folder / SNAPSHOT).unlink(missing_ok=True)
+        for file in manifest.files:  # `download_file` trusts a file that has its name
+            (folder / file.name).unlink(missing_ok=True)
+        with new_file(folder / DOWNLOAD) as target:
+            target.write(msgspec.json.encode(manifest))
+        verified.replace(folder / SNAPSHOT)
+        sync_folder(folder)
+        self._log_fetched(manifest, [state], folder, began_s)
+        return True
+
+    def download_file(
+        self, manifest: Manifest, file: StoredFile, folder: Path, on_bytes: Callable[[int], None]
+    ) -> bool:
+        """Fetch a file that a folder awaits, unless it is there. Return False like `download`.
+
+        `on_bytes` is called with the number of the file's bytes that have arrived.
+        """
+        return self._provide(manifest.name_of(file), file, folder / file.name, on_bytes)
+
+    def _log_fetched(
+        self, manifest: Manifest, files: Sequence[StoredFile], folder: Path, began_s: float
+    ) -> None:
         _log.info(
             "%s: fetched %s bytes in %.2f s from %s, a snapshot at sequence %s",
             folder.name,
-            sum(each.size_bytes for each in manifest.files),
+            sum(each.size_bytes for each in files),
             perf_counter() - began_s,
             self.location,
             manifest.tip.sequence,
         )
-        return True
 
-    def _provide(self, name: str, file: StoredFile, path: Path) -> bool:
+    def _provide(
+        self,
+        name: str,
+        file: StoredFile,
+        path: Path,
+        on_bytes: Callable[[int], None] = lambda _: None,
+    ) -> bool:
         """Download a file, unless another history folder has it: forks share their parent's."""
         history = path.parent.parent
         with _DOWNLOADS.setdefault(file.sha256, Lock()):
@@ -218,9 +268,11 @@ class SnapshotStore:
             twins = [*history.glob(f"*/{path.name}"), *history.glob(f"*/{file.name}")]
             if any(_link_if_equal(twin, file, path) for twin in twins):
                 return True
-            return self._download(name, file, path)
+            return self._download(name, file, path, on_bytes)
 
-    def _download(self, name: str, file: StoredFile, path: Path) -> bool:
+    def _download(
+        self, name: str, file: StoredFile, path: Path, on_bytes: Callable[[int], None]
+    ) -> bool:
         if name in self._rejected:
             return False
         try:
@@ -229,6 +281,7 @@ class SnapshotStore:
                     target.write(chunk)
                     target.flush()
                     sync_file(target.fileno())  # per chunk: NATS may be waiting for the same disk
+                    on_bytes(target.tell())
         except FileNotFoundError:
             return False
         except BrokenSealError as error:

@@ -2,8 +2,9 @@
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -46,12 +47,17 @@ async def fetch_snapshot(  # noqa: PLR0917
     role: Role,
     folder: Path,
     present: int,
+    *,
+    only_state: bool = False,
 ) -> bool:
     """Replace a history folder's snapshot from EWALLET_BACKUP, if the folder needs another.
 
     `present` is the stream sequence of the folder's snapshot, or 0 if it has no usable one. The
     folder needs another if it has none, or if the frames after its snapshot are lost. Return
     whether the folder may have changed. Raise BrokerError.
+
+    With `only_state`, a folder without a snapshot gets none of the files that the new one
+    references: see `SnapshotStore.download_state`.
     """
     if settings.backup is None or settings.backup_secret is None:
         return False
@@ -66,6 +72,8 @@ async def fetch_snapshot(  # noqa: PLR0917
         return False
 
     store = SnapshotStore(settings.backup, settings.backup_secret)
+    # Files that are too old may still be the last copy, so they stay until all new ones are there.
+    download = store.download_state if only_state and not present else store.download
     for _ in range(_ATTEMPTS):
         try:
             base = await wallet_base(broker, settings.backup, settings.backup_secret)
@@ -76,7 +84,7 @@ async def fetch_snapshot(  # noqa: PLR0917
             found = await in_snapshot_thread(
                 store.manifests, extent.archived_as, role, None, oldest
             )
-            if await _fetch(broker, store, partition, found, folder):
+            if await _fetch(broker, store, partition, found, partial(download, folder=folder)):
                 return True
             break
         except OSError as error:
@@ -95,14 +103,14 @@ async def _fetch(
     store: SnapshotStore,
     partition: int,
     manifests: Sequence[Manifest],
-    folder: Path,
+    download: Callable[[Manifest], bool],
 ) -> bool:
     stream = journal_stream(partition)
     for manifest in manifests:
         message = await broker.stored_message(stream, manifest.stream_sequence)
         if not _is_at(manifest, message):
             log_rejection(f"{store.location}/{manifest.name} is of another history than {stream}")
-        elif await in_snapshot_thread(store.download, manifest, folder):
+        elif await in_snapshot_thread(download, manifest):
             return True
     return False
 

@@ -3,9 +3,13 @@
     <data>/history/0-writer/snapshot      current state, and a manifest of file names and salts
     <data>/history/0-writer/ids-17        transfer ids (`infra.storage.sorted_runs`)
     <data>/history/0-reader/segment-18    event rows (`infra.storage.segments`)
+    <data>/history/0-reader/download      only while older files are awaited: where they come from
 
 A new snapshot replaces the old one atomically, and files that it doesn't reference are deleted only
 afterwards. The snapshot on disk therefore matches its files whenever the process dies.
+
+A store may be used before its oldest files have been downloaded. Its snapshots go on referencing
+those *awaited* files, and a lookup that needs one fails until `adopt_awaited` has opened them all.
 """
 
 import struct
@@ -24,7 +28,7 @@ import msgspec
 from contracts.arrays import Numbers
 from contracts.partitions import partition_name
 from infra.storage import segments, sorted_runs
-from infra.storage.checked_file import CheckedFile, CorruptFileError, write_file
+from infra.storage.checked_file import CheckedFile, CorruptFileError, sync_folder, write_file
 from infra.storage.rows import Rows
 from infra.storage.segments import NO_KEYS, PART_MARKS, Segment
 from infra.storage.sorted_runs import FingerprintList, Records, Run
@@ -37,6 +41,8 @@ _RUN: Final = "ids"
 _SEGMENT: Final = "segment"
 
 SNAPSHOT: Final = "snapshot"
+DOWNLOAD: Final = "download"
+"""The file that says where awaited files come from. A store deletes it once it awaits none."""
 
 FILES_MAX: Final = 256
 """Open files needed by a partition that has executed ten billion transfers."""
@@ -48,6 +54,10 @@ class StoreInterruptedError(Exception):
     """A flush or compaction was aborted. The files are unchanged."""
 
 
+class AwaitedFileError(CorruptFileError):
+    """A lookup needs a file that is still being downloaded. Nothing is damaged."""
+
+
 class Files(NamedTuple):
     """The open files that a snapshot references."""
 
@@ -55,6 +65,8 @@ class Files(NamedTuple):
     segments: Sequence[Segment] = ()
     unreadable: Mapping[str, int] = MappingProxyType({})
     """Name → salt of the files that are kept but not open: see `PartitionStore.keeps_damage`."""
+    awaited: Mapping[str, int] = MappingProxyType({})
+    """Name → salt of the files that are being downloaded. They are older than all others."""
 
     @property
     def all(self) -> Sequence[Run | Segment]:
@@ -64,8 +76,9 @@ class Files(NamedTuple):
     @property
     def salts(self) -> dict[str, int]:
         """File name → salt."""
-        # A manifest has the segments in event order, and the unreadable ones are the oldest.
-        return {**self.unreadable, **{each.file.path.name: each.file.salt for each in self.all}}
+        # A manifest has the segments in event order, and those that are not open are the oldest.
+        opened = {each.file.path.name: each.file.salt for each in self.all}
+        return {**self.awaited, **self.unreadable, **opened}
 
 
 def history_folder(data_dir: Path, partition: int, owner: str) -> Path:
@@ -90,12 +103,20 @@ def read_snapshot(folder: Path) -> tuple[Files, Iterator[bytes]]:
     return files, chunks
 
 
-def _read_despite_damage(folder: Path) -> tuple[Files, Iterator[bytes]]:
-    """Like `read_snapshot`, but leave out the files that can't be opened.
+def _read_despite_damage(
+    folder: Path, awaited_names: Collection[str]
+) -> tuple[Files, Iterator[bytes]]:
+    """Like `read_snapshot`, but leave out the awaited files, and those that can't be opened.
 
     A search goes from the newest segment to the oldest, so it can't pass such a segment either.
     """
     salts, chunks = _open_snapshot(folder / SNAPSHOT)
+    awaited = {name: salt for name, salt in salts.items() if name in awaited_names}
+    others = {name: salt for name, salt in salts.items() if name not in awaited_names}
+    return _open_readable(folder, others)._replace(awaited=awaited), chunks
+
+
+def _open_readable(folder: Path, salts: Mapping[str, int]) -> Files:
     runs: list[Run] = []
     newer_segments: list[Segment] = []
     for name, salt in salts.items():
@@ -108,7 +129,7 @@ def _read_despite_damage(folder: Path) -> tuple[Files, Iterator[bytes]]:
             newer_segments.clear()
     readable = Files(runs, newer_segments).salts
     unreadable = {name: salt for name, salt in salts.items() if name not in readable}
-    return Files(runs, newer_segments, unreadable), chunks
+    return Files(runs, newer_segments, unreadable)
 
 
 def _opened(kind: type[_F], path: Path, salt: int) -> _F | None:
@@ -137,9 +158,16 @@ class PartitionStore:
     One thread may call `store` while another calls `merge` and others do lookups.
     """
 
-    def __init__(self, folder: Path, *, keeps_damage: bool = False) -> None:
-        """`folder` need not exist. Call `load` or `clear` before anything else."""
+    def __init__(
+        self, folder: Path, *, keeps_damage: bool = False, awaited: Collection[str] = ()
+    ) -> None:
+        """`folder` need not exist. Call `load` or `clear` before anything else.
+
+        `awaited` names the files of the download that DOWNLOAD describes. It needs `keeps_damage`.
+        """
+        assert keeps_damage or not awaited
         self.folder = folder
+        self._awaited_names = awaited
         self.keeps_damage = keeps_damage
         """Whether a corrupt file fails only the reads that need it. If not, it discards all."""
         self._snapshot = folder / SNAPSHOT
@@ -165,9 +193,16 @@ class PartitionStore:
         """The names of the files that `load` has left out."""
         return self._files.unreadable.keys() if self._files else ()
 
-    def check_has_oldest_segment(self) -> None:
-        """Raise CorruptFileError if there are rows before the `segments`, which can't be read."""
-        self._check_readable(_SEGMENT)
+    @property
+    def awaits_files(self) -> bool:
+        """Whether the snapshot references files that `adopt_awaited` has yet to open."""
+        return self._files is not None and bool(self._files.awaited)
+
+    def newest_segments_first(self) -> Iterator[Segment]:
+        """Yield the segments. Then raise CorruptFileError if there are older ones, unread."""
+        files = self._usable_files()  # once, because awaited files may be adopted meanwhile
+        yield from reversed(files.segments)
+        self._check_open(files, _SEGMENT)
 
     @property
     def memory_bytes(self) -> int:
@@ -183,10 +218,27 @@ class PartitionStore:
         """
         if not self._snapshot.exists():
             return None
-        read = _read_despite_damage if self.keeps_damage else read_snapshot
-        files, chunks = read(self.folder)
+        if self.keeps_damage:
+            files, chunks = _read_despite_damage(self.folder, self._awaited_names)
+        else:
+            files, chunks = read_snapshot(self.folder)
         self._adopt(files)
         return chunks
+
+    def adopt_awaited(self) -> None:
+        """Start using the awaited files, which have all arrived.
+
+        Raise CorruptFileError if any file of the store can't be opened, or OSError.
+        """
+        arrived = _open_readable(self.folder, self._usable_files().awaited)
+        with self._lock:
+            files = self._usable_files()
+            if unreadable := [*arrived.unreadable, *files.unreadable]:
+                raise CorruptFileError(f"{', '.join(unreadable)} in {self.folder} can't be used")
+            # From now on a compaction may replace these files, so no restart may await them.
+            (self.folder / DOWNLOAD).unlink(missing_ok=True)
+            sync_folder(self.folder)
+            self._files = Files([*arrived.runs, *files.runs], [*arrived.segments, *files.segments])
 
     def clear(self) -> None:
         """Delete all files and start empty."""
@@ -200,13 +252,22 @@ class PartitionStore:
         with suppress(OSError):  # if the disk is failing, a restart detects the damage again
             self._snapshot.unlink(missing_ok=True)
 
-    def find(self, fingerprints: FingerprintList) -> dict[bytes, bytes]:
-        """Return fingerprint → record for the fingerprints in any run. Raise CorruptFileError."""
+    def find(
+        self, fingerprints: FingerprintList, *, are_recent: bool = False
+    ) -> dict[bytes, bytes]:
+        """Return fingerprint → record for the fingerprints in any run. Raise CorruptFileError.
+
+        `are_recent` says that the caller knows that no awaited run has these records.
+        """
         with self._discarding_damage():
             files = self._usable_files()
-            if files.unreadable and len(fingerprints):
-                self._check_readable(_RUN)
-            return sorted_runs.find(files.runs, fingerprints)
+            found = sorted_runs.find(files.runs, fingerprints)
+            if (files.unreadable or files.awaited) and len(fingerprints):
+                # The newest record wins, so an awaited run matters only for those not found.
+                if are_recent or len(found) == len(fingerprints):
+                    files = files._replace(awaited={})
+                self._check_open(files, _RUN)
+            return found
 
     def store(
         self,
@@ -222,7 +283,7 @@ class PartitionStore:
         retried.
         """
         with self._lock:
-            runs, all_segments, unreadable = self._usable_files()
+            runs, all_segments, unreadable, awaited = self._usable_files()
             self._check_interrupt()
             self.folder.mkdir(parents=True, exist_ok=True)
             try:
@@ -231,7 +292,7 @@ class PartitionStore:
                 if rows:
                     path = self._next_path(_SEGMENT)
                     all_segments = [*all_segments, segments.write_segment(path, rows, index)]
-                self._write_snapshot(Files(runs, all_segments, unreadable), chunks)
+                self._write_snapshot(Files(runs, all_segments, unreadable, awaited), chunks)
             finally:
                 self._delete_unused()
 
@@ -269,8 +330,8 @@ class PartitionStore:
         """Start using the files that the snapshot on disk references, and delete all others."""
         self._referenced = files.salts
         self._files = files
-        # An unreadable file may be missing, and a new one must not take its name.
-        names = [*(path.stem for path in self.folder.glob("*")), *files.unreadable]
+        # An unreadable or awaited file may be missing, and a new one must not take its name.
+        names = [*(path.stem for path in self.folder.glob("*")), *files.salts]
         self._numbers = count(_highest_file_number(names) + 1)
         self._delete_unused()
         self._is_interrupted = False
@@ -281,10 +342,14 @@ class PartitionStore:
             raise CorruptFileError(f"the files in {self.folder} can't be used")
         return self._files
 
-    def _check_readable(self, kind: str) -> None:
-        for name in self._usable_files().unreadable:
+    def _check_open(self, files: Files, kind: str) -> None:
+        """Raise CorruptFileError unless all files of a kind are open."""
+        for name in files.unreadable:
             if name.startswith(kind):
                 raise CorruptFileError(f"{self.folder / name} or a later file can't be opened")
+        for name in files.awaited:
+            if name.startswith(kind):
+                raise AwaitedFileError(f"{self.folder / name} is being downloaded")
 
     @contextmanager
     def _discarding_damage(self) -> Iterator[None]:
@@ -335,6 +400,8 @@ class PartitionStore:
             *self._referenced,
             *(self._files or Files()).salts,
         }
+        if self.awaits_files:
+            used.add(DOWNLOAD)
         for path in paths:
             if path.stem not in used:
                 with suppress(OSError):  # a leftover file only wastes space

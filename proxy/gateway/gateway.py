@@ -512,10 +512,11 @@ class Gateway:
         return gateway_status(statuses, is_connected=self._broker.is_connected)
 
     async def _collect_status(self) -> GatewayStatus:
-        """Request every status, and update the clocks, admission control and the roster."""
+        """Request every status, and update the clocks, routing, admission and the roster."""
         requested_ms = self._clocks.wall_ms()
         status = await self.request_status(b"", _STATUS_WAIT_S)
         self._clocks.observe(status.writers, requested_ms)
+        self._readers.incomplete = status.incomplete_partitions
         self._quorum.observe(status.writers, int(self._loop.time() * 1_000))
         self._commands.admission = Admission(
             status.writers, is_full=status.is_full, has_lost_quorum=self._quorum.has_lost_quorum

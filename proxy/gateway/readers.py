@@ -6,6 +6,10 @@ partition. If that reader dies, they are lost silently, so after 0.6 s they are 
 enforces a query's consistency on its own. Every copy was sent after the request arrived, so each
 response is linearizable.
 
+A reader that is still downloading its history receives only the queries for all readers, and
+declines those that it can't serve. While a partition has no other reader, its queries go to all at
+once, and a declined one fails instead of being resent.
+
 A large response takes milliseconds to render, so callers take turns to receive theirs (fair
 queueing), and the event loop runs after each turn. Before a query for a page is sent, it waits for
 room in its caller's window (`proxy.gateway.windows`).
@@ -14,7 +18,7 @@ room in its caller's window (`proxy.gateway.windows`).
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
 from itertools import count
@@ -83,6 +87,8 @@ class _HeldQuery(Struct, eq=False):
     resend_at_s: float
     response: Raw | None = None
     """The first response, which may still be waiting for the caller's turn."""
+    was_declined: bool = False
+    """Whether a reader has said that it lacks the history for this query."""
 
     def resolve(self) -> None:
         """Wake the request, with the response if there is one."""
@@ -94,6 +100,8 @@ class Readers:
     """One proxy process's client for the readers."""
 
     def __init__(self, broker: Broker, proxy_id: str) -> None:
+        self.incomplete: Collection[int] = ()
+        """The partitions whose readers all lacked old history in the latest status."""
         self._broker = broker
         self._reply_to = response_subject(proxy_id)
         self._loop = asyncio.get_running_loop()
@@ -145,6 +153,8 @@ class Readers:
             encoded = await self._query_page(partition, query, page_bytes, deadline_s)
 
         if encoded is None:
+            if partition in self.incomplete:
+                raise _history_missing(partition)
             raise _timeout(partition)
         try:
             response = decode_response(encoded)
@@ -235,7 +245,8 @@ class Readers:
             resend_at_s,
         )
         self._held[number] = held
-        self._unsent[query_subject(partition)].append(held)
+        subject_of = query_all_subject if partition in self.incomplete else query_subject
+        self._unsent[subject_of(partition)].append(held)
         self._has_unsent.set()
         if resend_at_s < self._timer_at_s:
             self._set_timer(resend_at_s)
@@ -256,6 +267,9 @@ class Readers:
             if held is not None and held.response is None:
                 held.response = response
                 self._responded.put(held.caller, held, len(response))
+        for number in frame.declined:
+            if number in self._held:
+                self._held[number].was_declined = True
         if self._responded and not is_turn_scheduled:
             self._loop.call_soon(self._take_turn)
 
@@ -280,7 +294,6 @@ class Readers:
         self._timer = None
         self._timer_at_s = inf
         may_hedge = len(self._held) <= _HEDGING_QUERIES_MAX
-        subject_of = query_all_subject if may_hedge else query_subject
         next_s = inf
         for held in self._held.values():
             if held.response is not None:
@@ -289,13 +302,27 @@ class Readers:
                 held.resolve()
                 continue
             if held.resend_at_s <= now_s:
+                is_incomplete = held.partition in self.incomplete
+                # Only now, so that a complete reader which the status has missed could respond.
+                if is_incomplete and held.was_declined:
+                    held.resolve()
+                    continue
                 held.pause_s = min(2 * held.pause_s, _PAUSE_S_MAX)
                 held.resend_at_s = now_s + held.pause_s
+                subject_of = query_all_subject if may_hedge or is_incomplete else query_subject
                 self._unsent[subject_of(held.partition)].append(held)
                 self._has_unsent.set()
             next_s = min(next_s, held.resend_at_s, held.deadline_s)
         if next_s < inf:
             self._set_timer(max(next_s, now_s + _TIMER_GAP_S))
+
+
+def _history_missing(partition: int) -> Problem:
+    return Problem(
+        QUERY_TIMEOUT,
+        f"The readers of partition {partition} are still downloading the history that this request"
+        " may need. Retry later: `ewallet status` shows the progress.",
+    )
 
 
 def _timeout(partition: int) -> Problem:

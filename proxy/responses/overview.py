@@ -1,6 +1,6 @@
 """The status of the wallet: the writer and readers of each partition, and what is missing."""
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Annotated, Final, Literal, TypedDict
 
 from msgspec import Meta, Struct
@@ -178,6 +178,13 @@ class GatewayStatus(Struct, frozen=True):
         return writers | {each.id: each.memory_percent for each in self.readers}
 
     @property
+    def incomplete_partitions(self) -> set[int]:
+        """The partitions that have readers, all of which are still downloading their history."""
+        consumed = [each for reader in self.readers for each in reader.partitions]
+        complete = {each.partition for each in consumed if each.download is None}
+        return {each.partition for each in consumed} - complete
+
+    @property
     def is_full(self) -> bool:
         """Whether a writer or reader is nearly out of memory."""
         return max(self.memory_percent.values(), default=0) >= MEMORY_PERCENT_MAX
@@ -340,6 +347,7 @@ PROBLEM_CODES: Final = (
     "server_unhealthy",
     "clock_skew",
     "low_memory",
+    "incomplete_history",
     "jwks_stale",
     "jwks_unavailable",
 )
@@ -401,7 +409,26 @@ def _missing_parts(
         faults.add(("memory", "low_memory", _too_full(status)))
     for field, code, detail in sorted(faults):
         missing.append({"field": field, "code": code, "detail": detail})
-    return missing
+    return [*missing, *_downloads(status)]
+
+
+def _downloads(status: GatewayStatus) -> Iterator[FieldProblem]:
+    """Yield the progress of each reader that is downloading a partition's history."""
+    incomplete = status.incomplete_partitions
+    for reader in status.readers:
+        for each in reader.partitions:
+            if each.download is None:
+                continue
+            effect = "Another reader serves the partition's queries meanwhile."
+            if each.partition in incomplete:
+                effect = "Payments and balances work, and requests for older history must wait."
+            percent = 100 * each.download.fetched_bytes // max(each.download.total_bytes, 1)
+            yield {
+                "field": f"partition.{each.partition}",
+                "code": "incomplete_history",
+                "detail": f"{reader.id} has downloaded {percent} % of"
+                f" {each.download.total_bytes / 1e6:,.1f} MB of history. {effect}",
+            }
 
 
 def _no_stream_leader(streams: Collection[LeaderlessStream]) -> FieldProblem:

@@ -66,7 +66,10 @@ _R = TypeVar("_R", bound=Row)
 
 
 class History:
-    """One partition's history. Lookups raise CorruptFileError if a file they need is damaged."""
+    """One partition's history.
+
+    Lookups raise CorruptFileError if a file that they need is damaged, or has not arrived yet.
+    """
 
     def __init__(self, memtable: Memtable, files: PartitionStore) -> None:
         self._memtable = memtable
@@ -86,8 +89,7 @@ class History:
     def parts(self) -> Iterator[Part]:
         """Yield the parts, newest first. Rows that are flushed meanwhile may come twice."""
         yield from self._memtable.parts
-        yield from reversed(self._files.segments)
-        self._files.check_has_oldest_segment()
+        yield from self._files.newest_segments_first()
 
     # --- entries ---
 
@@ -223,10 +225,15 @@ class History:
         return [self._outcome(sequence_by_key[key]) for key in keys if key in sequence_by_key]
 
     def refunded(
-        self, original: IdempotencyKey, pairs: Sequence[Pair]
+        self, original: IdempotencyKey, pairs: Sequence[Pair], *, has_original: bool = False
     ) -> tuple[tuple[Pair, int], ...]:
-        """Return each pair of a payment's accounts with what its payee has refunded so far."""
-        sequence_by_key = self._find_keys([refunded_key(original, pair) for pair in pairs])
+        """Return each pair of a payment's accounts with what its payee has refunded so far.
+
+        `has_original` says that the payment's outcome was read from this history. Its refunds are
+        newer, so none of them is in a file that has yet to arrive.
+        """
+        keys = [refunded_key(original, pair) for pair in pairs]
+        sequence_by_key = self._find_keys(keys, are_recent=has_original)
         sequences = sorted(set(sequence_by_key.values()))
         # A refund's row has the new totals of all its pairs. The rows come oldest first, so the
         # newest total of each pair wins.
@@ -391,7 +398,7 @@ class History:
             row = part.until(sequence)
             if row is not None:
                 return row
-        for segment in reversed(self._files.segments):
+        for segment in self._files.newest_segments_first():
             stored = segment.until(sequence)
             if stored is not None:
                 return row_of(stored)
@@ -412,7 +419,9 @@ class History:
         assert isinstance(row, OutcomeRow)
         return row
 
-    def _find_keys(self, keys: Sequence[IdempotencyKey]) -> dict[IdempotencyKey, int]:
+    def _find_keys(
+        self, keys: Sequence[IdempotencyKey], *, are_recent: bool = False
+    ) -> dict[IdempotencyKey, int]:
         """Return the sequences of those keys that have been used; the newest, if several."""
         wanted = self._by_fingerprint(keys)
         sequence_by_key: dict[IdempotencyKey, int] = {}
@@ -420,7 +429,7 @@ class History:
             # The right operand wins, and it comes from the newer parts.
             sequence_by_key = part.find_keys(wanted) | sequence_by_key
         missing = [fingerprint for fingerprint, key in wanted.items() if key not in sequence_by_key]
-        for fingerprint, record in self._files.find(missing).items():
+        for fingerprint, record in self._files.find(missing, are_recent=are_recent).items():
             key = wanted[fingerprint]
             sequence_by_key[key] = int.from_bytes(record[KEY_BYTES:], "big")  # see `records_of`
         return sequence_by_key

@@ -26,7 +26,9 @@ from contracts.limits import QUERY_TIMEOUT_MS, RESPONSE_BYTES_MAX
 from contracts.messages.frames import (
     DECODE_ERRORS,
     QUERY_FRAME,
+    RESPONSE_FRAME,
     FrameDecodeError,
+    ResponseFrame,
     response_frames,
 )
 from contracts.messages.queries import (
@@ -39,6 +41,7 @@ from contracts.subjects import is_response_subject
 from infra.broker.port import Broker, DisconnectedError
 from infra.runtime.fair_queue import FairQueue
 from infra.storage.checked_file import CorruptFileError
+from infra.storage.partition_store import AwaitedFileError
 from reader.queries.dispatcher import QueryDispatcher
 from reader.queries.lookups import Lookup, Lookups, Outcome, Scan
 
@@ -72,6 +75,8 @@ class QueryScheduler:
         """Queries that have finished waiting, by caller."""
         self._unsent = defaultdict[str, list[tuple[int, Raw]]](list)
         """Numbered responses by reply subject."""
+        self._declined = defaultdict[str, list[int]](list)
+        """The numbers for the next `ResponseFrame.declined`, by reply subject."""
         self._has_work = asyncio.Event()
         self._tasks: dict[asyncio.Task[None], None] = {}
         """The running waits and scans, as an ordered set."""
@@ -189,6 +194,9 @@ class QueryScheduler:
         if isinstance(outcome, Lookup):
             if self._loop.time() <= job.received_s + QUERY_TIMEOUT_MS / 1_000:
                 self._lookups.submit(job.caller, outcome, partial(self._finish, job))
+        elif isinstance(outcome, AwaitedFileError):
+            self._declined[job.reply_to].append(job.number)
+            self._has_work.set()
         elif isinstance(outcome, CorruptFileError):
             job.dispatcher.on_damage(outcome)
         elif isinstance(outcome, Exception):
@@ -208,3 +216,8 @@ class QueryScheduler:
             with suppress(DisconnectedError):  # the proxy resends
                 for data in response_frames(responses):
                     await self._broker.publish(reply_to, data)
+        while self._declined:
+            reply_to, numbers = self._declined.popitem()
+            data = RESPONSE_FRAME.encode(ResponseFrame([], tuple(numbers)))
+            with suppress(DisconnectedError):
+                await self._broker.publish(reply_to, data)

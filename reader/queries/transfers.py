@@ -99,7 +99,8 @@ class TransferQueryHandler:
         if not pairs:
             return transfer
         original = (query.account_id, query.transaction_id)
-        return replace(transfer, refunded=self._history.refunded(original, pairs))
+        refunded = self._history.refunded(original, pairs, has_original=True)
+        return replace(transfer, refunded=refunded)
 
     def refunded(self, query: RefundedQuery) -> RefundedResponse:
         """Return what this partition's accounts have refunded of a payment."""

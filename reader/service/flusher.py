@@ -14,6 +14,7 @@ builds another. Until that successor takes over, the old one drops its new rows.
 import asyncio
 import logging
 import threading
+from collections.abc import Collection
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -54,9 +55,14 @@ def opened(folder: Path, partition: int) -> tuple[PartitionStore, State]:
     return files, state or State(Cursor(genesis(partition), 0))
 
 
-def opened_despite_damage(folder: Path, partition: int) -> tuple[PartitionStore, State]:
-    """Like `opened`, but keep damaged files. Also raise UnusableSnapshotError."""
-    files = PartitionStore(folder, keeps_damage=True)
+def opened_despite_damage(
+    folder: Path, partition: int, awaited: Collection[str] = ()
+) -> tuple[PartitionStore, State]:
+    """Like `opened`, but keep damaged files, and leave out the `awaited` ones.
+
+    Also raise UnusableSnapshotError.
+    """
+    files = PartitionStore(folder, keeps_damage=True, awaited=awaited)
     try:
         state = loaded(files, state_in)
     except OSError as error:

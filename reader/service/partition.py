@@ -12,6 +12,8 @@ from msgspec import Struct
 from contracts.messages.changes import ChangeFrame
 from contracts.messages.status import ReaderPartition
 from contracts.subjects import READER_QUEUE, journal_stream, query_all_subject, query_subject
+from infra.backup.locations import Location
+from infra.backup.snapshot_store import unfinished_download
 from infra.broker.committed_end import request_end
 from infra.broker.high_water_mark import HighWaterMark, HighWaterMarkFile
 from infra.broker.port import Broker, Consumer, StoredMessage, SubjectSubscription
@@ -21,6 +23,7 @@ from infra.runtime.journal_check import check_journal, check_mark, is_anchored, 
 from infra.runtime.local_snapshots import needs_backup
 from infra.runtime.process import FatalError, retry_until_success
 from infra.runtime.waits import PROGRESS_S, Progress, first_of, progress_bar
+from infra.storage.checked_file import CorruptFileError
 from reader.core.lineage import Cursor
 from reader.core.memtable import Memtable
 from reader.core.projection import Projection
@@ -30,10 +33,14 @@ from reader.queries.journal_cache import JournalCache
 from reader.queries.read_index import ReadIndex
 from reader.queries.scheduler import QueryScheduler
 from reader.service.changes import Changes
+from reader.service.download import HistoryDownload
 from reader.service.flusher import Flusher, opened_despite_damage
 from reader.service.results import ResultSender
 
 T = TypeVar("T")
+
+_Handler = Callable[[bytes], None]
+"""Receives a frame of queries."""
 
 _log = logging.getLogger(__name__)
 
@@ -52,6 +59,7 @@ class Shared(Struct, frozen=True):
     journal: JournalCache
     partition_count: int
     """The reader's EWALLET_PARTITIONS."""
+    backup: Location | None
 
 
 class Partition:
@@ -66,7 +74,15 @@ class Partition:
         self._high_water_mark = high_water_mark
         self._folder = folder
         memtable = Memtable()
-        files, state = opened_despite_damage(folder, number)
+        manifest = unfinished_download(folder)
+        awaited = [file.name for file in manifest.files] if manifest else []
+        files, state = opened_despite_damage(folder, number, awaited)
+        self._download: HistoryDownload | None = None
+        """Set while the store lacks its oldest files."""
+        if manifest and files.awaits_files:
+            self._download = HistoryDownload(shared.backup, manifest, files)
+        self.download_ended = asyncio.Event()
+        """Set once the partition serves and fetches no files, because it has all or gave up."""
         self._history = History(memtable, files)
         self._projection = Projection(state, memtable)
         self.flusher = Flusher(
@@ -86,6 +102,8 @@ class Partition:
 
     async def run(self, ready: Callable[[], None]) -> None:
         """Consume the journal until cancelled. Once caught up, serve queries and call `ready`.
+
+        If old history is missing, download it after that.
 
         Raise JournalMismatchError or FatalBrokerError if the journal can't be trusted.
         """
@@ -115,12 +133,23 @@ class Partition:
 
                 # Serve. After any round trip, NATS has all subscriptions that were sent before it.
                 tasks.create_task(self._flush_if_behind_nats())
-                await self._serve_queries()
+                handler = await self._serve_queries()
+                if self._download is None:
+                    await self._join_queue_group(handler)
                 await self._end_now(mark)
                 ready()
+
+                if self._download is not None:
+                    await self._complete(self._download, handler)
+                self.download_ended.set()
         finally:
             for subscription in self._served:
                 await subscription.end()
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the whole history has arrived."""
+        return self._download is None
 
     def status(self, *, is_scrape: bool) -> ReaderPartition:
         """Return how far the partition is projected and stored."""
@@ -139,6 +168,7 @@ class Partition:
             unchained_frames=self._unchained,
             in_transit_minor=in_transit_minor,
             active_sequence=self._projection.active_sequence,
+            download=None if self._download is None else self._download.progress,
         )
 
     async def _retry(self, request: Callable[[], Awaitable[T]]) -> T:
@@ -278,8 +308,11 @@ class Partition:
 
     # --- queries ---
 
-    async def _serve_queries(self) -> None:
-        """Start serving queries and changes. Before catching up, responses would be stale."""
+    async def _serve_queries(self) -> _Handler:
+        """Start serving changes, and the queries that go to all readers. Return their handler.
+
+        Before catching up, responses would be stale.
+        """
         broker = self._shared.broker
         dispatcher = QueryDispatcher(
             self.number,
@@ -292,7 +325,24 @@ class Partition:
         )
         handler = partial(self._shared.queries.receive, dispatcher)
         self._served += [
-            await broker.subscribe(query_subject(self.number), handler, queue=READER_QUEUE),
             await broker.subscribe(query_all_subject(self.number), handler),
             await self._changes.serve(broker),
         ]
+        return handler
+
+    async def _join_queue_group(self, handler: _Handler) -> None:
+        """Take a share of the queries that go to only one reader, which may need any history."""
+        subject = query_subject(self.number)
+        subscription = await self._shared.broker.subscribe(subject, handler, queue=READER_QUEUE)
+        self._served.append(subscription)
+
+    async def _complete(self, download: HistoryDownload, handler: _Handler) -> None:
+        """Fetch the old history. If the backup has lost it, the files must be rebuilt."""
+        try:
+            await download.run()
+        except CorruptFileError as error:
+            self.flusher.note_damage(error)
+            return
+        await self._join_queue_group(handler)
+        self._download = None
+        await self._flush_if_behind_nats()  # truncation has not waited for this reader

@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 from contracts.messages.status import WITH_METRICS, ReaderMetrics, ReaderStatus, encode_status
 from contracts.subjects import status_subject
@@ -27,7 +27,12 @@ _REBUILD_RETRY_S: Final = 10.0
 _REBUILD_RETRY_S_MAX: Final = 600.0
 """Each attempt may read much of the backup."""
 
-Factory = Callable[[], Awaitable[Partition]]
+
+class Factory(Protocol):
+    """Opens a partition."""
+
+    async def __call__(self, *, is_successor: bool) -> Partition:
+        """`is_successor` says that another `Partition` serves meanwhile, with damaged files."""
 
 
 class ReaderServer:
@@ -78,8 +83,9 @@ class ReaderServer:
         )
 
     def _flusher_of(self, number: int) -> Flusher | None:
+        """Return a snapshot for bases and truncation. An incomplete reader counts as absent."""
         partition = self._serving.get(number)
-        return partition.flusher if partition else None
+        return partition.flusher if partition and partition.is_complete else None
 
     async def _flush_at(self, stop: asyncio.Event) -> None:
         """Wait for `stop`, then flush all partitions, which serve until that is done."""
@@ -105,7 +111,7 @@ class ReaderServer:
         async with asyncio.TaskGroup() as tasks:
             current: asyncio.Task[None] | None = None
             while True:
-                partition = await factory()
+                partition = await factory(is_successor=current is not None)
                 caught_up = asyncio.Event()
                 successor = tasks.create_task(partition.run(caught_up.set))
                 await caught_up.wait()
@@ -114,6 +120,7 @@ class ReaderServer:
                 current = successor
                 self._serving[number] = partition
                 self._note_started(number, ready)
+                await partition.download_ended.wait()  # it must not write to a successor's folder
                 await partition.flusher.is_damaged.wait()
                 await self._until_rebuildable(number)
                 await partition.flusher.discard()

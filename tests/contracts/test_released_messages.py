@@ -19,6 +19,9 @@ RECORDED_RELEASE, *RELEASED = RECORDING.read_text().splitlines()
 ADDED: Final[dict[str, str]] = {
     "WriterPartition.now_ms": "An old proxy ignores it, and without it a proxy uses its own clock.",
     "Renewal.has_quorum": "An old writer ignores it, and without it nobody steps down.",
+    "ReaderPartition.download": "An old proxy ignores it, and still sends overdue queries to all.",
+    "DownloadProgress": "only in `ReaderPartition.download`",
+    "ResponseFrame.01.declined": "An old proxy ignores it, and lets those queries time out.",
     "EXPIRING_FRAME": "sent only after finalization",
     "subjects.RENEWAL_SUBJECT": "used only after finalization",
     "subjects.probe_subject": "likewise",

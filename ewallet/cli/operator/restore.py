@@ -256,7 +256,12 @@ async def _continue(source: _Source, origin: Origin, request: _Request) -> None:
         lacking = () if base else origin.partitions
         if source.snapshots:
             lacking = await hand_over_snapshots(
-                new.broker, origin, source.snapshots, new.snapshots, base
+                new.broker,
+                origin,
+                source.snapshots,
+                new.snapshots,
+                base,
+                keeps_location=new.archive.location == source.archive.location,
             )
     _warn_of_replays(origin, lacking)
 

@@ -1,7 +1,7 @@
 """The ids and rows on disk always match the snapshot, whenever the process dies."""
 
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain
 from pathlib import Path
 from random import Random
@@ -12,7 +12,13 @@ import pytest
 
 from infra.storage import checked_file, partition_store, segments, sorted_runs
 from infra.storage.checked_file import CorruptFileError
-from infra.storage.partition_store import PartitionStore, StoreInterruptedError, snapshot_files
+from infra.storage.partition_store import (
+    DOWNLOAD,
+    AwaitedFileError,
+    PartitionStore,
+    StoreInterruptedError,
+    snapshot_files,
+)
 from infra.storage.sorted_runs import KEY_BYTES, Records
 from tests.infra.storage.notes import Note
 
@@ -182,7 +188,64 @@ def test_a_store_that_keeps_damage_never_forgets_a_missing_file(tmp_path: Path) 
         store(history, number)
         assert len(history.segments) == number - 1
         with pytest.raises(CorruptFileError):
-            history.check_has_oldest_segment()
+            list(history.newest_segments_first())
+
+
+def awaiting(folder: Path, *, chunks: int) -> tuple[PartitionStore, Callable[[], object]]:
+    """Return a store that has only its snapshot, and a call that brings its files."""
+    stored(folder / "source", chunks)
+    *files, snapshot = snapshot_files(folder / "source")
+    target = folder / "target"
+    target.mkdir()
+    shutil.copy(snapshot, target)
+    (target / DOWNLOAD).touch()
+    history = PartitionStore(target, keeps_damage=True, awaited=[path.name for path in files])
+    history.load()
+    return history, lambda: [shutil.copy(path, target) for path in files]
+
+
+def test_a_store_that_awaits_files_fails_only_the_lookups_that_need_them(tmp_path: Path) -> None:
+    history, deliver = awaiting(tmp_path, chunks=2)
+    for number in range(2, 12):
+        store(history, number)
+        history.merge()
+    assert len(history.segments) < 10, "the new files were compacted"
+    new, old, unused = names(10, 1), names(0, 1), names(999, 1)
+    assert [*history.find(new)] == new
+    assert history.find(unused, are_recent=True) == {}
+    for needs_old_runs in (old, unused, new + old):
+        with pytest.raises(AwaitedFileError):
+            history.find(needs_old_runs)
+
+    deliver()
+    store(history, 12)
+    assert (history.folder / DOWNLOAD).exists()
+    history.adopt_awaited()
+    assert not (history.folder / DOWNLOAD).exists()
+    assert [*history.find(old + new + unused)] == old + new
+    store(history, 13)
+    assert check(history.folder) == 13
+
+
+def test_a_search_during_which_the_files_arrive_is_not_cut_short(tmp_path: Path) -> None:
+    history, deliver = awaiting(tmp_path, chunks=2)
+    store(history, 2)
+    search = history.newest_segments_first()
+    next(search)
+    deliver()
+    history.adopt_awaited()
+    with pytest.raises(AwaitedFileError):
+        next(search)
+
+
+@pytest.mark.parametrize("name", ["ids-1", "segment-2"])
+def test_files_are_adopted_only_if_all_are_those_of_the_snapshot(tmp_path: Path, name: str) -> None:
+    history, deliver = awaiting(tmp_path, chunks=2)
+    deliver()
+    shutil.copy(history.folder / name.replace("1", "3").replace("2", "4"), history.folder / name)
+    with pytest.raises(CorruptFileError, match=name):
+        history.adopt_awaited()
+    assert history.awaits_files
 
 
 def test_corruption_found_during_a_snapshot_aborts_it(tmp_path: Path) -> None:
