@@ -225,7 +225,7 @@ groups:
           max by (job, namespace, code) (
             ewallet_problems{code="server_unhealthy"} > 0
             unless on (job, namespace) ewallet_nats_server_healthy == 0
-            or ewallet_problems{code=~"jwks_.*"} > 0
+            or ewallet_problems{code=~"jwks_.*|incomplete_history"} > 0
           )
         for: 5m
         labels: {severity: warning}
@@ -356,7 +356,7 @@ groups:
           runbook_url: docs/operate/runbook.md#ewalletwebhooksstalled
 
   - name: ewallet-trends
-    interval: 2m # this rule reads days of samples
+    interval: 2m # these rules read days of samples
     rules:
       - alert: EwalletDiskFilling
         # The days that are left: free space, divided by the loss per day. The loss is that of each day's
@@ -382,3 +382,29 @@ groups:
             The {{ $labels.disk }} disk of a {{ or $labels.role "NATS server" }} will be full in about
             {{ $value | printf "%.0f" }} days.
           runbook_url: docs/operate/runbook.md#ewalletdiskfilling
+
+      - alert: EwalletMemoryFilling
+        # The days until 90 %, at which no account can be opened: what is left, divided by the growth per day.
+        # Both come from each day's peak, which hides flushes, snapshots and restarts. The ratio has whole
+        # percents, so the growth is taken over three days. Its median over a week ignores an import.
+        expr: |
+          clamp_min(0.9 - max by (job, namespace, service, role) (label_replace(
+            max_over_time(ewallet_memory_used_ratio{process=~"(writer|reader|backup-service).*"}[1d]),
+            "role", "$1", "process", "(writer|reader|backup-service).*"
+          )), 0)
+          / (
+            quantile_over_time(0.5, (
+              max_over_time(max by (job, namespace, service, role) (label_replace(
+                max_over_time(ewallet_memory_used_ratio[1h]), "role", "$1", "process", "(writer|reader|backup-service).*"
+              ))[1d:1h])
+              - max_over_time(max by (job, namespace, service, role) (label_replace(
+                max_over_time(ewallet_memory_used_ratio[1h]), "role", "$1", "process", "(writer|reader|backup-service).*"
+              ))[1d:1h] offset 3d)
+            )[7d:1h]) / 3 > 0
+          ) < 21
+          and on (job, namespace, service) last_over_time(ewallet_memory_used_ratio[2d:1h] offset 10d)
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: A {{ $labels.role }} will use 90 % of its memory in about {{ $value | printf "%.0f" }} days.
+          runbook_url: docs/operate/runbook.md#ewalletmemoryfilling

@@ -382,7 +382,7 @@ FIRING: Final = [
             {f'ewallet_problems{{code="{code}"}}': "0x9 1x14"},
             Alert("EwalletDegraded", f"The wallet's status reports {code}.", {"code": code}),
         )
-        for code in ("server_unhealthy", "jwks_stale")
+        for code in ("server_unhealthy", "jwks_stale", "incomplete_history")
     ),
     Case("a process finds damage", {FAULTS: "0x9 1x14"}, FAULT),
     Case("a process finds damage before its first scrape", {FAULTS: "_x10 1x14"}, FAULT),
@@ -500,4 +500,5 @@ def test_a_slow_host_is_named_within_a_minute(interval: str, tmp_path: Path) -> 
 
 def test_every_alert_has_a_case_in_which_it_fires() -> None:
     fired = {case.fires.name for case in FIRING if case.fires}
-    assert set(ALERTS) - fired == {"EwalletDiskFilling"}  # see test_disk_trend.py
+    with_own_modules = {"EwalletDiskFilling", "EwalletMemoryFilling"}  # test_*_trend.py
+    assert set(ALERTS) - fired == with_own_modules

@@ -4,15 +4,16 @@ A case gives the bytes that a disk has in use as a function of the hour, and `pr
 checks the alert at every hour.
 """
 
-import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Final
 
 import pytest
 
-from tests.monitoring.files import ALERTS, promtool
+from tests.monitoring.files import ALERTS
+from tests.monitoring.trends import Series, check_trend, firing_at
 
 pytestmark = pytest.mark.external
 
@@ -26,7 +27,6 @@ HOURLY: Final = 640e6 / DAY
 HOURS: Final = range(40 * DAY)
 
 Usage = Callable[[int], float]
-Series = dict[str, list[float | None]]
 
 
 def steady(hour: int) -> float:
@@ -47,7 +47,7 @@ def compaction(hour: int) -> float:
 
 def disk(usage: Usage, process: str = "reader-a-1", name: str = "data") -> Series:
     labels = f'job="ewallet",process="{process}",disk="{name}"'
-    return {labels: [max(SIZE - usage(hour), 0) for hour in HOURS]}
+    return {labels: [max(int(SIZE - usage(hour)), 0) for hour in HOURS]}
 
 
 def restarted_daily(usage: Usage) -> Series:
@@ -60,27 +60,8 @@ def restarted_daily(usage: Usage) -> Series:
     return series
 
 
-def _firing(hours: Iterable[int], *, is_firing: bool) -> list[dict[str, object]]:
-    expression = f'count(ALERTS{{alertname="{NAME}",alertstate="firing"}})'
-    samples = [{"labels": "{}", "value": 1}] if is_firing else []
-    return [{"expr": expression, "eval_time": f"{hour}h", "exp_samples": samples} for hour in hours]
-
-
-def _check(folder: Path, series: Series, **checks: object) -> None:
-    inputs = [
-        {
-            "series": f'ewallet_disk_free_bytes{{{labels},instance="{proxy}"}}',
-            "values": " ".join("_" if each is None else str(int(each)) for each in free),
-        }
-        for labels, free in series.items()
-        for proxy in "ab"
-    ]
-    rules = {"groups": [{"name": "trend", "rules": [ALERTS[NAME]]}]}
-    test = {"interval": "1h", "input_series": inputs, **checks}
-    suite = {"rule_files": ["rules.yml"], "evaluation_interval": "1h", "tests": [test]}
-    (folder / "rules.yml").write_text(json.dumps(rules))
-    (folder / "test.yml").write_text(json.dumps(suite))
-    promtool("test", "rules", folder / "test.yml")
+_firing = partial(firing_at, NAME)
+_check = partial(check_trend, NAME, "ewallet_disk_free_bytes")
 
 
 FILLING: Final[dict[str, tuple[Usage, Callable[[Usage], Series]]]] = {

@@ -13,6 +13,7 @@ from prometheus_client import (
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
+from infra.runtime.memory import memory_percent
 from infra.runtime.wall_clock import unix_ms
 
 LAG_METRIC: Final = "ewallet_backup_lag_seconds"
@@ -23,6 +24,7 @@ FAILURES_METRIC: Final = "ewallet_backup_failures_total"
 FAILURES_SUMMARY: Final = "Failed attempts, by `operation`. The service's log has the reason."
 
 _HEALTHY_LAG_S_MAX: Final = 60
+_PROCESS: Final = "backup-service"
 
 
 class _DataDisk(Collector):
@@ -41,7 +43,7 @@ class _DataDisk(Collector):
             ("ewallet_disk_size_bytes", "Size of that disk.", usage.total),
         ]:
             family = GaugeMetricFamily(name, summary, labels=["process", "disk"])
-            family.add_metric(["backup-service", "data"], value)
+            family.add_metric([_PROCESS, "data"], value)
             yield family
 
 
@@ -60,6 +62,13 @@ class BackupMetrics:
         )
         Gauge(LAG_METRIC, LAG_SUMMARY, registry=self.registry).set_function(self.lag_s)
         self.registry.register(_DataDisk(data_dir))
+        memory = Gauge(
+            "ewallet_memory_used_ratio",
+            "Used share of the memory of its container, or else of its machine.",
+            ["process"],
+            registry=self.registry,
+        )
+        memory.labels(_PROCESS).set_function(lambda: memory_percent() / 100)
 
     @property
     def is_healthy(self) -> bool:
