@@ -41,7 +41,7 @@ from ewallet.audit.payments import branches, shares
 from ewallet.audit.payments.content import content_of
 from ewallet.audit.payments.limits import AccountLimits, Window, window_number
 from ewallet.audit.payments.outboxes import Debit, Outbox, RejectedCredit
-from ewallet.audit.payments.refunds import Pair, RefundTotals, legs_of
+from ewallet.audit.payments.refunds import Original, Pair, RefundTotals, legs_of
 from ewallet.audit.rules import Rules
 from ewallet.backup.history import DamagedHistoryError, History
 from infra.runtime.process import FatalError
@@ -61,7 +61,7 @@ from writer.core.view import (
     partition_view,
 )
 
-JOURNAL_FORMAT_AT_BASE: Final = 11
+_JOURNAL_FORMAT_AT_BASE: Final = 11
 """Snapshots don't record the format of their epoch. No release that makes a base writes less."""
 
 _BEFORE_BASE_MS: Final = 0
@@ -109,11 +109,16 @@ class Snapshot(NamedTuple):
 class BaseState:
     """The state in which a history begins. It is empty if the history is whole."""
 
+    _NAME = "the base"
+    """How findings refer to it."""
+
     def __init__(self, slots: SlotMap, snapshots: dict[int, Snapshot]) -> None:
         """`snapshots` omits the journals that are empty at the base."""
         self.slots = slots
         self.snapshots = snapshots
         self.tips = {number: snapshot.machine.tip for number, snapshot in snapshots.items()}
+        self.formats = dict.fromkeys(snapshots, _JOURNAL_FORMAT_AT_BASE)
+        """By partition, the highest format that its journal has recorded."""
         self._partitions: dict[int, PartitionView] = {}
         """By number, the partitions that have accounts."""
         self._keys: dict[int, KeyView] = {}
@@ -130,7 +135,7 @@ class BaseState:
 
     def books(self) -> dict[int, Books]:
         """Return the books of the partitions that have a snapshot."""
-        return {number: _books_of(partition) for number, partition in self._partitions.items()}
+        return {number: books_of(partition) for number, partition in self._partitions.items()}
 
     def start(self, rules: Rules, all_books: dict[int, Books]) -> None:
         """Put new rules into the state that they would have at the base, given its `books`."""
@@ -166,7 +171,7 @@ class BaseState:
                 account_id = chunk.account_ids[first_row].decode()
                 name = chunk.names[first_row].decode()
                 sequence = int(chunk.sequences[first_row])
-                detail = f"{account_id} already used the id {name} before the base"
+                detail = f"{account_id} already used the id {name} before {self._NAME}"
                 return Finding(chunk.partition, sequence, "idempotency", detail)
         return None
 
@@ -178,6 +183,10 @@ class BaseState:
         original_key = pair.original_payer, pair.original_id
         refunded_minor = known.refunded_minor(original_key, pair.payer, pair.payee)
         return RefundTotals(refunded_minor, in_flight_minor=self._refunding_minor[pair])
+
+    def original(self, journal: int, pair: Pair) -> Original | None:  # noqa: ARG002
+        """Return None, because a base doesn't say what its payments paid."""
+        return None
 
     def may_have_paid(self, key: IdempotencyKey) -> bool:
         """Return whether a payment was completed or in flight at the base.
@@ -329,11 +338,12 @@ async def load_base(history: History) -> BaseState:
         with TemporaryDirectory() as root:  # open files outlive the folder
             folder = Path(root) / "writer"
             await history.fetch_base(partition, "writer", folder)
-            snapshots[partition] = _loaded(folder, partition, slots, tip)
+            snapshots[partition] = load_snapshot(folder, partition, slots, tip)
     return BaseState(slots, snapshots)
 
 
-def _loaded(folder: Path, partition: int, slots: SlotMap, tip: Tip) -> Snapshot:
+def load_snapshot(folder: Path, partition: int, slots: SlotMap, tip: Tip) -> Snapshot:
+    """Open a writer's history folder, which must be at a tip. Raise like `load_base`."""
     files, chunks = read_snapshot(folder)
     machine = Machine(partition, slots)
     try:
@@ -356,7 +366,7 @@ def _damaged(partition: int, evidence: str) -> DamagedHistoryError:
 # --- translating the writer's state ---
 
 
-def _books_of(partition: PartitionView) -> Books:
+def books_of(partition: PartitionView) -> Books:
     """Return a partition's accounts and unfinished branches as the auditor's books."""
     accounts = partition.accounts
     # `len(accounts)` also counts the accounts that have left in a split, unlike `accounts.numbers`.

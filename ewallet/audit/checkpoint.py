@@ -193,13 +193,13 @@ class CheckpointProof:
             in_only_one = tips.keys() ^ self._ends.keys()
             return [Finding(min(in_only_one), sequence=0, rule="checkpoint", detail=detail)]
         return [
-            _finding(partition, committed.sequence, tips[partition].sequence)
+            missed_tip_finding(partition, committed.sequence, tips[partition].sequence)
             for partition, committed in self._ends.items()
             if partition not in self.passed
         ]
 
 
-def _finding(partition: int, committed: int, reached: int) -> Finding:
+def missed_tip_finding(partition: int, committed: int, reached: int) -> Finding:
     """Describe a journal that ends at sequence `reached`, and missed its tip at `committed`."""
     if reached < committed:
         detail = (

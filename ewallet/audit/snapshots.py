@@ -8,7 +8,8 @@ money, the balances and settings are compared. If the history has a base, the re
 its writers' snapshots.
 
 The replay does not keep the idempotency records. It keeps a checksum of them, which does not depend
-on their order, and compares that with the checksum of a snapshot's sorted runs.
+on their order, and compares that with the checksum of a snapshot's sorted runs. That reads every
+record since the first payment, so a resumed audit does it only for a new base.
 """
 
 import secrets
@@ -28,7 +29,7 @@ from numpy.typing import NDArray
 
 from contracts.accounts import Accounts
 from contracts.chain import Tip, split_in
-from contracts.partitions import COORDINATOR, all_partitions, partition_name
+from contracts.partitions import all_partitions, partition_name
 from contracts.slot_map import SlotMap
 from ewallet.audit.base import BaseState
 from ewallet.audit.findings import Finding
@@ -71,8 +72,8 @@ class _Stored(Struct, frozen=True):
     tip: Tip
     digest: bytes
     """Of a writer's whole state, or of a reader's balances and settings."""
-    runs: Sequence[Run] = ()
-    """A writer's idempotency records."""
+    runs: Sequence[Run] | None = None
+    """A writer's idempotency records, if they are compared."""
 
 
 class _RecordSummary:
@@ -163,6 +164,8 @@ class _Replayed:
             return "" if stored.digest == digest else "other accounts"
         if stored.digest != _state_digest(self._machine):
             return "another state"
+        if stored.runs is None:
+            return ""
         with suppress(CorruptFileError):  # a writer detects corrupt runs itself, and rebuilds them
             self._flush()
             if not self._records.matches(stored.runs):
@@ -180,7 +183,7 @@ class SnapshotAudit:
 
     Call the methods in this order, and then read `findings`:
 
-        1. `add_data_folder`, `add_backup` and `add_base`, for each place that has snapshots
+        1. `add_data_folder`, `add_backup`, `add_base` and `add_base_of`, for what has snapshots
         2. `start`, once
         3. `add_frame`, for every frame in the order of `History.frames`
         4. `end`, once
@@ -190,7 +193,11 @@ class SnapshotAudit:
     In a base, such a snapshot is a finding.
     """
 
-    def __init__(self, first_slots: SlotMap, partition_count: int) -> None:
+    def __init__(
+        self, first_slots: SlotMap, partition_count: int, *, reads_all_files: bool = True
+    ) -> None:
+        """Unless it `reads_all_files`, it skips those that grow with history, except in a base."""
+        self._reads_all_files = reads_all_files
         self.findings: list[Finding] = []
         self.compared = 0
         """The number of snapshots that were compared with the replay."""
@@ -214,7 +221,7 @@ class SnapshotAudit:
             prefix = f"{partition_name(partition)}-"
             for folder in sorted(data_dir.glob(f"history/{prefix}*")):
                 role: Role = "reader" if folder.name == f"{prefix}reader" else "writer"
-                self._add(str(folder), folder, partition, role)
+                self._add(str(folder), folder, partition, role, has_runs=self._reads_all_files)
 
     def add_backup(
         self, location: Location, secret: str, journals: Mapping[int, str], base: Base | None = None
@@ -232,14 +239,15 @@ class SnapshotAudit:
             for role in roles_of(partition):
                 at_base = journal_base(base, partition).snapshot(role)
                 usable = store.manifests(journal, role, base=at_base)
-                # The base's own snapshot is left out here, because `start` reads it.
+                # The base's own snapshot is left out here, because `add_base_of` reads it.
                 newest_first = [manifest for manifest in usable if manifest != at_base]
                 if newest_first:
                     newest = newest_first[0]
                     self._download(store, newest, f"{location}/{newest.name}", partition, role)
                 # Only the newest is compared, but a service may fall back on an older one. So read
                 # the files of all, which reports any that fails authentication to `reject`.
-                store.scrub(newest_first)
+                if self._reads_all_files:
+                    store.scrub(newest_first)
 
     def add_base(self, location: Location, base: Base) -> None:
         """Take a base of a history that is whole again, if its files are intact. Raise OSError."""
@@ -261,42 +269,51 @@ class SnapshotAudit:
         self, store: SnapshotStore, manifest: Manifest, name: str, partition: int, role: Role
     ) -> bool:
         """Take a snapshot from a backup. Return False if its files are damaged."""
-        if role == "reader":
-            # A manifest lists the snapshot last. A reader's other files are not compared.
+        has_runs = role == "writer" and (self._reads_all_files or bool(manifest.base_id))
+        if not has_runs:
+            # A manifest lists the snapshot last. The other files are not compared.
             snapshot_file_only = manifest.files[-1:]
             manifest = replace(manifest, files=snapshot_file_only)
         with TemporaryDirectory() as folder:  # open files outlive the folder
             if not store.download(manifest, Path(folder)):
                 return False
-            self._add(name, Path(folder), partition, role)
+            self._add(name, Path(folder), partition, role, has_runs=has_runs)
         return True
 
-    async def start(self, history: History, base: BaseState) -> None:
-        """Begin the replay at a history's base, and authenticate its readers' files.
+    async def add_base_of(self, history: History, role: Role) -> None:
+        """Authenticate and take one role's snapshots of the base at which a history begins.
 
-        This takes over the machines of `base`. Raise DamagedHistoryError or OSError.
+        Raise DamagedHistoryError or OSError.
         """
+        for partition in history.base.tips if history.base else ():
+            if role not in roles_of(partition):
+                continue
+            with TemporaryDirectory() as root:
+                folder = Path(root) / role
+                await history.fetch_base(partition, role, folder)
+                name = f"the {role}'s snapshot of partition {partition_name(partition)} in the base"
+                self._required.add(name)
+                self._add(name, folder, partition, role, has_runs=role == "writer")
+
+    def start(self, base: BaseState) -> None:
+        """Begin the replay in the state in which the audit begins, and take over its machines."""
+        compares_records = any(each.runs is not None for due in self._due.values() for each in due)
         for partition, snapshot in base.snapshots.items():
-            if partition != COORDINATOR:
-                with TemporaryDirectory() as root:
-                    folder = Path(root) / "reader"
-                    await history.fetch_base(partition, "reader", folder)
-                    name = f"the reader's snapshot of partition {partition} in the base"
-                    self._required.add(name)
-                    self._add(name, folder, partition, "reader")
-            self._replayed[partition] = _Replayed(snapshot.machine, snapshot.runs)
+            runs = snapshot.runs if compares_records else ()
+            self._replayed[partition] = _Replayed(snapshot.machine, runs)
             self._compare(partition, base.tips[partition])
 
-    def _add(self, name: str, folder: Path, partition: int, role: Role) -> None:
+    def _add(self, name: str, folder: Path, partition: int, role: Role, *, has_runs: bool) -> None:
         """Read the snapshot in a folder, and keep it until the replay reaches its frame."""
         # A service discards a snapshot whose loading raises anything at all, and rebuilds its state
         # (`infra.storage.snapshotter.restored`). So such a snapshot can't be spent from.
         with suppress(Exception):
             if role == "writer":
-                files, chunks = read_snapshot(folder)
+                files, chunks = read_snapshot(folder) if has_runs else (None, read_chunks(folder))
                 machine = self._new_machine(partition)
                 tip = load_state(machine, chunks).tip
-                stored = _Stored(name, role, tip, _state_digest(machine), files.runs)
+                runs = files.runs if files else None
+                stored = _Stored(name, role, tip, _state_digest(machine), runs)
             else:
                 state = state_in(read_chunks(folder))
                 accounts = Accounts(checks_limits=False)

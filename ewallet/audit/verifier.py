@@ -9,15 +9,16 @@ and all others after it. Its own frames are consecutive, in descending order of 
 fork's frames begin with its split. `History.frames` has this order.
 
 A history with refunds is read a second time, to find their originals. One that has a base
-is verified from there on: see `ewallet.audit.base`.
+is verified from there on: see `ewallet.audit.base`. `ewallet.audit.resume` begins at the end of an
+earlier audit.
 """
 
 import sqlite3
 from array import array
 from collections import defaultdict
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Iterator
 from contextlib import closing, contextmanager
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import repeat
 from tempfile import TemporaryFile
 from typing import IO, NamedTuple, TypeVar
@@ -34,8 +35,9 @@ from contracts.slot_map import SlotMap
 from contracts.timestamps import format_timestamp
 from contracts.totals import Totals
 from ewallet.audit import batches
-from ewallet.audit.base import JOURNAL_FORMAT_AT_BASE, BaseState, load_base
+from ewallet.audit.base import BaseState, load_base
 from ewallet.audit.books import Books
+from ewallet.audit.cause_times import CauseTimes, times_of
 from ewallet.audit.checkpoint import Checkpoint, CheckpointProof, is_before_base, other_base_finding
 from ewallet.audit.context import Context
 from ewallet.audit.findings import Finding, FindingError, MissingCauseError, ViolationError
@@ -57,6 +59,9 @@ from infra.runtime.process import FatalError
 
 _T = TypeVar("_T")
 
+OnFrame = Callable[[Frame], Awaitable[None]]
+"""Gets each frame once, in the order of `History.frames`. The frame may still break a rule."""
+
 
 class Verification(Struct):
     """The result of verifying a history. Only `findings` is meaningful if there are any."""
@@ -76,6 +81,14 @@ class Verification(Struct):
     """Where the history begins, if it is partial. `privileges` has only what follows."""
     is_base_committed: bool = False
     """Whether the checkpoint has the hash of that base."""
+    resumed_at: dict[int, Tip] | None = None
+    """In a resumed audit, the tips of the last one. `privileges` has only what follows."""
+    new_checkpoint: str | None = None
+    """In an audit with a folder, the checkpoint of its end."""
+    formats: dict[int, int] = {}
+    """By partition, the highest format that its journal has recorded."""
+    times: CauseTimes = field(default_factory=CauseTimes)
+    """Of the payments that are still in flight."""
 
 
 async def verify(
@@ -83,6 +96,7 @@ async def verify(
     checkpoint: Checkpoint | None = None,
     progress: Progress = no_progress,
     snapshots: SnapshotAudit | None = None,
+    on_frame: OnFrame | None = None,
 ) -> Verification:
     """Verify a history. Raise the errors of `History.frames` if it can't be read.
 
@@ -93,22 +107,50 @@ async def verify(
         return Verification([finding])
     try:
         base = await load_base(history)
-        with _opened(base, history.partition_count, checkpoint) as verifier:
-            if snapshots is not None:
-                await snapshots.start(history, base)
-            async for frame in history.frames(progress=progress):
-                verifier.add(frame)
-                if snapshots is not None:
-                    snapshots.add_frame(frame)
-            if verifier.needs_originals:
-                async for frame in history.frames(progress=progress):
-                    verifier.add_again(frame)
-            result = verifier.end()
+        if snapshots is not None:
+            await snapshots.add_base_of(history, "reader")
+        result = await verify_from(
+            base,
+            partial(history.frames, progress=progress),
+            history.partition_count,
+            checkpoint=checkpoint,
+            snapshots=snapshots,
+            on_frame=on_frame,
+        )
     except DamagedHistoryError as damage:
         return Verification([finding_of(damage)])
     result.base = history.base
     if checkpoint and checkpoint.base:
         result.is_base_committed = checkpoint.base.content_hash is not None
+    return result
+
+
+async def verify_from(
+    base: BaseState,
+    read: Callable[[], AsyncIterator[Frame]],
+    partition_count: int,
+    *,
+    checkpoint: Checkpoint | None = None,
+    snapshots: SnapshotAudit | None,
+    on_frame: OnFrame | None,
+) -> Verification:
+    """Verify the frames that follow a state. Raise the errors of `read`, which may be called twice.
+
+    `partition_count` is that after all splits.
+    """
+    with _opened(base, partition_count, checkpoint) as verifier:
+        if snapshots is not None:
+            snapshots.start(base)
+        async for frame in read():
+            verifier.add(frame)
+            if snapshots is not None:
+                snapshots.add_frame(frame)
+            if on_frame is not None:
+                await on_frame(frame)
+        if verifier.needs_originals:
+            async for frame in read():
+                verifier.add_again(frame)
+        result = verifier.end()
     if snapshots is not None and not result.findings:
         snapshots.end()
         result.findings = snapshots.findings
@@ -243,7 +285,7 @@ class _Verifier:
             self._proof = CheckpointProof(checkpoint, base.slots, base.tips)
         self._privileges = Privileges()
         self._since_checkpoint = Privileges()
-        self._formats = defaultdict(int, dict.fromkeys(base.tips, JOURNAL_FORMAT_AT_BASE))
+        self._formats = defaultdict(int, base.formats)
         """The highest format that each journal has recorded. No later epoch takes that back."""
         self._waiting: dict[int, _Suspended] = {}
         """The partitions whose next event lacks its cause."""
@@ -409,6 +451,8 @@ class _Verifier:
         if reused is not None and not any(each.rule == reused.rule for each in findings):
             findings.append(reused)
         result = Verification(findings, self._tips, books, totals, self._privileges)
+        result.formats = dict(self._formats)
+        result.times = times_of(self._rules)
         if self._proof is not None:
             result.findings += self._proof.findings(self._tips, self._slots)
             result.checkpoint_tips = self._proof.passed

@@ -34,7 +34,7 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, journal_stream
 from contracts.versions import Version
 from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, SplitChecker
-from infra.backup.base import Base, JournalBase, journal_base
+from infra.backup.base import Base
 from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.committed_end import committed_ends
 from infra.broker.high_water_mark import HighWaterMark
@@ -44,6 +44,7 @@ from infra.broker.verifier import BrokenChainError, ChainVerifier, Link, foreign
 from infra.runtime.journal_check import JournalMismatchError, checked_mark, is_anchored
 from infra.runtime.process import FatalError
 from infra.runtime.wall_clock import unix_ms
+from reader.core.lineage import Cursor
 
 CLOSE_TIMEOUT_S: Final = APPEND_S_MAX
 """A partition that takes longer to record the time counts as having no leader."""
@@ -151,12 +152,16 @@ class WalletHistory(History):
         return link.message.data
 
     async def _base_frame(self, partition: int) -> Link | None:
-        start = journal_base(self.base, partition)
-        if not start.stream_sequence:
+        start = self._start_of(partition)
+        if start is None:
             return None
-        stream = journal_stream(partition)
-        message = await self._broker.stored_message(stream, start.stream_sequence)
-        return base_frame(partition, start, message)
+        return base_frame(partition, start, await self._message_at(partition, start))
+
+    async def _has_frame(self, partition: int, cursor: Cursor) -> bool:
+        return is_frame_of(cursor, await self._message_at(partition, cursor))
+
+    async def _message_at(self, partition: int, cursor: Cursor) -> StoredMessage | None:
+        return await self._broker.stored_message(journal_stream(partition), cursor.stream_sequence)
 
     def _note_start(self, journal: "JournalReader", base_link: Link | None) -> None:
         """Note that a journal is read from its base, so that a later reading resumes there."""
@@ -203,10 +208,15 @@ class WalletHistory(History):
         return await self._broker.last_sequence(journal_stream(partition))
 
 
-def base_frame(partition: int, start: JournalBase, message: StoredMessage | None) -> Link:
+def is_frame_of(cursor: Cursor, message: StoredMessage | None) -> bool:
+    """Return whether the message at a cursor's stream sequence is the frame of its tip."""
+    return message is not None and frame_hash(message.data) == cursor.tip.hash
+
+
+def base_frame(partition: int, start: Cursor, message: StoredMessage | None) -> Link:
     """Return the frame of a base, given the message at its place. Raise DamagedHistoryError."""
-    tip = start.snapshots[0].tip
-    if message is None or frame_hash(message.data) != tip.hash:
+    tip = start.tip
+    if message is None or not is_frame_of(start, message):
         raise _damaged(partition, BrokenChainError(partition, tip.sequence, "it lacks the base"))
     return Link(tip, decode_events(message.data), message)
 
@@ -395,7 +405,8 @@ async def own_frames(
         done += 1
         progress(min(done / max(total, 1), 1))
         if not journal.is_inherited:
-            frame = Frame(journal.partition, link.tip, link.frame, link.message.data)
+            message = link.message
+            frame = Frame(journal.partition, link.tip, link.frame, message.data, message.sequence)
             checker.add(frame)
             yield frame
     for journal in journals:

@@ -21,7 +21,9 @@ from contracts.slot_map import SlotMap
 from contracts.timestamps import format_timestamp
 from infra.backup.base import ADVICE, Base, journal_base
 from infra.backup.snapshot_store import Role, SnapshotStore, in_snapshot_thread
+from infra.broker.port import FatalBrokerError
 from infra.runtime.process import FatalError
+from reader.core.lineage import Cursor
 
 _LACKS_SPLIT: Final = "the journal lacks the record of a split"
 
@@ -42,6 +44,36 @@ class Frame(NamedTuple):
     content: JournalFrame
     data: bytes
     """The frame as it is stored and hashed."""
+    stream_sequence: int = 0
+    """Where its journal stores it; 0 if that is unknown, as in a backup file."""
+
+
+class Position(NamedTuple):
+    """A consistent cut within a history."""
+
+    slots: SlotMap
+    cursors: Mapping[int, Cursor]
+    """By partition. Journals that are empty at the cut have none."""
+
+    @property
+    def tips(self) -> dict[int, Tip]:
+        """By partition, the tips of the `cursors`."""
+        return {partition: cursor.tip for partition, cursor in self.cursors.items()}
+
+    @classmethod
+    def of(cls, base: Base) -> "Position":
+        """Return the cut at which a base's snapshots are."""
+        cursors = {
+            partition: Cursor(tip, base.journals[partition].stream_sequence)
+            for partition, tip in base.tips.items()
+        }
+        return cls(base.slots, cursors)
+
+    def cursor(self, partition: int) -> Cursor | None:
+        """Return a journal's place at the cut. A later fork shares that with its ancestor."""
+        if partition == COORDINATOR:
+            return self.cursors.get(COORDINATOR)
+        return self.cursors.get(partition % self.slots.partition_count)
 
 
 class DamagedHistoryError(FatalError):
@@ -201,11 +233,44 @@ class History(ABC):
     """Where the history begins, if the events before that are lost."""
     _store: SnapshotStore | None = None
     """Has the files of the `base`."""
+    _skipped_to: Position | None = None
 
     @property
     def first_tips(self) -> dict[int, Tip]:
-        """Where the journals are at the `base`. It is empty if the history is whole."""
-        return self.base.tips if self.base else {}
+        """The tips after which `frames` begins: none, the base's, or those given to `skip_to`."""
+        return self._start.tips if self._start else {}
+
+    @property
+    def _start(self) -> Position | None:
+        if self._skipped_to:
+            return self._skipped_to
+        return Position.of(self.base) if self.base else None
+
+    async def skip_to(self, position: Position) -> bool:
+        """Let `frames` begin after a position without reading what precedes it, if possible.
+
+        The position may precede the `base`. Return False, and change nothing, unless each journal
+        has the position's frame at its stream sequence. Raise BrokerError or OSError.
+        """
+        for partition in all_partitions(self.partition_count):
+            cursor = position.cursor(partition)
+            if cursor is None:
+                continue
+            try:
+                if not (cursor.stream_sequence and await self._has_frame(partition, cursor)):
+                    return False
+            except (DamagedHistoryError, FatalBrokerError):  # that part of the journal is lost
+                return False
+        self._skipped_to = position
+        return True
+
+    async def _has_frame(self, _partition: int, _cursor: Cursor) -> bool:
+        """Return whether a reading can begin after a frame. Raise the errors of `frames`."""
+        return False
+
+    def _start_of(self, partition: int) -> Cursor | None:
+        """Return the frame after which a journal is read, or None to read all of it."""
+        return self._start.cursor(partition) if self._start else None
 
     async def fetch_base(self, partition: int, role: Role, folder: Path) -> None:
         """Put a snapshot of the `base` into a history folder, if that journal has one.
@@ -232,7 +297,7 @@ class History(ABC):
 
         Each journal is in order. Different journals are interleaved roughly by time, so an effect
         may come shortly before its cause. Skip the frames after `until_ms`, but verify them too.
-        Each call reads from the beginning, which is after the `base` if there is one.
+        Each call reads from the beginning, which is after the `first_tips`.
 
         Every event comes once: a fork's frames begin with its split, because its parent has the
         past that they share. The frames of a split are consecutive, in descending order of their

@@ -5,7 +5,7 @@ from contextlib import aclosing
 
 from contracts.partitions import all_partitions, partition_title
 from contracts.slot_map import SlotMap
-from ewallet.backup.cut import JournalReader, base_frame, by_time, own_frames
+from ewallet.backup.cut import JournalReader, base_frame, by_time, is_frame_of, own_frames
 from ewallet.backup.history import (
     DamagedHistoryError,
     Frame,
@@ -16,12 +16,13 @@ from ewallet.backup.history import (
 )
 from ewallet.backup.stored_cuts import Cut, journal_messages
 from infra.backup.archive import in_archive_thread
-from infra.backup.base import Base, journal_base
+from infra.backup.base import Base
 from infra.backup.locations import Location
 from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.port import FatalBrokerError, StoredMessage
 from infra.broker.verifier import Link
 from infra.runtime.process import FatalError
+from reader.core.lineage import Cursor
 
 
 class StoredHistory(History):
@@ -66,18 +67,27 @@ class StoredHistory(History):
 
     async def frame_at_base(self, partition: int) -> bytes:
         """See History."""
-        return (await self._base_frame(partition)).message.data
+        link = await self._base_frame(partition)
+        assert link is not None  # noqa: S101 - the partition is in `first_tips`
+        return link.message.data
 
-    async def _base_frame(self, partition: int) -> Link:
-        start = journal_base(self.base, partition)
-        async with aclosing(self._messages(partition, start.stream_sequence)) as parts:
+    async def _base_frame(self, partition: int) -> Link | None:
+        start = self._start_of(partition)
+        if start is None:
+            return None
+        return base_frame(partition, start, await self._message_at(partition, start))
+
+    async def _has_frame(self, partition: int, cursor: Cursor) -> bool:
+        return is_frame_of(cursor, await self._message_at(partition, cursor))
+
+    async def _message_at(self, partition: int, cursor: Cursor) -> StoredMessage:
+        async with aclosing(self._messages(partition, cursor.stream_sequence)) as parts:
             message, *_ = await anext(parts)
-        return base_frame(partition, start, message)
+        return message
 
     async def _reader(self, partition: int) -> JournalReader:
-        start = journal_base(self.base, partition)
-        after = await self._base_frame(partition) if start.stream_sequence else None
-        messages = self._messages(partition, start.stream_sequence + 1)
+        after = await self._base_frame(partition)
+        messages = self._messages(partition, after.message.sequence + 1 if after else 1)
         end = self.cut.journals[partition].stream_sequence
         reader = JournalReader(partition, messages, after, end, None)
         reader.is_inherited = after is not None and partition not in self.first_tips

@@ -38,7 +38,7 @@ def new_draft(folder: DataFolder) -> Iterator[DataFolder]:
             )
     try:
         yield open_data_folder(folder.split_draft)
-        _sync_tree(folder.split_draft)
+        sync_tree(folder.split_draft)
         folder.split_draft.rename(folder.committed_split)
     finally:
         shutil.rmtree(folder.split_draft, ignore_errors=True)
@@ -68,11 +68,12 @@ def link_files(source: Path, target: Path) -> None:
                 shutil.copy(path, target)
 
 
-def _sync_tree(root: Path) -> None:
+def sync_tree(root: Path) -> None:
+    """Make a folder durable, at any depth."""
     for path in root.iterdir():
         if path.is_dir():
-            _sync_tree(path)
-        elif path.stat().st_nlink == 1:  # a file that the old wallet shares is durable already
+            sync_tree(path)
+        elif path.stat().st_nlink == 1:  # a file that another folder shares is durable already
             with path.open("rb") as file:
                 sync_file(file.fileno())
     sync_folder(root)

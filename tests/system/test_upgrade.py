@@ -243,6 +243,22 @@ def test_a_wallet_is_not_called_backed_up_before_its_old_parts_are_read(old_wall
     assert "backed up to" not in old_wallet.output
 
 
+@pytest.mark.parametrize("release", ["2.0.0-truncated", *_BASES], indirect=True)
+def test_an_audit_of_an_old_location_resumes_after_the_upgrade(
+    old_wallet: Stack, release: Path
+) -> None:
+    location = DataFolder(old_wallet.data).backup
+    resume = "--resume", release / "audit"
+    secret = {"EWALLET_BACKUP_SECRET_FILE": str(old_wallet.data / "backup-secret")}
+    checkpoint = "--checkpoint", release / "checkpoint"
+    ewallet("verify", "--backup", location, *checkpoint, *resume, **secret)
+    key = json.loads((release / "responses.json").read_text())["key"]
+    with WalletClient(old_wallet.start().url, key=key, timeout_s=STALL_S_MAX) as client:
+        check_new_payments(client)
+    resumed = old_wallet.verify(*resume)
+    assert (resumed.returncode, "RESUMED" in resumed.stdout) == (0, True), resumed.stdout
+
+
 @pytest.mark.parametrize("release", _BASES, indirect=True)
 def test_a_wallet_starts_from_the_base_of_any_release(old_wallet: Stack, release: Path) -> None:
     recorded = json.loads((release / "responses.json").read_text())

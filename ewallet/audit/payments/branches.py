@@ -6,6 +6,7 @@ part uses the wallet's own tables; the steps that move money are stated again he
 """
 
 from collections import Counter
+from collections.abc import Mapping
 from typing import Final
 
 from msgspec import Struct, field
@@ -115,6 +116,11 @@ class Branches:
     def __init__(self, slots: SlotMap) -> None:
         self._slots = slots
         self._transfers: dict[IdempotencyKey, Transfer] = {}
+
+    @property
+    def all(self) -> Mapping[IdempotencyKey, Transfer]:
+        """The transfers that may take further steps."""
+        return self._transfers
 
     def in_transit_minor(self) -> Counter[str]:
         """Return, by currency, what was debited minus what was credited."""

@@ -4,7 +4,7 @@ Events are checked in causal order, so only the transfers in flight are kept.
 """
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 import numpy as np
@@ -104,6 +104,14 @@ class _Times:
         else:
             self._runs.append(_Run(end_offset, at_ms))
 
+    def runs(self) -> list[tuple[int, int]]:
+        """Return the arguments of the calls of `extend` that rebuild these times."""
+        return [(run.end_offset, run.at_ms) for run in self._runs]
+
+    def replace(self, runs: Iterable[tuple[int, int]]) -> None:
+        """Replace all times with the result of `runs`."""
+        self._runs = deque(_Run(end_offset, at_ms) for end_offset, at_ms in runs)
+
     def skip_to(self, offset: int) -> int:
         """Return the time of an offset, and forget the earlier ones."""
         while self._runs[0].end_offset <= offset:
@@ -159,6 +167,11 @@ class Outboxes:
     def __init__(self) -> None:
         self._outboxes: defaultdict[tuple[int, int], Outbox] = defaultdict(Outbox)
         """By sender and receiver."""
+
+    @property
+    def all(self) -> Mapping[tuple[int, int], Outbox]:
+        """The outboxes by sender and receiver."""
+        return self._outboxes
 
     def add(self, sender: int, receiver: int, outbox: Outbox) -> None:
         """Add an outbox as a base has it, without any check."""

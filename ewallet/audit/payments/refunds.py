@@ -11,7 +11,7 @@ event may be in the past that the journal has inherited.
 
 import sqlite3
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property
 from typing import Final, NamedTuple, Protocol
 
@@ -21,9 +21,9 @@ from contracts.arrays import Mask
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages import events
-from contracts.messages.batches import COMPLETED, codes_of, columns_of
+from contracts.messages.batches import COMPLETED, Columns, codes_of, columns_of
 from contracts.messages.commands import CountedRefund, LinkedTransfer, OfTransaction, Refund
-from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, ReceivedBatch
+from contracts.messages.frames import EventFrame, JournalFrame
 from ewallet.audit import batches
 from ewallet.audit.context import Context
 from ewallet.audit.findings import Finding, ViolationError
@@ -67,6 +67,14 @@ class RefundTotals(NamedTuple):
     """Reserved, and neither posted nor released."""
 
 
+class Original(NamedTuple):
+    """What a payment lets a `Pair` refund, in minor units. `_Citation` explains the amounts."""
+
+    paid: int
+    exempt: int
+    received: int
+
+
 class Leg(NamedTuple):
     """One transfer of a refund."""
 
@@ -79,7 +87,7 @@ class _Citation(NamedTuple):
     """What one leg of a refund says of its original, and what is true. Amounts are in minor units.
 
     The true amounts are 0 until the second pass finds the original. Only a `CountedRefund` cites
-    an exempt part and a received amount. Other refunds have NULL, for which no comparison is true.
+    an exempt part and a received amount. Other refunds have None.
     """
 
     original_payer: str
@@ -99,6 +107,15 @@ class _Citation(NamedTuple):
     received: int
     """All that `payee` received in the original."""
 
+    @property
+    def is_supported(self) -> bool:
+        """Whether it allows no more than the original does."""
+        if self.paid < self.cited:
+            return False
+        if self.cited_exempt is not None and self.exempt < self.cited_exempt:
+            return False
+        return self.cited_received is None or self.received <= self.cited_received
+
 
 class _Payment(NamedTuple):
     """A credited payment, which a refund may cite as its original."""
@@ -112,10 +129,13 @@ class _Payment(NamedTuple):
 
 
 class LostPayments(Protocol):
-    """What is known of the payments before a history's base."""
+    """What is known of the payments before an audit's start: a base, or an earlier audit's end."""
 
     def refund_totals(self, pair: Pair) -> RefundTotals:
         """Return what was refunded and what was in flight at the base."""
+
+    def original(self, journal: int, pair: Pair) -> Original | None:
+        """Return what a payment that a journal had credited by then lets a pair refund."""
 
     def may_have_paid(self, key: IdempotencyKey) -> bool:
         """Return whether a payment was completed or in flight at the base."""
@@ -238,10 +258,7 @@ class Refunds:
 
         `partition_count` is that of the frame's time. It tells which later forks inherit the frame.
         """
-        if isinstance(frame, EventFrame):
-            payments = _payments_in_events(frame)
-        else:
-            payments = self._payments_maybe_cited(frame)
+        payments = _payments_in(frame, self._may_be_cited)
         # An original counts only for the refunds that begin after it, in its own journal or in a
         # fork of that. A fork's number modulo `partition_count` is its ancestor's.
         update = (
@@ -257,32 +274,29 @@ class Refunds:
 
     def unsupported(self) -> Finding | None:
         """Return a refund whose citations allow more than its original does, if there is one."""
-        query = (
-            "SELECT * FROM citations"
-            " WHERE paid < cited OR exempt < cited_exempt OR received > cited_received"
-            " ORDER BY rowid"
-        )
-        for row in self._database.execute(query):
+        for row in self._database.execute("SELECT * FROM citations ORDER BY rowid"):
             citation = _Citation(*row)
+            if citation.paid == 0:
+                citation = self._with_earlier_original(citation)
+            if citation.is_supported:
+                continue
             original_key = citation.original_payer, citation.original_id
             if citation.paid == 0 and self._lost.may_have_paid(original_key):
                 continue  # the original may precede the base, where its amounts can't be checked
             return Finding(citation.journal, citation.sequence, _RULE, _misstatement(citation))
         return None
 
-    def _payments_maybe_cited(self, frame: DecidedBatch | ReceivedBatch) -> Iterator[_Payment]:
-        """Yield the credited transfers of a batch whose keys have a cited key's fingerprint."""
-        for first_sequence, part in batches.parts_of(frame):
-            ids, payers, payees, amounts_minor, transaction_ids = columns_of(part.transfers)
-            fingerprints = self._keys.fingerprints(ids.take(payers), transaction_ids)
-            may_be_cited = _is_in_sorted(fingerprints, self._cited_fingerprints)
-            is_credited = codes_of(part.transfers, part.outcomes) == COMPLETED
-            for row in np.flatnonzero(may_be_cited & is_credited).tolist():
-                payer = ids[payers[row]].decode()
-                payee = ids[payees[row]].decode()
-                transaction_id = transaction_ids[row].decode()
-                paid_minor = {(payer, payee): int(amounts_minor[row])}
-                yield _Payment(first_sequence + row, payer, transaction_id, paid_minor)
+    def _with_earlier_original(self, citation: _Citation) -> _Citation:
+        """Fill in the true amounts, if an earlier audit has seen the original."""
+        pair = Pair(citation.original_payer, citation.original_id, citation.payer, citation.payee)
+        original = self._lost.original(citation.journal, pair)
+        return citation if original is None else citation._replace(**original._asdict())
+
+    def _may_be_cited(self, columns: Columns) -> Mask:
+        """Return which transfers of a batch have a key with a cited key's fingerprint."""
+        payer_ids = columns.account_ids.take(columns.payers)
+        fingerprints = self._keys.fingerprints(payer_ids, columns.transaction_ids)
+        return _is_in_sorted(fingerprints, self._cited_fingerprints)
 
     @cached_property
     def _cited_fingerprints(self) -> Fingerprints:
@@ -311,6 +325,33 @@ def _pair(refund: Refund, transfer: LinkedTransfer) -> Pair:
     )
 
 
+def originals_in(frame: JournalFrame) -> Iterator[tuple[Pair, Original]]:
+    """Yield each pair that may refund a payment which a frame credits."""
+    for payment in _payments_in(frame):
+        yield from _citable(payment)
+
+
+def _payments_in(
+    frame: JournalFrame, select: Callable[[Columns], Mask] | None = None
+) -> Iterator[_Payment]:
+    """Yield the payments that a frame credits. Of a batch, yield only the selected rows."""
+    if isinstance(frame, EventFrame):
+        yield from _payments_in_events(frame)
+        return
+    for first_sequence, part in batches.parts_of(frame):
+        columns = columns_of(part.transfers)
+        ids, payers, payees, amounts_minor, transaction_ids = columns
+        is_wanted = codes_of(part.transfers, part.outcomes) == COMPLETED
+        if select is not None:
+            is_wanted &= select(columns)
+        for row in np.flatnonzero(is_wanted).tolist():
+            payer = ids[payers[row]].decode()
+            payee = ids[payees[row]].decode()
+            transaction_id = transaction_ids[row].decode()
+            paid_minor = {(payer, payee): int(amounts_minor[row])}
+            yield _Payment(first_sequence + row, payer, transaction_id, paid_minor)
+
+
 def _payments_in_events(frame: EventFrame) -> Iterator[_Payment]:
     """Yield the payments that a frame credits for good, except refunds."""
     for sequence, event in enumerate(frame.events, frame.first_sequence):
@@ -330,8 +371,8 @@ def _payments_in_events(frame: EventFrame) -> Iterator[_Payment]:
         yield _Payment(sequence, event.from_account_id, event.transaction_id, paid_minor)
 
 
-def _citable(payment: _Payment) -> Iterator[tuple[Pair, list[int]]]:
-    """Yield each pair that may refund a payment, with its `paid`, `exempt` and `received`."""
+def _citable(payment: _Payment) -> Iterator[tuple[Pair, Original]]:
+    """Yield each pair that may refund a payment, with its amounts."""
     debited_minor: dict[str, int] = defaultdict(int)
     credited_minor: dict[str, int] = defaultdict(int)
     for (payer, payee), paid_minor in payment.paid_minor.items():
@@ -342,7 +383,7 @@ def _citable(payment: _Payment) -> Iterator[tuple[Pair, list[int]]]:
         pair = Pair(payment.first_payer, payment.transaction_id, payer=payee, payee=payer)
         exempt_minor = max(paid_minor - debited_minor[payee], 0)
         amounts = paid_minor, exempt_minor, credited_minor[payer]
-        yield pair, [min(amount_minor, AMOUNT_MINOR_MAX) for amount_minor in amounts]
+        yield pair, Original(*(min(amount_minor, AMOUNT_MINOR_MAX) for amount_minor in amounts))
 
 
 def _misstatement(citation: _Citation) -> str:

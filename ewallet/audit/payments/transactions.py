@@ -5,6 +5,7 @@ payer's partition. `contracts.messages.events` describes the protocol.
 """
 
 from collections import Counter
+from collections.abc import Mapping
 
 from msgspec.structs import replace
 
@@ -60,6 +61,11 @@ class Transactions:
         self._holds = holds
         self._refunds = refunds
         self._transactions: dict[IdempotencyKey, Transaction] = {}
+
+    @property
+    def all(self) -> Mapping[IdempotencyKey, Transaction]:
+        """The transactions that have not finished."""
+        return self._transactions
 
     def in_transit_minor(self) -> Counter[str]:
         """Return, by currency, what was debited minus what was credited."""

@@ -8,7 +8,7 @@ import signal
 import sys
 import traceback
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from errno import ENOSPC
 from pathlib import Path
 from typing import Any, Final
@@ -28,14 +28,22 @@ from ewallet.audit.checkpoint import (
     parse_checkpoint,
 )
 from ewallet.audit.findings import FindingError
+from ewallet.audit.folder import AuditFolder, opened_folder
 from ewallet.audit.readers import compare_totals, compare_with_readers
 from ewallet.audit.replay import Replay, totals_of
+from ewallet.audit.resume import verify_with_folder
 from ewallet.audit.snapshots import SnapshotAudit
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.history import DamagedHistoryError, History, check_begun, proven_ms
 from ewallet.backup.stored_history import StoredHistory
 from ewallet.cli.escaping import csv_cell, escape_line, json_line
-from ewallet.cli.operator.connection import connected, environment_of, marks_folder, run_command
+from ewallet.cli.operator.connection import (
+    connected,
+    environment_of,
+    exit_fatal,
+    marks_folder,
+    run_command,
+)
 from ewallet.cli.operator.history import (
     TIMESTAMP,
     history_options,
@@ -70,21 +78,41 @@ _BALANCE_FIELDS: Final = ("account_id", "currency", "balance", "held")
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
     help="Also prove that the history extends this output of `ewallet checkpoint`.",
 )
+@click.option(
+    "--resume",
+    "folder_path",
+    type=click.Path(path_type=Path, file_okay=False),
+    help="Keep the audited state in this folder, and check only what is new since its last audit.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print the report as JSON.")
 @history_options
-def verify(*, checkpoint_file: Path | None, as_json: bool, **source: Any) -> None:
+def verify(
+    *, checkpoint_file: Path | None, folder_path: Path | None, as_json: bool, **source: Any
+) -> None:
     """Check the hash chains, and replay every event against the money rules.
 
     Also compare the result with the stored snapshots and, on a running wallet, with what its
     readers serve. The exit status is 0 if the history is verified, 1 for a finding, and anything
     else if it could not be checked.
     """
-    with _only_findings_exit_with_1():
+    with (
+        _only_findings_exit_with_1(),
+        opened_folder(folder_path) if folder_path else nullcontext() as folder,
+    ):
         committed = None if checkpoint_file is None else _read_checkpoint(checkpoint_file)
+        if committed and folder and folder.last:
+            raise click.UsageError(
+                f"{folder_path} has an audit, which is its own checkpoint. Leave out --checkpoint,"
+                " or name an empty folder for a full audit."
+            )
         has_readers = is_running(source)
-        result = run_command(_verify(source, committed, has_readers=has_readers))
+        result = run_command(_verify(source, committed, folder, has_readers=has_readers))
         report = report_of(result, has_readers=has_readers)
         click.echo(json_line(report) if as_json else report_text(result, report, unix_ms()))
+        # No later audit lists these events' overdrafts and callers again. So the folder advances
+        # only once the report is out.
+        if folder and not result.findings:
+            folder.commit()
     sys.exit(_FINDING if result.findings else 0)
 
 
@@ -97,6 +125,8 @@ def _only_findings_exit_with_1() -> Iterator[None]:
         raise
     except SystemExit as ended:
         sys.exit(os.EX_UNAVAILABLE if ended.code == _FINDING else ended.code)
+    except FatalError as error:
+        exit_fatal(str(error))
     except KeyboardInterrupt:
         sys.exit(128 + signal.SIGINT)
     except OSError as error:
@@ -115,19 +145,31 @@ def _read_checkpoint(path: Path) -> Checkpoint:
 
 
 async def _verify(
-    source: Mapping[str, Any], committed: Checkpoint | None, *, has_readers: bool
+    source: Mapping[str, Any],
+    committed: Checkpoint | None,
+    folder: AuditFolder | None,
+    *,
+    has_readers: bool,
 ) -> verifier.Verification:
     try:
         async with opened_history("verify", source) as history:
-            snapshots = await _stored_snapshots(history, source, committed)
+            snapshots = await _stored_snapshots(history, source, committed, folder)
             with shown_progress("verifying") as progress:
-                result = await verifier.verify(history, committed, progress, snapshots)
+                if folder is None:
+                    result = await verifier.verify(history, committed, progress, snapshots)
+                else:
+                    result = await verify_with_folder(
+                        folder, history, snapshots, committed, progress
+                    )
     except DamagedHistoryError as damage:
         return verifier.Verification([verifier.finding_of(damage)])
     except OSError as error:
         if error.errno != ENOSPC:
             raise
-        raise OSError("The temporary folder is full. Set TMPDIR to a larger one.") from error
+        advice = "The temporary folder is full. Set TMPDIR to a larger one."
+        if folder is not None:
+            advice = f"{folder.root} or the temporary folder is full. Make room, or set TMPDIR."
+        raise OSError(advice) from error
     if has_readers and not result.findings:
         async with connected("verify", source, inbox=AUDIT_INBOX) as broker:
             with shown_progress("comparing with the readers") as progress:
@@ -138,11 +180,17 @@ async def _verify(
 
 
 async def _stored_snapshots(
-    history: History, source: Mapping[str, Any], committed: Checkpoint | None
+    history: History,
+    source: Mapping[str, Any],
+    committed: Checkpoint | None,
+    folder: AuditFolder | None,
 ) -> SnapshotAudit:
     """Open the snapshots in the wallet's data folder, and those in its backup."""
-    raise_open_file_limit(FILES_MAX * (history.partition_count + 1))
-    snapshots = SnapshotAudit(await history.first_slots(), history.partition_count)
+    last = folder.last if folder else None
+    stores_per_journal = 3 if folder else 1  # with the last audit's files, and its draft's
+    raise_open_file_limit(stores_per_journal * FILES_MAX * (history.partition_count + 1))
+    slots = await history.first_slots()
+    snapshots = SnapshotAudit(slots, history.partition_count, reads_all_files=last is None)
     location: Location | None
     if isinstance(history, StoredHistory):
         location = location_at(source["backup"])
@@ -167,7 +215,8 @@ async def _stored_snapshots(
     if location and history.base is None:
         timeline = timeline_of(journals[0])
         for base in await in_snapshot_thread(_past_bases, location, timeline, secret, committed):
-            await in_snapshot_thread(snapshots.add_base, location, base)
+            if last is None or base.content_hash not in last.known_bases:
+                await in_snapshot_thread(snapshots.add_base, location, base)
     return snapshots
 
 

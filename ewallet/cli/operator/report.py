@@ -57,6 +57,11 @@ _EXCESS_FIELDS: Final = ("account_id", "currency", "max_balance", "excess")
 _CALLER_FIELDS: Final = ("caller", "debits", "other_requests", "first_at")
 _CELL_LENGTH_MAX: Final = 100
 _CLOCK_SKEW_MS_MAX: Final = 60_000
+_NOT_CHECKED_WHEN_RESUMED: Final = (
+    "that the earlier events are still stored and intact",
+    "the idempotency records in stored snapshots",
+    "snapshots that are older than the last audit, or than the newest in the backup",
+)
 
 Document = dict[str, Any]
 
@@ -68,7 +73,7 @@ def report_of(result: Verification, *, has_readers: bool) -> Document:
     tips = result.tips
     committed = result.checkpoint_tips
     since = {"events": result.since_checkpoint.event_count, **_privileges(result.since_checkpoint)}
-    through = format_timestamp(proven_ms(committed or tips))
+    through = format_timestamp(proven_ms(committed or result.resumed_at or tips))
     journals_through = format_timestamp(proven_ms(tips))
     base = result.base
     return {
@@ -77,6 +82,7 @@ def report_of(result: Verification, *, has_readers: bool) -> Document:
         "complete_through": None if base else through,
         "journals_complete_through": None if base else journals_through,
         "partial": _partial(result, base, through, journals_through) if base else None,
+        "resumed": _resumed(result.resumed_at, journals_through) if result.resumed_at else None,
         "events": result.privileges.event_count,
         "accounts": sum(len(books.numbers) for books in result.books),
         **_privileges(result.privileges),
@@ -88,6 +94,16 @@ def report_of(result: Verification, *, has_readers: bool) -> Document:
         "readers_compared": has_readers,
         "snapshots_compared": result.snapshots_compared,
         "totals_not_compared": [*map(partition_name, result.totals_not_compared)],
+        "checkpoint": result.new_checkpoint,
+    }
+
+
+def _resumed(tips: Mapping[int, Tip], journals_through: str) -> Document:
+    return {
+        "after": format_timestamp(proven_ms(tips)),
+        "journals_through": journals_through,
+        "journals": _journal_rows(tips),
+        "not_checked": [*_NOT_CHECKED_WHEN_RESUMED],
     }
 
 
@@ -235,7 +251,7 @@ def report_text(result: Verification, report: Document, now_ms: int) -> str:
         render_documents(("partition", "sequence", "hash"), report["journals"]),
         render_documents(TOTAL_FIELDS, report["totals"]),
         *_excess_text(report["above_max_balance"]),
-        *_lists(report, " since the base" if report["partial"] else ""),
+        *_lists(report, _period(report)),
         *(_lists(since, " since the checkpoint") if since else ()),
         "\n".join(_verdict(report)),
     ]
@@ -244,7 +260,16 @@ def report_text(result: Verification, report: Document, now_ms: int) -> str:
             f"WARNING: the journals reach {format_timestamp(proven_ms(result.tips))}, which is in"
             " the future. Their times are forged, or a clock is wrong."
         )
+    if report["checkpoint"]:
+        paragraphs.append(report["checkpoint"])
     return "\n\n".join(paragraphs)
+
+
+def _period(report: Document) -> str:
+    """Return the words that say which events a report's lists cover."""
+    if report["resumed"]:
+        return " since the last audit"
+    return " since the base" if report["partial"] else ""
 
 
 def _lists(part: Document, when: str) -> Iterator[str]:
@@ -324,13 +349,25 @@ def _anonymous(part: Document) -> str:
     return _requests(part["debits_without_caller"], part["other_requests_without_caller"])
 
 
-def _verdict(report: Document) -> Iterator[str]:
-    since = report["since_checkpoint"]
+def _scope(report: Document) -> Iterator[str]:
+    """Yield the lines that say which events were verified."""
     counts = (
         f"{counted(report['events'], 'event')}, {counted(report['accounts'], 'account')}"
         f" and {counted(report['debits'], 'debit')}"
     )
-    if partial := report["partial"]:
+    partial = report["partial"]
+    if resumed := report["resumed"]:
+        yield (
+            f"RESUMED: no finding in {counts}, from the last audit of {resumed['after']}"
+            f" through {resumed['journals_through']}."
+        )
+        yield f"Only a full audit checks: {'; '.join(resumed['not_checked'])}."
+        if partial:
+            yield (
+                f"PARTIAL HISTORY: the first audit began at the base of {partial['begins_at']},"
+                " whose balances and overdrafts are taken on trust."
+            )
+    elif partial:
         yield (
             f"PARTIAL HISTORY: no finding in {counts}, from the base of {partial['begins_at']}"
             f" through {partial['through']}."
@@ -341,6 +378,12 @@ def _verdict(report: Document) -> Iterator[str]:
         )
     else:
         yield f"VERIFIED: {counts}, complete through {report['complete_through']}."
+
+
+def _verdict(report: Document) -> Iterator[str]:
+    since = report["since_checkpoint"]
+    partial = report["partial"]
+    yield from _scope(report)
     if anonymous := _anonymous(report):
         yield (
             f"No caller is recorded for {anonymous}, as when authentication is off, so"
@@ -357,6 +400,12 @@ def _verdict(report: Document) -> Iterator[str]:
         )
     elif report["readers_compared"]:
         yield "The readers that responded serve the same accounts and totals."
+    if report["resumed"]:
+        yield (
+            "The history extends the last audit. Whoever can write to the journals could have"
+            " forged the new events, or removed others."
+        )
+        return
     if since is None:
         yield (
             "Without --checkpoint, the journals are taken on trust: whoever can write to them"

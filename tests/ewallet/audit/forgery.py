@@ -4,8 +4,10 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from itertools import groupby
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 from click.testing import CliRunner, Result
@@ -27,6 +29,9 @@ from contracts.messages.frames import (
 )
 from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
+from ewallet.audit.folder import FLUSH_EVENTS, opened_folder
+from ewallet.audit.resume import verify_with_folder
+from ewallet.audit.snapshots import SnapshotAudit
 from ewallet.audit.verifier import Verification, finding_of, verify
 from ewallet.backup.file import Header
 from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, SplitChecker
@@ -116,9 +121,49 @@ def verified(frames: Frames, partitions: int) -> Verification:
         return thread.submit(asyncio.run, verify(history)).result()
 
 
+def places_in(result: Verification) -> list[Place]:
+    return [(each.partition, each.sequence, each.rule) for each in result.findings]
+
+
 def places(frames: Frames, partitions: int) -> list[Place]:
-    findings = verified(frames, partitions).findings
-    return [(each.partition, each.sequence, each.rule) for each in findings]
+    """Return what a full audit finds, after checking that a resumed one finds the same.
+
+    That one resumes as late as possible, so that it sees the least of what the forgery is about.
+    """
+    expected = places_in(verified(frames, partitions))
+    if expected and not any(rule == "chain" for *_, rule in expected):
+        with ThreadPoolExecutor(1) as thread, TemporaryDirectory() as folder:
+            audits = _resumed_before_forgery(frames, partitions, Path(folder))
+            resumed = thread.submit(asyncio.run, audits).result()
+        assert places_in(resumed) == expected, resumed.findings
+    return expected
+
+
+async def _resumed_before_forgery(frames: Frames, partitions: int, folder: Path) -> Verification:
+    whole = ListedHistory(frames, partitions)
+    for length in reversed(range(len(frames))):
+        splits = [*filter(None, (split_in(content) for _, content in decoded(frames[:length])))]
+        slots = SlotMap.of(splits[-1].partition_counts) if splits else await whole.first_slots()
+        with suppress(DamagedHistoryError):  # the frames end within a split
+            honest = ListedHistory(frames[:length], slots.partition_count)
+            if (await verify(honest)).findings:
+                continue
+            findings = (await audited(folder, honest)).findings
+            if not findings:
+                break
+            # A story may stop between a return and its settlement, which a writer never does.
+            assert "snapshots are between frames" in findings[0].detail, findings
+    return await audited(folder, whole)
+
+
+async def audited(root: Path, history: History, flush_events: int = FLUSH_EVENTS) -> Verification:
+    """Audit a history with a folder, as `verify --resume` does with a backup file."""
+    snapshots = SnapshotAudit(await history.first_slots(), history.partition_count)
+    with opened_folder(root, flush_events) as folder:
+        result = await verify_with_folder(folder, history, snapshots)
+        if not result.findings:
+            folder.commit()
+    return result
 
 
 def journal_by_journal(frames: Frames, partitions: int, *, reverse: bool = False) -> Frames:

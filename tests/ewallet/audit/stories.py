@@ -42,6 +42,7 @@ from tests.ewallet.audit.forgery import (
     journal_by_journal,
     places,
     rechained,
+    verified,
 )
 from tests.transfer_batches import batch_frame_of, outcomes_of
 
@@ -138,7 +139,7 @@ def assert_located(rule: str, lines: list[Line]) -> None:
     frames = rechained(contents)
     assert places(frames, 2) == [(partition, sequence, rule)]
     for reverse in (False, True):
-        assert places(journal_by_journal(frames, 2, reverse=reverse), 2) != []
+        assert verified(journal_by_journal(frames, 2, reverse=reverse), 2).findings != []
 
 
 def decided(events: list[Any], caller: Caller | None = None) -> DecidedBatch:

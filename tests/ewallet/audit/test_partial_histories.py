@@ -55,7 +55,15 @@ from infra.backup.snapshot_store import Role, SnapshotStore
 from infra.runtime.process import FatalError
 from infra.storage.partition_store import history_folder
 from tests.ewallet.audit.consumer_history import RecordedMarket, consumer_history
-from tests.ewallet.audit.forgery import ListedHistory, decoded, frame_of, linked, rechained, run
+from tests.ewallet.audit.forgery import (
+    ListedHistory,
+    decoded,
+    frame_of,
+    linked,
+    places_in,
+    rechained,
+    run,
+)
 from tests.ewallet.audit.partial_history import Bases
 from tests.ewallet.backup import based_wallet
 from tests.ewallet.backup.backup_world import Frames, History, history
@@ -77,10 +85,6 @@ WORLDS: dict[str, Callable[[int], History]] = {
 
 def state_of(all_books: list[Books]) -> object:
     return [([*books.accounts()], totals_of([books])) for books in all_books]
-
-
-def places_in(result: Verification) -> list[tuple[int | None, int | None, str]]:
-    return [(each.partition, each.sequence, each.rule) for each in result.findings]
 
 
 async def with_snapshots(source: Source, data_dir: Path) -> Verification:

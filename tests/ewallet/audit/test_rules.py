@@ -91,6 +91,7 @@ from tests.ewallet.audit.stories import (
     step,
     story,
 )
+from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 
 FORGERIES: dict[str, tuple[str, list[Line]]] = {
     # Each story is honest up to its last event, which breaks the rule.
@@ -347,7 +348,7 @@ CAUSAL_CHAINS: dict[str, list[Line]] = {
 def dated(contents: Contents, last_ms: int) -> Contents:
     """Date frames at 2,000, 2,010 and so on, except the last. Each journal begins an epoch."""
     found: Contents = [
-        (partition, replace(frame_of(EpochOpened("w", b"", 8)), epoch=1))
+        (partition, replace(frame_of(EpochOpened("w", bytes(FINGERPRINT_KEY_BYTES), 8)), epoch=1))
         for partition in (0, 1, COORDINATOR)
     ]
     times = [*range(2_000, 2_000 + 10 * (len(contents) - 1), 10), last_ms]

@@ -1,0 +1,186 @@
+"""Verifies only what is new since the last audit, as a Certificate Transparency monitor does.
+
+    last audit's end                        the history's end
+    ─────────────────┼───── new frames ─────┤
+       not read      ▲ the auditor's folder: its tips must be in the history, and the rules start
+                       from its own state, never from a snapshot of the wallet
+
+A hash covers all frames before it, so a history that has those tips extends the audited one
+(Laurie et al., RFC 6962, section 5.3). The folder also commits to where the history begins: it
+accepts a new base only after comparing that with its own replay.
+"""
+
+from collections.abc import AsyncIterator
+from functools import partial
+
+from contracts.chain import genesis
+from contracts.partitions import COORDINATOR, all_partitions
+from contracts.timestamps import format_timestamp
+from ewallet.audit.checkpoint import Checkpoint, format_checkpoint, missed_tip_finding
+from ewallet.audit.findings import Finding, FindingError
+from ewallet.audit.folder import AuditFolder, Draft, Summary, damaged_folder_error
+from ewallet.audit.snapshots import SnapshotAudit
+from ewallet.audit.verifier import Verification, finding_of, verify, verify_from
+from ewallet.backup.history import (
+    DamagedHistoryError,
+    Frame,
+    History,
+    Position,
+    Progress,
+    no_progress,
+    proven_ms,
+)
+from infra.backup.base import Base
+from infra.runtime.process import FatalError
+from infra.storage.checked_file import CorruptFileError
+from reader.core.lineage import Cursor
+
+
+async def verify_with_folder(
+    folder: AuditFolder,
+    history: History,
+    snapshots: SnapshotAudit,
+    checkpoint: Checkpoint | None = None,
+    progress: Progress = no_progress,
+) -> Verification:
+    """Verify a history from the end of a folder's last audit, or all of it if there was none.
+
+    Without findings, this leaves a draft for `folder.commit`. Only a first audit takes a
+    `checkpoint`. Raise the errors of `verify`.
+    """
+    last = folder.last
+    try:
+        draft = await folder.new_draft(history)
+        if last is None:
+            result = await verify(history, checkpoint, progress, snapshots, draft.add)
+        else:
+            result = await _resume(folder, last, history, draft, snapshots, progress)
+        if result.findings:
+            return result
+        known_bases = {base.content_hash for base in (history.base, *snapshots.bases) if base}
+        if last is not None:
+            known_bases |= last.known_bases
+        summary = Summary(
+            slots=draft.slots,
+            cursors=draft.cursors,
+            formats=result.formats,
+            times=result.times,
+            trusted_base=result.base,
+            known_bases=known_bases,
+        )
+        result.findings = await draft.finish(result.books, summary)
+    except FindingError as error:
+        return Verification([error.finding])
+    except DamagedHistoryError as damage:
+        return Verification([finding_of(damage)])
+    except CorruptFileError as error:
+        raise damaged_folder_error(folder.root, error) from error
+    # If the whole history is back, a full audit must still compare it with the trusted base.
+    named_base = history.base or result.base
+    result.new_checkpoint = format_checkpoint(result.tips, named_base, proven_ms(result.tips))
+    return result
+
+
+async def _resume(  # noqa: PLR0917
+    folder: AuditFolder,
+    last: Summary,
+    history: History,
+    draft: Draft,
+    snapshots: SnapshotAudit,
+    progress: Progress,
+) -> Verification:
+    """Verify what follows the last audit. Raise FindingError if the history doesn't extend it."""
+    end = last.end
+    if history.partition_count < end.slots.partition_count:
+        raise FindingError(_fewer_partitions_finding(history, end))
+    base = history.base
+    is_new_base = base is not None and base.content_hash not in last.known_bases
+    if base and is_new_base and _precedes(Position.of(base), end):
+        raise FindingError(_earlier_base_finding(base))
+
+    # A backup file can't skip, nor can a journal that a restore has renumbered. They are read from
+    # their beginning instead. So is a forged history, to find out how it differs.
+    has_skipped = await history.skip_to(end)
+    if base and not has_skipped and _precedes(end, Position.of(base)):
+        raise _gap_error(base)
+    if is_new_base:
+        await snapshots.add_base_of(history, "writer")
+        await snapshots.add_base_of(history, "reader")
+
+    result = await verify_from(
+        folder.load(),
+        partial(_frames_after, end, history, draft, progress),
+        history.partition_count,
+        snapshots=snapshots,
+        on_frame=draft.add,
+    )
+    result.base = last.trusted_base
+    result.is_base_committed = True
+    journals = all_partitions(end.slots.partition_count)
+    result.resumed_at = {partition: genesis(partition) for partition in journals} | end.tips
+    return result
+
+
+async def _frames_after(
+    end: Position, history: History, draft: Draft, progress: Progress
+) -> AsyncIterator[Frame]:
+    """Yield the frames after a position. Raise FindingError unless the history passes through it.
+
+    Tell the draft where the history stores the position's frames, so that the next audit can skip.
+    """
+    first_tips = history.first_tips
+    awaited = {each: tip for each, tip in end.tips.items() if first_tips.get(each) != tip}
+    reached = {partition: tip.sequence for partition, tip in first_tips.items()}
+    async for frame in history.frames(progress=progress):
+        partition = frame.partition
+        if partition not in awaited:
+            is_later_fork = end.slots.partition_count <= partition < COORDINATOR
+            if is_later_fork and awaited.keys() - {COORDINATOR}:
+                break  # this history was split before the position
+            yield frame
+            continue
+        reached[partition] = frame.tip.sequence
+        if frame.tip == awaited[partition]:
+            del awaited[partition]
+            if draft.cursors[partition].tip == frame.tip:
+                draft.cursors[partition] = Cursor(frame.tip, frame.stream_sequence)
+        elif frame.tip.sequence >= awaited[partition].sequence:
+            sequences = awaited[partition].sequence, frame.tip.sequence
+            raise FindingError(missed_tip_finding(partition, *sequences))
+    if awaited:
+        partition = min(awaited)
+        sequences = awaited[partition].sequence, reached.get(partition, 0)
+        raise FindingError(missed_tip_finding(partition, *sequences))
+
+
+def _precedes(position: Position, other: Position) -> bool:
+    """Return whether one position lacks a split or an event that the other has."""
+    if position.slots.partition_count != other.slots.partition_count:
+        return position.slots.partition_count < other.slots.partition_count
+    sequences = {partition: tip.sequence for partition, tip in position.tips.items()}
+    return any(sequences.get(each, 0) < tip.sequence for each, tip in other.tips.items())
+
+
+def _fewer_partitions_finding(history: History, end: Position) -> Finding:
+    detail = (
+        f"the last audit saw {end.slots.partition_count} partitions, but this history has only"
+        f" {history.partition_count}: it is older than a split, or is another wallet's"
+    )
+    return Finding(history.partition_count, 0, "checkpoint", detail)
+
+
+def _earlier_base_finding(base: Base) -> Finding:
+    detail = (
+        f"the history begins at a base of {format_timestamp(base.at_ms)}, which precedes the end"
+        " of the last audit, but no audit has seen it: the balances in this base may be forged"
+    )
+    return Finding(None, None, "checkpoint", detail)
+
+
+def _gap_error(base: Base) -> FatalError:
+    return FatalError(
+        "The audit can't resume: the events between its last run and the base of"
+        f" {format_timestamp(base.at_ms)} are lost or were rewritten. Find out why the backup was"
+        " started afresh. Then audit a copy that has those events, or begin an empty folder, which"
+        " takes the base on trust."
+    )
