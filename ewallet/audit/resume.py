@@ -6,14 +6,13 @@
                        from its own state, never from a snapshot of the wallet
 
 A hash covers all frames before it, so a history that has those tips extends the audited one
-(Laurie et al., RFC 6962, section 5.3). The folder also commits to where the history begins: it
+(for monitors, see RFC 6962, section 5.3). The folder also commits to where the history begins: it
 accepts a new base only after comparing that with its own replay.
 """
 
 from collections.abc import AsyncIterator
-from functools import partial
 
-from contracts.chain import genesis
+from contracts.chain import genesis, split_in
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.timestamps import format_timestamp
 from ewallet.audit.checkpoint import Checkpoint, format_checkpoint, missed_tip_finding
@@ -92,7 +91,7 @@ async def _resume(  # noqa: PLR0917
     """Verify what follows the last audit. Raise FindingError if the history doesn't extend it."""
     end = last.end
     if history.partition_count < end.slots.partition_count:
-        raise FindingError(_fewer_partitions_finding(history, end))
+        raise _other_partitions_error(history, end)
     base = history.base
     is_new_base = base is not None and base.content_hash not in last.known_bases
     if base and is_new_base and _precedes(Position.of(base), end):
@@ -107,12 +106,11 @@ async def _resume(  # noqa: PLR0917
         await snapshots.add_base_of(history, "writer")
         await snapshots.add_base_of(history, "reader")
 
+    def read() -> AsyncIterator[Frame]:
+        return _with_checked_splits(_frames_after(end, history, draft, progress), end, history)
+
     result = await verify_from(
-        folder.load(),
-        partial(_frames_after, end, history, draft, progress),
-        history.partition_count,
-        snapshots=snapshots,
-        on_frame=draft.add,
+        folder.load(), read, history.partition_count, snapshots=snapshots, on_frame=draft.add
     )
     result.base = last.trusted_base
     result.is_base_committed = True
@@ -153,6 +151,22 @@ async def _frames_after(
         raise FindingError(missed_tip_finding(partition, *sequences))
 
 
+async def _with_checked_splits(
+    frames: AsyncIterator[Frame], end: Position, history: History
+) -> AsyncIterator[Frame]:
+    """Yield the frames. Raise FindingError unless their splits lead on from a position's."""
+    partition_counts = end.slots.partition_counts
+    async for frame in frames:
+        split = split_in(frame.content)
+        if split and split.partition_counts != partition_counts:  # the split's first frame
+            if split.partition_counts[:-1] != partition_counts:
+                raise _other_partitions_error(history, end)
+            partition_counts = split.partition_counts
+        yield frame
+    if partition_counts[-1] != history.partition_count:
+        raise _other_partitions_error(history, end)
+
+
 def _precedes(position: Position, other: Position) -> bool:
     """Return whether one position lacks a split or an event that the other has."""
     if position.slots.partition_count != other.slots.partition_count:
@@ -161,12 +175,14 @@ def _precedes(position: Position, other: Position) -> bool:
     return any(sequences.get(each, 0) < tip.sequence for each, tip in other.tips.items())
 
 
-def _fewer_partitions_finding(history: History, end: Position) -> Finding:
+def _other_partitions_error(history: History, end: Position) -> FindingError:
+    audited_count = end.slots.partition_count
     detail = (
-        f"the last audit saw {end.slots.partition_count} partitions, but this history has only"
-        f" {history.partition_count}: it is older than a split, or is another wallet's"
+        f"no splits lead from the last audit's number of partitions, {audited_count}, to this"
+        f" history's, {history.partition_count}: it is older than a split, or is another wallet's"
     )
-    return Finding(history.partition_count, 0, "checkpoint", detail)
+    first_unshared = min(audited_count, history.partition_count)
+    return FindingError(Finding(first_unshared, 0, "checkpoint", detail))
 
 
 def _earlier_base_finding(base: Base) -> Finding:

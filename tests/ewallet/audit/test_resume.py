@@ -280,6 +280,11 @@ async def test_a_history_that_was_rewritten_cut_short_or_split_earlier_is_a_find
         assert rules_in(await audited(wallet.folder, forged)) == ["checkpoint"]
 
 
+async def test_a_partition_that_no_split_has_made_is_a_finding(wallet: Wallet) -> None:
+    grown = ListedHistory(wallet.market.written, 2)
+    assert places_in(await audited(wallet.folder, grown)) == [(1, 0, "checkpoint")]
+
+
 async def test_a_history_from_before_an_audited_split_is_a_finding(wallet: Wallet) -> None:
     before = ListedHistory(wallet.market.written, 1)
     wallet.market.split(2)
