@@ -1,10 +1,11 @@
-"""`python -m bench.recovery`: measure a restore, a start on an empty disk and a split.
+"""`python -m bench.recovery`: measure a restore, a start on an empty disk, a split and an audit.
 
 For each size in BENCH_PAST (here by default 200,000 and 2 million payments), it restores the
 continuous backup of an aged wallet into a new data folder, restarts it without the writer's and the
-reader's files, and splits it from 1 to 4 partitions. Each time runs until every partition has
-completed a transfer and served a statement. Exits with 0 if all balances are right after each step,
-and the wallet's first payment is still deduplicated. Needs 15 GB of free disk.
+reader's files, and splits it from 1 to 4 partitions. It times the first payment after each, and how
+long it takes until every partition has served a statement, and the wallet a retry of its oldest
+payment. It also resumes an audit that lacks 5,000 payments. Exits with 0 if all balances are right
+after each step, and the audit has no finding. Needs 15 GB of free disk.
 """
 
 import json
@@ -14,7 +15,7 @@ import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from time import perf_counter
 from typing import cast
@@ -22,7 +23,7 @@ from typing import cast
 from bench.loads import accounts
 from bench.loads.payments import Customers
 from bench.reports.comparison import table
-from bench.reports.recovery import RECOVERY_HEAD, Recovery, recovery_of, recovery_rows
+from bench.reports.recovery import RECOVERY_HEAD, Recovery, audit_of, recovery_of, recovery_rows
 from bench.reports.results import write_document
 from bench.rig import machine
 from bench.rig.aged import PAST, AgedWallet, aged_wallet
@@ -46,7 +47,7 @@ def main() -> int:
 
 def run(settings: Settings, sizes: Sequence[int]) -> None:
     """Measure, print the table and write the JSON file."""
-    wallets = [aged_wallet(settings, size, partitions=1) for size in sizes]
+    wallets = [aged_wallet(settings, size, partitions=1, is_for_drill=True) for size in sizes]
     described = machine.describe(wallets[0].folder)
     measured = []
     for number in range(1, settings.rounds + 1):
@@ -63,7 +64,7 @@ def run(settings: Settings, sizes: Sequence[int]) -> None:
 
 
 class Drill:
-    """The three operations, one after the other, on a copy of an aged wallet's backup."""
+    """The operations, one after the other, on a copy of an aged wallet's backup."""
 
     def __init__(self, aged: AgedWallet, folder: Path) -> None:
         self._aged = aged
@@ -92,7 +93,18 @@ class Drill:
 
         output = run_ewallet("split", "--partitions=4", **self._settings)
         with self._serving("split", 4, began_s, output):
-            return self._measured
+            pass
+        return [*self._measured, self._resumed_audit()]
+
+    def _resumed_audit(self) -> Recovery:
+        aged = self._aged
+        audit = shutil.copytree(aged.audit, self._folder / "audit", copy_function=os.link)
+        secret = {"EWALLET_BACKUP_SECRET_FILE": str(aged.secret_file)}
+        began_s = perf_counter()
+        output = run_ewallet(
+            "verify", "--backup", aged.unaudited_backup, "--resume", audit, **secret
+        )
+        return audit_of(aged.payments, perf_counter() - began_s, output)
 
     @contextmanager
     def _serving(
@@ -104,24 +116,38 @@ class Drill:
             wallet(self._folder, partitions, None, **self._settings) as running,
             WalletClient(running.base_url, timeout_s=READY_SECONDS_MAX) as client,
         ):
-            self._use_every_partition(client, partitions)
-            seconds = perf_counter() - began_s
+            payees = self._pay_in_every_partition(client, partitions)
+            first_payment_s = perf_counter() - began_s
+            self._read_statements(client, payees)
             self._retry_first_payment(client)
+            seconds = perf_counter() - began_s
             if accounts.list_balances(running.base_url) != [*self._balances_minor.values()]:
                 raise BenchError(f"{operation}: the balances differ from those of the payments")
             logs = "".join(path.read_text() for path in self._data.glob("logs/*.log"))
             payments = self._aged.payments
-            self._measured.append(recovery_of(operation, payments, seconds, output, logs))
+            recovery = recovery_of(operation, payments, seconds, output, logs)
+            self._measured.append(replace(recovery, first_payment_s=first_payment_s))
             yield
 
-    def _use_every_partition(self, client: WalletClient, partitions: int) -> None:
-        key = f"drill-{len(self._measured)}"
+    @property
+    def _key(self) -> str:
+        """The transaction id of the payments after the present operation."""
+        return f"drill-{len(self._measured)}"
+
+    def _pay_in_every_partition(self, client: WalletClient, partitions: int) -> list[str]:
+        """Return the payees."""
+        payees = []
         funded = [each for each, balance in self._balances_minor.items() if balance > 0]
         for payer, payee, *_ in accounts.by_partition(funded, partitions):
-            client.transfer(payer, payee, "0.01", accounts.CURRENCY, key)
+            client.transfer(payer, payee, "0.01", accounts.CURRENCY, self._key)
             self._balances_minor[payer] -= 1
             self._balances_minor[payee] += 1
-            if client.entries(payee)["entries"][0]["transaction_id"] != key:
+            payees.append(payee)
+        return payees
+
+    def _read_statements(self, client: WalletClient, payees: Sequence[str]) -> None:
+        for payee in payees:
+            if client.entries(payee)["entries"][0]["transaction_id"] != self._key:
                 raise BenchError(f"the statement of {payee} lacks its newest transfer")
 
     def _retry_first_payment(self, client: WalletClient) -> None:

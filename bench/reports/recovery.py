@@ -9,10 +9,12 @@ from bench.settings import BenchError
 
 RECOVERY_HEAD: Final = (
     *("operation", "payments", "frames replayed", "MB copied"),
-    *("seconds", "without copying", "ratio"),
+    *("seconds", "without copying", "ratio", "first payment", "its ratio"),
 )
 COMPUTED_PAYMENTS: Final = 100_000_000
 _REPLAYED: Final = re.compile(r"replayed (\d+) frames")
+_AUDIT: Final = "resumed audit"
+_AUDITED: Final = re.compile(r"RESUMED: no finding in ([\d,]+) events")
 _COPIED: Final = re.compile(r"(?:copied|fetched) (\d+) bytes in ([\d.]+) s")
 
 
@@ -27,6 +29,8 @@ class Recovery:
     copied_bytes: float
     copying_s: float
     other_s: float
+    first_payment_s: float | None = None
+    """Until every partition has completed a transfer, with any copying. None for an audit."""
 
 
 def recovery_of(operation: str, payments: int, seconds: float, output: str, logs: str) -> Recovery:
@@ -43,17 +47,27 @@ def recovery_of(operation: str, payments: int, seconds: float, output: str, logs
     return Recovery(operation, payments, frames, copied_bytes, copying_s, seconds - copying_s)
 
 
+def audit_of(payments: int, seconds: float, output: str) -> Recovery:
+    """Read what a resumed audit printed. Each of its events has a frame of its own."""
+    audited = _AUDITED.search(output)
+    if audited is None:
+        raise BenchError(f"the audit did not resume:\n{output}")
+    return Recovery(_AUDIT, payments, int(audited[1].replace(",", "")), 0, 0, seconds)
+
+
 def recovery_rows(measured: Sequence[Recovery]) -> list[list[str]]:
     """Return the texts under RECOVERY_HEAD: each size's median round, and a computed row.
 
-    That one scales the largest wallet's copying, and keeps the rest of its time.
+    That one scales the largest wallet's copying, and keeps the rest of its time. An audit has none.
     """
     rows = []
     for operation in dict.fromkeys(each.operation for each in measured):
         alike = [each for each in measured if each.operation == operation]
         sizes = sorted({each.payments for each in alike})
         medians = [_median([each for each in alike if each.payments == size]) for size in sizes]
-        rows += [[*_texts(each), f"{each.other_s / medians[0].other_s:.1f}"] for each in medians]
+        rows += [[*_texts(each), *_comparison(each, medians[0])] for each in medians]
+        if operation == _AUDIT:
+            continue
         largest = medians[-1]
         factor = COMPUTED_PAYMENTS / largest.payments
         computed = replace(
@@ -63,8 +77,16 @@ def recovery_rows(measured: Sequence[Recovery]) -> list[list[str]]:
             copied_bytes=largest.copied_bytes * factor,
             copying_s=largest.copying_s * factor,
         )
-        rows.append([*(f"*{each}*" for each in _texts(computed, decimals=0)), ""])
+        rows.append([*(f"*{each}*" for each in _texts(computed, decimals=0)), "", "", ""])
     return rows
+
+
+def _comparison(recovery: Recovery, smallest: Recovery) -> list[str]:
+    ratio = f"{recovery.other_s / smallest.other_s:.1f}"
+    first_s = recovery.first_payment_s
+    if first_s is None or smallest.first_payment_s is None:
+        return [ratio, "", ""]
+    return [ratio, f"{first_s:.1f}", f"{first_s / smallest.first_payment_s:.1f}"]
 
 
 def _median(rounds: Sequence[Recovery]) -> Recovery:

@@ -88,14 +88,14 @@ def new_key(folder: Path, client: str, program: Path | None = None) -> dict[str,
 
 
 def run_ewallet(*words: str | Path, **settings: str) -> str:
-    """Run a command with these `EWALLET_*` variables, and return its log. Raise BenchError."""
+    """Run a command with these `EWALLET_*` variables, and return its output. Raise BenchError."""
     ended = subprocess.run(
         [PROGRAM, *words], env=os.environ | settings, capture_output=True, text=True, check=False
     )
     if ended.returncode:
         output = ended.stdout + ended.stderr
         raise BenchError(f"`ewallet {words[0]}` exited with {ended.returncode}:\n{output}")
-    return ended.stderr
+    return ended.stdout + ended.stderr
 
 
 def fetch(running: Running, path: str) -> Any:

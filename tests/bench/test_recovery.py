@@ -20,11 +20,11 @@ def test_copies_that_overlap_are_subtracted_from_the_time_once() -> None:
 
 
 def test_only_the_copying_of_the_median_round_is_extrapolated() -> None:
-    large = [Recovery("x", 10**6, 7, 10**7, copying_s, 6) for copying_s in (9, 1, 2)]
-    assert recovery_rows([*large, Recovery("x", 10**5, 7, 10**6, 1, 4)]) == [
-        ["x", "100,000", "7", "1", "5.0", "4.0", "1.0"],
-        ["x", "1,000,000", "7", "10", "8.0", "6.0", "1.5"],
-        ["*computed*", "*100,000,000*", "*7*", "*1,000*", "*206*", "*6*", ""],
+    large = [Recovery("x", 10**6, 7, 10**7, copying_s, 6, 3) for copying_s in (9, 1, 2)]
+    assert recovery_rows([*large, Recovery("x", 10**5, 7, 10**6, 1, 4, 2.5)]) == [
+        ["x", "100,000", "7", "1", "5.0", "4.0", "1.0", "2.5", "1.0"],
+        ["x", "1,000,000", "7", "10", "8.0", "6.0", "1.5", "3.0", "1.2"],
+        ["*computed*", "*100,000,000*", "*7*", "*1,000*", "*206*", "*6*", "", "", ""],
     ]
 
 
@@ -40,10 +40,13 @@ def test_an_aged_wallet_of_four_partitions_passes_verify(tmp_path: Path) -> None
 def test_an_aged_wallet_recovers_by_replaying_only_what_follows_its_snapshots(
     tmp_path: Path,
 ) -> None:
-    aged = aged_wallet(Settings(accounts=40, folder=tmp_path), payments=400, partitions=1)
-    restore, empty_disk, split = Drill(aged, tmp_path).run()
+    settings = Settings(accounts=40, folder=tmp_path)
+    aged = aged_wallet(settings, payments=600, partitions=1, is_for_drill=True)
+    restore, empty_disk, split, audit = Drill(aged, tmp_path).run()
     for recovery in (restore, empty_disk):
-        assert 200 < recovery.frames < 300
+        assert 300 < recovery.frames < 450
+        assert recovery.first_payment_s
         assert recovery.copied_bytes > 0
     assert split.frames < 10
     assert split.copied_bytes == 0
+    assert 300 < audit.frames < 450
