@@ -243,6 +243,7 @@ def test_a_wallet_is_not_called_backed_up_before_its_old_parts_are_read(old_wall
     assert "backed up to" not in old_wallet.output
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("release", ["2.0.0-truncated", *_BASES], indirect=True)
 def test_an_audit_of_an_old_location_resumes_after_the_upgrade(
     old_wallet: Stack, release: Path

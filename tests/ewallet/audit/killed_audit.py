@@ -32,7 +32,7 @@ def _run(folder: Path, backup: str, fatal_number: int) -> None:
 
 
 if __name__ == "__main__":
-    _, original, backup_file = sys.argv
+    original, backup_file = sys.argv[1:]
     for number in count(1):
         copy = Path(shutil.copytree(original, f"{original}-{number}"))
         if not (pid := os.fork()):

@@ -60,6 +60,7 @@ from tests.ewallet.audit.forgery import (
     decoded,
     frame_of,
     linked,
+    places,
     places_in,
     rechained,
     run,
@@ -233,7 +234,9 @@ async def rules_broken(bases: Bases, base: Base, *lines: tuple[int, Event]) -> l
         frame = frame_of(event, at_ms=bases.world.now_ms)
         epoch = bases.world.machines[partition].tip.epoch
         contents.append((partition, replace(frame, epoch=epoch)))
-    result = await verify(bases.history(base, rechained(contents)))
+    frames = rechained(contents)
+    result = await verify(bases.history(base, frames))
+    assert places_in(result) == places(frames, bases.world.partition_count)
     return [each.rule for each in result.findings]
 
 

@@ -211,8 +211,8 @@ def test_a_failed_audit_leaves_its_folder_as_it_was(wallet: Wallet) -> None:
 def test_an_audit_that_is_killed_at_any_step_loses_nothing(wallet: Wallet) -> None:
     wallet.pay()
     file = wallet.file()
-    killer = [sys.executable, "-m", "tests.ewallet.audit.killed_audit", wallet.folder, file]
-    subprocess.run(killer, check=True, timeout=240)
+    killer = [sys.executable, "-m", "tests.ewallet.audit.killed_audit"]
+    subprocess.run([*killer, str(wallet.folder), str(file)], check=True, timeout=240)
     outputs = [*wallet.root.glob("audit-*.out")]
     reused = wallet.followed_by(TransferCompleted(*ends_of(wallet, "ann bob"), 1, "USD", "paid"))
     advanced_count = 0
