@@ -246,6 +246,9 @@ PAGE_ENTRIES_MAX: Final = 500
 ENTRY_BYTES_MAX: Final = 3 * (ID_LENGTH_MAX + 2) + 131 + MEMO_BYTES_MAX
 """Size of a statement entry, and of a row in a listing of transfers."""
 
+PAGE_ACCOUNT_CHANGES_MAX: Final = PAGE_ENTRIES_MAX // 3
+"""An account change has the old settings, the new ones and a caller, each as large as an entry."""
+
 CHANGE_BYTES_MAX: Final = 5 * (ID_LENGTH_MAX + 2) + 56 + MEMO_BYTES_MAX
 """Size of a change. That of a refund is the largest."""
 

@@ -29,6 +29,9 @@ That is the previous minor release, if the major version has one. Older wallets 
 DEADLINES_SINCE: Final = Version(2, 2)
 """From this cluster version on, commands have deadlines, and leases are plain messages."""
 
+ACCOUNT_LISTINGS_SINCE: Final = Version(2, 2)
+"""From this cluster version on, all readers list an account's rejections and changes."""
+
 RELEASE_TAG: Final = f"ewallet:{RELEASE}"
 """The tag of a NATS server that has this release's configuration and permissions."""
 

@@ -283,6 +283,32 @@ class HoldsQuery(Struct, frozen=True, array_like=True, tag=31):
     """For closed holds: begin before this event."""
 
 
+class RejectionsQuery(Struct, frozen=True, array_like=True, tag=36):
+    """List the rejected payments and holds that consumed an id of an account, newest first."""
+
+    account_id: str
+    limit: int
+    before: EventCursor | None = None
+    """Begin before this event, or with its `remaining` last items. None for the first page."""
+    min_sequence: int = 0
+    owner: str | None = None
+    """See AccountQuery."""
+    consistency: Consistency = "linearizable"
+
+
+class SettingsQuery(Struct, frozen=True, array_like=True, tag=37):
+    """List the changes of an account's settings and metadata, newest first."""
+
+    account_id: str
+    limit: int
+    before: EventCursor | None = None
+    """Begin before this event. None for the first page."""
+    min_sequence: int = 0
+    owner: str | None = None
+    """See AccountQuery."""
+    consistency: Consistency = "linearizable"
+
+
 class AssetsQuery(Struct, frozen=True, array_like=True, tag=40):
     """Get the custom assets that a partition knows."""
 
@@ -310,6 +336,8 @@ Query = (
     | FundsQuery
     | HoldQuery
     | HoldsQuery
+    | RejectionsQuery
+    | SettingsQuery
 )
 
 
@@ -673,6 +701,72 @@ class HoldsResponse(Struct, frozen=True, array_like=True, tag=31):
     """Likewise, the `before` of the next page of closed holds."""
 
 
+class RejectedItem(Struct, frozen=True, array_like=True, gc=False):
+    """A rejected transfer or hold. A transaction has an item for each transfer of the account."""
+
+    sequence: int
+    at_ms: int
+    kind: Kind
+    """TRANSFER, TRANSACTION, CAPTURE or HOLD."""
+    reason: Rejection | None
+    """None if another transfer of its transaction failed."""
+    amount_minor: int
+    currency: str
+    memo: str
+    transaction_id: str = ""
+    """Empty for a hold, as is `to_account_id`."""
+    to_account_id: str = ""
+    hold_id: str = ""
+    """The rejected hold, or the one that the payment was to capture."""
+    terms: EntryTerms | None = None
+
+
+class RejectionsResponse(Struct, frozen=True, array_like=True, tag=36):
+    """A page of an account's rejections."""
+
+    partition: int
+    sequence: int
+    """Sequence that this response reflects."""
+    items: list[RejectedItem]
+    next_before: EventCursor | None
+    """The `before` of the next page; None on the last."""
+    complete_from_ms: int | None
+    """Earlier rejections may be missing from this reader's listing, Unix ms. None if none is."""
+
+
+class Settings(Struct, frozen=True, array_like=True, gc=False):
+    """All that a request can change about an account."""
+
+    status: AccountStatus
+    owner: str
+    overdraft_limit_minor: int
+    limits: Limits
+    memo: str
+
+
+class SettingsChange(Struct, frozen=True, array_like=True, gc=False):
+    """An event that gave an account other settings."""
+
+    sequence: int
+    at_ms: int
+    caller: str | None
+    """Empty without authentication. None if a release before 2.2 has recorded the change."""
+    previous: Settings
+    settings: Settings
+
+
+class SettingsResponse(Struct, frozen=True, array_like=True, tag=37):
+    """A page of an account's changes. It may be short and not the last."""
+
+    partition: int
+    sequence: int
+    """Sequence that this response reflects."""
+    currency: str
+    changes: list[SettingsChange]
+    next_before: EventCursor | None
+    """The `before` of the next page; None on the last."""
+
+
 class AssetsResponse(Struct, frozen=True, array_like=True, tag=40):
     """What a partition knows of custom assets."""
 
@@ -705,6 +799,8 @@ Response = (
     | FundsResponse
     | HoldResponse
     | HoldsResponse
+    | RejectionsResponse
+    | SettingsResponse
     | Overloaded
 )
 

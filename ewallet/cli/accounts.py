@@ -10,9 +10,16 @@ from ewallet.cli.account_file import open_file, parse_spending_limit
 from ewallet.cli.escaping import escape_line, json_line
 from ewallet.cli.options import CONSISTENCY, IDENTIFIER, METADATA, Function, metadata_option
 from ewallet.cli.requests import Wallet, wallet_options
-from ewallet.cli.tables import ACCOUNT_FIELDS, memo_text, metadata_text, page_text, render_documents
+from ewallet.cli.tables import (
+    ACCOUNT_FIELDS,
+    cell_of,
+    memo_text,
+    metadata_text,
+    page_text,
+    render_documents,
+)
 from ewallet_client import NO_LIMIT, AsyncWalletClient
-from ewallet_client.types import AccountOpened, AccountUpdate
+from ewallet_client.types import AccountChange, AccountChangePage, AccountOpened, AccountUpdate
 from proxy.requests.fields import STATUSES
 
 AMOUNT_WIDTH = 12
@@ -127,6 +134,39 @@ def change_account(wallet: Wallet, **settings: Any) -> None:
         lambda client: client.change_account(**settings),
         lambda account: render_documents(ACCOUNT_FIELDS, [account]),
     )
+
+
+@accounts.command("history")
+@click.argument("account_id", metavar="ID", type=IDENTIFIER)
+@click.option("--limit", type=click.IntRange(min=1), help="Changes per page.")
+@click.option("--page-token", help="Page token, as printed below the previous page.")
+@CONSISTENCY
+@wallet_options
+def account_history(wallet: Wallet, **page: Any) -> None:
+    """Show the changes of account ID, newest first.
+
+    Seeing who made them needs the scope every-account.
+    """
+    wallet.show_page(AsyncWalletClient.account_changes, "changes", page, history_text)
+
+
+def history_text(page: AccountChangePage) -> str:
+    """Return a table with a line for each setting that a change replaced."""
+    lines = [line for change in page["changes"] for line in _changed_settings(change)]
+    return page_text(("at", "caller", "setting", "from", "to"), lines, page["next_page_token"])
+
+
+def _changed_settings(change: AccountChange) -> list[dict[str, object]]:
+    return [
+        {
+            "at": change["at"],
+            "caller": change.get("caller") or None,
+            "setting": name,
+            "from": cell_of(change["previous"], name) or None,
+            "to": cell_of(change, name) or None,
+        }
+        for name in change["previous"]
+    ]
 
 
 @accounts.command("watch")

@@ -27,6 +27,7 @@ SECTIONS: Final = {
         "holds": "ewallet.cli.holds",
         "balance": "ewallet.cli.queries",
         "entries": "ewallet.cli.queries",
+        "rejections": "ewallet.cli.queries",
         "statement": "ewallet.cli.queries",
         "transfers": "ewallet.cli.transfers",
         "follow": "ewallet.cli.events.follow",

@@ -1,4 +1,4 @@
-"""`ewallet balance`, `entries`, `statement` and `totals`: queries about balances."""
+"""`ewallet balance`, `entries`, `rejections`, `statement` and `totals`: queries about accounts."""
 
 from typing import Any, Final
 
@@ -8,11 +8,15 @@ from ewallet.cli.options import CONSISTENCY, IDENTIFIER
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import ACCOUNT_FIELDS, page_text, render_documents
 from ewallet_client import AsyncWalletClient
-from ewallet_client.types import Statement, WalletTotals
+from ewallet_client.types import RejectionPage, Statement, WalletTotals
 
 ENTRY_FIELDS: Final = (
     *("sequence", "at", "amount", "balance"),
     *("kind", "counterparty_id", "transaction_id", "refund_of", "force", "reference", "metadata"),
+)
+REJECTION_FIELDS: Final = (
+    *("at", "kind", "amount", "currency", "code", "to_account_id", "transaction_id", "hold_id"),
+    *("refund_of", "force", "reference", "metadata"),
 )
 
 
@@ -56,6 +60,28 @@ def statement_text(page: Statement) -> str:
         for entry in page["entries"]
     )
     return page_text(ENTRY_FIELDS, signed, page["next_page_token"])
+
+
+@click.command()
+@click.argument("account_id", metavar="ID", type=IDENTIFIER)
+@click.option("--limit", type=click.IntRange(min=1), help="Lines per page.")
+@click.option("--page-token", help="Page token, as printed below the previous page.")
+@CONSISTENCY
+@wallet_options
+def rejections(wallet: Wallet, **page: Any) -> None:
+    """Show an account's rejected payments and holds, newest first.
+
+    A line without a code belongs to a transaction in which another transfer failed.
+    """
+    wallet.show_page(AsyncWalletClient.rejections, "rejections", page, rejections_text)
+
+
+def rejections_text(page: RejectionPage) -> str:
+    """Return a table of rejections, and how to see the next page or why none follows."""
+    text = page_text(REJECTION_FIELDS, page["rejections"], page["next_page_token"])
+    if page["next_page_token"] is None and page["complete_from"] is not None:
+        text += f"\nRejections before {page['complete_from']} are not listed. Use `ewallet sql`."
+    return text
 
 
 @click.command()

@@ -48,7 +48,7 @@ def render_documents(fields: Sequence[str], documents: Iterable[Mapping[str, obj
         for field in fields
         if field not in _RARE_FIELDS or any(document.get(field) for document in documents)
     ]
-    rows = [[_cell(document, field) for field in fields] for document in documents]
+    rows = [[cell_of(document, field) for field in fields] for document in documents]
     return render_table([field.replace("_", " ") for field in fields], rows)
 
 
@@ -76,7 +76,8 @@ def memo_text(document: Mapping[str, Any]) -> str:
     return "".join(f", {name}: {text}" for name, text in texts.items() if text)
 
 
-def _cell(document: Mapping[str, Any], field: str) -> object:
+def cell_of(document: Mapping[str, Any], field: str) -> object:
+    """Return a document's field as a cell of a table."""
     cell = document.get(field)
     return metadata_text(cell or {}) if field == "metadata" else cell
 

@@ -44,7 +44,9 @@ from contracts.messages.queries import (
     OutcomesQuery,
     Query,
     Rank,
+    RejectionsQuery,
     Response,
+    SettingsQuery,
     StatementQuery,
     TotalsQuery,
     TotalsResponse,
@@ -118,6 +120,8 @@ OneAccountQuery = (
     | CreditStepsQuery
     | HoldQuery
     | HoldsQuery
+    | RejectionsQuery
+    | SettingsQuery
 )
 """Queries about one account, which the readers of its partition serve."""
 

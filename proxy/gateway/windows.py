@@ -27,6 +27,8 @@ from contracts.messages.queries import (
     EntriesQuery,
     HoldsQuery,
     Query,
+    RejectionsQuery,
+    SettingsQuery,
     StatementQuery,
     TransfersQuery,
     UnfinishedQuery,
@@ -45,6 +47,8 @@ _ITEM_BYTES_MAX: Final[dict[type, int]] = {
     AccountsQuery: ENTRY_BYTES_MAX,
     EntriesQuery: ENTRY_BYTES_MAX,
     HoldsQuery: ENTRY_BYTES_MAX,
+    RejectionsQuery: ENTRY_BYTES_MAX,
+    SettingsQuery: 3 * ENTRY_BYTES_MAX,  # see PAGE_ACCOUNT_CHANGES_MAX
     StatementQuery: ENTRY_BYTES_MAX,
     UnfinishedQuery: ENTRY_BYTES_MAX,
     FeedQuery: _PAYMENT_BYTES_MAX,

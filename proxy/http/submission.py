@@ -31,6 +31,8 @@ from contracts.messages.queries import (
     HoldResponse,
     HoldsResponse,
     NotFound,
+    RejectionsResponse,
+    SettingsResponse,
     StepRecord,
     TransferResponse,
 )
@@ -90,6 +92,8 @@ _Response = TypeVar(
     EntriesResponse,
     HoldResponse,
     HoldsResponse,
+    RejectionsResponse,
+    SettingsResponse,
     TransferResponse,
 )
 

@@ -1,6 +1,6 @@
 """Page tokens. Dots separate their parts, so the dots of an id in them are escaped.
 
-A token of entries or closed holds names its listing, because its cursor would skip or repeat items
+A token that has an event's cursor names its listing, because the cursor would skip or repeat items
 in another order or with other filters. It doesn't name the range of time, which leaves the meaning
 of a cursor unchanged.
 """
@@ -13,6 +13,8 @@ from contracts.messages.queries import EntriesQuery
 
 CLOSED_HOLDS: Final = "closed"
 """The listing of closed holds."""
+REJECTIONS: Final = "rejections"
+ACCOUNT_CHANGES: Final = "changes"
 
 
 class PageToken(NamedTuple):

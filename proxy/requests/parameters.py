@@ -284,6 +284,15 @@ class HoldsParameters(AccountIdParameters, frozen=True, forbid_unknown_fields=Tr
     consistency: _Consistency = "linearizable"
 
 
+class AccountListingParameters(AccountIdParameters, frozen=True, forbid_unknown_fields=True):
+    """Parameters for listing an account's rejections, or its changes."""
+
+    limit: Annotated[PageLimit, Meta(description="Items per page.")] = PAGE_ENTRIES_DEFAULT
+    before_entry: _PageToken = optional("page_token")
+    min_sequence: _MinSequence = 0
+    consistency: _Consistency = "linearizable"
+
+
 class UnfinishedParameters(Struct, frozen=True, forbid_unknown_fields=True):
     """Parameters for listing unfinished transfers."""
 
@@ -363,6 +372,19 @@ def holds_query(values: Values, owner: str | None) -> HoldsQuery:
     if is_closed and isinstance(token, PageToken) and token.listing == CLOSED_HOLDS:
         return HoldsQuery(**fields, owner=owner, is_closed=True, before=token.cursor)
     raise _other_listing("status")
+
+
+def listing_fields(values: Values, listing: str) -> Values:
+    """Return a query's fields, given `AccountListingParameters`.
+
+    Raise Problem for another listing's token.
+    """
+    fields = dict(values)
+    token: PageToken | None = fields.pop("before_entry")
+    if token and token.listing != listing:
+        raise _other_listing("path")
+    fields["before"] = token.cursor if token else None
+    return fields
 
 
 def _other_listing(parameters: str) -> Problem:

@@ -351,7 +351,7 @@ class Statement(TypedDict):
     next_page_token: Annotated[str | None, Meta(description="null on the last page.")]
 
 
-_STATUS_NAMES: Final = {status: name for name, status in STATUSES.items()}
+STATUS_NAMES: Final = {status: name for name, status in STATUSES.items()}
 
 
 def account_limits(limits: Limits, currency: str) -> AccountLimits:
@@ -476,7 +476,7 @@ def account_state(account_id: str, found: AccountResponse, now_ms: int) -> Accou
         **account_limits(found.limits, currency),
         "spent": spent,
         "owner": found.owner,
-        "status": _STATUS_NAMES[found.status],
+        "status": STATUS_NAMES[found.status],
         "metadata": metadata_of(found.memo),
         "partition": found.partition,
         "sequence": found.sequence,

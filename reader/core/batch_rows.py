@@ -57,7 +57,15 @@ from reader.core.fingerprints import (
     records_of,
 )
 from reader.core.row_sizes import BATCH_TRANSFER_BYTES, TERM_BYTES
-from reader.core.rows import OUTCOMES, SEARCH_TERMS, RejectionRow, TransferRow, is_statement_key
+from reader.core.rows import (
+    OUTCOMES,
+    REJECTIONS,
+    SEARCH_TERMS,
+    RejectionRow,
+    TransferRow,
+    is_rejections_key,
+    is_statement_key,
+)
 from reader.core.search_terms import id_terms, memo_terms
 
 _HAS_ROW: Final = ~np.isin(np.arange(CODE_COUNT), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUMED])
@@ -177,7 +185,7 @@ class ColumnarRows(ABC):
 
     def sequences(self, index_key: int, after: int, before: int, count: int) -> list[int]:
         """Return up to `count` sequences under `index_key` in (after, before), newest first."""
-        if is_statement_key(index_key) or index_key == OUTCOMES:
+        if is_statement_key(index_key) or index_key == OUTCOMES or is_rejections_key(index_key):
             entries = self._sorted_index
         elif index_key >= SEARCH_TERMS:
             entries = self._sorted_search_index
@@ -400,10 +408,22 @@ class DecidedRows(ColumnarRows):
         # Every row, even a rejection, is listed among the partition's outcomes.
         outcome_positions = np.flatnonzero(self._has_row)
         outcome_index_keys = np.full(len(outcome_positions), OUTCOMES)
+        rejection_index_keys, rejection_positions = self._rejection_entries()
 
-        index_keys = np.concatenate([payer_index_keys, payee_index_keys, outcome_index_keys])
-        positions = np.concatenate([debit_positions, credit_positions, outcome_positions])
+        index_keys = np.concatenate(
+            [payer_index_keys, payee_index_keys, outcome_index_keys, rejection_index_keys]
+        )
+        positions = np.concatenate(
+            [debit_positions, credit_positions, outcome_positions, rejection_positions]
+        )
         return np.stack([index_keys, self.first_sequence + positions])
+
+    def _rejection_entries(self) -> tuple[Numbers, Numbers]:
+        """Return the index keys and the positions of the rejections whose payers exist."""
+        positions = np.flatnonzero(self._has_row & ~self._is_posted)
+        payers = self._account_numbers[self._payer_indexes[positions]]
+        exists = payers != NO_ACCOUNT
+        return REJECTIONS + payers[exists], positions[exists]
 
     def search_index(self) -> Numbers:
         """Return the index entries of the search terms, in the same shape as `index`."""

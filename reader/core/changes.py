@@ -28,7 +28,7 @@ def entries_of(account: int, row: EntryRow, ids: Sequence[str]) -> list[Entry]:
     `ids` are the account ids by number. The row must have changed the posted balance. Deriving
     entries from `changes_to` would make reading a page 1.3 to 3 times as slow.
     """
-    if type(row) is TransferRow:
+    if isinstance(row, TransferRow):
         if account == row.payer:
             counterparty = row.payee
             amount_minor = TO_PAYER * row.amount_minor

@@ -6,6 +6,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from contracts.messages.changes import Change
+from contracts.messages.frames import EventFrame
 from contracts.messages.results import BatchResult, Result, duplicate_transfer
 
 WAITING_REQUESTS_MAX: Final = 64
@@ -34,6 +35,15 @@ class Context(Struct, frozen=True, gc=False):
     """The frame's changes so far; None if nobody wants them."""
     is_batch: bool
     """Whether the events are those of a batch, whose outcomes are reported together."""
+    frame: EventFrame
+
+    def caller_name(self, sequence: int) -> str:
+        """Return the client that caused one of the frame's events; empty if it names none."""
+        frame = self.frame
+        if not frame.callers:
+            return ""
+        position = frame.caller_indexes[sequence - frame.first_sequence]  # from 1; 0 for none
+        return frame.callers[position - 1].name if position else ""
 
 
 Applier = Callable[[Any, int, int, Context], Result | None]

@@ -28,6 +28,7 @@ from reader.core.memtable import Memtable
 from reader.core.rows import (
     HOLDS,
     OUTCOMES,
+    REJECTIONS,
     State,
     StepKind,
     StepRow,
@@ -123,6 +124,8 @@ class CoordinatedTransfers:
         pending = self._memtable.pending
         pending.sequence_by_key[key] = sequence
         pending.sequences_of[OUTCOMES].append(sequence)
+        if outcome.reason:
+            pending.sequences_of[REJECTIONS + outcome.account].append(sequence)
         requests = self.unfinished.pop(key).requests
         requests.resolve(sequence, partial(_outcome_result, outcome), context.results)
 

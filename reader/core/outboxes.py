@@ -14,6 +14,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 import numpy as np
+from msgspec.structs import asdict
 
 from contracts.accounts import Accounts
 from contracts.arrays import Numbers
@@ -36,9 +37,11 @@ from reader.core.context import Applier, Context, Results, ignore
 from reader.core.memtable import Memtable
 from reader.core.rows import (
     OUTCOMES,
+    REJECTIONS,
     SETTLEMENTS,
     OutboxState,
     Return,
+    ReturnRow,
     SettlementRow,
     State,
     TransferRow,
@@ -265,6 +268,10 @@ class Outboxes:
             is_return=is_return,
         )
         pending = self._memtable.pending
+        if is_return:
+            assert isinstance(event, TransferReturned)
+            row = ReturnRow(**asdict(row), reason=int(event.reason))
+            pending.sequences_of[REJECTIONS + account].append(sequence)
         pending.rows.append(row)
         pending.sequences_of[account].append(sequence)
         if context.changes is not None:

@@ -12,6 +12,7 @@ import numpy as np
 from contracts.accounts import Accounts
 from contracts.arrays import Numbers
 from contracts.chain import only_closes
+from contracts.cursors import EventCursor
 from contracts.messages.batches import numbers_of
 from contracts.messages.changes import Change, Direction
 from contracts.messages.events import (
@@ -47,6 +48,7 @@ from reader.core.memtable import Memtable
 from reader.core.outboxes import Outboxes
 from reader.core.rows import (
     OUTCOMES,
+    REJECTIONS,
     SETTINGS,
     TOTALS,
     RejectionRow,
@@ -82,6 +84,9 @@ class Projection:
         """The events after this sequence have done nothing but advance the closed timestamp."""
         self.recorded_totals = [*map(decode_totals, state.recorded_totals)]
         """The totals before the first event with the timestamp `at_ms`, by currency number."""
+        newest = EventCursor(state.cursor.tip.sequence, state.at_ms)
+        self.unlisted_until = state.unlisted_until or newest
+        """The rejections after this event are all indexed under their accounts."""
         self.memtable = memtable
         memtable.fingerprints.use(state.fingerprint_key)
         accounts = Accounts(checks_limits=False, keeps_totals=True)
@@ -162,7 +167,7 @@ class Projection:
             at_ms = source.at_ms
             if at_ms != self.at_ms:
                 self._begin_timestamp(sequence, at_ms)
-            context = Context(at_ms, source.sender_id, results, changes, is_batch)
+            context = Context(at_ms, source.sender_id, results, changes, is_batch, frame)
             sender_results = results.singles.setdefault(source.sender_id, [])
             request_number = source.first_number
             for event in islice(events, source.count):
@@ -253,6 +258,9 @@ class Projection:
             pending.rows.append(row)
             pending.sequence_by_key[row.payer_id, row.transaction_id] = sequence
             pending.sequences_of[OUTCOMES].append(sequence)
+            payer = self.accounts.numbers.get(row.payer_id)
+            if payer is not None:
+                pending.sequences_of[REJECTIONS + payer].append(sequence)
         return Result(
             request_number=request_number,
             rejection=event.reason,
@@ -421,6 +429,7 @@ class Projection:
             status=int(settings.status),
             limits=settings.limits,
             memo=self.directory.memos.get(number, ""),
+            caller=context.caller_name(settings.sequence),
         )
         pending = self.memtable.pending
         pending.rows.append(row)

@@ -9,6 +9,7 @@ from typing import Final, assert_never
 
 from contracts.memos import PAIR_SEPARATOR
 from reader.core.rows import (
+    AbortRow,
     AnyRow,
     PostingsRow,
     RejectionRow,
@@ -56,6 +57,8 @@ def _postings_bytes(row: PostingsRow) -> int:
         memos.append(row.hold.memo)
     if row.replaced is not None:
         memos.append(row.replaced.memo)
+    if type(row) is AbortRow:
+        memos += [transfer.memo for transfer in row.transfers]
     part_count = len(memos) + len(row.refunded)  # `memos` has an item per part, even if empty
     memo_bytes = sum(map(_memo_bytes, filter(None, memos)))
     return _ROW_BYTES + _PART_BYTES * part_count + memo_bytes

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from contracts.assets import Asset
 from contracts.coordination import Coordination, Step
+from contracts.cursors import EventCursor
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.batches import NO_ACCOUNT
 from contracts.messages.changes import Direction, EntryTerms, Kind, entry_terms
@@ -42,6 +43,8 @@ SETTLEMENTS: Final = OUTCOMES + 1
 """Plus a partition's number: the settlements of the outbox for it."""
 TOTALS: Final = OUTCOMES + (1 << 16)
 """Plus a currency's number: the timestamp rows that record its totals."""
+REJECTIONS: Final = OUTCOMES + (1 << 17)
+"""Plus an account's number: the rejected payments and holds that consumed one of its ids."""
 SEARCH_TERMS: Final = 1 << 30
 """Plus a fingerprint: the rows under OUTCOMES that have a term of `reader.core.search_terms`."""
 
@@ -49,6 +52,11 @@ SEARCH_TERMS: Final = 1 << 30
 def is_statement_key(index_key: int) -> bool:
     """Return whether an index key is an account's number, under which its statement is indexed."""
     return index_key < HOLDS
+
+
+def is_rejections_key(index_key: int) -> bool:
+    """Return whether an index key is that of an account's rejections."""
+    return REJECTIONS <= index_key < SEARCH_TERMS
 
 
 class TimestampRow(Row, frozen=True, tag=1):
@@ -73,6 +81,8 @@ class SettingsRow(Row, frozen=True, tag=2):
     """contracts.messages.commands.AccountStatus"""
     limits: Limits = NO_LIMITS
     memo: str = ""
+    caller: str | None = None
+    """The client's name, which is empty without authentication. None in the rows of 2.1."""
 
 
 class TransferRow(Row, frozen=True, tag=3):
@@ -104,6 +114,13 @@ class TransferRow(Row, frozen=True, tag=3):
     def balance_of(self, account: int) -> int:
         """Return an account's posted balance in minor units after this transfer."""
         return self.payer_balance_minor if account == self.payer else self.payee_balance_minor
+
+
+class ReturnRow(TransferRow, frozen=True, tag=3):
+    """A return, with its reason. Only the listing of rejections decodes it as this type."""
+
+    reason: int = 0
+    """Why the payee's partition rejected the credit: a `Rejection`."""
 
 
 class RejectionRow(Row, frozen=True, tag=4):
@@ -283,6 +300,18 @@ class PostingsRow(LinesRow, frozen=True, tag=7):
     """The hold that was voided to place `hold`."""
 
 
+class AbortRow(PostingsRow, frozen=True, tag=7):
+    """The release of a share that has consumed the ids of payers other than the first.
+
+    Only the listing of rejections decodes it as this type.
+    """
+
+    transfers: tuple[LinkedTransfer, ...] = ()
+    reason: int = 0
+    """The `Rejection` that this partition knows. The transaction's outcome may have another."""
+    rejected_index: int = 0
+
+
 EntryRow = TransferRow | StepRow | LinesRow
 """A row that changed an account's posted balance, or its amount on hold."""
 
@@ -291,6 +320,9 @@ OutcomeRow = TransferRow | RejectionRow | StepRow | PostingsRow
 in for its outcome, which is in a `SettlementRow`.
 """
 
+RejectedRow = RejectionRow | ReturnRow | StepRow | PostingsRow
+"""A row under REJECTIONS. A `PostingsRow` has an outcome or a hold, or else it is an `AbortRow`."""
+
 AnyRow = (
     TimestampRow | SettingsRow | TransferRow | RejectionRow | SettlementRow | StepRow | PostingsRow
 )
@@ -298,6 +330,7 @@ AnyRow = (
 _ROWS: Final[Decoder[AnyRow]] = Decoder(AnyRow)
 _ENTRY_ROWS: Final[Decoder[EntryRow]] = Decoder(EntryRow)
 _POSTINGS_ROWS: Final = Decoder(PostingsRow)
+_REJECTED_ROWS: Final[Decoder[RejectedRow]] = Decoder(RejectionRow | ReturnRow | StepRow | AbortRow)
 
 
 def row_of(stored: StoredRow) -> AnyRow:
@@ -318,6 +351,12 @@ def entry_row_of(stored: StoredRow) -> EntryRow:
         lines = [replace(line, terms=terms) for line in row.lines]
         return replace(row, lines=lines)
     return row
+
+
+def rejected_row_of(stored: StoredRow) -> RejectedRow:
+    """Decode a stored row that is indexed under REJECTIONS."""
+    assert not isinstance(stored, list), "a table has only transfers that moved money"
+    return _REJECTED_ROWS.decode(stored)
 
 
 def size_in_rows(row: EntryRow) -> int:
@@ -366,8 +405,9 @@ class OutboxState(NamedTuple):
 class State(Struct, frozen=True, array_like=True, tag=14):
     """A projection's state, excluding its history.
 
-    Increase the tag when a field, a row, its keys or the encoding of rows changes, and keep reading
-    the earlier tags from 14 on, because no replay can rebuild the snapshots of a base (ADR 57).
+    Increase the tag when a field, a row, its keys or the encoding of rows changes so that the
+    previous release would misread it. Keep reading the earlier tags from 14 on, because no replay
+    can rebuild the snapshots of a base (ADR 57).
     """
 
     cursor: Cursor
@@ -398,3 +438,9 @@ class State(Struct, frozen=True, array_like=True, tag=14):
     """False in the snapshots of 1.x: see `reader.core.holds.add_binding_flag`."""
     anchors: Sequence[Cursor] | None = None
     """See `Anchors`. They have chunks of their own. None in a snapshot of 1.x, which has none."""
+    unlisted_until: EventCursor | None = None
+    """The newest event whose rejections may be missing under REJECTIONS; sequence 0 for none.
+
+    Release 2.1 neither fills that index nor keeps this field, also after a rollback. So None
+    stands for the snapshot's own newest event.
+    """

@@ -43,6 +43,7 @@ def dump_state(projection: Projection) -> Iterator[bytes]:
         lineage=projection.lineage,
         holds_have_binding_flag=True,
         anchors=(),
+        unlisted_until=projection.unlisted_until,
     )
     # Copy the collections now, because the chunks are encoded only when they are read.
     holds = projection.transactions.holds.packed()

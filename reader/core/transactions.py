@@ -2,11 +2,11 @@
 
 Balances change only by `contracts.postings.transaction_postings`. Each event that changes an
 account or decides something becomes one `PostingsRow`. A transaction's record is kept under its
-first payer's key only: in the other partitions it leaves nothing but its entries.
+first payer's key only: in the other partitions it leaves nothing but its entries, or its rejection.
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -46,6 +46,8 @@ from reader.core.memtable import Memtable
 from reader.core.rows import (
     HOLDS,
     OUTCOMES,
+    REJECTIONS,
+    AbortRow,
     Hold,
     Line,
     PostingsRow,
@@ -120,6 +122,7 @@ class Transactions:
         if event.payer_ids:  # a rejection that consumes no idempotency key has no row
             row = PostingsRow(sequence, context.at_ms, event.transaction_id, outcome=outcome)
             self._add(row, context)
+            self._index_rejection(event.payer_ids, sequence)
         return _result(outcome, sequence, context.at_ms, request_number)
 
     def _transaction_begun(
@@ -157,7 +160,20 @@ class Transactions:
     ) -> None:
         self._note_step(event, Step.CANCEL_DEBIT)
         lines = self._post_held(event, sequence, _reservation_kind(event))
-        if lines:
+        other_payer_ids = _other_payers(event)
+        if other_payer_ids:
+            row = AbortRow(
+                sequence,
+                context.at_ms,
+                event.transaction_id,
+                lines,
+                transfers=event.transfers,
+                reason=int(event.reason),
+                rejected_index=event.transfer_index,
+            )
+            self._add(row, context)
+            self._index_rejection(other_payer_ids, sequence)
+        elif lines:
             self._add(PostingsRow(sequence, context.at_ms, event.transaction_id, lines), context)
 
     def _transaction_finished(
@@ -174,6 +190,8 @@ class Transactions:
         )
         row = PostingsRow(sequence, context.at_ms, event.transaction_id, outcome=outcome)
         self._add(row, context)
+        if event.reason is not None:
+            self._index_rejection([event.from_account_id], sequence)
         requests = self.requests.pop(key, None)  # requests don't survive in a snapshot
         if requests is not None:
             original_result = partial(_result, outcome, sequence, context.at_ms)
@@ -271,6 +289,7 @@ class Transactions:
             hold = _requested(event, sequence, context.at_ms)
             hold = replace(hold, status=HoldStatus.REJECTED, rejection=event.reason)
             self._add(PostingsRow(sequence, context.at_ms, "", hold=hold), context)
+            self._index_rejection([event.account_id], sequence)
         return self._hold_result(event, event.reason, sequence, request_number, context)
 
     def _hold_deduplicated(
@@ -413,6 +432,13 @@ class Transactions:
         if context.changes is not None:
             context.changes.extend(line_changes(row, self._accounts.account_ids))
 
+    def _index_rejection(self, account_ids: Iterable[str], sequence: int) -> None:
+        """List a row under the accounts whose ids its event has consumed, if they exist."""
+        for account_id in account_ids:
+            number = self._accounts.numbers.get(account_id)
+            if number is not None:
+                self._memtable.pending.sequences_of[REJECTIONS + number].append(sequence)
+
     def _posted_minor(self, account_id: str) -> int:
         number = self._accounts.numbers.get(account_id)
         return 0 if number is None else self._accounts.posted_minor[number]
@@ -420,6 +446,18 @@ class Transactions:
 
 def _key_of(transaction: TransactionState) -> IdempotencyKey:
     return transaction.transfers[0].from_account_id, transaction.transaction_id
+
+
+def _other_payers(event: ShareReleased) -> list[str]:
+    """Return the payers, except the first, whose ids a released share has consumed.
+
+    The event consumes those that it names. An earlier event has consumed those of the payers with a
+    reservation, because debits are reserved before credits. The caller could debit all of them.
+    """
+    payer_ids = {transfer.from_account_id for transfer in event.transfers}
+    payer_ids.remove(event.from_account_id)
+    reserved_ids = [reservation.account_id for reservation in event.reservations]
+    return [each for each in (*event.payer_ids, *reserved_ids) if each in payer_ids]
 
 
 def _reservation_kind(event: TransactionBegun | ShareReserved | ShareReleased) -> Kind:

@@ -35,7 +35,9 @@ from contracts.messages.queries import (
     OutcomesQuery,
     Query,
     RefundedQuery,
+    RejectionsQuery,
     Response,
+    SettingsQuery,
     StatementQuery,
     TotalsQuery,
     TransferQuery,
@@ -53,6 +55,8 @@ from reader.queries.history import History
 from reader.queries.holds import HoldQueryHandler
 from reader.queries.journal_cache import JournalCache
 from reader.queries.lookups import LOOKUP_ROWS_MAX, Lookup, Scan
+from reader.queries.rejections import list_rejections
+from reader.queries.settings import list_settings
 from reader.queries.transfers import TransferQueryHandler
 
 QUERY_WAIT_S: Final = SEQUENCE_WAIT_MS / 1_000
@@ -67,6 +71,7 @@ _NEVER_LINEARIZABLE: Final = (
 )
 _ALWAYS_LINEARIZABLE: Final = (CallerQuery, ChangesQuery, FeedQuery, FundsQuery)
 _PAGES_IN_MEMORY: Final = (AccountsQuery, HoldsQuery, UnfinishedQuery)
+_PAGED_BY_EVENT: Final = (HoldsQuery, RejectionsQuery, SettingsQuery)
 _SEARCHES_BY_KEY: Final = (CallerQuery, CreditStepsQuery, HoldQuery, TransferQuery)
 _FUNDS_BYTES_PER_ROW: Final = 256
 """Funds are read as columns, so this many bytes of account ids cost as much as one row."""
@@ -198,7 +203,7 @@ class QueryDispatcher:
         if isinstance(query, EntriesQuery):
             if query.before_sequence is not None and query.before_ms is not None:
                 return EventCursor(query.before_sequence, query.before_ms)
-        elif isinstance(query, HoldsQuery):
+        elif isinstance(query, _PAGED_BY_EVENT):
             return query.before
         elif isinstance(query, TransfersQuery):
             rank = query.before
@@ -265,6 +270,10 @@ class QueryDispatcher:
                 return self._hold_handler.closed(query)
             case HoldQuery() | HoldsQuery():
                 return self._hold_handler.respond(query)
+            case RejectionsQuery():
+                return list_rejections(query, self._partition, self._projection, self._history)
+            case SettingsQuery():
+                return list_settings(query, self._partition, self._projection, self._history)
             case FeedQuery():
                 return self._respond_feed(query)
             case CallerQuery():

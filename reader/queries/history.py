@@ -33,6 +33,7 @@ from reader.core.memtable import AnyRows, EventRows, Memtable
 from reader.core.rows import (
     HOLDS,
     OUTCOMES,
+    REJECTIONS,
     SETTINGS,
     SETTLEMENTS,
     TOTALS,
@@ -40,6 +41,7 @@ from reader.core.rows import (
     EntryRow,
     OutcomeRow,
     PostingsRow,
+    RejectedRow,
     SettingsRow,
     SettlementRow,
     StepRow,
@@ -49,6 +51,7 @@ from reader.core.rows import (
     entry_row_of,
     hold_key,
     refunded_key,
+    rejected_row_of,
     row_of,
 )
 
@@ -177,6 +180,21 @@ class History:
         newest_first = self._sequences(SETTINGS + account, before=tip + 1, count=limit)
         rows = self._rows(newest_first[::-1], row_of)
         return {row.owner for row in rows if isinstance(row, SettingsRow)}
+
+    def settings_before(self, account: int, sequence: int, limit: int) -> list[SettingsRow]:
+        """Return an account's newest `limit` settings before a sequence, newest first."""
+        hits = self._search(SETTINGS + account, sequence, limit)
+        rows = chain.from_iterable(rows_in(part, sequences, row_of) for part, sequences in hits)
+        return cast("list[SettingsRow]", list(rows))
+
+    def rejections_between(
+        self, account: int, after: int, before: int, limit: int
+    ) -> Iterator[RejectedRow]:
+        """Yield up to `limit` rows of an account's rejections in (after, before), newest first."""
+        hits = self._search(REJECTIONS + account, before, limit, after)
+        return chain.from_iterable(
+            rows_in(part, sequences, rejected_row_of) for part, sequences in hits
+        )
 
     def has_changed(self, key: int, after: int, tip: int) -> bool:
         """Return whether there is a row under a key in (after, tip]. It reads only newer parts."""

@@ -25,6 +25,7 @@ from ewallet_client import (
 )
 from proxy.live import messages
 from proxy.responses import (
+    account_history,
     events,
     holds,
     outcomes,
@@ -68,6 +69,8 @@ def shape(kind: Any) -> Any:
         (types.AccountOpened, representations.AccountOpened),
         (types.AccountPage, representations.AccountPage),
         (types.Statement, representations.Statement),
+        (types.RejectionPage, account_history.RejectionPage),
+        (types.AccountChangePage, account_history.AccountChangePage),
         (types.TransferCompleted, representations.TransferCompleted),
         (types.TransferOutcome, outcomes.TransferOutcome),
         (types.RecordedCompleted, recorded.RecordedCompleted),

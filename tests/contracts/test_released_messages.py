@@ -30,7 +30,17 @@ ADDED: Final[dict[str, str]] = {
 }
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""
 
-GATED: Final[tuple[str, ...]] = ("ExpiringFrame", "LeaseMessage")
+GATED: Final[tuple[str, ...]] = (
+    "ExpiringFrame",
+    "LeaseMessage",
+    "RejectedItem",
+    "RejectionsQuery",
+    "RejectionsResponse",
+    "Settings",
+    "SettingsChange",
+    "SettingsQuery",
+    "SettingsResponse",
+)
 """New structs, which are neither sent nor journaled before finalization."""
 
 

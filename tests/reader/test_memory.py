@@ -73,7 +73,7 @@ def test_holds_whose_ids_begin_alike_are_told_apart() -> None:
 
 def test_holds_in_a_snapshot_of_1_x_are_restored_and_are_not_binding(tmp_path: Path) -> None:
     head, _, memos, _, *rest = dump_state(Desk(tmp_path).projection)
-    old_head = msgpack.encode(msgpack.decode(head)[:-2])
+    old_head = msgpack.encode(msgpack.decode(head)[:-3])  # without the fields since 2.0
     old_hold = b"ann h " + struct.pack("<4q", 32, 33, 5, 0) + b"earlier a memo"
     holds = msgpack.encode([old_hold]), msgpack.encode([])
     state = state_in(iter([old_head, *holds, memos, *rest]))

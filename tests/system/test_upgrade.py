@@ -91,6 +91,15 @@ def check_old_refunds(client: WalletClient) -> None:
         client.transfer(payee, payer, "2.00", "USD", "refund-the-rest", refund_of=original)
 
 
+def check_rejections(client: WalletClient) -> None:
+    """Check that the list has the new rejections, and admits that it lacks those in old files."""
+    for _, payee in PAIRS:
+        page = client.rejections(payee)
+        names = [each["transaction_id"] for each in page["rejections"]]
+        assert names[:2] == ["refund-too-much", "another-refund"]
+        assert "" < (page["complete_from"] or "") <= page["rejections"][-1]["at"]
+
+
 def check_feed(client: WalletClient, recorded: dict[str, Any]) -> None:
     """Read on from the old cursor: the old events come first, and then the new payments."""
     page = client.events(recorded["cursor"], limit=500)
@@ -268,6 +277,7 @@ def test_a_wallet_starts_from_the_base_of_any_release(old_wallet: Stack, release
         assert client.events().get("history_begins_at")
         check_new_payments(client)
         check_old_refunds(client)
+        check_rejections(client)
     verified = old_wallet.verify("--checkpoint", release / "checkpoint")
     assert verified.returncode == 0, verified.stdout
 

@@ -87,6 +87,23 @@ export class WalletClient {
     yield* this.#items<T.StatementEntry>(`${accountPath(accountId)}/entries`, "entries", options);
   }
 
+  /**
+   * Yield an account's rejected payments and holds, newest first.
+   *
+   * The generator returns `complete_from`: null, or the time before which the listing lacks them.
+   */
+  async *rejections(accountId: string, options: T.QueryOptions<"list_rejections"> = {}) {
+    const path = `${accountPath(accountId)}/rejections`;
+    type Page = T.Schemas["RejectionPage"];
+    const lastPage = yield* this.#items<T.Rejection, Page>(path, "rejections", options);
+    return lastPage.complete_from;
+  }
+
+  /** Yield the changes to an account's settings and metadata, newest first. */
+  async *accountChanges(accountId: string, options: T.QueryOptions<"list_account_changes"> = {}) {
+    yield* this.#items<T.AccountChange>(`${accountPath(accountId)}/changes`, "changes", options);
+  }
+
   /** Return a statement as CSV, with its opening and closing balance. It must fit in memory. */
   async statementCsv(accountId: string, options: T.QueryOptions<"download_statement"> = {}) {
     const parse = (text: string) => (LAST_LINE.test(text) ? text : undefined);
@@ -300,15 +317,16 @@ export class WalletClient {
     return this.#transport.query(path, documentWith<Result>(field), { ...options });
   }
 
-  async *#items<Item>(path: string, field: string, options: T.CallOptions) {
+  async *#items<Item, Others = unknown>(path: string, field: string, options: T.CallOptions) {
     type Page = Record<string, Item[]> & { next_page_token: string | null };
     const values: QueryValues = { ...options };
     checkSelectors(values);
-    do {
+    for (;;) {
       const page = await this.#query<Page>(path, field, values);
       yield* page[field]!;
+      if (page.next_page_token === null) return page as Others; // for the listing's other fields
       values.page_token = page.next_page_token;
-    } while (values.page_token !== null);
+    }
   }
 }
 

@@ -112,6 +112,50 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/wallet/accounts/{account_id}/rejections": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List an account's rejected payments and holds with their reasons, newest first
+         * @description A rejection is listed under each payer whose id it has consumed, and never under a payee. Of a
+         *     transaction, you get only the transfers that this account was to pay, and a `code` only with the
+         *     one that failed. A request that consumed no id, such as an unauthorised one, is not listed.
+         */
+        get: operations["list_rejections"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/wallet/accounts/{account_id}/changes": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List the changes of an account's status, owner, limits and metadata, newest first
+         * @description As in the event feed, seeing who made them requires the `every-account` scope. Requests that
+         *     changed nothing are left out, so a page may be short, even empty, and still have a
+         *     `next_page_token`.
+         */
+        get: operations["list_account_changes"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/wallet/totals": {
         parameters: {
             query?: never;
@@ -377,7 +421,7 @@ export interface paths {
          * List an account's open holds by id, or its closed ones, most recently closed first
          * @description A page of closed holds may be short, even empty, and still have a `next_page_token`. A former
          *     owner gets the closed holds that were placed while it owned the account. Rejected holds reserved
-         *     nothing, and are in neither list.
+         *     nothing, and are listed among the account's rejections instead.
          */
         get: operations["list_holds"];
         put?: never;
@@ -1023,6 +1067,197 @@ export interface components {
             transaction_id: string;
         };
         /**
+         * RejectionPage
+         * @description A page of an account's rejections.
+         */
+        RejectionPage: {
+            /** @example alice */
+            account_id: string;
+            /** @description null if the listing has all of the account's rejections. Otherwise it lacks those before this time, which an earlier release recorded. Use the last page's value. */
+            complete_from: string | null;
+            /** @description null on the last page. */
+            next_page_token: string | null;
+            /**
+             * Format: int64
+             * @description Partition of the account.
+             */
+            partition: number;
+            /** @description Newest first. */
+            rejections: components["schemas"]["Rejection"][];
+            /**
+             * Format: int64
+             * @description Partition sequence that this state reflects.
+             */
+            sequence: number;
+        };
+        /**
+         * Rejection
+         * @description A rejected transfer or hold. A transaction has one for each of the account's debits.
+         */
+        Rejection: {
+            /**
+             * @description Decimal string with all decimals of the currency.
+             * @example 10.50
+             */
+            amount: string;
+            /**
+             * Format: date-time
+             * @description RFC 3339, UTC, milliseconds.
+             * @example 2031-02-03T04:05:06.789Z
+             */
+            at: string;
+            /** @description Why it was rejected; null if another transfer of its transaction failed. */
+            code: components["schemas"]["RejectionCode"] | null;
+            /**
+             * @description That of the request, which may be wrong.
+             * @example USD
+             */
+            currency: string;
+            /** @description The reason in words, which may change. */
+            detail: string;
+            /** @description True for a forced debit, or absent. */
+            force?: boolean;
+            /** @description null except for a hold or a capture. */
+            hold_id: string | null;
+            /**
+             * @description `transfer`: a single transfer. `transaction`: one of a transaction's transfers. `capture`: a payment from one of the account's holds. `hold`: a request for one.
+             * @enum {string}
+             */
+            kind: "transfer" | "transaction" | "capture" | "hold";
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
+            /**
+             * @description Free text shown on both statements: up to 140 Unicode code points, without control characters, line breaks or bidirectional overrides.
+             * @example Order 4711
+             */
+            reference: string;
+            refund_of?: components["schemas"]["Original"];
+            /**
+             * Format: int64
+             * @description The transfers of one transaction share it.
+             */
+            sequence: number;
+            /** @description null for a hold. */
+            to_account_id: string | null;
+            /** @description null for a hold. */
+            transaction_id: string | null;
+        };
+        /**
+         * Original
+         * @description The key of the payment that a refund returns money of.
+         */
+        Original: {
+            /** @example alice */
+            from_account_id: string;
+            /** @example order-4711 */
+            transaction_id: string;
+        };
+        /**
+         * AccountChangePage
+         * @description A page of an account's changes. Even an empty page may have a next one.
+         */
+        AccountChangePage: {
+            /** @example alice */
+            account_id: string;
+            /** @description Newest first. */
+            changes: components["schemas"]["AccountChange"][];
+            /** @example USD */
+            currency: string;
+            /** @description null on the last page. */
+            next_page_token: string | null;
+            /**
+             * Format: int64
+             * @description Partition of the account.
+             */
+            partition: number;
+            /**
+             * Format: int64
+             * @description Partition sequence that this state reflects.
+             */
+            sequence: number;
+        };
+        /**
+         * AccountChange
+         * @description A change of an account, with all its settings afterwards.
+         */
+        AccountChange: {
+            /**
+             * Format: date-time
+             * @description RFC 3339, UTC, milliseconds.
+             * @example 2031-02-03T04:05:06.789Z
+             */
+            at: string;
+            /**
+             * @description The client that made it; empty without authentication. Absent without the scope `every-account`. null if a release before 2.2 recorded the change: the event feed and SQL name that client.
+             * @example support-maria
+             */
+            caller?: string | null;
+            /** @description A credit that would take the balance above it is rejected. null for none. */
+            max_balance: string | null;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
+            /**
+             * @description Decimal string with all decimals of the currency.
+             * @example 10.50
+             */
+            overdraft_limit: string;
+            /** @description Name of the client that may pay from the account; empty for none. */
+            owner: string;
+            previous: components["schemas"]["PreviousSettings"];
+            /** Format: int64 */
+            sequence: number;
+            /** @description A debit or hold that would exceed it is rejected. null for none. */
+            spending_limit: components["schemas"]["SpendingLimit"] | null;
+            /**
+             * @description An `open` account pays and receives, a `frozen` one only receives, and a `closed` one does neither.
+             * @enum {string}
+             */
+            status: "open" | "frozen" | "closed";
+        };
+        /**
+         * PreviousSettings
+         * @description The values that a change replaced. A setting that it left as it was is absent.
+         */
+        PreviousSettings: {
+            max_balance?: string | null;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata?: {
+                [key: string]: string;
+            };
+            /**
+             * @description Decimal string with all decimals of the currency.
+             * @example 10.50
+             */
+            overdraft_limit?: string;
+            /** @description Name of the client that may pay from the account; empty for none. */
+            owner?: string;
+            spending_limit?: components["schemas"]["SpendingLimit"] | null;
+            /**
+             * @description An `open` account pays and receives, a `frozen` one only receives, and a `closed` one does neither.
+             * @enum {string}
+             */
+            status?: "open" | "frozen" | "closed";
+        };
+        /**
          * WalletTotals
          * @description The totals of all accounts at one timestamp.
          */
@@ -1137,16 +1372,6 @@ export interface components {
             to_partition: number;
             /** @description A sequence at which `to_partition` includes the credit. Pass it as `min_sequence` in a stale read of the payee. null if it was not known in time; fetch it from the URL in `Location`. */
             to_sequence: number | null;
-            /** @example order-4711 */
-            transaction_id: string;
-        };
-        /**
-         * Original
-         * @description The key of the payment that a refund returns money of.
-         */
-        Original: {
-            /** @example alice */
-            from_account_id: string;
             /** @example order-4711 */
             transaction_id: string;
         };
@@ -3611,6 +3836,166 @@ export interface operations {
                 content: {
                     "application/problem+json": components["schemas"]["ProblemDocument"] & {
                         /** @example timestamp_in_future */
+                        code?: string;
+                    };
+                };
+            };
+            /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"];
+                };
+            };
+        };
+    };
+    list_rejections: {
+        parameters: {
+            query?: {
+                /** @description Items per page. */
+                limit?: number;
+                /** @description `next_page_token` of the previous page. */
+                page_token?: string;
+                /** @description Wait until the response reflects this sequence. With `consistency=stale`, pass your transfer's sequence to read your own writes. */
+                min_sequence?: number;
+                /** @description A `linearizable` read reflects every write that completed before it. A `stale` read may miss recent writes, but is available while NATS has no quorum. */
+                consistency?: "linearizable" | "stale";
+            };
+            header?: never;
+            path: {
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
+                account_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A page of rejections. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RejectionPage"];
+                };
+            };
+            /** @description `account_not_found`: The account does not exist, or you may not read it. Check the id, or open the account first. */
+            404: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example account_not_found */
+                        code?: string;
+                    };
+                };
+            };
+            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup, or has lost its old events with one. Discard what you have read and start over without it, or resume the event feed at the error's `cursor`. */
+            409: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /**
+                         * @example sequence_not_reached
+                         * @example history_replaced
+                         */
+                        code?: string;
+                    };
+                };
+            };
+            /** @description `upgrade_not_finalized`: The request needs a release that is installed but not turned on, so nothing was done. Retry with the same id after the operator has run `ewallet upgrade finalize`. */
+            503: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example upgrade_not_finalized */
+                        code?: string;
+                    };
+                };
+            };
+            /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"];
+                };
+            };
+        };
+    };
+    list_account_changes: {
+        parameters: {
+            query?: {
+                /** @description Items per page. */
+                limit?: number;
+                /** @description `next_page_token` of the previous page. */
+                page_token?: string;
+                /** @description Wait until the response reflects this sequence. With `consistency=stale`, pass your transfer's sequence to read your own writes. */
+                min_sequence?: number;
+                /** @description A `linearizable` read reflects every write that completed before it. A `stale` read may miss recent writes, but is available while NATS has no quorum. */
+                consistency?: "linearizable" | "stale";
+            };
+            header?: never;
+            path: {
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
+                account_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A page of changes. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["AccountChangePage"];
+                };
+            };
+            /** @description `account_not_found`: The account does not exist, or you may not read it. Check the id, or open the account first. */
+            404: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example account_not_found */
+                        code?: string;
+                    };
+                };
+            };
+            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup, or has lost its old events with one. Discard what you have read and start over without it, or resume the event feed at the error's `cursor`. */
+            409: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /**
+                         * @example sequence_not_reached
+                         * @example history_replaced
+                         */
+                        code?: string;
+                    };
+                };
+            };
+            /** @description `upgrade_not_finalized`: The request needs a release that is installed but not turned on, so nothing was done. Retry with the same id after the operator has run `ewallet upgrade finalize`. */
+            503: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example upgrade_not_finalized */
                         code?: string;
                     };
                 };

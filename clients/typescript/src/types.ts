@@ -12,6 +12,7 @@ interface Replayable {
   replayed?: boolean;
 }
 
+export type AccountChange = Schemas["AccountChange"];
 export type AccountItem = Schemas["AccountItem"];
 export type AccountOpened = Schemas["AccountOpened"] & Replayable;
 export type AccountOutcome = Schemas["AccountOutcome"];
@@ -27,6 +28,7 @@ export type HoldRequest = Schemas["HoldRequest"];
 export type LegRequest = Schemas["LegRequest"];
 export type OpenAccountRequest = Schemas["OpenAccountRequest"];
 export type ProblemDocument = Schemas["ProblemDocument"];
+export type Rejection = Schemas["Rejection"];
 export type RejectionCode = Schemas["RejectionCode"];
 export type SingleTransferRequest = Schemas["SingleTransferRequest"];
 export type StateMessage = Schemas["StateMessage"];

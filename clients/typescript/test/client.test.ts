@@ -45,6 +45,24 @@ test("an id can't change the path of a request", async () => {
   await assert.rejects(wallet.hold("alice", ".."), expected);
 });
 
+test("an account's rejections and changes are listed, newest first", async () => {
+  const { payer, payment } = await twoAccounts();
+  await assert.rejects(wallet.transfer(payment("t", "2000.00")), RejectedError);
+  await wallet.changeAccount(payer, { status: "frozen" });
+  await assert.rejects(wallet.placeHold(payer, "h", { amount: "1.00" }), RejectedError);
+  const rejections = wallet.rejections(payer, { limit: 1 });
+  for (const code of ["from_account_not_open", "insufficient_funds"]) {
+    const next = await rejections.next();
+    assert.equal(next.done ? "the end" : next.value.code, code);
+  }
+  assert.deepEqual(await rejections.next(), { done: true, value: null });
+  const changes = await collect(wallet.accountChanges(payer));
+  assert.deepEqual(
+    changes.map((change) => [change.previous, change.status]),
+    [[{ status: "open" }, "frozen"]],
+  );
+});
+
 test("holds are placed, listed, captured and voided", async () => {
   const { payer, payment } = await twoAccounts();
   for (const id of ["a", "b"]) await wallet.placeHold(payer, id, { amount: "8.00" });

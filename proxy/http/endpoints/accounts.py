@@ -4,7 +4,16 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from contracts.messages.queries import AccountQuery, AccountResponse, EntriesResponse
+from contracts.messages.queries import (
+    AccountQuery,
+    AccountResponse,
+    EntriesResponse,
+    RejectionsQuery,
+    RejectionsResponse,
+    SettingsQuery,
+    SettingsResponse,
+)
+from contracts.versions import ACCOUNT_LISTINGS_SINCE
 from proxy import problems
 from proxy.access.authorization import check_change, check_opening, check_reads_all
 from proxy.access.identity import Scope
@@ -25,14 +34,17 @@ from proxy.http.submission import query_reader, submit
 from proxy.http.whole_response import WholeResponse, json_response
 from proxy.problems import INVALID_REQUEST, Problem
 from proxy.requests.fields import conflict
+from proxy.requests.page_tokens import ACCOUNT_CHANGES, REJECTIONS
 from proxy.requests.parameters import (
     AccountIdParameters,
+    AccountListingParameters,
     AccountParameters,
     AccountsParameters,
     EntriesParameters,
     TotalsParameters,
     accounts_query,
     entries_query,
+    listing_fields,
 )
 from proxy.requests.schemas import (
     AccountItem,
@@ -40,6 +52,12 @@ from proxy.requests.schemas import (
     OpenAccountRequest,
     parse_account,
     parse_change,
+)
+from proxy.responses.account_history import (
+    AccountChangePage,
+    RejectionPage,
+    account_change_list,
+    rejection_list,
 )
 from proxy.responses.outcomes import AccountOutcome
 from proxy.responses.representations import (
@@ -177,6 +195,42 @@ async def entries(app: App, request: Request) -> WholeResponse:
     return json_response(200, statement(query, page))
 
 
+async def rejections(app: App, request: Request) -> WholeResponse:
+    """List an account's rejected payments and holds with their reasons, newest first.
+
+    A rejection is listed under each payer whose id it has consumed, and never under a payee. Of a
+    transaction, you get only the transfers that this account was to pay, and a `code` only with the
+    one that failed. A request that consumed no id, such as an unauthorised one, is not listed.
+    """
+    app.gateway.require_version(ACCOUNT_LISTINGS_SINCE, "Listing rejections")
+    fields = listing_fields(request.values, REJECTIONS)
+    query = RejectionsQuery(**fields, owner=request.identity.owner)
+    page = await query_reader(app, query, RejectionsResponse)
+    return json_response(200, rejection_list(query.account_id, page))
+
+
+async def account_changes(app: App, request: Request) -> WholeResponse:
+    """List the changes of an account's status, owner, limits and metadata, newest first.
+
+    As in the event feed, seeing who made them requires the `every-account` scope. Requests that
+    changed nothing are left out, so a page may be short, even empty, and still have a
+    `next_page_token`.
+    """
+    app.gateway.require_version(ACCOUNT_LISTINGS_SINCE, "Listing an account's changes")
+    fields = listing_fields(request.values, ACCOUNT_CHANGES)
+    query = SettingsQuery(**fields, owner=request.identity.owner)
+    page = await query_reader(app, query, SettingsResponse)
+    reads_all = query.owner is None
+    return json_response(200, account_change_list(query.account_id, page, reads_all=reads_all))
+
+
+_LISTING_PROBLEMS: Final = (
+    problems.ACCOUNT_NOT_FOUND,
+    problems.SEQUENCE_NOT_REACHED,
+    problems.HISTORY_REPLACED,
+    problems.UPGRADE_NOT_FINALIZED,
+)
+
 ACCOUNTS: Final = EndpointSection(
     "Accounts",
     "Open the accounts `bank` and `alice` first, so that the other examples work on a new wallet."
@@ -270,6 +324,26 @@ ACCOUNTS: Final = EndpointSection(
             ),
         ),
         DOWNLOAD_STATEMENT,
+        Endpoint(
+            "GET",
+            "/wallet/accounts/{account_id}/rejections",
+            rejections,
+            Scope.READ,
+            operation_id="list_rejections",
+            parameters=AccountListingParameters,
+            replies=(Reply(200, "A page of rejections.", (RejectionPage,)),),
+            problems=_LISTING_PROBLEMS,
+        ),
+        Endpoint(
+            "GET",
+            "/wallet/accounts/{account_id}/changes",
+            account_changes,
+            Scope.READ,
+            operation_id="list_account_changes",
+            parameters=AccountListingParameters,
+            replies=(Reply(200, "A page of changes.", (AccountChangePage,)),),
+            problems=_LISTING_PROBLEMS,
+        ),
         Endpoint(
             "GET",
             "/wallet/totals",

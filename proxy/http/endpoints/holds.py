@@ -144,7 +144,7 @@ async def holds(app: App, request: Request) -> WholeResponse:
 
     A page of closed holds may be short, even empty, and still have a `next_page_token`. A former
     owner gets the closed holds that were placed while it owned the account. Rejected holds reserved
-    nothing, and are in neither list.
+    nothing, and are listed among the account's rejections instead.
     """
     query = holds_query(request.values, request.identity.owner)
     response = await query_reader(app, query, HoldsResponse)

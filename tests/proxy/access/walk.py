@@ -70,6 +70,8 @@ RULES: Final = {
     "accounts": Rule(Scope.READ, 200, 200, 200),
     "account": Rule(Scope.READ, 200, "account_not_found", 200),
     "entries": Rule(Scope.READ, 200, "account_not_found", 200),
+    "rejections": Rule(Scope.READ, 200, "account_not_found", 200),
+    "account_changes": Rule(Scope.READ, 200, "account_not_found", 200),
     "download_statement": Rule(Scope.READ, 200, "account_not_found", 200),
     "totals": Rule(Scope.READ, "insufficient_scope", "insufficient_scope", 200),
     "transfers": Rule(Scope.READ, "insufficient_scope", "insufficient_scope", 200),

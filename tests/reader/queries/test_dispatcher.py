@@ -37,7 +37,9 @@ from contracts.messages.queries import (
     Query,
     Rank,
     RefundedQuery,
+    RejectionsQuery,
     Response,
+    SettingsQuery,
     StatementQuery,
     TotalsQuery,
     TransferQuery,
@@ -328,6 +330,7 @@ def _no_damage(damage: CorruptFileError) -> None:
 
 def _expected(books: TransactionBooks, query: Query, tip: int, tip_ms: int) -> Response:  # noqa: PLR0911  # a case per kind
     assert not isinstance(query, CallerQuery | FeedQuery | TipQuery), "see test_feed.py"
+    assert not isinstance(query, RejectionsQuery | SettingsQuery), "they have tests of their own"
     match query:
         case AccountQuery() | EntriesQuery():
             return _expected_account(books, query, tip)

@@ -40,6 +40,7 @@ from ewallet_client._values import (
 from ewallet_client._watched_accounts import WatchedAccounts
 from ewallet_client.errors import RejectedError, UnavailableError, invalid_request
 from ewallet_client.types import (
+    AccountChangePage,
     AccountOpened,
     AccountOutcome,
     AccountPage,
@@ -56,6 +57,7 @@ from ewallet_client.types import (
     RecordedRejected,
     RecordedTransaction,
     RefundOf,
+    RejectionPage,
     SpendingLimitRequest,
     Statement,
     TransactionCompleted,
@@ -531,9 +533,39 @@ class AsyncWalletClient:
             consistency=consistency,
         )
 
+    async def rejections(
+        self,
+        account_id: str,
+        *,
+        limit: int | None = None,
+        page_token: str | None = None,
+        consistency: Consistency | None = None,
+    ) -> RejectionPage:
+        """Return a page of an account's rejected payments and holds, newest first."""
+        path = f"{_account_path(account_id)}/rejections"
+        return await self._query(
+            path, "rejections", limit=limit, page_token=page_token, consistency=consistency
+        )
+
+    async def account_changes(
+        self,
+        account_id: str,
+        *,
+        limit: int | None = None,
+        page_token: str | None = None,
+        consistency: Consistency | None = None,
+    ) -> AccountChangePage:
+        """Return a page of the changes to an account's settings and metadata, newest first."""
+        path = f"{_account_path(account_id)}/changes"
+        return await self._query(
+            path, "changes", limit=limit, page_token=page_token, consistency=consistency
+        )
+
+    iter_account_changes = async_items(account_changes, lambda page: page["changes"])
     iter_accounts = async_items(accounts, lambda page: page["accounts"])
     iter_entries = async_items(entries, lambda page: page["entries"])
     iter_holds = async_items(holds, lambda page: page["holds"])
+    iter_rejections = async_items(rejections, lambda page: page["rejections"])
     iter_transfers = async_items(transfers, lambda page: page["transfers"])
 
     def statement_csv(

@@ -109,12 +109,16 @@ class WalletClient:
     accounts = _blocking(AsyncWalletClient.accounts)
     totals = _blocking(AsyncWalletClient.totals)
     entries = _blocking(AsyncWalletClient.entries)
+    rejections = _blocking(AsyncWalletClient.rejections)
+    account_changes = _blocking(AsyncWalletClient.account_changes)
     events = _blocking(AsyncWalletClient.events)
     status = _blocking(AsyncWalletClient.status)
 
+    iter_account_changes = blocking_items(account_changes, lambda page: page["changes"])
     iter_accounts = blocking_items(accounts, lambda page: page["accounts"])
     iter_entries = blocking_items(entries, lambda page: page["entries"])
     iter_holds = blocking_items(holds, lambda page: page["holds"])
+    iter_rejections = blocking_items(rejections, lambda page: page["rejections"])
     iter_transfers = blocking_items(transfers, lambda page: page["transfers"])
 
     def open_accounts(self, accounts: NewAccounts) -> list[AccountOutcome]:

@@ -207,6 +207,80 @@ class Statement(TypedDict):
     next_page_token: str | None
 
 
+class Rejection(_Refund):
+    """A rejected transfer or hold. A transaction has one for each transfer that the account pays.
+
+    `kind` is `transfer`, `transaction`, `capture` or `hold`. `code` is None if another transfer of
+    the transaction failed. A hold has no `transaction_id` and no `to_account_id`.
+    """
+
+    sequence: int
+    at: str
+    kind: str
+    code: str | None
+    detail: str
+    transaction_id: str | None
+    to_account_id: str | None
+    hold_id: str | None
+    amount: str
+    currency: str
+    reference: str
+    metadata: dict[str, str]
+    force: NotRequired[bool]
+
+
+class RejectionPage(TypedDict):
+    """A page of an account's rejections, newest first.
+
+    If the last page has a time in `complete_from`, the listing lacks the rejections before it.
+    """
+
+    account_id: str
+    partition: int
+    sequence: int
+    rejections: list[Rejection]
+    complete_from: str | None
+    next_page_token: str | None
+
+
+class PreviousSettings(TypedDict, total=False):
+    """The values that a change of an account replaced. Unchanged settings are absent."""
+
+    status: str
+    owner: str
+    overdraft_limit: str
+    max_balance: str | None
+    spending_limit: SpendingLimit | None
+    metadata: dict[str, str]
+
+
+class AccountChange(_Limits):
+    """A change of an account, with all its settings afterwards.
+
+    `caller` needs the scope `every-account`. It is None if a release before 2.2 made the change.
+    """
+
+    sequence: int
+    at: str
+    caller: NotRequired[str | None]
+    status: str
+    owner: str
+    overdraft_limit: str
+    metadata: dict[str, str]
+    previous: PreviousSettings
+
+
+class AccountChangePage(TypedDict):
+    """A page of an account's changes, newest first."""
+
+    account_id: str
+    currency: str
+    partition: int
+    sequence: int
+    changes: list[AccountChange]
+    next_page_token: str | None
+
+
 class _Transfer(_Terms):
     transaction_id: str
     from_account_id: str

@@ -1,0 +1,168 @@
+"""Lists an account's rejected payments and holds, from an index that has nothing else.
+
+A rejection is listed under each payer whose id it has consumed. Only a caller who may debit an
+account can consume its ids, so nobody can plant an item in a stranger's list. An account gets only
+the transfers that it was to pay, and a reason only with the transfer that failed. So it learns
+nothing about another payer, even if it is that payer's payee.
+"""
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from contracts.cursors import EventCursor
+from contracts.limits import PAGE_ENTRIES_MAX
+from contracts.memos import with_metadata_of
+from contracts.messages.changes import Kind, entry_terms
+from contracts.messages.commands import LinkedTransfer, UpTo
+from contracts.messages.queries import (
+    Missing,
+    NotFound,
+    RejectedItem,
+    RejectionsQuery,
+    RejectionsResponse,
+)
+from contracts.rejections import Rejection
+from reader.core.projection import Projection
+from reader.core.rows import (
+    AbortRow,
+    PostingsRow,
+    RejectedRow,
+    RejectionRow,
+    ReturnRow,
+    StepRow,
+    TransactionState,
+)
+from reader.queries.history import History
+from reader.queries.lookups import Lookup
+
+
+def list_rejections(
+    query: RejectionsQuery, partition: int, projection: Projection, history: History
+) -> NotFound | Lookup:
+    """Return the lookup of a page, for a query whose required sequence has been reached."""
+    tip = projection.cursor.tip.sequence
+    account = projection.directory.account(query.account_id, query.owner)
+    if account is None:
+        return NotFound(partition, tip, Missing.ACCOUNT)
+
+    # After a rollback, the index has older rows and then a gap. They are left out, or a client
+    # could skip the gap and get its last page from a reader whose index is complete.
+    unlisted = projection.unlisted_until
+    is_complete = account.opened_sequence > unlisted.sequence
+    complete_from_ms = None if is_complete else unlisted.at_ms + 1
+
+    limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
+    cursor = query.before or EventCursor(tip + 1, 0)
+    before = cursor.sequence + 1 if cursor.remaining else cursor.sequence
+
+    def lookup() -> RejectionsResponse:
+        # Every row has an item, and an item beyond the limit shows that another page follows.
+        items: list[RejectedItem] = []
+        for row in history.rejections_between(account.number, unlisted.sequence, before, limit + 1):
+            row_items = items_of(row, query.account_id, account.currency)
+            if row.sequence == cursor.sequence:  # the previous page ended within this event
+                row_items = row_items[-cursor.remaining :]
+            items += row_items
+            if len(items) > limit:
+                break
+        page = items[:limit]
+        next_before = None
+        if surplus := items[limit:]:
+            last = page[-1]
+            remaining = sum(item.sequence == last.sequence for item in surplus)
+            next_before = EventCursor(last.sequence, last.at_ms, remaining)
+        return RejectionsResponse(partition, tip, page, next_before, complete_from_ms)
+
+    return Lookup(lookup, limit + history.search_rows)
+
+
+def items_of(row: RejectedRow, account_id: str, currency: str) -> list[RejectedItem]:
+    """Return what an account in some currency may know of a row under its key."""
+    match row:
+        case RejectionRow():
+            return [_transfer_item(row, row.payee_id, row.currency)]
+        case ReturnRow():
+            return [_transfer_item(row, row.remote_id, currency)]
+        case StepRow():
+            return [_transfer_item(row, row.counterparty_id, currency)]
+        case PostingsRow():
+            return _postings_items(row, account_id, currency)
+
+
+def _postings_items(row: PostingsRow, account_id: str, currency: str) -> list[RejectedItem]:
+    if row.outcome is not None:
+        return _outcome_items(row, row.outcome, account_id)
+    if hold := row.hold:
+        item = RejectedItem(
+            sequence=row.sequence,
+            at_ms=row.at_ms,
+            kind=Kind.HOLD,
+            reason=hold.rejection,
+            amount_minor=hold.amount_minor,
+            currency=currency,
+            memo=hold.memo,
+            hold_id=hold.hold_id,
+        )
+        return [item]
+    assert isinstance(row, AbortRow)
+    return _own_transfers(row, row.transfers, Rejection(row.reason), row.rejected_index, account_id)
+
+
+def _transfer_item(
+    row: RejectionRow | ReturnRow | StepRow, payee_id: str, currency: str
+) -> RejectedItem:
+    return RejectedItem(
+        sequence=row.sequence,
+        at_ms=row.at_ms,
+        kind=Kind.TRANSFER,
+        reason=Rejection(row.reason),
+        amount_minor=row.amount_minor,
+        currency=currency,
+        memo=row.memo,
+        transaction_id=row.transaction_id,
+        to_account_id=payee_id,
+    )
+
+
+def _outcome_items(
+    row: PostingsRow, outcome: TransactionState, account_id: str
+) -> list[RejectedItem]:
+    """Return an account's items of a transaction. Only its first payer gets its hold and terms."""
+    transfers = outcome.transfers
+    if isinstance(outcome.terms, UpTo):  # it may have failed after it was sized
+        transfers = (replace(transfers[0], amount_minor=outcome.terms.requested_minor),)
+    items = _own_transfers(row, transfers, outcome.rejection, outcome.rejected_index, account_id)
+    if account_id != transfers[0].from_account_id:
+        return items
+    items = [replace(item, terms=entry_terms(outcome.terms)) for item in items]
+    if outcome.hold_id:
+        return [replace(item, kind=Kind.CAPTURE, hold_id=outcome.hold_id) for item in items]
+    return items
+
+
+def _own_transfers(
+    row: PostingsRow,
+    transfers: Sequence[LinkedTransfer],
+    reason: Rejection | None,
+    rejected_index: int | None,
+    account_id: str,
+) -> list[RejectedItem]:
+    """Return the transfers that an account was to pay. If one of them failed, it comes first."""
+    items = [
+        RejectedItem(
+            sequence=row.sequence,
+            at_ms=row.at_ms,
+            kind=Kind.TRANSFER if len(transfers) == 1 else Kind.TRANSACTION,
+            reason=reason if index == rejected_index else None,
+            amount_minor=transfer.amount_minor,
+            currency=transfer.currency,
+            # As in a statement, each transfer shows the metadata, which only the first one stores.
+            memo=with_metadata_of(transfers[0].memo, transfer.memo) if index else transfer.memo,
+            transaction_id=row.transaction_id,
+            to_account_id=transfer.to_account_id,
+        )
+        for index, transfer in enumerate(transfers)
+        if transfer.from_account_id == account_id
+    ]
+    return sorted(items, key=lambda item: item.reason is None)

@@ -1,0 +1,358 @@
+"""An account's list has the rejections that consumed its ids, and nothing about other payers."""
+
+from collections.abc import Callable
+from pathlib import Path
+from random import Random
+from tempfile import TemporaryDirectory
+from typing import Final
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from contracts.coordination import Coordination
+from contracts.limits import AMOUNT_MINOR_MAX, ENTRY_BYTES_MAX, ID_LENGTH_MAX, MEMO_BYTES_MAX
+from contracts.memos import memo_of
+from contracts.messages.changes import EntryTerms, Kind
+from contracts.messages.commands import (
+    Caller,
+    Command,
+    CountedForce,
+    OpenAccount,
+    Transaction,
+)
+from contracts.messages.queries import RejectedItem, RejectionsQuery, RejectionsResponse
+from contracts.rejections import Rejection
+from reader.core.projection import COLUMNS_MIN
+from reader.core.snapshot import dump_state
+from reader.queries.history import store
+from reader.queries.lookups import Lookup
+from reader.queries.rejections import list_rejections
+from tests.infra.storage.reads import BLOCK, counted_reads
+from tests.reader.desk import Desk
+from tests.strategies import examples
+from tests.writer.transactions.market import ANN, BOB, Market
+from tests.writer.transactions.requests import NAMES, random_request, up_to
+from tests.writer.world import shake
+
+PLATFORM: Final = Caller("platform", may_debit_any=True)
+
+
+class Readers:
+    """A projection of each of a market's partitions."""
+
+    def __init__(self, market: Market, folder: Path) -> None:
+        self.market = market
+        self.desks = [Desk(folder / str(n), n) for n in range(market.partition_count)]
+        self.catch_up()
+
+    def catch_up(self) -> None:
+        for partition, desk in enumerate(self.desks):
+            applied_count = desk.projection.cursor.stream_sequence
+            desk.take_all(self.market.journals[partition][applied_count:])
+
+    def flush(self) -> None:
+        for desk in self.desks:
+            desk.store_pending()
+
+    def pages(self, name: str, limit: int = 500) -> list[RejectionsResponse]:
+        """Return all pages of an account's list."""
+        query = RejectionsQuery(self.market.ids[name], limit)
+        pages = [self.page(query)]
+        while before := pages[-1].next_before:
+            pages.append(self.page(replace(query, before=before)))
+        return pages
+
+    def page(self, query: RejectionsQuery) -> RejectionsResponse:
+        partition = self.market.slots.partition_of(query.account_id)
+        desk = self.desks[partition]
+        lookup = list_rejections(query, partition, desk.projection, desk.history)
+        assert isinstance(lookup, Lookup)
+        page = lookup.run()
+        assert isinstance(page, RejectionsResponse)
+        return page
+
+    def items(self, name: str, limit: int = 500) -> list[RejectedItem]:
+        return [item for page in self.pages(name, limit) for item in page.items]
+
+    def lists(self) -> dict[str, str]:
+        """Return the lists that aren't empty, such as "bob 101 insufficient_funds, cat 5 -"."""
+        names = {account_id: name for name, account_id in self.market.ids.items()}
+
+        def text(item: RejectedItem) -> str:
+            reason = item.reason.name.lower() if item.reason else "-"
+            return f"{names.get(item.to_account_id, 'hold')} {item.amount_minor} {reason}"
+
+        lists = {name: ", ".join(map(text, self.items(name))) for name in NAMES}
+        return {name: items for name, items in lists.items() if items}
+
+
+Story = Callable[[Market], list[Command]]
+
+
+def transaction(text: str, caller: Caller = PLATFORM) -> Story:
+    return lambda market: [market.transaction(text, caller=caller)]
+
+
+def transfer(text: str, protocol: Coordination = Coordination.CHOREOGRAPHY) -> Story:
+    return lambda market: [market.transfer(text, protocol=protocol)]
+
+
+STORIES: Final[dict[str, tuple[Story, dict[str, str]]]] = {
+    "a completed payment is not listed": (transaction("ann bob 1, bob cat 1"), {}),
+    "a payee doesn't learn that its payer lacked funds": (
+        transfer("ann bob 101"),
+        {"ann": "bob 101 insufficient_funds"},
+    ),
+    **{
+        f"a rejected credit is the payer's, with {protocol.name}": (
+            transfer("ann nobody 5", protocol),
+            {"ann": "nobody 5 to_account_not_found"},
+        )
+        for protocol in Coordination
+        if protocol
+    },
+    "a hold": (lambda market: [market.hold(101)], {"ann": "hold 101 insufficient_funds"}),
+    "a retry is listed once": (
+        lambda market: [*[market.hold(101)] * 2, *[market.transfer("ann bob 102")] * 2],
+        {"ann": "bob 102 insufficient_funds, hold 101 insufficient_funds"},
+    ),
+    "a conflict consumes no id": (
+        lambda market: [
+            *(market.transfer("ann bob 1"), market.transfer("ann bob 101")),
+            *(market.transaction("ann bob 101, cat bob 1"), market.hold(1), market.hold(101)),
+        ],
+        {},
+    ),
+    "a stranger plants no transfer and no hold": (
+        lambda market: [
+            replace(market.transfer("ann bob 101"), caller=BOB),
+            market.hold(101, caller=BOB),
+        ],
+        {},
+    ),
+    "a stranger plants nothing under a first payer": (transaction("ann bob 1, bob cat 1", BOB), {}),
+    "a stranger plants nothing under a later payer": (
+        transaction("bob cat 1, ann bob 5, dan bob 6", BOB),
+        {"bob": "cat 1 -"},
+    ),
+    "nor does a stranger who lacks funds": (
+        transaction("ann cat 101, dan ann 5, amy cat 1", ANN),
+        {"ann": "cat 101 *", "amy": "cat 1 *"},
+    ),
+    "payees of a transaction get nothing": (
+        transaction("ann bob 60, ann cat 50"),
+        {"ann": "cat 50 insufficient_funds, bob 60 -"},
+    ),
+    "a payee that pays too doesn't learn that its payer lacked funds": (
+        transaction("ann bob 101, bob cat 3"),
+        {"ann": "bob 101 insufficient_funds", "bob": "cat 3 -"},
+    ),
+    "nor does the first payer, whose funds were reserved": (
+        transaction("cat ann 3, ann dan 5, bob cat 101, dan amy 7"),
+        {"cat": "ann 3 -", "ann": "dan 5 -", "bob": "cat 101 insufficient_funds", "dan": "amy 7 -"},
+    ),
+    "nor does a payer in the first payer's partition": (
+        transaction("ann bob 1, amy bob 2"),
+        {"ann": "bob 1 -", "amy": "bob 2 insufficient_funds"},
+    ),
+    "a payer that only passes money on is listed": (
+        transaction("ann amy 5, amy nobody 5"),
+        {"ann": "amy 5 -", "amy": "nobody 5 to_account_not_found"},
+    ),
+    "a payer whose id was taken is not listed": (
+        lambda market: [market.transfer("bob cat 1"), market.transaction("ann cat 2, bob cat 3")],
+        {"ann": "cat 2 -"},
+    ),
+    "an up_to transfer shows what was requested": (
+        lambda market: [up_to(market, "ann nobody 500")],
+        {"ann": "nobody 500 to_account_not_found"},
+    ),
+}
+"""`*` is a reason that depends on the order in which partitions check their payers."""
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+@pytest.mark.parametrize("name", STORIES)
+def test_who_sees_what(name: str, partitions: int, tmp_path: Path) -> None:
+    story, expected = STORIES[name]
+    market = Market(partitions)
+    for command in story(market):
+        market.run(command)
+    readers = Readers(market, tmp_path)
+    lists = readers.lists()
+    assert lists.keys() == expected.keys()
+    for account, items in expected.items():
+        assert lists[account] == items or ("*" in items and lists[account].startswith(items[:-1]))
+    in_memory = [readers.items(each) for each in NAMES]
+    readers.flush()
+    assert [readers.items(each) for each in NAMES] == in_memory
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+@pytest.mark.parametrize("size", [10, COLUMNS_MIN], ids=["events", "columns"])
+def test_a_batch_lists_each_rejection_under_its_payer(
+    partitions: int, size: int, tmp_path: Path
+) -> None:
+    market = Market(partitions)
+    market.ids["late"] = market.account("late", market.slots.partition_of(market.ids["ann"]))
+    texts = ["ann bob 101", "amy ann 1", "ann nobody 2", "late ann 3", "ann amy 1"]
+    lines = [market.transfer(text, f"b{n}") for n, text in enumerate(texts)]
+    lines.append(market.transfer("ann bob 102", "b4"))  # a conflict
+    market.transfer_batch(*lines, *[lines[0]] * (size - len(lines)))
+    market.settle()
+    market.command(OpenAccount(market.ids["late"], "USD", 0))
+    readers = Readers(market, tmp_path)
+    for _ in ("in memory", "on disk"):
+        assert readers.lists() == {
+            "ann": "nobody 2 to_account_not_found, bob 101 insufficient_funds",
+            "amy": "ann 1 insufficient_funds",
+        }
+        assert readers.items("late") == [], "it did not exist yet"
+        readers.flush()
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_only_the_first_payer_gets_its_hold_and_the_terms(partitions: int, tmp_path: Path) -> None:
+    market = Market(partitions)
+    market.run(market.hold(10))
+    command = market.transaction("ann bob 5, bob nobody 1", hold_id="h")
+    metadata = {"order": "7"}
+    first, second = command.transfers
+    transfers = replace(first, memo=memo_of("ride", metadata)), replace(second, memo="fee")
+    market.run(replace(command, transfers=transfers))
+    market.run(replace(market.transaction("cat nobody 1", "forced"), terms=CountedForce()))
+    readers = Readers(market, tmp_path)
+    items = [item for name in ("ann", "bob", "cat") for item in readers.items(name)]
+    assert [(item.kind, item.hold_id, item.memo, item.terms) for item in items] == [
+        (Kind.CAPTURE, "h", memo_of("ride", metadata), None),
+        (Kind.TRANSACTION, "", memo_of("fee", metadata), None),
+        (Kind.TRANSFER, "", "", EntryTerms(is_forced=True)),
+    ]
+
+
+@examples(25)
+@given(st.integers(0, 2**32), st.sampled_from([1, 2, 4]))
+def test_lists_agree_with_a_naive_record_of_consumed_ids(seed: int, partitions: int) -> None:
+    rng, market = Random(seed), Market(partitions)
+    owners = {market.ids[name]: "ann" if name == "amy" else name for name in NAMES}
+    used: set[tuple[str, str]] = set()
+    expected: dict[str, list[tuple[str, str, int]]] = {account_id: [] for account_id in owners}
+    for _ in range(25):
+        request = random_request(market, rng, f"t{rng.randrange(20)}", expires=False)
+        if not isinstance(request, Transaction):
+            continue
+        caller = rng.choice([ANN, BOB, PLATFORM, PLATFORM])
+        request = replace(request, caller=caller)
+        keys = {
+            (leg.from_account_id, request.transaction_id)
+            for leg in request.transfers
+            if caller.may_debit_any or owners[leg.from_account_id] == caller.name
+        }
+        keys -= used
+        market.command(request)
+        shake(market, rng, 4)
+        market.settle()
+        if (request.from_account_id, request.transaction_id) not in keys:
+            continue
+        used |= keys
+        if market.run(request) is not None:
+            for leg in request.transfers:
+                if (leg.from_account_id, request.transaction_id) in keys:
+                    item = (request.transaction_id, leg.to_account_id, leg.amount_minor)
+                    expected[leg.from_account_id].append(item)
+
+    with TemporaryDirectory() as folder:
+        readers = Readers(market, Path(folder))
+        if rng.random() < 0.5:
+            readers.flush()
+        for name in NAMES:
+            items = readers.items(name)
+            found = [(each.transaction_id, each.to_account_id, each.amount_minor) for each in items]
+            assert sorted(found) == sorted(expected[market.ids[name]])
+            sequences = [item.sequence for item in items]
+            assert sequences == sorted(sequences, reverse=True)
+            limit = rng.randint(1, 3)
+            assert readers.items(name, limit) == items
+            assert {len(page.items) for page in readers.pages(name, limit)[:-1]} <= {limit}
+
+
+def test_a_list_survives_a_split(tmp_path: Path) -> None:
+    market = Market(1)
+    for name in ("ann", "bob", "cat", "dan"):
+        market.run(market.hold(101, name=name))
+    market.split(4)
+    market.run(market.transfer("dan ann 102"))
+    lists = Readers(market, tmp_path).lists()
+    assert lists.pop("dan") == "ann 102 insufficient_funds, hold 101 insufficient_funds"
+    assert lists == dict.fromkeys(("ann", "bob", "cat"), "hold 101 insufficient_funds")
+
+
+def test_a_list_says_from_when_it_is_complete_after_files_of_2_1(tmp_path: Path) -> None:
+    """A reader that was rolled back to 2.1 writes a snapshot without the newest field."""
+    market = Market(1)
+    market.run(market.hold(101, "old"))
+    readers = Readers(market, tmp_path)
+    assert readers.pages("ann")[0].complete_from_ms is None
+    (desk,) = readers.desks
+    state, *chunks = dump_state(desk.projection)
+    older_state = msgpack.encode(msgpack.decode(state)[:-1])
+    store(desk.files, desk.memtable.begin_flush(), [older_state, *chunks])
+    rolled_ms = desk.projection.at_ms
+
+    market.now_ms += 1_000
+    market.run(market.hold(102, "new"))
+    market.ids["new"] = "new"
+    market.run(OpenAccount("new", "USD", 0))
+    for _ in ("the first start", "a restart"):
+        readers = Readers(market, tmp_path)
+        (page,) = readers.pages("ann")
+        assert [item.hold_id for item in page.items] == ["new"]
+        assert page.complete_from_ms == rolled_ms + 1
+        assert readers.pages("new")[0].complete_from_ms is None
+        readers.flush()
+
+
+def test_a_page_costs_the_same_whatever_else_was_paid_or_rejected(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    market = Market(1)
+    market.run(market.transfer("bank ann 5000", "more"))
+    market.run(market.hold(9_999))
+    for text in ("ann bob 1", "amy ann 7"):  # completed, and another account's rejections
+        market.transfer_batch(*(market.transfer(text, f"b{n}") for n in range(4_000)))
+    readers = Readers(market, tmp_path)
+    readers.flush()
+    (desk,) = readers.desks
+    reads = counted_reads(monkeypatch)
+    assert [item.hold_id for item in readers.items("ann", 50)] == ["h"]
+    assert 0 < sum(reads) <= 4 * BLOCK, "the index, and one row"
+
+    reads.clear()
+    assert len(readers.page(RejectionsQuery(market.ids["amy"], 50)).items) == 50
+    assert len(reads) <= 55, "a page reads only its own part of a long list"
+
+    reads.clear()
+    amy = desk.projection.accounts.numbers[market.ids["amy"]]
+    assert list(desk.history.entries_before(amy, desk.projection.cursor.tip.sequence, 50)) == []
+    assert sum(reads) <= 3 * BLOCK, "a statement reads no rejection"
+
+
+def test_the_largest_item_is_no_larger_than_an_entry() -> None:
+    """A refund captures no hold, so an item has at most four ids."""
+    longest_id = "x" * ID_LENGTH_MAX
+    item = RejectedItem(
+        sequence=2**48,
+        at_ms=2**48,
+        kind=Kind.TRANSACTION,
+        reason=Rejection.REFUND_EXCEEDED,
+        amount_minor=AMOUNT_MINOR_MAX,
+        currency="x" * 18,
+        memo="x" * MEMO_BYTES_MAX,
+        transaction_id=longest_id,
+        to_account_id=longest_id,
+        terms=EntryTerms(is_forced=True, original_payer_id=longest_id, original_id=longest_id),
+    )
+    assert len(msgpack.encode(item)) <= ENTRY_BYTES_MAX
