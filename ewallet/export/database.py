@@ -251,7 +251,10 @@ class _Store:
     def create_views(self) -> None:
         """Define the tables that users query. Views name files by their present absolute paths."""
         files = self._rows("files")
+        stored = self._database.execute("SELECT name FROM (SHOW TABLES FROM stored)").fetchall()
         for table in TABLES:
+            if (f"{table}_{_FINAL}",) not in stored:
+                raise self._unusable(_OTHER_VERSION)
             parts = (f"{table}_{_FINAL}", f"{table}_{_CURRENT}")
             sources = [f"FROM stored.{part}" for part in parts]
             if names := [name for part, name in files if part in parts]:

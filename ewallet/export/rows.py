@@ -56,6 +56,7 @@ class HoldStatus(IntEnum):
     CAPTURED = 1
     VOIDED = 2
     EXPIRED = 3
+    REJECTED = 4
 
 
 OPENING: Final = max(KIND_NAMES) + 1
@@ -103,6 +104,30 @@ class AccountRow(Row):
     spending_limit: OptionalAmount = None
     spending_limit_per: Annotated[int | None, enum_labels(Period)] = None
     memo: Annotated[str, MEMO_AS_METADATA] = ""
+
+
+class AccountChangeRow(Row):
+    """A change of an account, with its settings afterwards and before."""
+
+    account_id: Text
+    currency: Currency
+    caller: Text
+    time: Time
+    partition: Number
+    sequence: EventSequence
+    status: Annotated[int, enum_labels(AccountStatus)]
+    owner: Text
+    overdraft_limit: Amount
+    max_balance: OptionalAmount
+    spending_limit: OptionalAmount
+    spending_limit_per: Annotated[int | None, enum_labels(Period)]
+    memo: Annotated[str, MEMO_AS_METADATA]
+    previous_status: Annotated[int, enum_labels(AccountStatus)]
+    previous_owner: Text
+    previous_overdraft_limit: Amount
+    previous_max_balance: OptionalAmount
+    previous_spending_limit: OptionalAmount
+    previous_spending_limit_per: Annotated[int | None, enum_labels(Period)]
 
 
 class TransferRow(Row):
@@ -168,7 +193,7 @@ class ClearingRow(Row):
 
 
 class HoldRow(Row):
-    """A hold that a client placed."""
+    """A hold that a client placed, or that was rejected."""
 
     account_id: Text
     hold_id: Text
@@ -186,6 +211,8 @@ class HoldRow(Row):
     replaces: OptionalText = None
     replaced_by: OptionalText = None
     metadata: Metadata = None
+    code: Annotated[int | None, labels(_CODES)] = None
+    """The `Rejection`; None unless the hold was rejected."""
 
 
 class AssetRow(Row):
@@ -198,6 +225,7 @@ class AssetRow(Row):
 
 TABLES: Final[Mapping[str, type[Row]]] = {
     "accounts": AccountRow,
+    "account_changes": AccountChangeRow,
     "transfers": TransferRow,
     "entries": EntryRow,
     "clearing": ClearingRow,

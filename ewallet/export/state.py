@@ -21,6 +21,7 @@ from contracts.postings import OpenBranch
 from contracts.slot_map import SlotMap
 from ewallet.export.outbox import Outbox
 from ewallet.export.rows import (
+    AccountChangeRow,
     AccountRow,
     AssetRow,
     ClearingRow,
@@ -50,7 +51,7 @@ class _StoredOutbox(NamedTuple):
     unsettled: list[TransferRow]
 
 
-class Snapshot(Struct, array_like=True, tag=7):
+class Snapshot(Struct, array_like=True, tag=8):
     """A `State` between two runs of `ewallet sql`. Increase the tag when it or a row changes.
 
     `State` describes the fields.
@@ -114,7 +115,15 @@ class State:
         self.entries = _Buffer(EntryRow)
         self.clearing = _Buffer(ClearingRow)
         self.closed_holds = _Buffer(HoldRow)
-        self._buffers = (self.transfers, self.entries, self.clearing, self.closed_holds)
+        """Also the rejected ones."""
+        self.account_changes = _Buffer(AccountChangeRow)
+        self._buffers = (
+            self.transfers,
+            self.entries,
+            self.clearing,
+            self.closed_holds,
+            self.account_changes,
+        )
 
     def currency(self, currency: str) -> int:
         """Return the number that stands for a currency in rows. A new one gets the next number."""

@@ -8,6 +8,7 @@ this file. A large batch takes the faster path of `ewallet.export.batches` inste
 """
 
 from collections.abc import Callable, Mapping
+from copy import copy
 from itertools import count
 from typing import Any, Final
 
@@ -20,9 +21,10 @@ from contracts.messages import events
 from contracts.messages.changes import Kind
 from contracts.messages.commands import AccountStatus, Limits, Refund, UpTo, is_forced
 from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame
-from contracts.rejections import KEY_NOT_CONSUMED, Rejection
+from contracts.rejections import HOLD_ID_NOT_CONSUMED, KEY_NOT_CONSUMED, Rejection
 from ewallet.export.batches import add_decided, add_received
 from ewallet.export.rows import (
+    AccountChangeRow,
     AccountRow,
     AssetRow,
     EntryRow,
@@ -118,14 +120,39 @@ def _account_opened(state: State, event: events.AccountOpened, at: Context) -> N
     state.open(account)
 
 
-def _account_changed(state: State, event: events.AccountChanged, _at: Context) -> None:
+def _account_changed(state: State, event: events.AccountChanged, at: Context) -> None:
     account = state.accounts[state.indexes[event.account_id]]
+    previous = copy(account)
     account.overdraft_limit = event.overdraft_limit_minor
     account.owner = event.owner
     account.status = event.status
     if event.memo is not None:
         account.memo = event.memo
     set_limits(account, event.limits)
+    if account == previous:
+        return  # as in the API, a request that changed nothing has no row
+    row = AccountChangeRow(
+        account_id=account.account_id,
+        currency=account.currency,
+        caller=at.caller or "",
+        time=at.at_ms,
+        partition=at.partition,
+        sequence=at.sequence,
+        status=account.status,
+        owner=account.owner,
+        overdraft_limit=account.overdraft_limit,
+        max_balance=account.max_balance,
+        spending_limit=account.spending_limit,
+        spending_limit_per=account.spending_limit_per,
+        memo=account.memo,
+        previous_status=previous.status,
+        previous_owner=previous.owner,
+        previous_overdraft_limit=previous.overdraft_limit,
+        previous_max_balance=previous.max_balance,
+        previous_spending_limit=previous.spending_limit,
+        previous_spending_limit_per=previous.spending_limit_per,
+    )
+    state.account_changes.rows.append(row)
 
 
 def set_limits(account: AccountRow, limits: Limits) -> None:
@@ -462,6 +489,25 @@ def _hold_placed(state: State, event: events.HoldPlaced, at: Context) -> None:
     )
 
 
+def _hold_rejected(state: State, event: events.HoldRejected, at: Context) -> None:
+    if event.reason in HOLD_ID_NOT_CONSUMED:
+        return  # the id may belong to another hold, so this one gets no row
+    row = HoldRow(
+        account_id=event.account_id,
+        hold_id=event.hold_id,
+        amount=event.amount_minor,
+        currency=state.accounts[state.indexes[event.account_id]].currency,
+        memo=event.memo,
+        status=HoldStatus.REJECTED,
+        expires_at=event.expires_at_ms or None,
+        placed_at=at.at_ms,
+        partition=at.partition,
+        sequence=at.sequence,
+        code=event.reason,
+    )
+    state.closed_holds.rows.append(row)
+
+
 def _hold_released(
     state: State, event: events.HoldVoided | events.HoldExpired, at: Context
 ) -> None:
@@ -507,6 +553,7 @@ HANDLERS: Final[Mapping[type, Callable[[State, Any, Context], None]]] = {
     events.TransactionFinished: _transaction_finished,
     events.HoldPlaced: _hold_placed,
     events.HoldReplaced: _hold_placed,
+    events.HoldRejected: _hold_rejected,
     events.HoldVoided: _hold_released,
     events.HoldExpired: _hold_released,
 }

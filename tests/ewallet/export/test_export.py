@@ -20,6 +20,7 @@ from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.memos import memo_of
 from contracts.messages.commands import (
     AccountStatus,
+    Caller,
     DefineAsset,
     Force,
     ForcedRefund,
@@ -315,6 +316,29 @@ def test_accounts_show_their_current_limits() -> None:
         (0, 3, "month"),
         (Decimal("0.50"), None, None),
         (None, None, None),
+    ]
+
+
+def test_a_rejected_hold_has_a_row_if_it_consumed_its_id() -> None:
+    market = Market(1)
+    market.command(market.hold(101, "a"), market.hold(101, "a"), market.hold(1, "b"))
+    market.command(market.hold(102, "b"), replace(market.hold(1, "c"), replaces="none"))
+    assert columns(tables_of(frames_of(market))["holds"], "hold_id amount status code") == [
+        ("a", Decimal("1.01"), "rejected", "insufficient_funds"),
+        ("b", Decimal("0.01"), "open", None),
+    ]
+
+
+def test_account_changes_show_who_changed_what() -> None:
+    world = Cores(1)
+    world.command(OpenAccount("ann", "USD", 0, "ann"))
+    for name, limits in (("omar", None), ("retry", None), ("maria", Limits(50))):
+        change = changed(world, "ann", AccountStatus.FROZEN, 0, "ann")
+        world.command(replace(change, caller=Caller(name, may_debit_any=True), limits=limits))
+    changes = tables_of(frames_of(world))["account_changes"]
+    assert columns(changes, "caller previous_status status previous_max_balance max_balance") == [
+        ("omar", "open", "frozen", None, None),
+        ("maria", "frozen", "frozen", None, Decimal("0.50")),
     ]
 
 

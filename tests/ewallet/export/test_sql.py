@@ -102,6 +102,15 @@ async def test_a_copy_with_an_earlier_versions_columns_says_how_to_rebuild(tmp_p
         await catch_up(file, broker, 1)
 
 
+async def test_a_copy_without_a_newer_table_says_how_to_rebuild(tmp_path: Path) -> None:
+    file, broker = tmp_path / "copy", await wallet(1)
+    await catch_up(file, broker, 1)
+    with duckdb.connect(file) as database:
+        database.execute("DROP TABLE stored.account_changes_final")
+    with pytest.raises(FatalError, match=r"Another version .* Delete .* to rebuild it"):
+        await catch_up(file, broker, 1)
+
+
 @pytest.mark.parametrize("partitions", [1, 4])
 async def test_the_guides_reports_tell_refunds_from_sales(
     partitions: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
