@@ -1,6 +1,7 @@
 """Users sign in to the console with an API key."""
 
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -10,6 +11,7 @@ import pytest
 from playwright.sync_api import Browser, Page, Route, expect
 
 from ewallet.host.ports import free_loopback_ports
+from ewallet_client import RejectedError, WalletClient
 from tests.browser.browsing import Visit
 from tests.browser.views import NARROW, WIDE, check_view, search
 from tests.system.embedded_stack import Stack
@@ -287,6 +289,40 @@ APPLICATION = """async ([url, token]) => {
         JSON.parse(message.data).balance,
     ]
 }"""
+
+
+def test_an_agent_sees_why_an_account_was_declined_and_who_froze_it(
+    browser: Browser, guarded: Stack
+) -> None:
+    agent_key = make_key(guarded, "omar", "read", "open", "transfer", "operate", "every-account")
+    with WalletClient(guarded.url, key=agent_key) as agent:
+        agent.open_account("una", "USD", owner="una")
+        agent.open_account("cafe", "USD")
+        with pytest.raises(RejectedError):
+            agent.transfer("una", "cafe", "25.17", "USD", "lunch")
+        agent.change_account("una", status="frozen", metadata={"ticket": "T-1"})
+        for key, sees_who in ((agent_key, True), (make_key(guarded, "una", "read"), False)):
+            visit = Visit(browser, guarded.url, viewport=WIDE)
+            visit.expected = "status of 4"
+            page = visit.page
+            page.goto("/console#/accounts/una")
+            sign_in(page, key)
+            rejections = page.get_by_role("table", name="Rejections").get_by_role("row")
+            expect(rejections.last).to_contain_text(re.compile(r"25\.17 USD\s+Insufficient funds"))
+            with pytest.raises(RejectedError):
+                agent.place_hold("una", "fuel", "31.17")
+            expect(rejections.nth(1)).to_contain_text("Payer frozen or closed")
+
+            page.get_by_text("Changes of status, owner and limits").click()
+            changes = page.get_by_role("table", name="Account changes")
+            expect(changes).to_contain_text("Status: open → frozen")
+            expect(changes).to_contain_text("ticket=T-1")
+            assert ("omar" in page.locator("main").inner_text()) is sees_who
+            check_view(page, WIDE["width"], "rejections and changes")
+            page.get_by_role("link", name="Details of fuel").click()
+            expect(page.get_by_role("region", name="Hold")).to_contain_text("31.17 USD")
+            visit.check()
+            visit.context.close()
 
 
 def test_a_page_on_an_allowed_origin_reads_and_watches_accounts_with_a_token(

@@ -39,6 +39,8 @@ const REJECTIONS = {
   hold_binding: ["Binding hold", () => "Someone else placed this hold. Only a key with the scope every-account can end it."],
   hold_exceeded: ["Exceeds the hold", () => "The hold stayed open. Capture at most its amount."],
   hold_not_found: ["Hold unknown", ({ from_account_id: payer }) => `${payer} has no such hold. Check its id.`],
+  expiry_in_past: ["Expiry in the past", () => "The hold would have expired already. Choose a later time."],
+  too_many_holds: ["Too many open holds", () => "Capture or void some of the open holds first."],
   idempotency_conflict: ["Id already used", ({ from_account_id: payer }) =>
     `${payer} has used this transaction id for something else. Check its statement before you pay again.`],
   coordination_timed_out: ["Timed out", () => "The payment waited too long and was rolled back. Try again."],

@@ -1,4 +1,4 @@
-// One account: its balance as it changes, its balance over time, its holds, and its statement.
+// One account: its balance as it changes, its balance over time, its holds, rejections and changes, and its statement.
 
 import { AccountSubscription } from "../account_subscription.js";
 import { accountPath, request, problemText, UnreachableError, retryUntilResponse } from "../api.js";
@@ -11,8 +11,10 @@ import { facts, metadataFacts } from "../parts/receipts.js";
 import { accountStatus } from "../parts/tables.js";
 import { wholeScale } from "../parts/time_chart.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
+import { AccountChanges } from "./account_changes.js";
 import { ClosedHolds, Holds } from "./holds.js";
 import { limitFacts, limitFields, withLimits } from "./limits.js";
+import { Rejections } from "./rejections.js";
 import { Statement } from "./statement.js";
 import { StatementDownload } from "./statement_download.js";
 
@@ -30,6 +32,8 @@ export class AccountView {
   #balances;
   #holds;
   #closedHolds;
+  #rejections;
+  #changes;
   #details;
   #download;
   #fallback; // a timer; null once the view is closed
@@ -44,6 +48,8 @@ export class AccountView {
     this.#balances = new BalanceHistory(accountId, app.update);
     this.#holds = new Holds(app, accountId);
     this.#closedHolds = new ClosedHolds(app, accountId);
+    this.#rejections = new Rejections(app, accountId);
+    this.#changes = new AccountChanges(app, accountId);
     this.#details = new AccountDetails(accountId, app.update);
     this.#download = new StatementDownload(accountId, app.update);
     this.#statement = new Statement(app, accountId, (entries) => this.#chooseRange(entries));
@@ -67,6 +73,8 @@ export class AccountView {
     this.#statement.refresh(sequence);
     this.#holds.refresh(sequence);
     this.#closedHolds.refresh(sequence);
+    this.#rejections.refresh(sequence);
+    if (type !== "change") this.#changes.refresh(sequence);
     if (type !== "change" || this.#account.spending_limit) this.#details.refresh(sequence);
   }
 
@@ -82,6 +90,8 @@ export class AccountView {
     this.#statement.close();
     this.#holds.close();
     this.#closedHolds.close();
+    this.#rejections.close();
+    this.#changes.close();
     this.#details.close();
     this.#balances.close();
   }
@@ -127,7 +137,8 @@ export class AccountView {
         <div class="row">${this.#download.template()}
           ${this.#app.session.may("operate") ? this.#changeForm() : nothing}</div></div>
       <div class="aside account">${this.#now()}${this.#overTime()}</div>
-      ${this.#holds.template()}${this.#statement.template()}${this.#closedHolds.template()}`;
+      ${this.#holds.template()}${this.#rejections.template()}${this.#statement.template()}
+      ${this.#closedHolds.template()}${this.#changes.template()}`;
   }
 
   #now() {

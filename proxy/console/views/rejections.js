@@ -1,0 +1,76 @@
+// An account's rejected payments and holds, with their reasons.
+
+import { accountPath } from "../api.js";
+import { money, timestamp } from "../parts/format.js";
+import { PagedList } from "../parts/paged_list.js";
+import { holdAddress, kindTag, listEnd, memo, outcome, transferAddress } from "../parts/tables.js";
+import { html, nothing } from "../vendor/lit-html/lit-html.js";
+
+const PAGE = 5; // they stand above the statement
+const POLL_MS = 5000; // a rejection changes no balance, so no live message announces it
+
+export class Rejections {
+  #id;
+  #session;
+  #list;
+  #sequence = null; // null until the account is known
+  #timer;
+
+  constructor({ session, update }, accountId) {
+    this.#id = accountId;
+    this.#session = session;
+    const path = `${accountPath(accountId)}/rejections?limit=${PAGE}&consistency=stale`;
+    this.#list = new PagedList(() => `${path}&min_sequence=${this.#sequence}`, "rejections", update);
+    this.#timer = setInterval(() => {
+      if (this.#sequence !== null && document.visibilityState === "visible") this.#list.refresh(performance.now());
+    }, POLL_MS);
+  }
+
+  /** Show the rejections up to a sequence of the account's partition, or later. Only the first call reads at once. */
+  refresh(sequence) {
+    const isFirst = this.#sequence === null;
+    this.#sequence = sequence;
+    if (isFirst) this.#list.refresh(performance.now());
+  }
+
+  close() {
+    clearInterval(this.#timer);
+    this.#list.close();
+  }
+
+  template() {
+    const list = this.#list;
+    const completeFrom = list.next === null && list.page?.complete_from;
+    return html`<section class="card list" aria-labelledby="rejections">
+      <h2 id="rejections">Rejected payments and holds <span class="follows">newest first</span></h2>
+      ${list.items?.length ? html`<table class="rejections lines" aria-label="Rejections">
+        <thead><tr><th>Time<th>To<th class="wide memo">Reference, metadata<th class="widest">Transaction or hold
+          <th class="num">Amount<th class="num">Reason</tr></thead>
+        <tbody>${list.items.map((each) => this.#row(each))}</tbody></table>` : nothing}
+      ${listEnd(list, "None.")}
+      ${completeFrom ? html`<p class="note">This list begins at ${timestamp(completeFrom)}, when the wallet was
+        upgraded. Earlier rejections are in SQL.</p>` : nothing}</section>`;
+  }
+
+  #row(rejection) {
+    const { kind, code, detail } = rejection;
+    const id = rejection.transaction_id ?? rejection.hold_id;
+    const address = this.#addressOf(rejection);
+    const time = timestamp(rejection.at);
+    return html`<tr>
+      <td class="when">${address ? html`<a href=${address} aria-label="Details of ${id}">${time}</a>` : time}</td>
+      <td class="with">${rejection.to_account_id ?? html`<span class="tag">Hold</span>`}</td>
+      <td class="wide">${kindTag(rejection, kind)} ${memo(rejection)}</td>
+      <td class="widest id">${id}</td>
+      <td class="num">${money(rejection.amount, rejection.currency)}</td>
+      <td class="num last">${code ? outcome(rejection) : html`<span class="tag warn" title=${detail}>
+        Another transfer failed</span>`}</td></tr>`;
+  }
+
+  /** A transaction's record is under its first payer, which the listing doesn't reveal. So it takes a search. */
+  #addressOf({ kind, transaction_id: id, hold_id: holdId }) {
+    if (kind === "hold") return holdAddress(this.#id, holdId);
+    if (kind !== "transaction") return transferAddress({ from_account_id: this.#id, transaction_id: id });
+    return this.#session.may("every-account") ? `#/find/${id}` : null;
+  }
+}
