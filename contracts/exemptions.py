@@ -13,6 +13,7 @@ from msgspec import Struct
 from contracts.messages.commands import (
     CountedForce,
     CountedRefund,
+    Draw,
     Force,
     ForcedRefund,
     LinkedTransfer,
@@ -51,6 +52,7 @@ class Exemptions(Struct, frozen=True):
 _EXEMPTIONS: Final[dict[type, Exemptions]] = {
     NoneType: Exemptions(Spends.NET_DEBIT, NeedsRoom.NET_CREDIT),
     UpTo: Exemptions(Spends.NET_DEBIT, NeedsRoom.NET_CREDIT),
+    Draw: Exemptions(Spends.NET_DEBIT, NeedsRoom.NET_CREDIT),
     CountedRefund: Exemptions(Spends.BEYOND_EXEMPT_PART, NeedsRoom.RECEIVED_PART),
     CountedForce: Exemptions(Spends.NET_DEBIT, NeedsRoom.NET_CREDIT, funds=True, freeze=True),
     ForcedRefund: Exemptions(Spends.NOTHING, NeedsRoom.NOTHING, funds=True, freeze=True),

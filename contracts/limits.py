@@ -83,8 +83,19 @@ EVENT_BYTES_MAX: Final = COMMAND_BYTES_MAX + 32
 """Size of an event, including its share of the frame's caller table."""
 DUE_EVENT_BYTES_MAX: Final = 2 * (ID_LENGTH_MAX + 2) + 32
 
-TRANSACTION_TRANSFERS_MAX: Final = 16
-"""Transfers in one transaction."""
+TRANSACTION_TRANSFERS_MAX: Final = 64
+"""Transfers in one transaction, including one for each source of a draw."""
+
+TRANSACTION_REFERENCES_BYTES_MAX: Final = TRANSACTION_TRANSFERS_MAX * REFERENCE_LENGTH_MAX
+"""UTF-8 bytes of all references in one transaction: enough for any that are ASCII, and for any 16.
+It keeps the largest record small enough to be sent without flow control.
+"""
+
+TRANSACTION_MEMOS_BYTES_MAX: Final = TRANSACTION_REFERENCES_BYTES_MAX + _ENCODED_METADATA_BYTES_MAX
+"""The same with its metadata."""
+
+TRANSACTION_UNIT_TRANSFERS: Final = 16
+"""A transaction counts once for every so many transfers: see `commands.units_of`."""
 
 RESULT_BYTES_MAX: Final = 64 + (2 * TRANSACTION_TRANSFERS_MAX - 1) * 13
 """Size of a result. A transaction's has a sequence for each other partition of its accounts."""
@@ -130,8 +141,8 @@ OUTBOX_BYTES_MAX: Final = 8 * 1_024 * 1_024
 
 DESTINATION_TRANSFERS_MAX: Final = 4_096
 """Unfinished coordinated transfers, or transactions, that one caller may have from a partition to a
-destination. It is a bulkhead, as OUTBOX_TRANSFERS_MAX is for choreography. All callers together may
-have 50 % more: see `writer.core.occupancy`.
+destination, a transaction by its units. It is a bulkhead, as OUTBOX_TRANSFERS_MAX is for
+choreography. All callers together may have 50 % more: see `writer.core.occupancy`.
 """
 
 ACKNOWLEDGEMENT_REJECTIONS_MAX: Final = 255
@@ -157,8 +168,11 @@ DUE_EVENTS_MAX: Final = 512
 EVENT_FRAME_EVENTS_MAX: Final = COMMIT_GROUP_COMMANDS_MAX + WAITING_COMMANDS_MAX + DUE_EVENTS_MAX
 """Events in one frame of a journal."""
 
+RESULT_FRAME_RESULTS_MAX: Final = COMMIT_GROUP_COMMANDS_MAX
+"""Results that a reader sends in one frame."""
+
 RESULT_FRAME_STAGE_TIMES_MAX: Final = 512
-"""`StageTimes` in one frame of results. At 64 bytes each, they fit in FRAME_OVERHEAD_BYTES_MAX."""
+"""`StageTimes` in one frame of results. Each has up to 64 bytes."""
 
 FRAME_OVERHEAD_BYTES_MAX: Final = 192 * 1_024
 """Size of a frame's header and sources, of which there is at most one per command."""
@@ -249,6 +263,15 @@ ENTRY_BYTES_MAX: Final = 3 * (ID_LENGTH_MAX + 2) + 131 + MEMO_BYTES_MAX
 PAGE_ACCOUNT_CHANGES_MAX: Final = PAGE_ENTRIES_MAX // 3
 """An account change has the old settings, the new ones and a caller, each as large as an entry."""
 
+PAYMENT_BYTES_MAX: Final = (
+    2 * ENTRY_BYTES_MAX
+    + TRANSACTION_TRANSFERS_MAX * (3 * (ID_LENGTH_MAX + 2) + 24)
+    + TRANSACTION_MEMOS_BYTES_MAX
+)
+"""Size of a transaction's record. Each transfer has two ids, and adds the id of a source or the
+sequences of two partitions.
+"""
+
 CHANGE_BYTES_MAX: Final = 5 * (ID_LENGTH_MAX + 2) + 56 + MEMO_BYTES_MAX
 """Size of a change. That of a refund is the largest."""
 
@@ -301,13 +324,16 @@ assert (
     + FRAME_OVERHEAD_BYTES_MAX
     <= FRAME_BYTES_MAX
 )
-assert EVENT_FRAME_EVENTS_MAX * RESULT_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FRAME_BYTES_MAX
+assert (
+    RESULT_FRAME_RESULTS_MAX * RESULT_BYTES_MAX + RESULT_FRAME_STAGE_TIMES_MAX * 64 + 1_024
+    <= FRAME_BYTES_MAX
+)
+assert TRANSACTION_REFERENCES_BYTES_MAX >= 16 * REFERENCE_BYTES_MAX, "as release 2.1 accepted"
 assert PAGE_ENTRIES_MAX * ENTRY_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FRAME_BYTES_MAX
 assert (
-    2 * ENTRY_BYTES_MAX
-    + (TRANSACTION_TRANSFERS_MAX - 1) * (ENTRY_BYTES_MAX - _ENCODED_METADATA_BYTES_MAX)
+    2 * ENTRY_BYTES_MAX + TRANSACTION_TRANSFERS_MAX * (ID_LENGTH_MAX + 2)
     <= RESPONSE_BYTES_MAX // OUTCOMES_QUERY_KEYS_MAX
-), "only a transaction's first transfer has metadata"
+), "an outcome has only a transaction's first transfer, and a source or two sequences for each"
 assert RESEND_AFTER_MS < WAIT_MS_DEFAULT <= WAIT_MS_MAX <= COMMAND_AGE_MS_MAX
 assert EVENT_FRAME_EVENTS_MAX * (ID_LENGTH_MAX + 30) <= FRAME_OVERHEAD_BYTES_MAX
 assert BATCH_FRAME_BYTES_MAX + 18.125 * BATCH_FRAME_TRANSFERS_MAX + 1_024 <= FRAME_BYTES_MAX, (

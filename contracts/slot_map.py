@@ -7,7 +7,10 @@ linear hashing (Litwin, 1980), a fork's number is its parent's plus a multiple o
     2 partitions    0       1
     4 partitions    0   2   1   3
 
-Source: Redis Cluster specification, "Key distribution model" (CRC16-CCITT, XMODEM variant).
+Only the root of an id is hashed, so `ann` and `ann@credit` share a slot, and no split parts them.
+
+Source: Redis Cluster specification, "Key distribution model" (CRC16-CCITT, XMODEM variant) and
+"Hash tags".
 """
 
 from binascii import crc_hqx
@@ -22,11 +25,14 @@ from msgspec import Meta, Struct
 from numpy.typing import NDArray
 
 from contracts.arrays import Numbers
+from contracts.identifiers import root_of
 from contracts.limits import PARTITION_COUNT_MAX, SLOT_COUNT
 
 
 def slot_of(account_id: str) -> int:
     """Return the hash slot (0 … 16,383) of an account id. `crc_hqx` is the XMODEM CRC16."""
+    if "@" in account_id:  # most ids are their own root, and skip the call
+        account_id = root_of(account_id)
     return crc_hqx(account_id.encode(), 0) % SLOT_COUNT
 
 
@@ -94,7 +100,10 @@ class SlotMap(Struct, frozen=True, omit_defaults=True, dict=True):
         if self.partition_count == 1:
             return np.zeros(len(account_ids), np.int64)
         # This is `slot_of` for each id, without a Python call for each.
-        crcs = map(crc_hqx, account_ids.tolist(), repeat(0))
+        roots = account_ids.tolist()
+        if b"@" in account_ids.tobytes():
+            roots = [account_id.partition(b"@")[0] for account_id in roots]
+        crcs = map(crc_hqx, roots, repeat(0))
         slots = np.fromiter(crcs, np.int64) % SLOT_COUNT
         return self._partitions.take(slots)
 

@@ -32,6 +32,11 @@ DEADLINES_SINCE: Final = Version(2, 2)
 ACCOUNT_LISTINGS_SINCE: Final = Version(2, 2)
 """From this cluster version on, all readers list an account's rejections and changes."""
 
+FORMAT_12_SINCE: Final = Version(2, 2)
+"""From this cluster version on, journals have format 12: account ids with `@`, draws, and
+transactions of more than 16 transfers.
+"""
+
 RELEASE_TAG: Final = f"ewallet:{RELEASE}"
 """The tag of a NATS server that has this release's configuration and permissions."""
 

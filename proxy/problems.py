@@ -88,7 +88,13 @@ class Problem(Exception):
 
 
 LegIndex = Annotated[
-    int, Meta(description="Index in a transaction's `transfers`, from 0, of the one that failed.")
+    int,
+    Meta(
+        description=(
+            "Index in a transaction's `transfers`, from 0, of the one that failed. The accounts of"
+            " `draw_from` are counted after the request's transfers."
+        )
+    ),
 ]
 
 

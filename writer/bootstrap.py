@@ -245,7 +245,8 @@ def make_writers(
     """Create a writer for each partition in `led`. Closing `stack` closes their files."""
     clock = clock or Clock()
     skew = SkewMonitor(clock.read)
-    election = Election(broker, writer_id, sorted(led), skew, cluster_version or ClusterVersion())
+    cluster_version = cluster_version or ClusterVersion()
+    election = Election(broker, writer_id, sorted(led), skew, cluster_version)
     shared = Shared(
         writer_id,
         broker,
@@ -258,6 +259,7 @@ def make_writers(
         needs_callers,
         outbox_capacity,
         owner_limits,
+        cluster_version=cluster_version,
     )
     restore_lock = asyncio.Lock()
     account_partitions = [partition for partition in led if partition != COORDINATOR]

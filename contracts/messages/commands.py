@@ -19,6 +19,7 @@ from contracts.limits import (
     MEMO_BYTES_MAX,
     TIMESTAMP_MS_MAX,
     TRANSACTION_TRANSFERS_MAX,
+    TRANSACTION_UNIT_TRANSFERS,
 )
 from contracts.memos import is_long
 from contracts.messages.strict import StrictStruct
@@ -273,13 +274,31 @@ class UpTo(StrictStruct, frozen=True, tag=3):
     requested_minor: Amount
 
 
-Terms = Refund | CountedRefund | ForcedRefund | Force | CountedForce | UpTo
+class Draw(StrictStruct, frozen=True, tag=7):
+    """The terms of a transaction whose first payer takes its net debit from sources, in order.
+
+    A command has only the client's transfers. An event has those, followed by one from each of its
+    `source_ids` to the first payer. Since format 12; see `contracts.draws`.
+    """
+
+    source_ids: Annotated[tuple[Id, ...], Meta(max_length=TRANSACTION_TRANSFERS_MAX)]
+    """In a command, and in a rejection that precedes the sizing, all that the client listed. In
+    other events, only those that pay.
+    """
+
+
+Terms = Refund | CountedRefund | ForcedRefund | Force | CountedForce | UpTo | Draw
 """What makes a transaction special: see `contracts.exemptions`. Only a `Force` allows a hold."""
 
 
 def is_forced(terms: Terms | None) -> bool:
     """Return whether the client set `force`."""
     return isinstance(terms, Force | ForcedRefund)
+
+
+def has_drawn(terms: Terms | None) -> bool:
+    """Return whether an event or a record with these terms has transfers from sources."""
+    return type(terms) is Draw and bool(terms.source_ids)
 
 
 class OfTransaction(StrictStruct, frozen=True):
@@ -299,7 +318,7 @@ class Transaction(OfTransaction, frozen=True, tag=10):
 
     The transaction id is consumed for every payer that the caller may debit, in the namespace of
     transfers. A retry is a duplicate if it has the same transfers in the same order, and the same
-    hold and terms. `contracts.messages.events` describes the protocol.
+    hold and terms, except for a `Draw`. `contracts.messages.events` describes the protocol.
     """
 
     hold_id: OptionalId = ""
@@ -312,6 +331,11 @@ class Transaction(OfTransaction, frozen=True, tag=10):
     def routing_account_id(self) -> str:
         """The account whose partition drives this command: the first payer."""
         return self.from_account_id
+
+    @property
+    def source_ids(self) -> tuple[str, ...]:
+        """The accounts from which it may draw."""
+        return self.terms.source_ids if type(self.terms) is Draw else ()
 
 
 class PlaceHold(_OfAccount, frozen=True, tag=11):
@@ -363,6 +387,15 @@ ClientCommand = (
 Command = ClientCommand | CloseTimestamp
 
 
+def units_of(transfer_count: int) -> int:
+    """Return how many transactions one of this size counts as, where they are limited by number.
+
+    >>> [units_of(count) for count in (1, 16, 17, 64)]
+    [1, 1, 2, 4]
+    """
+    return 1 + (transfer_count - 1) // TRANSACTION_UNIT_TRANSFERS
+
+
 def weight_of(command: Command) -> int:
     """Return the number of commands that one counts as in a frame, given its size and its event's.
 
@@ -371,5 +404,6 @@ def weight_of(command: Command) -> int:
     if type(command) is Transfer or isinstance(command, PlaceHold):
         return 2 if command.memo and is_long(command.memo) else 1
     if type(command) is Transaction:
-        return 1 + len(command.transfers) + is_long(command.transfers[0].memo)
+        transfer_count = len(command.transfers) + len(command.source_ids)
+        return 1 + transfer_count + is_long(command.transfers[0].memo)
     return 2 if isinstance(command, OpenAccount | ChangeAccount) and command.memo else 1

@@ -18,7 +18,8 @@ A transaction is driven by its first payer's partition. Its request causes one o
     TransactionBegun       the outcome will be a `TransactionFinished`
 
 A partition's *share* is what the transaction does to its accounts. Partitions with payers reserve
-their debits one after the other in ascending order, and then the credits are reserved in parallel:
+their debits one after the other in ascending order, except that a `Draw` begins with the driver.
+Then the credits are reserved in parallel:
 
     driver   TransactionBegun ─▶ ShareReserved (0 to 2) ─▶ SharePosted ───▶ TransactionFinished
                                                         └▶ ShareReleased ─▶ TransactionFinished
@@ -45,8 +46,11 @@ from contracts.messages.commands import (
 from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
 
-JOURNAL_FORMAT: Final = 11
+JOURNAL_FORMAT: Final = 12
 """The format that writers produce. Increase it with each new recording in `tests/journals`."""
+
+PREVIOUS_JOURNAL_FORMAT: Final = 11
+"""The format of the previous release, which writers produce until the upgrade is finalized."""
 
 OLDEST_JOURNAL_FORMAT: Final = 8
 """The format of release 1.0. Earlier ones were never released, and can't be read."""
@@ -84,7 +88,8 @@ class EpochOpened(StrictStruct, frozen=True, tag=0):
 class FormatRaised(StrictStruct, frozen=True, tag=71):
     """The leader learned that an upgrade was finalized. The event has a frame of its own.
 
-    It changes no state. Only release 1.2 wrote it.
+    It changes no state. Other processes may learn of the finalization earlier, so events of the new
+    format may precede it.
     """
 
     journal_format: int

@@ -227,7 +227,7 @@ class TransfersQuery(Struct, frozen=True, array_like=True, tag=8):
 
 
 class OutcomesQuery(Struct, frozen=True, array_like=True, tag=9):
-    """Get decided transfers by their idempotency keys."""
+    """Get decided payments by their idempotency keys; of a transaction, only its first transfer."""
 
     keys: Annotated[list[tuple[str, str]], Meta(max_length=OUTCOMES_QUERY_KEYS_MAX)]
     """(from_account_id, transaction_id) of each."""

@@ -45,6 +45,8 @@ class Result(Struct, frozen=True, array_like=True, gc=False):
     """For a completed `UpTo` transfer, the amount that it paid."""
     is_binding: bool = False
     """For a hold that was placed, whether it binds the account's owner."""
+    has_drawn: bool = False
+    """For a transaction, whether its record has transfers from sources."""
 
 
 class BatchResult(Struct, frozen=True, array_like=True, omit_defaults=True):

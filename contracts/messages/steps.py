@@ -19,6 +19,7 @@ from contracts.messages.commands import (
     Memo,
     OfTransaction,
     Terms,
+    units_of,
 )
 from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
@@ -215,6 +216,7 @@ def weight_of(step: StepMessage) -> int:
     if isinstance(step, OfTransaction):
         return 1 + len(step.transfers) + is_long(step.transfers[0].memo)
     if type(step) is ShareResponse:
-        return 1 + step.transfer_count if step.may_decide else 1
+        # After the decision it can cause only the outcome, which has a sequence for each partition.
+        return 1 + step.transfer_count if step.may_decide else units_of(step.transfer_count)
     # The event of a rejected credit has the transfer's memo, which may be long.
     return 1 + 2 * len(step.rejected) if type(step) is Acknowledgement else 1

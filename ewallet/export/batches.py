@@ -201,6 +201,7 @@ class _BatchColumns:
             code=code,
             coordination=coordination,
             caller=caller,
+            drawn=False,
             **self._common_columns(rows),
         )
 

@@ -159,6 +159,8 @@ class TransferRow(Row):
     force: Flag = False
     requested_amount: OptionalAmount = None
     metadata: Metadata = None
+    drawn: Flag = False
+    """Whether the wallet added the transfer, from an account of `draw_from`."""
 
 
 class EntryRow(Row):

@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from contracts import postings
 from contracts.coordination import Coordination, Step
+from contracts.draws import requested_and_drawn
 from contracts.memos import with_metadata_of
 from contracts.messages import events
 from contracts.messages.changes import Kind
@@ -389,6 +390,7 @@ def transaction_rows(
     terms = event.terms
     refund = terms if isinstance(terms, Refund) else None
     is_single = len(event.transfers) == 1
+    requested, _ = requested_and_drawn(event.transfers, terms)
     rows = []
     for index, transfer in enumerate(event.transfers):
         memo = transfer.memo
@@ -414,6 +416,7 @@ def transaction_rows(
             refund_of_transaction_id=refund.transaction_id if refund else None,
             force=is_forced(terms),
             requested_amount=terms.requested_minor if isinstance(terms, UpTo) else None,
+            drawn=index >= len(requested),
         )
         rows.append(row)
     return rows

@@ -17,8 +17,8 @@ from msgspec import Struct
 from contracts.limits import (
     ENTRY_BYTES_MAX,
     PAGE_ENTRIES_MAX,
+    PAYMENT_BYTES_MAX,
     RESPONSE_BYTES_MAX,
-    TRANSACTION_TRANSFERS_MAX,
 )
 from contracts.messages.feed import FeedQuery
 from contracts.messages.queries import (
@@ -41,8 +41,6 @@ CONGESTED_BYTES: Final = 3 * WINDOW_BYTES
 """While all windows together hold this much, each shrinks to `_CONGESTED_WINDOW_BYTES`."""
 _CONGESTED_WINDOW_BYTES: Final = WINDOW_BYTES // 8
 
-_PAYMENT_BYTES_MAX: Final = (1 + TRANSACTION_TRANSFERS_MAX) * ENTRY_BYTES_MAX
-
 _ITEM_BYTES_MAX: Final[dict[type, int]] = {
     AccountsQuery: ENTRY_BYTES_MAX,
     EntriesQuery: ENTRY_BYTES_MAX,
@@ -51,8 +49,8 @@ _ITEM_BYTES_MAX: Final[dict[type, int]] = {
     SettingsQuery: 3 * ENTRY_BYTES_MAX,  # see PAGE_ACCOUNT_CHANGES_MAX
     StatementQuery: ENTRY_BYTES_MAX,
     UnfinishedQuery: ENTRY_BYTES_MAX,
-    FeedQuery: _PAYMENT_BYTES_MAX,
-    TransfersQuery: _PAYMENT_BYTES_MAX,
+    FeedQuery: PAYMENT_BYTES_MAX,
+    TransfersQuery: PAYMENT_BYTES_MAX,
 }
 """The size of the largest item in each kind of page. The queries that a batch makes are not listed,
 because the quota of batches limits them.
@@ -69,7 +67,7 @@ def page_bytes_max(query: Query) -> int:
         return 0
     item_count = getattr(query, "limit", PAGE_ENTRIES_MAX)
     page_bytes = item_bytes * item_count
-    if page_bytes <= _PAYMENT_BYTES_MAX:
+    if page_bytes <= PAYMENT_BYTES_MAX:
         return 0
     return min(page_bytes, RESPONSE_BYTES_MAX)
 

@@ -33,8 +33,9 @@ async def submit_accounts(app: App, request: Request) -> WholeResponse:
             lambda lookup: parse_each(items, partial(_parse, request.identity, lookup), _reject)
         )
         wait_ms = preferences_of(request.http).wait_ms or WAIT_MS_DEFAULT
-        results = await app.gateway.openings.submit(openings, wait_ms)
         account_ids = [opening.account_id for opening in openings]
+        app.gateway.require_ids(account_ids)
+        results = await app.gateway.openings.submit(openings, wait_ms)
         outcomes = in_order([*map(account_outcome, account_ids, results)], rejected)
         charge(request.quota, len(outcomes), sum("replayed" in each for each in outcomes))
         return json_outcomes(outcomes, is_lines=is_lines)

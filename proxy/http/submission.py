@@ -34,6 +34,7 @@ from contracts.messages.queries import (
     RejectionsResponse,
     SettingsResponse,
     StepRecord,
+    TransferQuery,
     TransferResponse,
 )
 from contracts.messages.results import Result
@@ -70,6 +71,7 @@ from proxy.responses.transactions import (
     single_pending,
     transaction_completed,
     transaction_pending,
+    transaction_record,
 )
 
 _OF_HOLDS: Final = (PlaceHold, VoidHold)
@@ -222,7 +224,7 @@ def _body(
         case Transaction() if is_transfer:
             to_partition = partition_of(command.transfers[0].to_account_id)
             body = single_completed(command, result, partition, to_partition)
-        case Transaction():
+        case Transaction() if not result.has_drawn:
             body = transaction_completed(command, result, partition)
         case PlaceHold() if not result.duplicate:
             body = hold_placed(command, result, partition)
@@ -245,6 +247,10 @@ async def _queried_body(app: App, command: ClientCommand, result: Result) -> Map
         partition = app.gateway.slots.partition_of(command.from_account_id)
         to_partition = app.gateway.slots.partition_of(command.to_account_id)
         return transfer_completed(command, result, partition, to_partition, credited_at(steps))
+    if isinstance(command, Transaction):  # only its record says what the sources paid
+        key = (command.from_account_id, command.transaction_id)
+        recorded = TransferQuery(*key, min_sequence=result.sequence, consistency="stale")
+        return transaction_record(await query_reader(app, recorded, TransferResponse))
     if isinstance(command, _OF_HOLDS):
         # A duplicate has the original's sequence, and the hold may be closed by now.
         consistency: Consistency = "linearizable" if result.duplicate else "stale"

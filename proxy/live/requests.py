@@ -6,9 +6,9 @@ import msgspec
 from msgspec import Meta, Struct
 
 from contracts.cursors import CURSOR_LENGTH_MAX, parse_cursor
-from contracts.identifiers import is_identifier
+from contracts.identifiers import is_account_id
 from proxy.problems import INVALID_JSON, INVALID_REQUEST, Problem
-from proxy.requests.fields import Identifier, invalid
+from proxy.requests.fields import AccountIdentifier, invalid
 from proxy.requests.schemas import TransferRequest
 from proxy.requests.validation import printable
 
@@ -18,7 +18,7 @@ MESSAGE_ACCOUNTS_MAX: Final = 200
 MESSAGE_BYTES_MAX: Final = 36 * 1_024
 """The largest valid message has under 35,000 bytes."""
 
-AccountIds = Annotated[list[Identifier], Meta(min_length=1, max_length=MESSAGE_ACCOUNTS_MAX)]
+AccountIds = Annotated[list[AccountIdentifier], Meta(min_length=1, max_length=MESSAGE_ACCOUNTS_MAX)]
 
 
 class Subscribe(Struct, frozen=True, forbid_unknown_fields=True, tag_field="op", tag="subscribe"):
@@ -92,7 +92,7 @@ def parse_operation(text: str) -> Operation:
     errors = [
         invalid("invalid_identifier").of("accounts")
         for account_id in operation.accounts
-        if not is_identifier(account_id)
+        if not is_account_id(account_id)
     ][:1]
     if isinstance(operation, Subscribe):
         unknown = operation.from_cursor.keys() - set(operation.accounts)

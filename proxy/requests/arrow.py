@@ -25,7 +25,7 @@ from msgspec import Struct
 
 from contracts.arrays import Mask
 from contracts.coordination import Coordination
-from contracts.identifiers import ID_PATTERN, has_id_characters
+from contracts.identifiers import ACCOUNT_ID_PATTERN, ID_PATTERN, has_id_characters
 from contracts.limits import ARROW_EXPANSION_MAX, ARROW_TRANSFERS_MAX, ID_LENGTH_MAX
 from contracts.messages.batches import Texts, texts_in
 from contracts.messages.commands import Caller
@@ -36,7 +36,11 @@ from proxy.requests.arrow_messages import InvalidArrowError, check_messages
 from proxy.requests.arrow_metadata import PREFIX, MetadataColumns, check_names
 from proxy.requests.columns import Strings, Transfers
 
-_ID_COLUMNS: Final = ("transaction_id", "from_account_id", "to_account_id")
+_ID_COLUMNS: Final = {
+    "transaction_id": ID_PATTERN,
+    "from_account_id": ACCOUNT_ID_PATTERN,
+    "to_account_id": ACCOUNT_ID_PATTERN,
+}
 _REQUIRED_COLUMNS: Final = frozenset({*_ID_COLUMNS, "amount_minor", "currency"})
 _KNOWN_COLUMNS: Final = _REQUIRED_COLUMNS | {"reference"}
 """A stream may also have metadata columns, whose names begin with `PREFIX`."""
@@ -213,7 +217,10 @@ def _checked_rows(columns: dict[str, pa.Array], lookup: CurrencyLookup, body_byt
     """Find the rows whose values are all valid. Raise InvalidArrowError."""
     # In a required column, an invalid value becomes null, like a missing one. Arrow's own
     # `is_valid` means "is not null".
-    required = {name: _decoded(columns[name], _valid_ids) for name in _ID_COLUMNS}
+    required = {
+        name: _decoded(columns[name], partial(_valid_ids, pattern))
+        for name, pattern in _ID_COLUMNS.items()
+    }
     required["amount_minor"] = _valid_amounts(columns["amount_minor"])
     required["currency"] = _decoded(columns["currency"], partial(_valid_currencies, lookup))
     table = pa.table(required)
@@ -243,16 +250,16 @@ def _decoded(texts: pa.Array, keep_valid: Callable[[pa.Array], pa.Array]) -> pa.
     return keep_valid(texts).cast(pa.string())
 
 
-def _valid_ids(texts: pa.Array) -> pa.Array:
+def _valid_ids(pattern: str, texts: pa.Array) -> pa.Array:
     """Replace invalid ids by null.
 
-    >>> _valid_ids(pa.array(["alice", "no spaces", "bob"])).to_pylist()
+    >>> _valid_ids(ID_PATTERN, pa.array(["alice", "no spaces", "bob"])).to_pylist()
     ['alice', None, 'bob']
     """
     if _are_certainly_ids(texts):
         return texts
     is_short = pc.less_equal(pc.binary_length(texts), ID_LENGTH_MAX)
-    has_id_syntax = pc.match_substring_regex(texts, ID_PATTERN)
+    has_id_syntax = pc.match_substring_regex(texts, pattern)
     return _null_unless(pc.and_(is_short, has_id_syntax), texts)
 
 
@@ -272,7 +279,7 @@ def _are_certainly_ids(texts: pa.Array) -> bool:
     # An id must not consist only of dots, so leave values that start with a dot to the regex.
     if "." in joined and pc.any(pc.starts_with(texts, ".")).as_py():
         return False
-    return has_id_characters(joined)
+    return "@" not in joined and has_id_characters(joined)
 
 
 def _valid_amounts(amounts_minor: pa.Array) -> pa.Array:

@@ -12,10 +12,13 @@ from msgspec import Meta, Struct
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from contracts.identifiers import (
+    ACCOUNT_ID_PATTERN,
+    ACCOUNT_ID_SYNTAX,
     ID_PATTERN,
     ID_SYNTAX,
     PREFIX_PATTERN,
     PREFIX_SYNTAX,
+    is_account_id,
     is_id_prefix,
     is_identifier,
 )
@@ -68,6 +71,13 @@ Identifier = Annotated[
     Meta(
         description=f"{ID_SYNTAX}.",
         extra_json_schema={"pattern": ID_PATTERN, "maxLength": ID_LENGTH_MAX},
+    ),
+]
+AccountIdentifier = Annotated[
+    str,
+    Meta(
+        description=f"{ACCOUNT_ID_SYNTAX}. Ids with the same part before @ share a partition.",
+        extra_json_schema={"pattern": ACCOUNT_ID_PATTERN, "maxLength": ID_LENGTH_MAX},
     ),
 ]
 IdPrefix = Annotated[
@@ -219,7 +229,7 @@ FIELD_ERRORS: Final = {
     "unknown_field": "is not a recognised field",
     "duplicate_field": "is given more than once",
     "invalid_type": "must be a string",
-    "invalid_identifier": f"must be {ID_SYNTAX}",
+    "invalid_identifier": f"must be {ID_SYNTAX}; an account id may continue with @",
     "unknown_currency": UNKNOWN_CURRENCY,
     "invalid_asset_code": (
         f"must be 3 to {ASSET_CODE_LENGTH_MAX} of A-Z and 0-9, and not a present or former ISO 4217"
@@ -239,6 +249,10 @@ FIELD_ERRORS: Final = {
         f" {METADATA_BYTES_MAX} bytes of keys and values"
     ),
     "invalid_transfers": f"must be an array of 1 to {TRANSACTION_TRANSFERS_MAX} transfers",
+    "invalid_sources": (
+        "must be an array of distinct account ids that no transfer names, and that have the first"
+        " payer's part before @"
+    ),
     "invalid_transfer": "must be a JSON object with the fields of a transfer",
     "invalid_original": "must be a JSON object with from_account_id and transaction_id",
     "invalid_boolean": "must be true or false",
@@ -370,6 +384,18 @@ def _transfers(value: object) -> list[object] | InvalidValue:
     return invalid("invalid_transfers")
 
 
+def _sources(value: object) -> tuple[str, ...] | InvalidValue:
+    """Check the syntax of `draw_from`. How it relates to the transfers is validated later."""
+    if type(value) is not list or len(value) >= TRANSACTION_TRANSFERS_MAX:
+        detail = f"must be an array of up to {TRANSACTION_TRANSFERS_MAX - 1} account ids"
+        return InvalidValue("invalid_sources", detail)
+    for index, item in enumerate(value):
+        if type(item) is not str or not is_account_id(item):
+            detail = f"must list only account ids, but item {index} is not {ACCOUNT_ID_SYNTAX}"
+            return InvalidValue("invalid_sources", detail)
+    return tuple(value)
+
+
 _DIGITS: Final = re.compile(r"[0-9]{1,19}")  # int() also accepts signs, `_` and Unicode digits
 
 
@@ -442,14 +468,15 @@ def _validated_later(value: object) -> object:
 
 
 _IDENTIFIER: Final = _text(is_identifier, "invalid_identifier")
+_ACCOUNT_ID: Final = _text(is_account_id, "invalid_identifier")
 
 RULES: Final[dict[str, Callable[[str], object]]] = {
-    "account_id": _IDENTIFIER,
-    "from_account_id": _IDENTIFIER,
-    "to_account_id": _IDENTIFIER,
+    "account_id": _ACCOUNT_ID,
+    "from_account_id": _ACCOUNT_ID,
+    "to_account_id": _ACCOUNT_ID,
     "transaction_id": _IDENTIFIER,
     "hold_id": _IDENTIFIER,
-    "counterparty_id": _IDENTIFIER,
+    "counterparty_id": _ACCOUNT_ID,
     "replaces": _IDENTIFIER,
     "currency": _code(is_code, "unknown_currency"),
     "code": _code(is_asset_code, "invalid_asset_code"),
@@ -487,6 +514,7 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
 
 JSON_RULES: Final[dict[str, Callable[[object], object]]] = {
     "transfers": _transfers,
+    "draw_from": _sources,
     "metadata": _metadata,
     "refund_of": _original,
     "force": _boolean,

@@ -12,7 +12,7 @@ import msgspec
 from msgspec import UNSET, Struct
 
 from contracts.coordination import Coordination
-from contracts.identifiers import are_identifiers, is_identifier
+from contracts.identifiers import are_account_ids, are_identifiers, is_account_id, is_identifier
 from contracts.limits import JSON_BATCH_TRANSFERS_MAX
 from contracts.memos import memo_of, metadata_problem
 from contracts.messages.commands import Caller
@@ -74,7 +74,7 @@ def parse_transfers(
     transfers = columns_of(
         requests, amounts_minor, coordination, caller, currencies=currencies, memos=memos
     )
-    return transfers if are_identifiers(transfers.account_ids) else None
+    return transfers if are_account_ids(transfers.account_ids) else None
 
 
 def _decode_requests(body: bytes, *, is_lines: bool) -> list[FastTransfer] | None:
@@ -118,7 +118,7 @@ def account_id_in(item: bytes) -> str | None:
         name = _ACCOUNT_IDS.decode(item).account_id
     except DECODE_ERRORS:
         return None
-    return name if is_identifier(name) else None
+    return name if is_account_id(name) else None
 
 
 def transaction_id_in(item: bytes) -> str | None:

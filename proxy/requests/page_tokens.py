@@ -8,7 +8,7 @@ of a cursor unchanged.
 from typing import Final, NamedTuple
 
 from contracts.cursors import EventCursor, parse_cursor
-from contracts.identifiers import is_identifier
+from contracts.identifiers import is_account_id
 from contracts.messages.queries import EntriesQuery
 
 CLOSED_HOLDS: Final = "closed"
@@ -50,4 +50,4 @@ def escaped_id(identifier: str) -> str:
 def unescaped_id(part: str) -> str | None:
     """Return the id in a part of a token, or None if `escaped_id` can't have returned it."""
     identifier = part.replace("~", ".")
-    return identifier if "." not in part and is_identifier(identifier) else None
+    return identifier if "." not in part and is_account_id(identifier) else None

@@ -25,6 +25,7 @@ from proxy.problems import INVALID_REQUEST, Problem
 from proxy.requests.fields import (
     COORDINATION_HEADER,
     COORDINATIONS,
+    AccountIdentifier,
     AssetCode,
     DateOrTimestamp,
     Identifier,
@@ -50,7 +51,7 @@ _METADATA_PREFIX: Final = "metadata."
 _FIRST: Final = "The first day (`2026-01-31`, in UTC) or instant (RFC 3339)."
 _LAST: Final = "The last day (`2026-01-31`, in UTC) or instant (RFC 3339)."
 
-_Account = Annotated[Identifier, Meta(examples=["alice"])]
+_Account = Annotated[AccountIdentifier, Meta(examples=["alice"])]
 _MinSequence = Annotated[
     MinSequence,
     Meta(
@@ -130,7 +131,7 @@ class EntriesParameters(Struct, frozen=True, forbid_unknown_fields=True):
         ),
     ] = optional("until")
     counterparty_id: Annotated[
-        Identifier, Meta(description="List only entries with this other account.")
+        AccountIdentifier, Meta(description="List only entries with this other account.")
     ] = optional()
     direction: Annotated[EntryDirection, Meta(description="List only debits, or only credits.")] = (
         optional()
@@ -246,7 +247,7 @@ class EventsParameters(Struct, frozen=True, forbid_unknown_fields=True):
 class PaymentKeyParameters(Struct, frozen=True, forbid_unknown_fields=True):
     """Parameters that name a transfer or a transaction. The account is its (first) payer."""
 
-    account_id: Annotated[Identifier, Meta(examples=["bank"])]
+    account_id: Annotated[AccountIdentifier, Meta(examples=["bank"])]
     transaction_id: Annotated[Identifier, Meta(examples=["order-4711"])]
 
 

@@ -14,7 +14,7 @@ import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from contracts.coordination import Coordination
-from contracts.identifiers import is_identifier
+from contracts.identifiers import is_account_id, is_identifier
 from contracts.memos import memo_of, metadata_problem
 from contracts.messages.commands import (
     Caller,
@@ -30,6 +30,7 @@ from contracts.money import AmountProblem, CurrencyLookup, iso_currency, parse_a
 from contracts.references import is_reference
 from proxy.problems import INVALID_REQUEST, Problem
 from proxy.requests.fields import (
+    AccountIdentifier,
     Amount,
     Currency,
     Decimals,
@@ -58,10 +59,10 @@ class FastTransfer(Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     from_account_id: Annotated[
-        Identifier, Meta(description="The account to debit.", examples=["bank"])
+        AccountIdentifier, Meta(description="The account to debit.", examples=["bank"])
     ]
     to_account_id: Annotated[
-        Identifier, Meta(description="The account to credit.", examples=["alice"])
+        AccountIdentifier, Meta(description="The account to credit.", examples=["alice"])
     ]
     amount: PositiveAmount
     currency: Currency
@@ -109,7 +110,7 @@ class OpenAccountRequest(Struct, frozen=True, forbid_unknown_fields=True):
 class AccountItem(OpenAccountRequest, frozen=True, kw_only=True):
     """A new account in a batch."""
 
-    account_id: Annotated[Identifier, Meta(examples=["alice"])]
+    account_id: Annotated[AccountIdentifier, Meta(examples=["alice"])]
 
 
 class DefineAssetRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -178,8 +179,8 @@ def parse_transfer_fast(
     if (
         isinstance(amount_minor, AmountProblem)
         or amount_minor == 0
-        or not is_identifier(request.from_account_id)
-        or not is_identifier(request.to_account_id)
+        or not is_account_id(request.from_account_id)
+        or not is_account_id(request.to_account_id)
         or not is_identifier(request.transaction_id)
         or not is_reference(request.reference)
     ):

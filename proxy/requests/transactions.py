@@ -5,11 +5,13 @@ from typing import Annotated, Any, Final
 from msgspec import Meta, Struct
 
 from contracts.coordination import Coordination
-from contracts.limits import TRANSACTION_TRANSFERS_MAX
+from contracts.draws import sources_problem
+from contracts.limits import TRANSACTION_REFERENCES_BYTES_MAX, TRANSACTION_TRANSFERS_MAX
 from contracts.messages.commands import (
     Caller,
     CountedForce,
     CountedRefund,
+    Draw,
     ForcedRefund,
     LinkedTransfer,
     PlaceHold,
@@ -21,8 +23,10 @@ from contracts.messages.commands import (
 from contracts.money import CurrencyLookup, iso_currency
 from proxy.problems import INVALID_REQUEST, FieldProblem, Problem
 from proxy.requests.fields import (
+    AccountIdentifier,
     Currency,
     Identifier,
+    InvalidValue,
     Members,
     Metadata,
     PositiveAmount,
@@ -47,7 +51,7 @@ class OriginalRequest(Struct, frozen=True, forbid_unknown_fields=True):
     """The key of the completed payment to refund, which must not be a refund itself."""
 
     from_account_id: Annotated[
-        Identifier, Meta(description="Its payer; for a transaction, its first payer.")
+        AccountIdentifier, Meta(description="Its payer; for a transaction, its first payer.")
     ]
     transaction_id: Identifier
 
@@ -82,8 +86,8 @@ class SingleTransferRequest(TransferRequest, frozen=True, forbid_unknown_fields=
 class LegRequest(Struct, frozen=True, forbid_unknown_fields=True):
     """One transfer of a transaction."""
 
-    from_account_id: Annotated[Identifier, Meta(description="The account to debit.")]
-    to_account_id: Annotated[Identifier, Meta(description="The account to credit.")]
+    from_account_id: Annotated[AccountIdentifier, Meta(description="The account to debit.")]
+    to_account_id: Annotated[AccountIdentifier, Meta(description="The account to credit.")]
     amount: PositiveAmount
     currency: Currency
     reference: Reference = ""
@@ -102,6 +106,18 @@ class TransactionRequest(Struct, frozen=True, forbid_unknown_fields=True):
     )
     refund_of: OriginalRequest = optional()
     metadata: Metadata = optional()
+    draw_from: Annotated[
+        list[AccountIdentifier],
+        Meta(
+            max_length=TRANSACTION_TRANSFERS_MAX - 1,
+            description=(
+                "Accounts that pay the first payer's net debit, each in turn and as much as it can."
+                " The first payer pays the rest. They must have the first payer's part before `@`,"
+                " and each counts as a transfer. A retry may have another list, or none."
+            ),
+            examples=[["alice@credit"]],
+        ),
+    ] = optional()
 
 
 class HoldRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -181,6 +197,10 @@ def parse_transaction(
 ) -> Transaction:
     """Parse a transaction. Raise Problem with the errors of all legs, and the first invalid leg."""
     values, problems = validate_body(TransactionRequest, members_of(body), lookup=lookup)
+    source_ids = values.get("draw_from")
+    if source_ids:
+        excluded = [name for name in _EXCLUSIVE if values.get(name)]
+        problems += [conflict("draw_from", name) for name in excluded]
     terms = _pop_terms(values, problems)
     legs = [
         _validate_leg(index, item, lookup) for index, item in enumerate(values.get("transfers", ()))
@@ -189,11 +209,34 @@ def parse_transaction(
     if problems:
         first = next((index for index, (_, found) in enumerate(legs) if found), None)
         raise Problem(INVALID_REQUEST, errors=problems[:_ERRORS_MAX], leg=first)
+    _check_references([leg["reference"] for leg, _ in legs])
     legs[0][0]["metadata"] = values["metadata"]
     transfers = tuple(
         LinkedTransfer(amount_minor=leg.pop("amount"), memo=pop_memo(leg), **leg) for leg, _ in legs
     )
+    if source_ids:
+        terms = _draw(transfers, source_ids)
     return Transaction(values["transaction_id"], transfers, values["hold_id"] or "", caller, terms)
+
+
+def _check_references(references: list[str]) -> None:
+    """Raise Problem if a transaction's references are too large together."""
+    size = len("".join(references).encode())
+    if size > TRANSACTION_REFERENCES_BYTES_MAX:
+        detail = (
+            f"must have at most {TRANSACTION_REFERENCES_BYTES_MAX:,} bytes of UTF-8 in all"
+            f" references, but has {size:,}"
+        )
+        too_large = InvalidValue("invalid_transfers", detail)
+        raise Problem(INVALID_REQUEST, errors=[too_large.of("transfers")])
+
+
+def _draw(transfers: tuple[LinkedTransfer, ...], source_ids: tuple[str, ...]) -> Draw:
+    """Return the terms for `draw_from`. Raise Problem if it doesn't suit the transfers."""
+    if detail := sources_problem(transfers, source_ids):
+        unsuitable = InvalidValue("invalid_sources", detail)
+        raise Problem(INVALID_REQUEST, errors=[unsuitable.of("draw_from")])
+    return Draw(source_ids)
 
 
 def _validate_leg(

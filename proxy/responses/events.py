@@ -28,7 +28,7 @@ from proxy.responses.representations import (
     original_of,
     terms_fields,
 )
-from proxy.responses.transactions import leg_of
+from proxy.responses.transactions import Drawn, drawn_amounts, leg_of
 
 
 class PartitionRecord(NamedTuple):
@@ -109,6 +109,7 @@ class TransactionEvent(_Outcome, RefundFields):
     kind: Literal["transaction"]
     transfers: list[EventTransfer]
     leg: Annotated[int | None, Meta(description="Index of the transfer that was rejected.")]
+    drawn: NotRequired[Drawn]
 
 
 class HoldEvent(_Event):
@@ -265,6 +266,8 @@ def _transaction(
     transfers: Fields = {"transfers": [*map(leg_of, event.transfers)], "leg": leg}
     if isinstance(event.terms, Refund):
         transfers["refund_of"] = original_of(event.terms)
+    if status == "completed" and (drawn := drawn_amounts(event.transfers, event.terms)):
+        transfers["drawn"] = drawn
     return {"type": f"transaction_{status}", "kind": "transaction", **shared, **transfers}
 
 

@@ -9,6 +9,7 @@ from typing import Annotated, Final, Literal, NotRequired, TypedDict
 
 from msgspec import Meta
 
+from contracts.draws import requested_and_drawn
 from contracts.memos import metadata_of, reference_of
 from contracts.messages.commands import (
     LinkedTransfer,
@@ -51,6 +52,24 @@ class Leg(TypedDict):
     amount: Text
     currency: Currency
     reference: Reference
+
+
+class DrawnAmount(TypedDict):
+    """What one account of `draw_from` paid."""
+
+    account_id: Annotated[AccountId, Meta(examples=["alice@credit"])]
+    amount: Text
+
+
+Drawn = Annotated[
+    list[DrawnAmount],
+    Meta(
+        description=(
+            "The sources that paid, in order; absent if none did. Each is also one of the last"
+            " `transfers`, to the first payer."
+        )
+    ),
+]
 
 
 class PartitionSequence(TypedDict):
@@ -107,6 +126,7 @@ class TransactionCompleted(_Journaled):
         ),
     ]
     completed_at: Timestamp
+    drawn: NotRequired[Drawn]
     refunds: NotRequired[
         Annotated[
             list[RefundedPair], Meta(description="One for each pair of accounts." + ONLY_IN_RECORDS)
@@ -149,6 +169,15 @@ def leg_of(transfer: LinkedTransfer | PublicTransfer) -> Leg:
     }
 
 
+def drawn_amounts(transfers: LinkedTransfers, terms: Terms | None) -> list[DrawnAmount]:
+    """Describe what the sources paid, given a completed transaction's event or record."""
+    _, drawn = requested_and_drawn(transfers, terms)
+    return [
+        {"account_id": leg.from_account_id, "amount": format_amount(leg.amount_minor, leg.currency)}
+        for leg in drawn
+    ]
+
+
 def _fields(
     transaction_id: str, transfers: LinkedTransfers, hold_id: str, terms: Terms | None
 ) -> _Fields:
@@ -182,7 +211,7 @@ def _completed(
 def transaction_completed(
     command: Transaction, result: Result, partition: int
 ) -> TransactionCompleted:
-    """Describe a completed transaction. `partition` is that of its first payer."""
+    """Describe a completed transaction that drew nothing. `partition` is its first payer's."""
     fields = _fields(command.transaction_id, command.transfers, command.hold_id, command.terms)
     return _completed(fields, result, command.transfers[0].currency, partition)
 
@@ -240,6 +269,8 @@ def transaction_record(
         return {"status": "pending", **shared, "started_at": at}
     if response.rejection is None:
         completed = _completed(fields, response, response.currency, response.partition)
+        if drawn := drawn_amounts(record.transfers, record.terms):
+            completed["drawn"] = drawn
         if refunded:
             completed["refunds"] = _refunds(record.transfers, response.paid_minor, refunded)
         return completed

@@ -16,7 +16,7 @@ from contracts.accounts import Accounts
 from contracts.coordination import Coordination, Sides, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.changes import Direction, Kind, entry_terms
-from contracts.messages.commands import Refund, UpTo
+from contracts.messages.commands import Refund, UpTo, has_drawn
 from contracts.messages.events import (
     HoldDeduplicated,
     HoldEvent,
@@ -496,4 +496,5 @@ def _result(outcome: TransactionState, sequence: int, at_ms: int, request_number
         sequences=outcome.sequences,
         transfer_index=outcome.rejected_index,
         paid_minor=outcome.transfers[0].amount_minor if is_completed_up_to else 0,
+        has_drawn=has_drawn(outcome.terms),
     )

@@ -225,7 +225,8 @@ class TransferQueryHandler:
             for row in self._history.outcomes(query.keys)
             if not (isinstance(row, TransferRow) and row.is_sent and is_unsettled(row))
         )
-        return self._finished(rows, self._projection.cursor.tip.sequence)
+        finished = self._finished(rows, self._projection.cursor.tip.sequence)
+        return TransfersResponse([*map(_abridged, finished.transfers)])
 
     def credit_steps(self, query: CreditStepsQuery) -> CreditStepsResponse:
         """Return the steps that this partition took for a payee."""
@@ -376,6 +377,14 @@ def _outcome_response(
         case PostingsRow():
             assert row.outcome is not None
             return _transaction_response(row.outcome, row, partition)
+
+
+def _abridged(payment: TransferResponse) -> TransferResponse:
+    """Leave out all but a transaction's first transfer, so that many outcomes fit in a response."""
+    record = payment.transaction
+    if record is None:
+        return payment
+    return replace(payment, transaction=replace(record, transfers=record.transfers[:1]))
 
 
 def _size(row: OutcomeRow) -> int:

@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from contracts.histogram import Histogram
-from contracts.limits import EVENT_FRAME_EVENTS_MAX, RESULT_FRAME_STAGE_TIMES_MAX
+from contracts.limits import RESULT_FRAME_RESULTS_MAX, RESULT_FRAME_STAGE_TIMES_MAX
 from contracts.messages.frames import (
     RESULT_FRAME,
     DecidedBatch,
@@ -113,15 +113,15 @@ class ResultSender:
             results += singles.results
             end = len(results)
             # Only the first result frame has stage times, so they can only point into its results.
-            if end <= EVENT_FRAME_EVENTS_MAX:
+            if end <= RESULT_FRAME_RESULTS_MAX:
                 stage_times += [
                     replace(times, results_from=start, results_to=end)
                     for times in singles.stage_times
                 ]
 
         frame_times = stage_times[-RESULT_FRAME_STAGE_TIMES_MAX:]
-        for start in range(0, len(results), EVENT_FRAME_EVENTS_MAX):
-            frame_results = results[start : start + EVENT_FRAME_EVENTS_MAX]
+        for start in range(0, len(results), RESULT_FRAME_RESULTS_MAX):
+            frame_results = results[start : start + RESULT_FRAME_RESULTS_MAX]
             await self._publish(proxy_id, [ResultFrame(frame_results, frame_times, self.now_us())])
             frame_times = []
 

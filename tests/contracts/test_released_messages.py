@@ -22,6 +22,7 @@ ADDED: Final[dict[str, str]] = {
     "ReaderPartition.download": "An old proxy ignores it, and still sends overdue queries to all.",
     "DownloadProgress": "only in `ReaderPartition.download`",
     "ResponseFrame.01.declined": "An old proxy ignores it, and lets those queries time out.",
+    "Result.12.has_drawn": "An old proxy ignores it, and nothing is drawn while one runs.",
     "EXPIRING_FRAME": "sent only after finalization",
     "subjects.RENEWAL_SUBJECT": "used only after finalization",
     "subjects.probe_subject": "likewise",
@@ -31,6 +32,7 @@ ADDED: Final[dict[str, str]] = {
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""
 
 GATED: Final[tuple[str, ...]] = (
+    "Draw",
     "ExpiringFrame",
     "LeaseMessage",
     "RejectedItem",
@@ -43,17 +45,30 @@ GATED: Final[tuple[str, ...]] = (
 )
 """New structs, which are neither sent nor journaled before finalization."""
 
+RAISED: Final[dict[str, str]] = {
+    "journal format = 11": "journal format = 12",
+    "max_length=16": "max_length=64",  # the transfers of a transaction
+}
+"""The end of each fact that changed → its new end. Only finalization allows the new values."""
+
+
+def _raised(fact: str) -> str:
+    for old, new in RAISED.items():
+        if fact.endswith(old):
+            return fact.removesuffix(old) + new
+    return fact
+
 
 def test_the_recording_is_of_this_release_or_the_one_from_which_it_rolls() -> None:
     assert RECORDED_RELEASE in {str(OLDEST_COMPATIBLE), str(RELEASE)}
 
 
 def test_nothing_that_was_released_has_changed() -> None:
-    assert sorted(set(RELEASED) - wire_format()) == []
+    assert sorted({*map(_raised, RELEASED)} - wire_format()) == []
 
 
 def test_every_addition_says_why_it_is_safe_during_an_upgrade() -> None:
-    added = sorted(wire_format() - set(RELEASED))
+    added = sorted(wire_format() - {*map(_raised, RELEASED)})
     added = [fact for fact in added if not fact.startswith(GATED) and not fact.endswith(GATED)]
     assert [fact for fact in added if not fact.startswith(tuple(ADDED))] == []
     assert [start for start in ADDED if not any(fact.startswith(start) for fact in added)] == []

@@ -15,6 +15,7 @@ from contracts.messages.commands import (
     CountedForce,
     CountedRefund,
     DefineAsset,
+    Draw,
     Force,
     ForcedRefund,
     Limits,
@@ -74,6 +75,7 @@ def play_scenario() -> Cores:
     _reach_limits(world, ids)
     _combine_rules(world, ids)
     _bind_an_owner(world, ids)
+    _draw_from_sources(world, ids)
     world.command(CloseTimestamp(ids["alice"]))
     _add_what_machines_do_not_decide(world, ids)
     for partition in (0, 1, COORDINATOR):
@@ -87,7 +89,8 @@ def play_splits() -> Cores:
     """Split a wallet from 1 to 2 to 4 partitions, with payments and holds before and after each."""
     world = Cores(1)
     ids = [SlotMap(4, (1, 2)).any_account_of(partition) for partition in range(4)]
-    world.command(*(OpenAccount(each, "USD", 100) for each in ids))
+    credit = f"{ids[3]}@credit"
+    world.command(*(OpenAccount(each, "USD", 100) for each in (*ids, credit)))
     for stage in range(3):
         if stage:
             world.split(2**stage)
@@ -95,6 +98,8 @@ def play_splits() -> Cores:
             payee = ids[(number + 1) % len(ids)]
             world.transfer_batch(transfer(payer, payee, 1 + number, f"paid-{stage}"))
         _run(world, PlaceHold(ids[3], f"hold-{stage}", 9))
+        drawn = _transaction(f"drawn-{stage}", (ids[3], ids[0], 40))
+        _run(world, replace(drawn, terms=Draw((credit,))))
     _run(world, _transaction("capture", (ids[3], ids[0], 7), hold_id="hold-0"))
     _run(world, VoidHold(ids[3], "hold-1"), VoidHold(ids[3], "hold-2"))
     return world
@@ -363,6 +368,30 @@ def _bind_an_owner(world: Cores, ids: dict[str, str]) -> None:
             replace(overrun, terms=CountedForce(), caller=BANK),
         )
     _run(world, PlaceHold(rider, "beyond", 1, caller=BANK), VoidHold(rider, "own", ANN))
+
+
+def _draw_from_sources(world: Cores, ids: dict[str, str]) -> None:
+    """Draw within a partition and across two, fail in each way, and pay with 64 transfers."""
+    buyer, bob, carol = world.account("buyer", 1), ids["bob"], ids["carol"]
+    trial, gift = f"{buyer}@trial", f"{buyer}@gift:1"
+
+    def draw(name: str, *legs: tuple[str, str, int], sources: tuple[str, ...]) -> Transaction:
+        return replace(_transaction(name, *legs), terms=Draw(sources))
+
+    _run(world, *(OpenAccount(each, "USD", 0) for each in (buyer, trial, gift)))
+    grants = [(carol, trial, 1), (carol, gift, 1)] * 31 + [(carol, buyer, 5)] * 2
+    _run(
+        world,
+        _transaction("grants", *grants),
+        draw("near", (buyer, bob, 20), sources=(trial, gift)),
+        draw("near", (buyer, bob, 20), sources=(gift,)),
+        draw("near", (buyer, bob, 21), sources=(gift,)),
+        draw("unknown", (buyer, bob, 1), sources=(trial, f"{buyer}@unknown")),
+        draw("short", (buyer, bob, 53), sources=(trial, gift)),
+        draw("aborted", (buyer, world.account("nobody", 0), 12), sources=(trial, gift)),
+        draw("far", (buyer, carol, 45), (carol, bob, 2), sources=(trial, gift)),
+        draw("cash", (buyer, carol, 1), sources=(trial,)),
+    )
 
 
 def _add_what_machines_do_not_decide(world: Cores, ids: dict[str, str]) -> None:

@@ -537,7 +537,12 @@ class Books:
     def outcomes(self, query: OutcomesQuery) -> TransfersResponse:
         """Return the transfers with these idempotency keys that have an outcome."""
         found = [(name, self.outcome(*name)) for name in query.keys]
-        return TransfersResponse([self._listed(*name, fact) for name, fact in found if fact])
+        outcomes = [self._listed(*name, fact) for name, fact in found if fact]
+        for index, outcome in enumerate(outcomes):
+            if record := outcome.transaction:
+                abridged = msgspec.structs.replace(record, transfers=record.transfers[:1])
+                outcomes[index] = msgspec.structs.replace(outcome, transaction=abridged)
+        return TransfersResponse(outcomes)
 
     def _listed(self, payer_id: str, transaction_id: str, outcome: Fact) -> TransferResponse:
         response = self.transfer(payer_id, transaction_id, tip=outcome.sequence)

@@ -42,9 +42,7 @@ def transaction(name: str, *transfers: tuple[str, str, int], hold_id: str = "") 
 
 def largest_transactions(writer: Writer, count: int) -> bytes:
     """Write a transfer, then transactions with the most transfers and the longest memos."""
-    transfers = (
-        LinkedTransfer("issuer", "anna", 1, "USD", "🍎" * 140),
-    ) * TRANSACTION_TRANSFERS_MAX
+    transfers = (LinkedTransfer("issuer", "anna", 1, "USD", "🍎" * 35),) * TRANSACTION_TRANSFERS_MAX
     largest = [Transaction(f"x{number}", transfers) for number in range(count)]
     return writer.write([("p1", 1, [transfer("issuer", "bert", 1, "t"), *largest])])
 
@@ -154,7 +152,7 @@ async def test_a_subscriber_resumes_after_any_change_of_a_transaction(tmp_path: 
 async def test_large_transactions_are_split_between_responses_only_as_a_whole(
     tmp_path: Path,
 ) -> None:
-    journals, writer, count = Journals(), opened_writer(), 70
+    journals, writer, count = Journals(), opened_writer(), 20
     await journals.append(writer.frames)
     async with Running(journals, tmp_path) as reader:
         heard = Heard(reader)

@@ -28,7 +28,7 @@ from contracts.limits import (
 from contracts.messages import commands, steps
 from contracts.messages.batches import Columns, ReceivedRange, TransferBatch
 from contracts.messages.commands import CloseTimestamp, Command, Transfer
-from contracts.messages.events import JOURNAL_FORMAT, EpochOpened, Event
+from contracts.messages.events import JOURNAL_FORMAT, EpochOpened, Event, FormatRaised
 from contracts.messages.frames import (
     DECIDED_BATCH,
     EVENT_FRAME,
@@ -248,7 +248,9 @@ class Machine:
         assert isinstance(self.rules, Partition), "the coordinator has no accounts"
         return self.rules
 
-    def open_epoch(self, writer_id: str, fresh_key: bytes, now_ms: int) -> Decision:
+    def open_epoch(
+        self, writer_id: str, fresh_key: bytes, now_ms: int, journal_format: int = JOURNAL_FORMAT
+    ) -> Decision:
         """Begin a new epoch by creating its first frame, before any command.
 
         `fresh_key` is FINGERPRINT_KEY_BYTES random bytes, used if the journal has no key yet. The
@@ -257,11 +259,17 @@ class Machine:
         fingerprint_key = self.rules.outcomes.key
         if fingerprint_key is None:
             fingerprint_key = fresh_key
-        opened = EpochOpened(writer_id, fingerprint_key, JOURNAL_FORMAT)
+        opened = EpochOpened(writer_id, fingerprint_key, journal_format)
         draft = Draft(self.tip, now_ms, self.timestamp(now_ms))
         self._evolve(draft, opened)
         draft.outgoing += self.rules.pending_requests()
         return self._chain_events(self.tip.epoch + 1, draft)
+
+    def raise_format(self, journal_format: int, now_ms: int) -> Decision:
+        """Record in a frame of its own that the epoch continues in a newer format."""
+        draft = Draft(self.tip, now_ms, self.timestamp(now_ms))
+        self._evolve(draft, FormatRaised(journal_format))
+        return self._chain_events(self.tip.epoch, draft)
 
     def keys(self, commit_group: Sequence[QueuedFrame]) -> list[bytes]:
         """Return the fingerprints of all idempotency keys that `decide` may look up."""

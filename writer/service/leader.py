@@ -105,6 +105,10 @@ class Leader:
         self._taken = asyncio.Event()
         """Set when a commit group is taken from the buffer."""
         self._is_tick_due = False
+        self._journal_format = context.shared.journal_format
+        """The format that this epoch has recorded."""
+        self._is_format_due = False
+        """Whether an upgrade was finalized since then."""
         self._postponed: dict[int, int] = {}
         """At most one entry: the queue sequence of the latest batch that waited for holds to
         expire → when it began to wait, Unix ms.
@@ -149,7 +153,9 @@ class Leader:
 
         # Append the epoch's first frame, which fences the previous leader.
         shared.clock.note_journal(machine.tip.at_ms)
-        opened = machine.open_epoch(shared.writer_id, shared.fresh_key(), shared.clock.now_ms())
+        opened = machine.open_epoch(
+            shared.writer_id, shared.fresh_key(), shared.clock.now_ms(), self._journal_format
+        )
         assert opened.data is not None, "an epoch is an event"
         await self._append(opened.data, opened.deadline_ms)
         self._note_durable(opened)
@@ -277,6 +283,20 @@ class Leader:
             if self.machine.needs_ticks and self._broker.is_connected:
                 self._is_tick_due = True
                 self._woken.set()
+            if self._journal_format < self._shared.journal_format:
+                self._is_format_due = True
+                self._woken.set()
+
+    async def _raise_format(self) -> None:
+        """Journal that an upgrade was finalized. No other frame may be in flight."""
+        self._is_format_due = False
+        self._journal_format = self._shared.journal_format
+        self._pauses.check()
+        raised = self.machine.raise_format(self._journal_format, self._shared.clock.now_ms())
+        assert raised.data is not None, "it is an event"
+        await self._append(raised.data, raised.deadline_ms)
+        self._note_durable(raised)
+        self._buffer.extendleft(reversed(raised.resumed))
 
     # --- the hot path ---
 
@@ -363,6 +383,9 @@ class Leader:
         The commit group is empty if there are only holds to release.
         """
         while not self._is_withdrawn:
+            if self._is_format_due:
+                await self._raise_format()
+                continue  # leadership may have been withdrawn meanwhile
             if self._is_tick_due:  # a flag, so a stall of any length is followed by only one tick
                 self._is_tick_due = False
                 self._steps.send([Outgoing(self.partition, Tick(self.epoch))], self.durable.at_ms)

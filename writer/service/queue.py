@@ -5,6 +5,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from contracts.draws import sources_problem
 from contracts.identifiers import has_id_characters
 from contracts.limits import (
     BATCH_FRAME_BYTES_MAX,
@@ -14,6 +15,7 @@ from contracts.limits import (
     COMMIT_GROUP_COMMANDS_MAX,
     ID_LENGTH_MAX,
     MEMO_BYTES_MAX,
+    TRANSACTION_MEMOS_BYTES_MAX,
 )
 from contracts.memos import is_long, with_metadata_of
 from contracts.messages.batches import InvalidBatchError, TransferBatch, columns_of, transfers_of
@@ -23,6 +25,7 @@ from contracts.messages.commands import (
     Command,
     CountedRefund,
     DefineAsset,
+    Draw,
     Force,
     ForcedRefund,
     LinkedTransfer,
@@ -227,6 +230,8 @@ def _is_valid_transaction(command: Transaction) -> bool:
     combined = (with_metadata_of(first_memo, reference) for reference in references)
     if not _memos_fit([first_memo, *combined]):
         return False
+    if len("".join([first_memo, *references]).encode()) > TRANSACTION_MEMOS_BYTES_MAX:
+        return False
     terms = command.terms
     if terms is None:
         return True
@@ -238,6 +243,8 @@ def _is_valid_transaction(command: Transaction) -> bool:
 def _has_valid_terms(transfers: tuple[LinkedTransfer, ...], terms: Terms) -> bool:
     if isinstance(terms, Refund):
         return _is_valid_refund(terms, len(transfers))
+    if isinstance(terms, Draw):
+        return bool(terms.source_ids) and sources_problem(transfers, terms.source_ids) is None
     if len(transfers) > 1:
         return False  # only a single transfer may be forced, or pay what is available
     return isinstance(terms, Force) or terms == UpTo(transfers[0].amount_minor)
@@ -262,7 +269,7 @@ def _ids_in(frame: CommandFrame) -> list[str]:
         if isinstance(command, Transfer):
             ids += (command.from_account_id, command.to_account_id, command.transaction_id)
         elif isinstance(command, Transaction):
-            ids += (command.transaction_id, command.hold_id)
+            ids += (command.transaction_id, command.hold_id, *command.source_ids)
             if isinstance(command.terms, Refund):
                 ids += (command.terms.from_account_id, command.terms.transaction_id)
             for transfer in command.transfers:

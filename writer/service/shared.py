@@ -6,9 +6,12 @@ from typing import Final
 from msgspec import Struct, field
 
 from contracts.limits import OUTBOX_TRANSFERS_MAX
+from contracts.messages.events import JOURNAL_FORMAT, PREVIOUS_JOURNAL_FORMAT
 from contracts.slot_map import SlotMap
+from contracts.versions import FORMAT_12_SINCE
 from infra.broker.high_water_mark import HighWaterMarkFile
 from infra.broker.port import Broker
+from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.monitor import Monitor
 from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.leadership.leadership import Leadership
@@ -42,6 +45,14 @@ class Shared(Struct, frozen=True):
     monitor: Monitor = field(default_factory=lambda: Monitor(("queue", "decide", "append")))
     replay_stall_s_max: float = REPLAY_STALL_S_MAX
     """How long a standby's replay may stall before the journal's end until it is restarted."""
+    cluster_version: ClusterVersion = field(default_factory=ClusterVersion)
+
+    @property
+    def journal_format(self) -> int:
+        """The format that the cluster version allows, as far as this process knows."""
+        if self.cluster_version.active < FORMAT_12_SINCE:
+            return PREVIOUS_JOURNAL_FORMAT
+        return JOURNAL_FORMAT
 
 
 class PartitionContext(Struct, frozen=True):

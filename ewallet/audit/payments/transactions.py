@@ -15,6 +15,7 @@ from contracts.messages.commands import (
     Caller,
     CountedForce,
     CountedRefund,
+    Draw,
     Force,
     OfTransaction,
     Refund,
@@ -134,7 +135,7 @@ class Transactions:
         if hold_of(event) and not isinstance(terms, Force):
             raise ViolationError(RULE, excluded)
         is_plain_refund = isinstance(terms, Refund) and not is_forced(terms)
-        if len(event.transfers) > 1 and not is_plain_refund:
+        if len(event.transfers) > 1 and not is_plain_refund and not isinstance(terms, Draw):
             raise ViolationError(RULE, excluded)
         if isinstance(terms, Refund):
             self._refunds.cite(at, event, terms)

@@ -73,7 +73,12 @@ async def subscribe(app: App, request: Request) -> web.StreamResponse:
     assert isinstance(connection, Connection)
     make_transfer = partial(_make_transfer, app, request.quota)
     listener = WebSocketListener(
-        http.transport, app.watches, request.identity, request.quota, make_transfer
+        http.transport,
+        app.watches,
+        request.identity,
+        request.quota,
+        make_transfer,
+        require_ids=app.gateway.require_ids,
     )
     app.websockets.add(listener)
     try:

@@ -114,8 +114,15 @@ async def transaction(app: App, request: Request) -> WholeResponse:
     needs room below a payee's `max_balance` only for what that payee received in the original. The
     `refund` scope allows only such transactions.
 
-    Retries are safe, as for a transfer, and must keep the order of the transfers. The transaction
-    id is consumed for every payer, in the same namespace as the ids of transfers.
+    With `draw_from` instead of either, the first payer's net debit is taken from those accounts in
+    turn, as `up_to` would take it, and the rest from the first payer. Each that pays is added to
+    `transfers`, and listed in `drawn`. You must be allowed to debit all of them. A frozen or closed
+    one pays nothing, and a missing one or one in another currency rejects the transaction. They,
+    and every payer that pays more than it receives, must have the first payer's part before `@`.
+
+    Retries are safe, as for a transfer, and must keep the order of the transfers. `draw_from` may
+    differ. The transaction id is consumed for every payer, in the same namespace as the ids of
+    transfers.
 
     If there is only one transfer, its record and its events are those of a plain transfer.
     """
@@ -128,7 +135,8 @@ async def transaction(app: App, request: Request) -> WholeResponse:
 async def _make_transaction(app: App, request: Request, body: bytes) -> WholeResponse:
     command = await app.gateway.assets.parse(parse_transaction, body, request.identity.caller)
     check_payment(command, request.identity)
-    request.quota.charge(len(command.transfers) - 1)  # the request itself was charged as one
+    transfer_count = len(command.transfers) + len(command.source_ids)
+    request.quota.charge(transfer_count - 1)  # the request itself was charged as one
     return await submit(app, request, command)
 
 

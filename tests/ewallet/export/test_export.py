@@ -22,6 +22,7 @@ from contracts.messages.commands import (
     AccountStatus,
     Caller,
     DefineAsset,
+    Draw,
     Force,
     ForcedRefund,
     Limits,
@@ -239,6 +240,22 @@ def test_refunds_forced_debits_and_up_to_transfers_show_their_terms(partitions: 
         (5, "insufficient_funds", None, None, False, 5),
         (Decimal("0.09"), None, None, None, True, None),
         (Decimal("0.01"), None, None, None, False, None),
+    ]
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_the_transfers_from_sources_are_marked_as_drawn(partitions: int) -> None:
+    market = Market(partitions)
+    credit = f"{market.ids['ann']}@credit"
+    market.command(OpenAccount(credit, "USD", 4))
+    market.run(replace(market.transaction("ann cat 30, cat bob 1", "1"), terms=Draw((credit,))))
+    market.transfer_batch(market.transfer("bob ann 1", "2"))
+    rows = sorted(tables_of(frames_of(market))["transfers"], key=lambda row: row["transaction_id"])
+    assert columns(rows[:4], "from_account_id amount transfer_index drawn") == [
+        (market.ids["ann"], Decimal("0.30"), 0, False),
+        (market.ids["cat"], Decimal("0.01"), 1, False),
+        (credit, Decimal("0.04"), 2, True),
+        (market.ids["bob"], Decimal("0.01"), None, False),
     ]
 
 

@@ -21,6 +21,7 @@ from contracts.limits import (
 from contracts.messages.commands import (
     Command,
     CountedForce,
+    Draw,
     LinkedTransfer,
     PlaceHold,
     Transaction,
@@ -139,8 +140,8 @@ def test_an_invalid_leg_is_named_with_its_field(leg: object, field: str, code: s
     assert raised.value.leg == 1
 
 
-@pytest.mark.parametrize("transfers", [[], [LEG] * 17, LEG, "ab", None])
-def test_a_transaction_has_1_to_16_transfers(transfers: object) -> None:
+@pytest.mark.parametrize("transfers", [[], [LEG] * 65, LEG, "ab", None])
+def test_a_transaction_has_1_to_64_transfers(transfers: object) -> None:
     with pytest.raises(Problem) as raised:
         transaction(transfers=transfers)
     assert (errors(raised), raised.value.leg) == ({"transfers": "invalid_transfers"}, None)
@@ -160,8 +161,62 @@ def test_a_flood_of_unknown_fields_gets_a_bounded_response() -> None:
     assert len(errors(raised)) == 100
 
 
-def test_the_largest_transaction_fits_the_body_limit() -> None:
-    name, text = "x" * ID_LENGTH_MAX, "😀" * REFERENCE_LENGTH_MAX
+def drawing(sources: object, *legs: dict[str, str], **other: object) -> Transaction:
+    body = {"transaction_id": "t1", "transfers": legs or [LEG], "draw_from": sources, **other}
+    return parse_transaction(json.dumps(body).encode(), None)
+
+
+def test_sources_have_the_first_payers_root_and_count_as_transfers() -> None:
+    sources = tuple(f"a@{number}" for number in range(TRANSACTION_TRANSFERS_MAX - 1))
+    assert drawing(sources) == Transaction("t1", (LINKED,), terms=Draw(sources))
+    assert_decodable(drawing(sources))
+    assert drawing([]) == Transaction("t1", (LINKED,))
+    assert drawing(["a", "a@2@3"], LEG | {"from_account_id": "a@1"}).source_ids == ("a", "a@2@3")
+    fee = LEG | {"from_account_id": "b", "to_account_id": "c"}
+    assert drawing(["a@1"], LEG, fee, LEG | {"from_account_id": "a@2"}).source_ids == ("a@1",)
+
+
+@pytest.mark.parametrize(
+    ("sources", "legs"),
+    [
+        (None, []),
+        ("a@1", []),
+        ([1], []),
+        (["@a"], []),
+        (["a@1", "a@1"], []),
+        (["a"], []),
+        (["ab@1"], []),
+        (["a@1"], [LEG | {"to_account_id": "a@1"}]),
+        (["a@1"], [LEG, LEG | {"from_account_id": "b", "to_account_id": "c", "amount": "1.51"}]),
+        ([f"a@{number}" for number in range(63)], [LEG, LEG]),
+    ],
+)
+def test_unsuitable_sources_are_invalid(sources: object, legs: list[dict[str, str]]) -> None:
+    with pytest.raises(Problem) as raised:
+        drawing(sources, *legs)
+    assert errors(raised) == {"draw_from": "invalid_sources"}
+
+
+@pytest.mark.parametrize(
+    "other", [{"hold_id": "h"}, {"refund_of": {"from_account_id": "b", "transaction_id": "t"}}]
+)
+def test_sources_exclude_a_hold_and_a_refund(other: dict[str, object]) -> None:
+    with pytest.raises(Problem) as raised:
+        drawing(["a@1"], **other)
+    assert errors(raised) == {"draw_from": "conflicting_fields"}
+
+
+def test_all_references_together_have_at_most_the_bytes_of_16_of_the_longest() -> None:
+    longest = [LEG | {"reference": "😀" * REFERENCE_LENGTH_MAX}] * 16
+    assert len(transaction(*longest, LEG).transfers) == 17
+    with pytest.raises(Problem) as raised:
+        transaction(*longest, LEG | {"reference": "x"})
+    assert errors(raised) == {"transfers": "invalid_transfers"}
+
+
+@pytest.mark.parametrize("text", ['"' * REFERENCE_LENGTH_MAX, "😀" * (REFERENCE_LENGTH_MAX // 4)])
+def test_the_largest_transaction_fits_the_body_limit(text: str) -> None:
+    name = "x" * ID_LENGTH_MAX
     leg = {"from_account_id": name, "to_account_id": name, "amount": str(AMOUNT_MINOR_MAX)}
     legs = [leg | {"currency": "KRW", "reference": text}] * TRANSACTION_TRANSFERS_MAX
     body = json.dumps({"transaction_id": name, "hold_id": name, "transfers": legs}, indent=4)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from contracts.limits import ACCOUNT_HOLDS_MAX, TRANSACTION_TRANSFERS_MAX
+from contracts.limits import ACCOUNT_HOLDS_MAX
 from contracts.messages.commands import LinkedTransfer, Transaction
 from contracts.messages.queries import EntriesQuery
 from infra.storage.checked_file import NotCachedError, page_cache_only
@@ -21,7 +21,7 @@ async def test_a_page_reads_only_the_transactions_that_fill_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     journals, writer, limit = Journals(), opened_writer(), 20
-    transfers = (LinkedTransfer("issuer", "anna", 1, "USD", "x" * 30),) * TRANSACTION_TRANSFERS_MAX
+    transfers = (LinkedTransfer("issuer", "anna", 1, "USD", "x" * 30),) * 16
     writer.write([("p1", 1, [Transaction(f"x{number}", transfers) for number in range(70)])])
     await journals.append(writer.frames)
     async with Running(journals, tmp_path) as reader:

@@ -149,9 +149,9 @@ def test_a_caller_at_its_limit_of_blocked_commands_leaves_room_for_another(marke
 
 def test_a_caller_at_its_limit_of_waiting_debits_leaves_room_for_another(market: Market) -> None:
     market.command(market.transaction("ann nobody 100", "doomed"))
-    large = market.transaction(", ".join(["ann amy 6"] * TRANSACTION_TRANSFERS_MAX), caller=GREEDY)
+    large = market.transaction(", ".join(["ann amy 1"] * TRANSACTION_TRANSFERS_MAX), caller=GREEDY)
     room = CALLER_AWAITING_MAX // weight_of(large)
-    send(market, (replace(large, transaction_id=f"t{at}") for at in range(room + 50)), size=16)
+    send(market, (replace(large, transaction_id=f"t{at}") for at in range(room + 50)), size=7)
     (queues,) = market.machines[1].waits.awaiting.values()
     assert [*map(len, queues.values())] == [room]
     market.command(replace(large, transaction_id="other", caller=ANN))

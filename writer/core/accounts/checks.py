@@ -158,6 +158,11 @@ class Checks:
             return Rejection.BALANCE_LIMIT_EXCEEDED
         return None
 
+    def is_covered(self, debit: Debit) -> bool:
+        """Return whether a debit's payer has the funds and allowance. Call `Checks.payer` first."""
+        lacking_minor, _ = self._shortfall(self._accounts.numbers[debit.account_id], debit)
+        return lacking_minor <= 0
+
     def affordable(
         self, debit: Debit, *, waits_for: Collection[ReservationKind]
     ) -> Debit | Rejection | Blocked | Awaits:

@@ -190,12 +190,17 @@ class Shortfalls:
             self._wake(AwaitsFunds(account, is_overtaken=True))
         self._wake(AwaitsFunds(account))
 
-    def withdraw(self, account: int, transaction_id: str) -> None:
-        """Note that a transaction no longer waits for funds, so that no debit queues behind it."""
+    def withdraw(self, account: int, transaction_id: str, unless_minor: int | None = None) -> None:
+        """Note that a transaction no longer waits for funds, so that no debit queues behind it.
+
+        With `unless_minor`, it keeps its place if it waits for exactly that amount.
+        """
         payer = self.payers.get(account)
         if payer is None or payer.overtaken is None:
             return
         debit = payer.overtaken
+        if debit.amount_minor == unless_minor:
+            return
         if debit.namespace is Namespace.TRANSACTION and debit.request_id == transaction_id:
             self._forget(account, debit)
 

@@ -21,10 +21,19 @@ from msgspec import Struct, field, msgpack
 from msgspec.structs import replace
 
 from contracts.coordination import Sides
+from contracts.draws import requested_and_drawn
 from contracts.exemptions import exemptions_of
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import DESTINATION_TRANSFERS_MAX
-from contracts.messages.commands import Force, OfTransaction, Refund, Transaction, UpTo
+from contracts.messages.commands import (
+    Draw,
+    Force,
+    OfTransaction,
+    Refund,
+    Transaction,
+    UpTo,
+    units_of,
+)
 from contracts.messages.events import (
     Event,
     SharePosted,
@@ -60,6 +69,7 @@ from writer.core.rules import (
     Wait,
     caller_name,
 )
+from writer.core.transactions.draws import Draws, unsized
 from writer.core.transactions.holds import Holds
 from writer.core.transactions.refund_queues import refund_id_of
 from writer.core.transactions.refunds import Refunds
@@ -126,6 +136,7 @@ class Transactions:
         self._refunds = Refunds(layer)
         self.refund_queues = self._refunds.queues
         self._checks = ShareChecks(layer, holds, self._refunds)
+        self._draws = Draws(layer, self._checks)
         self.shares = Shares(layer, self._checks, self._refunds)
         self.driven: dict[IdempotencyKey, Driven] = {}
         """The unfinished transactions that began here, oldest first."""
@@ -136,7 +147,10 @@ class Transactions:
 
     def command_keys(self, command: Transaction) -> list[bytes]:
         """Return the keys that `decide_command` may look up."""
-        return self._keys(command, command.hold_id)
+        keys = self._keys(command, command.hold_id)
+        for source_id in command.source_ids:
+            keys.append(self._outcomes.fingerprint(source_id, command.transaction_id))
+        return keys
 
     def request_keys(self, request: ShareRequest) -> list[bytes]:
         """Return the keys that `decide_request` may look up."""
@@ -188,6 +202,8 @@ class Transactions:
         """Decide a client's transaction."""
         decided = self._decide_command(command)
         self._queue_refund(command, decided)
+        if type(command.terms) is Draw and not isinstance(decided, Wait):
+            self._draws.withdraw(command, command.terms)
         return decided
 
     def _queue_refund(self, request: RefundRequest, decided: Event | Wait | None) -> None:
@@ -233,7 +249,7 @@ class Transactions:
     def _decide_command(self, command: Transaction) -> Event | Blocked | Awaits | None:
         # The same order as for a transfer: partition, caller, duplicate, capacity, the rest.
         if not self._owners.is_here(command.from_account_id):
-            return _rejected(command, Failure(Rejection.WRONG_PARTITION, 0))
+            return _unrecorded(command, Rejection.WRONG_PARTITION)
         if not self._owners.may_debit(command.caller, command.from_account_id):
             return self._decide_unauthorised(command)
         if duplicate := self._decide_duplicate(command):
@@ -254,7 +270,7 @@ class Transactions:
             return None
         decided = decide_duplicate(key, state, self._content(command, command.hold_id))
         if decided is None:
-            return _rejected(command, Failure(Rejection.IDEMPOTENCY_CONFLICT, 0))
+            return _unrecorded(command, Rejection.IDEMPOTENCY_CONFLICT)
         return decided
 
     def _decide_new(self, command: Transaction) -> Event | Blocked | Awaits | None:
@@ -262,11 +278,20 @@ class Transactions:
 
         Return None if the caller has no room at a partition that has a share (backpressure).
         """
-        rounds = rounds_of(command.transfers, self._owners.slots)
+        rounds = rounds_of(command.transfers, command.terms, self._owners.slots)
         others = self._others(rounds)
         for other in others:
-            if not self._occupancy[other].has_room(caller_name(command)):
+            units = units_of(len(command.transfers) + len(command.source_ids))
+            if not self._occupancy[other].has_room(caller_name(command), units):
                 return None
+
+        if type(command.terms) is Draw:
+            sized = self._draws.size(command, command.terms)
+            if not isinstance(sized, Transaction):
+                return self._decide_failed(unsized(command, command.terms), sized)
+            command = sized
+            # The sources' transfers may be the only credits in this partition.
+            rounds = rounds_of(command.transfers, command.terms, self._owners.slots)
 
         # If the first round is the driver's own, its share is checked and reserved right away.
         sides = rounds[0].get(self._owners.partition)
@@ -305,7 +330,8 @@ class Transactions:
         if not isinstance(verdict, Failure):
             return verdict
         payer_ids = (transfer.from_account_id for transfer in command.transfers)
-        if not all(map(self._owners.is_here, payer_ids)):
+        # A draw never begins without its reservations, because its amounts are right only now.
+        if type(command.terms) is not Draw and not all(map(self._owners.is_here, payer_ids)):
             # A rejection here can't consume the keys of payers in other partitions, but an abort
             # does. So the transaction begins, and its share is checked again in the first round.
             return _begun(command)
@@ -359,6 +385,10 @@ class Transactions:
         transfers = transaction.transfers
         terms = transaction.terms
         if terms is None:
+            return self._outcomes.content_of_fields(transfers, hold_id)
+        if type(terms) is Draw:  # a retry may have other sources, or none
+            if type(transaction) is not Transaction:
+                transfers, _ = requested_and_drawn(transfers, terms)
             return self._outcomes.content_of_fields(transfers, hold_id)
         if isinstance(terms, Refund):
             terms = terms.uncited()
@@ -518,14 +548,14 @@ class Transactions:
     def _begin(self, begun: TransactionBegun, at_ms: int) -> Driven:
         """Start to drive a transaction, and put its idempotency key in flight."""
         key = key_of(begun)
-        rounds = rounds_of(begun.transfers, self._owners.slots)
+        rounds = rounds_of(begun.transfers, begun.terms, self._owners.slots)
         # An event that has sides has reserved the first round itself.
         unconfirmed_rounds = rounds[1:] if begun.sides else rounds
         driven = Driven(begun, at_ms, self._others(rounds), _Progress(unconfirmed_rounds))
         self.driven[key] = driven
         caller = "" if begun.caller is None else begun.caller.name
         for other in driven.others:
-            self._occupancy[other].add(key, caller)
+            self._occupancy[other].add(key, caller, units_of(len(begun.transfers)))
         self._layer.keys.claim(key, self._content(begun, begun.hold_id))
         return driven
 
@@ -663,8 +693,15 @@ def _begun(command: Transaction) -> TransactionBegun:
     )
 
 
+def _unrecorded(command: Transaction, reason: Rejection) -> TransactionRejected:
+    """Return a rejection that consumes no key, and precedes any look at a draw's sources."""
+    if command.source_ids:
+        command = replace(command, terms=Draw(()))
+    return _rejected(command, Failure(reason, 0), payer_ids=())
+
+
 def _rejected(
-    command: Transaction, failure: Failure, payer_ids: tuple[str, ...] = ()
+    command: Transaction, failure: Failure, payer_ids: tuple[str, ...]
 ) -> TransactionRejected:
     """Return the event that rejects a transaction, and consumes the keys of `payer_ids`."""
     return TransactionRejected(

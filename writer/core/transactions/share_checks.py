@@ -141,7 +141,7 @@ class ShareChecks:
     def _check_debits(self, request: Transaction | ReserveShare, hold_id: str) -> ShareVerdict:
         """Check the payers in this partition, in the order that the module's docstring shows."""
         payers = self.payers(request)
-        if failure := self._check_payers(request, payers):
+        if failure := self.check_payers(request, payers):
             return failure
         if hold_id:
             hold_verdict = self._check_hold(request, hold_id)
@@ -158,7 +158,7 @@ class ShareChecks:
                     terms = self._refunds.with_totals(request.transfers, terms)
         return self._check_funds(request, payers, terms, self.capture(request, hold_id))
 
-    def _check_payers(
+    def check_payers(
         self, request: Transaction | ReserveShare, payers: dict[str, int]
     ) -> Failure | None:
         """Check the ownership of all payers, then their idempotency keys, then their accounts."""

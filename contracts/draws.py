@@ -1,0 +1,53 @@
+"""Draws: transactions whose first payer takes its net debit from other accounts, its sources.
+
+    command   ann ─10▶ shop                                        Draw(ann@a, ann@b, ann@c)
+    events    ann ─10▶ shop,  ann@a ─4▶ ann,  ann@c ─3▶ ann        Draw(ann@a, ann@c)
+
+Here `ann@b` had nothing, and `ann` pays the remaining 3. `writer.core.transactions.draws` decides
+the amounts. After that, the sources' transfers are like any others.
+"""
+
+from contracts.identifiers import root_of
+from contracts.limits import TRANSACTION_TRANSFERS_MAX
+from contracts.messages.commands import Draw, LinkedTransfer, Terms, net_debit_minor
+
+_Transfers = tuple[LinkedTransfer, ...]
+
+
+def sources_problem(transfers: _Transfers, source_ids: tuple[str, ...]) -> str | None:
+    """Return why a client's transfers can't have these sources, as a predicate, or None.
+
+    The rules don't depend on the number of partitions, so a split breaks no application.
+    """
+    if len(transfers) + len(source_ids) > TRANSACTION_TRANSFERS_MAX:
+        return f"must have at most {TRANSACTION_TRANSFERS_MAX} items together with transfers"
+    if len(set(source_ids)) < len(source_ids):
+        return "must not repeat an account"
+
+    root = root_of(transfers[0].from_account_id)
+    payer_ids = dict.fromkeys(transfer.from_account_id for transfer in transfers)
+    payee_ids = {transfer.to_account_id for transfer in transfers}
+    for source_id in source_ids:
+        if source_id in payer_ids or source_id in payee_ids:
+            return f"must not list {source_id}, which a transfer names"
+        if root_of(source_id) != root:
+            return f"must list only {root} and ids that begin with {root}@, but has {source_id}"
+
+    # The sources are reserved before the payers in other partitions, whatever their order. If one
+    # of those had to wait for funds, two transactions could wait for each other.
+    for payer_id in payer_ids:
+        if root_of(payer_id) != root and net_debit_minor(transfers, payer_id):
+            return (
+                f"can't be used while {payer_id} pays more than it receives: only {root} and ids"
+                f" that begin with {root}@ may"
+            )
+    return None
+
+
+def requested_and_drawn(
+    transfers: _Transfers, terms: Terms | None
+) -> tuple[_Transfers, _Transfers]:
+    """Divide the transfers of an event or a record into the client's, and those of its sources."""
+    drawn_count = len(terms.source_ids) if type(terms) is Draw else 0
+    requested_count = len(transfers) - drawn_count
+    return transfers[:requested_count], transfers[requested_count:]
