@@ -66,6 +66,11 @@ FORCED_PAST_SPENDING_LIMIT: Final = "debit forced past a spending limit, and cou
 FORCED_WHILE_FROZEN: Final = "debit forced from a frozen account"
 UP_TO_FUNDS: Final = "up-to transfer reduced to the funds"
 UP_TO_LIMIT: Final = "up-to transfer reduced to the allowance"
+DRAWN_FROM_SEVERAL: Final = "draw from several sources"
+DRAWN_TO_LIMIT: Final = "source reduced to its allowance"
+DRAWN_OUT_OF_ORDER: Final = "draw reserved before a payer in a lower partition"
+DRAW_RETRIED: Final = "draw retried with another list"
+FORMAT_RAISED: Final = "journal format raised"
 UP_TO_RETRIED: Final = "reduced up-to transfer retried"
 HOLD_REPLACED: Final = "hold placed with the funds of the one that it replaces"
 HOLD_LOWERED_WHILE_FROZEN: Final = "hold of a frozen account lowered"
@@ -189,6 +194,13 @@ REQUIRED: Final = (
     UP_TO_FUNDS,
     UP_TO_LIMIT,
     UP_TO_RETRIED,
+    DRAWN_FROM_SEVERAL,
+    DRAWN_TO_LIMIT,
+    DRAWN_OUT_OF_ORDER,
+    DRAW_RETRIED,
+    FORMAT_RAISED,
+    rejected("draw", Rejection.ACCOUNT_NOT_OWNED),
+    rejected("draw", Rejection.FROM_ACCOUNT_NOT_FOUND),
     HOLD_REPLACED,
     HOLD_LOWERED_WHILE_FROZEN,
     FORCED_REFUND,

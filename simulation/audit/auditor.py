@@ -28,6 +28,7 @@ from contracts.messages.commands import (
 )
 from contracts.messages.commands import Transfer as TransferCommand
 from contracts.messages.events import (
+    JOURNAL_FORMAT,
     AccountChanged,
     AccountChangeRejected,
     AccountOpenDeduplicated,
@@ -42,6 +43,7 @@ from contracts.messages.events import (
     CreditRejected,
     EpochOpened,
     Event,
+    FormatRaised,
     HoldExpired,
     HoldPlaced,
     HoldVoided,
@@ -99,6 +101,7 @@ from simulation.cases import (
     COLUMNS_RECEIVED,
     DUPLICATE_CONFIRM,
     FORBIDDEN,
+    FORMAT_RAISED,
     FORMER_OWNER,
     KEY_OF_TRANSACTION,
     LIMITS_CHANGED_IN_FLIGHT,
@@ -174,6 +177,7 @@ class Auditor:
         """By the type of a command, the check of the event that it causes."""
         self._appliers: dict[type, Callable[[Any, Position], None]] = {
             EpochOpened: self._epoch_opened,
+            FormatRaised: self._format_raised,
             PartitionSplit: self._splits.recorded,
             ShareReserved: self._transactions.reserved,
             SharePosted: self._transactions.posted,
@@ -230,6 +234,8 @@ class Auditor:
         elif isinstance(command, Transaction):
             for transfer in command.transfers:
                 self.phantoms.requested(transfer.from_account_id, command.transaction_id)
+            for source_id in command.source_ids:
+                self.phantoms.requested(source_id, command.transaction_id)
         elif isinstance(command, PlaceHold):
             self.phantoms.requested(command.account_id, hold_name(command.hold_id))
 
@@ -343,6 +349,11 @@ class Auditor:
         journal.fingerprint_key = event.fingerprint_key
         self._outboxes.epoch_opened(position.partition)
         self._transactions.epoch_opened(position.partition)
+
+    def _format_raised(self, event: FormatRaised, position: Position) -> None:
+        check(not position.sender_id, "a format has no sender")
+        compare(event, FormatRaised(JOURNAL_FORMAT))
+        self.cases[FORMAT_RAISED] += 1
 
     def _definition(self, command: DefineAsset, event: Event, position: Position) -> None:
         known = self.books.assets.get(command.code)

@@ -352,7 +352,7 @@ class Transaction:
 
     request: commands.Transaction
     command: commands.Transaction
-    """The request, with the amount that is due if it is an up-to transfer."""
+    """The request, with the amounts that are due if it is an up-to transfer or a draw."""
     driver: int
     shares: dict[int, Share] = field(default_factory=dict)
     is_committed: bool | None = None
@@ -387,6 +387,11 @@ class Transaction:
     def is_forced(self) -> bool:
         """Return whether it is a forced debit."""
         return isinstance(self.command.terms, commands.Force | commands.ForcedRefund)
+
+    @property
+    def is_draw(self) -> bool:
+        """Return whether its request has sources."""
+        return isinstance(self.request.terms, commands.Draw)
 
     def credits_minor(self, account_id: str) -> int:
         """Return the sum of what an account receives."""

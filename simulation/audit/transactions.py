@@ -1,7 +1,7 @@
 """Audits transactions: all shares are posted or none is, and each payer's key is used once.
 
-Amounts come from the client's command alone, and that of an up-to transfer from the books too.
-Those in an event are compared with them, but never applied to the books.
+Amounts come from the client's command alone, and those of up-to transfers and draws from the books
+too. Those in an event are compared with them, but never applied to the books.
 """
 
 from collections import Counter
@@ -10,9 +10,18 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Sides
+from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.memos import memo_of, metadata_of, reference_of
 from contracts.messages.changes import EntryTerms, Kind
-from contracts.messages.commands import CountedRefund, Force, ForcedRefund, Refund, Terms, UpTo
+from contracts.messages.commands import (
+    CountedRefund,
+    Draw,
+    Force,
+    ForcedRefund,
+    Refund,
+    Terms,
+    UpTo,
+)
 from contracts.messages.commands import Transaction as Command
 from contracts.messages.events import (
     Capture,
@@ -33,6 +42,7 @@ from contracts.messages.queries import HoldStatus
 from contracts.rejections import Rejection
 from simulation import cases
 from simulation.audit.books import Books, InvariantError, check, compare
+from simulation.audit.draws import early_faults, shares_of, with_sources
 from simulation.audit.faults import Fault, payee_faults, payer_faults
 from simulation.audit.journals import Position
 from simulation.audit.phantoms import Phantoms
@@ -77,7 +87,9 @@ class Transactions:
             self._books.refunds[transaction.original].append(transaction)
         if isinstance(command.terms, UpTo):
             self._reduce(transaction, event, position)
-        for transfer in command.transfers:
+        faults = self._draw(transaction, position) if transaction.is_draw else set()
+        check(not faults or isinstance(event, TransactionRejected), f"expected one of {faults}")
+        for transfer in transaction.command.transfers:
             for account_id in (transfer.from_account_id, transfer.to_account_id):
                 partition = self._books.partition_of(account_id)
                 transaction.shares.setdefault(partition, Share()).account_ids.add(account_id)
@@ -86,7 +98,7 @@ class Transactions:
             case TransactionCompleted():
                 self._completed(transaction, event, position)
             case TransactionRejected():
-                self._rejected(transaction, event, position)
+                self._rejected(transaction, event, position, faults)
             case TransactionBegun():
                 self._begun(transaction, event, position)
             case _:
@@ -111,15 +123,42 @@ class Transactions:
             need = Need(due_minor + 1, due_minor + 1)
             self._phantoms.lacked(*transaction.key, need, position.at_ms)
 
+    def _draw(self, transaction: Transaction, position: Position) -> set[Fault]:
+        """Give a draw the transfers from its sources. Return the faults that precede its sizing."""
+        request = transaction.request
+        if faults := early_faults(self._books, transaction, position.at_ms):
+            due_minor = transaction.net_debit_minor(request.from_account_id)
+            shown_minor = min(due_minor or 1, AMOUNT_MINOR_MAX)
+            transaction.command = with_sources(
+                request, dict.fromkeys(request.source_ids, shown_minor)
+            )
+            return faults
+        paid = {}
+        for source_id, due_minor, paid_minor in shares_of(self._books, transaction, position.at_ms):
+            if paid_minor:
+                paid[source_id] = paid_minor
+            if paid_minor < due_minor:
+                source = self._books.accounts[source_id]
+                self._cases[cases.DRAWN_TO_LIMIT] += paid_minor < source.available_minor
+                need = Need(paid_minor + 1, paid_minor + 1)
+                self._phantoms.lacked(source_id, request.transaction_id, need, position.at_ms)
+        self._cases[cases.DRAWN_FROM_SEVERAL] += len(paid) > 1
+        transaction.command = with_sources(request, paid)
+        return set()
+
     def _expected_retry(self, command: Command) -> Event:
         key = command.from_account_id, command.transaction_id
         known = self._books.transactions.get(key)
         content = command.transfers, command.hold_id
-        if known is None or as_sent(known.request) != as_sent(command):
+        if known is None or _retried(known.request) != _retried(command):
             self._cases[cases.REORDERED_RETRY] += known is None and key in self._books.claims
             conflict = Rejection.IDEMPOTENCY_CONFLICT
-            return TransactionRejected(key[1], *content, conflict, 0, (), command.terms)
-        self._cases[cases.UP_TO_RETRIED] += known.command != known.request
+            terms = Draw(()) if command.source_ids else command.terms
+            return TransactionRejected(key[1], *content, conflict, 0, (), terms)
+        if known.is_draw:
+            self._cases[cases.DRAW_RETRIED] += known.request.source_ids != command.source_ids
+        else:
+            self._cases[cases.UP_TO_RETRIED] += known.command != known.request
         if known.ending is None:
             return TransferAwaited(*key)
         return TransferDeduplicated(*key, known.ending.sequence)
@@ -134,19 +173,28 @@ class Transactions:
         self._end(transaction, Coordination.NONE, position)
 
     def _rejected(
-        self, transaction: Transaction, event: TransactionRejected, position: Position
+        self,
+        transaction: Transaction,
+        event: TransactionRejected,
+        position: Position,
+        source_faults: set[Fault],
     ) -> None:
         _check_content(transaction, event)
         check(event.hold_id == transaction.command.hold_id, "the request named another hold")
         check(event.payer_ids[:1] == (event.from_account_id,), "its own key stays free")
-        self._justify(transaction, (event.reason, event.transfer_index), position)
-        check(
-            set(transaction.payer_ids) <= transaction.shares[position.partition].account_ids,
-            "the keys of payers in other partitions stay free",
-        )
+        fault = event.reason, event.transfer_index
+        if source_faults:
+            check(fault in source_faults, f"the books justify only {source_faults}")
+            self._cases[cases.rejected("draw", event.reason)] += 1
+        else:
+            self._justify(transaction, fault, position)
         self._consume(transaction, event.payer_ids, position)
-        transaction.command = transaction.request
-        transaction.is_committed, transaction.fault = False, (event.reason, event.transfer_index)
+        if not transaction.is_draw:
+            here = transaction.shares[position.partition].account_ids
+            is_local = here.issuperset(transaction.payer_ids)
+            check(is_local, "the keys of payers in other partitions stay free")
+            transaction.command = transaction.request
+        transaction.is_committed, transaction.fault = False, fault
         self._end(transaction, Coordination.NONE, position)
 
     def _begun(self, transaction: Transaction, event: TransactionBegun, position: Position) -> None:
@@ -154,6 +202,7 @@ class Transactions:
         command = transaction.command
         check((event.hold_id, event.caller) == (command.hold_id, command.caller), f"not {command}")
         check(len(transaction.shares) > 1, "all of its accounts are in one partition")
+        check(event.sides & Sides.DEBITS or not transaction.is_draw, "its sources are not reserved")
         self._reserve(transaction, event, position)
 
     # --- shares ---
@@ -350,7 +399,11 @@ class Transactions:
             self._consume(transaction, event.payer_ids, position)
             earlier = (at for at in transaction.shares if at < position.partition)
             is_next = not any(transaction.unreserved(at) & Sides.DEBITS for at in earlier)
-            check(is_next, "debits are reserved out of order, which can deadlock")
+            if transaction.is_draw and position.partition == transaction.driver:
+                # That is safe, because the proxy lets no payer elsewhere have a net debit.
+                self._cases[cases.DRAWN_OUT_OF_ORDER] += not is_next
+            else:
+                check(is_next, "debits are reserved out of order, which can deadlock")
         share.sides |= sides
         expected = _amounts(transaction, share, sides)
         self._check_reservations(event.reservations, expected)
@@ -486,7 +539,8 @@ def _check_content(
     | SharePosted
     | ShareReleased,
 ) -> None:
-    command = transaction.request if isinstance(event, TransactionRejected) else transaction.command
+    is_unreduced = isinstance(event, TransactionRejected) and not transaction.is_draw
+    command = transaction.request if is_unreduced else transaction.command
     content = event.transaction_id, event.transfers
     check(content == (command.transaction_id, command.transfers), f"the request was {command}")
     if not isinstance(event, ShareReleased | SharePosted):
@@ -505,7 +559,7 @@ def _check_may_wait(transaction: Transaction, index: int) -> None:
 def _check_terms(transaction: Transaction, terms: Terms | None) -> None:
     """Check an event's terms. The totals in a refund's are checked through the queries."""
     requested = replace(terms, refunded_minor=()) if isinstance(terms, Refund) else terms
-    check(requested == transaction.request.terms, f"the request was {transaction.request}")
+    check(requested == transaction.command.terms, f"the request was {transaction.command}")
 
 
 def as_sent(command: Command) -> Command:
@@ -514,6 +568,11 @@ def as_sent(command: Command) -> Command:
     if isinstance(terms, Refund):
         terms = type(terms)(terms.from_account_id, terms.transaction_id, ())
     return replace(command, caller=None, terms=terms)
+
+
+def _retried(command: Command) -> Command:
+    """Return what a retry must repeat of a command."""
+    return as_sent(replace(command, terms=None) if command.source_ids else command)
 
 
 def _shown(terms: Terms | None) -> EntryTerms | None:

@@ -169,6 +169,7 @@ class Responses:
                 transaction.fault[1] if transaction and transaction.fault else None,
                 ending.sequences,
                 _paid_minor(transaction.command) if transaction and not ending.reason else 0,
+                has_drawn=bool(transaction and transaction.command.source_ids),
             )
 
     def _at(

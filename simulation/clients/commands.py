@@ -14,6 +14,7 @@ from contracts.messages.queries import AccountQuery, AccountResponse, HoldStatus
 from contracts.messages.results import Result
 from contracts.rejections import KEY_NOT_CONSUMED, PROVISIONAL
 from contracts.subjects import journal_stream
+from contracts.versions import FORMAT_12_SINCE
 from proxy.gateway.batch_split import BATCH_FRAME_TRANSFERS_MIN
 from proxy.gateway.gateway import Gateway, Pending
 from proxy.problems import Problem
@@ -23,6 +24,7 @@ from simulation.audit.books import Books, InvariantError, check
 from simulation.checks.queries import Queries
 from simulation.clients.batches import BatchClient
 from simulation.clients.seller import seller_rounds
+from simulation.clients.shopper import Shopper
 from simulation.clients.watcher import Watcher
 from simulation.clients.workload import Workload
 from simulation.processes import unless_gone
@@ -83,6 +85,7 @@ class Clients:
         async with asyncio.TaskGroup() as clients:
             clients.create_task(batches.run())
             clients.create_task(self._sell())
+            clients.create_task(self._shop())
             for hold in self._workload.overnight_holds():
                 clients.create_task(self._settle(hold))
             for _ in range(count):
@@ -94,6 +97,16 @@ class Clients:
 
     async def _sell(self) -> None:
         for commands in seller_rounds(self._rng, self._world.now_ms()):
+            await self.send_all(commands)
+            await asyncio.sleep(self._rng.choice(_SEQUEL_DELAYS_S))
+
+    async def _shop(self) -> None:
+        """Draw from several balances, if the upgrade is finalized while other clients work."""
+        while self._world.cluster_version.active < FORMAT_12_SINCE:
+            if not self._workload.left:
+                return
+            await asyncio.sleep(0.2)
+        for commands in Shopper(self._rng, self._world.now_ms).rounds():
             await self.send_all(commands)
             await asyncio.sleep(self._rng.choice(_SEQUEL_DELAYS_S))
 

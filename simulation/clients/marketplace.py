@@ -14,7 +14,7 @@ from typing import Final
 from msgspec.structs import astuple, replace
 
 from contracts.coordination import Coordination
-from contracts.limits import AMOUNT_MINOR_MAX, TRANSACTION_TRANSFERS_MAX
+from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.memos import memo_of, metadata_of, reference_of
 from contracts.messages.commands import (
     AccountStatus,
@@ -37,6 +37,9 @@ from simulation.clients.memos import REFERENCES, conflicting_memo, random_memo
 
 POINTS: Final = "PTS/0"
 """The custom asset of the accounts of the kind "other"."""
+
+_TRANSFERS_MAX: Final = 16
+"""The most that an upgrade allows before it is finalized. `shopper` makes longer transactions."""
 
 _AMOUNTS: Final = (1, 7, 10, 40, 100)
 _BUSY: Final = ("issuer", "a", "a", "b", "c")
@@ -296,7 +299,7 @@ class Marketplace:
     def _mesh(self, partitions: list[int]) -> list[LinkedTransfer]:
         """Many small transfers among a few accounts, so that each has several entries."""
         rng, accounts = self._rng, self._accounts(partitions, 4)
-        pairs = (rng.sample(accounts, 2) for _ in range(rng.choice((5, TRANSACTION_TRANSFERS_MAX))))
+        pairs = (rng.sample(accounts, 2) for _ in range(rng.choice((5, _TRANSFERS_MAX))))
         return [self._transfer(payer, payee, rng.choice((1, 7))) for payer, payee in pairs]
 
     def _payout(self, _partitions: list[int]) -> list[LinkedTransfer]:

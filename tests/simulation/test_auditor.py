@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from contracts.chain import Tip
 from contracts.limits import OUTBOX_TRANSFERS_MAX
-from contracts.messages.commands import Force, UpTo
+from contracts.messages.commands import Force, UpTo, has_drawn
 from contracts.messages.events import (
     Event,
     HoldDeduplicated,
@@ -187,6 +187,12 @@ def less_than_available_paid(event: Event, _partition: int) -> Event | None:
     return None
 
 
+def source_skipped(event: Event, _partition: int) -> Event | None:
+    if isinstance(event, TransactionBegun | TransactionCompleted) and has_drawn(event.terms):
+        return replace(event, transfers=event.transfers[:-1])
+    return None
+
+
 def spending_limit_ignored(event: Event, _partition: int) -> Event | None:
     if isinstance(event, TransferRejected) and event.reason is Rejection.SPENDING_LIMIT_EXCEEDED:
         return TransferCompleted(*content_of(event))
@@ -226,6 +232,7 @@ def replaced_hold_left_open(event: Event, _partition: int) -> Event | None:
         (refunded_too_much, "expected a rejection for .*REFUND_EXCEEDED"),
         (forced_debit_rejected, "the books justify only"),
         (less_than_available_paid, "the request was"),
+        (source_skipped, "the request was"),
         (spending_limit_ignored, "expected .*SPENDING_LIMIT_EXCEEDED"),
         (maximum_balance_ignored, "expected .*MAX_BALANCE_EXCEEDED"),
         (replaced_hold_left_open, "expected Hold.*replaced=Replaced"),

@@ -75,6 +75,8 @@ class OnePartition:
         """The clock of writers that are started from now on."""
         self.replay_stall_s_max = REPLAY_STALL_S_MAX
         """How long the replay of writers that are started from now on may stall."""
+        self.cluster_version = ClusterVersion()
+        """Decides the journal format of all writers."""
         self._folder = folder
         self._settings = JournalSettings(nats_url="", partition_count=1, data_dir=folder)
         self._requests = count(1)
@@ -114,6 +116,7 @@ class OnePartition:
                 Election(broker, name, [], SkewMonitor(self.clock.read), ClusterVersion()).legacy,
                 self.needs_callers,
                 replay_stall_s_max=self.replay_stall_s_max,
+                cluster_version=self.cluster_version,
             )
             writer = self.partition = PartitionWriter(
                 PartitionContext(shared, 0, leadership, high_water_mark, snapshots)

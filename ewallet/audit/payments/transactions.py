@@ -36,6 +36,7 @@ from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
 from ewallet.audit.context import Context
 from ewallet.audit.findings import MissingCauseError, ViolationError
+from ewallet.audit.payments.draws import check_draw
 from ewallet.audit.payments.holds import Holds
 from ewallet.audit.payments.refunds import Refunds
 from ewallet.audit.payments.shares import (
@@ -134,8 +135,11 @@ class Transactions:
         excluded = f"{name_of(event)} has terms that exclude its hold or its further transfers"
         if hold_of(event) and not isinstance(terms, Force):
             raise ViolationError(RULE, excluded)
+        if isinstance(terms, Draw):
+            check_draw(at, event, terms)
+            return
         is_plain_refund = isinstance(terms, Refund) and not is_forced(terms)
-        if len(event.transfers) > 1 and not is_plain_refund and not isinstance(terms, Draw):
+        if len(event.transfers) > 1 and not is_plain_refund:
             raise ViolationError(RULE, excluded)
         if isinstance(terms, Refund):
             self._refunds.cite(at, event, terms)

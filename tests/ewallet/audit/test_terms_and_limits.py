@@ -11,6 +11,7 @@ from contracts.messages.commands import (
     Caller,
     CountedForce,
     CountedRefund,
+    Draw,
     Force,
     ForcedRefund,
     Limits,
@@ -22,6 +23,7 @@ from contracts.messages.commands import (
 )
 from contracts.messages.events import (
     AccountChanged,
+    AccountOpened,
     Capture,
     CreditApplied,
     Event,
@@ -165,6 +167,14 @@ def counted(amount: int, exempt: int, before: int = 0, key: str = "r", received:
     return made((B, A, amount), terms=terms, key=key)
 
 
+GIFT = f"{A}@gift"
+GIFTED: Line = 0, AccountOpened(GIFT, "USD", 4)
+
+
+def drew(*legs: _Leg, source_id: str = GIFT) -> Line:
+    return made(*legs, terms=Draw((source_id,)))
+
+
 def changed_hold(amount: int, expires_at_ms: int = 0) -> Line:
     return 0, HoldReplaced(A, "new", amount, "USD", expires_at_ms, "", Replaced("h", 6))
 
@@ -240,6 +250,32 @@ FORGERIES: dict[str, tuple[str, list[Line]]] = {
     "an up-to transfer that could have paid": (
         "rejection",
         [(0, TransactionRejected("t", linked((A, B, 15)), "", FUNDS, 0, (A,), UpTo(15)))],
+    ),
+    # draws
+    "a draw of too much": ("amount", [GIFTED, drew((A, B, 3), (GIFT, A, 4))]),
+    "a draw of more than the net debit": (
+        "amount",
+        [GIFTED, drew((A, B, 4), (B, A, 1), (GIFT, A, 4))],
+    ),
+    "a draw of too little": ("amount", [GIFTED, drew((A, B, 5), (GIFT, A, 3))]),
+    "a draw below a source's limit": ("limit", [GIFTED, drew((A, B, 5), (GIFT, A, 5))]),
+    "a draw for another account": ("transaction", [GIFTED, drew((A, B, 4), (GIFT, B, 4))]),
+    "a draw from another root": ("transaction", [drew((A, B, 4), (B, A, 4), source_id=B)]),
+    "a draw from a stranger's source": (
+        "authorisation",
+        [GIFTED, (*drew((A, B, 4), (GIFT, A, 4))[:2], ANN)],
+    ),
+    "a draw that reserves nothing": (
+        "transaction",
+        [
+            GIFTED,
+            (
+                0,
+                TransactionBegun(
+                    "r", linked((A, X, 4), (GIFT, A, 4)), "", None, terms=Draw((GIFT,))
+                ),
+            ),
+        ],
     ),
     # holds that change
     "a replacement of a voided hold": ("hold", [HELD, VOIDED, replacing(1)]),
@@ -361,6 +397,15 @@ FORGERIES: dict[str, tuple[str, list[Line]]] = {
 @pytest.mark.parametrize(("rule", "lines"), FORGERIES.values(), ids=FORGERIES)
 def test_a_forged_event_is_located(rule: str, lines: list[Line]) -> None:
     assert_located(rule, lines)
+
+
+def test_a_source_may_keep_what_is_not_due_or_exceeds_its_spending_limit() -> None:
+    for lines in (
+        [drew((A, B, 3), (GIFT, A, 3))],
+        [drew((A, B, 5), (GIFT, A, 4))],
+        [limited(GIFT, spends=2), drew((A, B, 5), (GIFT, A, 2))],
+    ):
+        assert places(rechained(story([GIFTED, *lines])), 2) == []
 
 
 def test_no_room_is_kept_before_format_10_or_after_a_settlement() -> None:
