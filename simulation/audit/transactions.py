@@ -188,7 +188,7 @@ class Transactions:
             self._cases[cases.rejected("draw", event.reason)] += 1
         else:
             self._justify(transaction, fault, position)
-        self._consume(transaction, event.payer_ids, position)
+        self._consume(transaction, event.payer_ids, position, spared=transaction.request.source_ids)
         if not transaction.is_draw:
             here = transaction.shares[position.partition].account_ids
             is_local = here.issuperset(transaction.payer_ids)
@@ -371,13 +371,17 @@ class Transactions:
             self._cases[cases.FORCED_WHILE_FROZEN] += bool(payer.settings.status)
 
     def _consume(
-        self, transaction: Transaction, payer_ids: Iterable[str], position: Position
+        self,
+        transaction: Transaction,
+        payer_ids: Iterable[str],
+        position: Position,
+        spared: Iterable[str] = (),
     ) -> None:
         """Check that exactly the free keys of this partition's permitted payers are consumed."""
         command, here = transaction.command, transaction.shares[position.partition].account_ids
         expected = {
             payer_id
-            for payer_id in here.intersection(transaction.payer_ids)
+            for payer_id in here.intersection(transaction.payer_ids).difference(spared)
             if self._books.may_debit(command.caller, payer_id)
             and not self._books.is_used((payer_id, command.transaction_id))
         }

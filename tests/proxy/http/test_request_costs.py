@@ -23,6 +23,7 @@ from msgspec import inspect
 
 from contracts.chain import Chained, verify_frame
 from contracts.coordination import Coordination
+from contracts.limits import TRANSACTION_TRANSFERS_MAX
 from contracts.messages.batches import TransferBatch
 from contracts.messages.commands import OpenAccount
 from contracts.messages.frames import decode_commands, split_deadline
@@ -62,6 +63,8 @@ STATE_FACTOR: Final = 8
 """Bounds what a writer keeps, and a reader after a flush. An emoji alone quadruples a memo."""
 MEMTABLE_FACTOR: Final = 1.5
 """How much larger a reader's unflushed rows may be than the size that triggers their flush."""
+SOURCE_BYTES: Final = 80
+"""A source is only an id in its request, but costs a transfer, and quotas count it as one."""
 SLACK_BYTES: Final = 8_192
 """What the first request of its kind allocates, such as an outbox."""
 
@@ -73,6 +76,11 @@ class Request(NamedTuple):
     data: bytes
     stage: int
     """Consecutive requests with the same stage are sent at once."""
+
+    @property
+    def size_bytes(self) -> int:
+        source_ids = self.body.get("draw_from", ()) if isinstance(self.body, dict) else ()
+        return len(self.data) + SOURCE_BYTES * len(source_ids)
 
 
 class Attack(NamedTuple):
@@ -139,9 +147,27 @@ def transactions(attack: Attack) -> list[Request]:
 
 def circles(attack: Attack) -> list[Request]:
     """Send the largest transactions that need no money."""
-    legs = [attack.leg(), attack.leg(attack.payee, attack.payer)] * 8
-    bodies = [attack.payment(key) | {"transfers": legs} for key in attack.keys[:10]]
+    quarter = attack._replace(reference=attack.reference[: len(attack.reference) // 4])
+    there_and_back = [quarter.leg(), quarter.leg(attack.payee, attack.payer)]
+    legs = there_and_back * (TRANSACTION_TRANSFERS_MAX // 2)
+    bodies = [attack.payment(key) | {"transfers": legs} for key in attack.keys[:3]]
     return [attack.request("POST", "transactions", body) for body in bodies]
+
+
+def draws(attack: Attack) -> list[Request]:
+    """List the most sources: missing ones, which a rejection records, and then paying ones."""
+    sources = [f"{attack.payer}@{number}" for number in range(TRANSACTION_TRANSFERS_MAX - 1)]
+    order = {"transfers": [attack.leg()], "draw_from": sources}
+    bodies = [attack.payment(key) | order for key in attack.keys[:10]]
+    opened = [
+        {"account_id": each, "currency": "USD", "overdraft_limit": "0.01"} for each in sources
+    ]
+    paid = attack.payment("paid") | order | {"transfers": [attack.leg() | {"amount": "0.64"}]}
+    return [
+        *(attack.request("POST", "transactions", body) for body in bodies),
+        attack.request("POST", "accounts", opened, stage=1),
+        attack.request("POST", "transactions", paid, stage=2),
+    ]
 
 
 def refunds(attack: Attack) -> list[Request]:
@@ -227,6 +253,7 @@ SENDS: Final = (
     transfers_with_terms,
     transactions,
     circles,
+    draws,
     refunds,
     holds,
     open_holds,
@@ -300,7 +327,7 @@ async def cost_of(attack: Attack) -> Cost:
             new = {at: frames[len(earlier[at]) :] for at, frames in journals_of(world).items()}
             commands = commands_queued(world) - commands_before
     assert statuses <= {200, 201, 202, 404, 409, 422}
-    request_bytes = attack.repeats * sum(len(each.data) for each in requests)
+    request_bytes = attack.repeats * sum(each.size_bytes for each in requests)
     journal_bytes = sum(len(frame) for frames in new.values() for frame in frames)
     return Cost(request_bytes, journal_bytes, commands, waited_s, statuses, earlier, new)
 
@@ -390,7 +417,7 @@ def test_the_largest_successful_request_of_each_kind_costs_a_small_multiple(
 ) -> None:
     payee = NEAR if send is transactions else FAR
     cost = checked_cost(Attack(send, RICH, payee, length=COLUMNS_MIN))
-    if send not in {holds, transactions}:  # these race, or lack the funds
+    if send not in {holds, transactions, draws}:  # these race, or lack funds or sources
         assert cost.statuses <= {200, 201}
 
 

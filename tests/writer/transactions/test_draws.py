@@ -174,8 +174,8 @@ def test_a_caller_must_own_every_source_and_learns_nothing_about_the_others(shop
         assert isinstance(event, TransactionRejected)
         assert outcome_of(event) == (R.ACCOUNT_NOT_OWNED, 2)
         assert [each.amount_minor for each in event.transfers] == [5, 5, 5]
-        assert shop.ids[name] not in event.payer_ids
-    assert shop.last_event(replace(shop.draw("ann bob 5", "a"), caller=BOB)) == TransferForbidden()
+        assert event.payer_ids == (shop.ids["ann"],), "no source's key is consumed"
+    assert shop.command(replace(shop.draw("ann bob 5", "a"), caller=BOB)) == [TransferForbidden()]
     assert shop.run(replace(shop.draw("ann bob 5", "a"), caller=ANN)) is None
 
 
@@ -337,6 +337,7 @@ def test_a_stranger_cannot_take_a_draws_place_in_a_sources_queue() -> None:
 # --- size ---
 
 
+@pytest.mark.slow
 def test_a_long_transaction_takes_more_of_its_callers_quota() -> None:
     shop = Shop(4)
     longest = shop.transaction(", ".join(["bank bob 1"] * TRANSACTION_TRANSFERS_MAX))

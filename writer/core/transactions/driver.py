@@ -336,7 +336,9 @@ class Transactions:
             # does. So the transaction begins, and its share is checked again in the first round.
             return _begun(command)
         free_payer_ids = self._checks.free_payers(command, command.caller)
-        return _rejected(command, verdict, (command.from_account_id, *free_payer_ids))
+        # A draw's sources have paid nothing, and a retry may list others, so their keys stay free.
+        payer_ids = (each for each in free_payer_ids if each not in command.source_ids)
+        return _rejected(command, verdict, (command.from_account_id, *payer_ids))
 
     def decide_response(self, response: ShareResponse) -> Event | None:
         """Return the transaction's decision or its outcome, if it lacked only this response."""
