@@ -55,6 +55,16 @@ the previous frame's hash as `prev_hash`. The first has the hash of the text `ew
 where the name is the partition's number, or `c0` for the coordinator. Sequences count events from 1
 without gaps, times never decrease, and only a frame that begins with `EpochOpened` raises the epoch.
 
+## Formats
+
+`EpochOpened` names the format of its epoch. When an upgrade is finalized, each leader adds a
+`FormatRaised`. Processes learn of the finalization up to a few seconds apart, so the first events of
+a new format may precede that event, and a later epoch may name the old format again. Each format
+only adds to the earlier ones, so decode every journal with the structs on this page.
+
+Format 12, of release 2.2, added the terms `Draw`, `@` in account ids, and transactions of 17 to 64
+transfers. A draw's events list the transfers from its sources like any others.
+
 ## Splits
 
 A split adds a frame with one `PartitionSplit` to the journal of every partition but the coordinator.

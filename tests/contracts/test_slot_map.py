@@ -39,6 +39,17 @@ def test_slots_match_those_that_redis_returns(key: str, slot: int) -> None:
     assert slot_of(key) == slot
 
 
+@pytest.mark.parametrize("counts", [(1,), (4,), (1, 2, 8), (PARTITION_COUNT_MAX,)])
+def test_an_id_with_at_is_in_the_partition_of_its_root(counts: tuple[int, ...]) -> None:
+    slots = SlotMap.of(counts)
+    roots = [f"user-{number}" for number in range(20)]
+    expected = [*map(slots.partition_of, roots)]
+    for suffixes in (["@"] * 20, ["@credit:1", "", "@a@b", ""] * 5):
+        ids = [root + suffix for root, suffix in zip(roots, suffixes, strict=True)]
+        assert [*map(slots.partition_of, ids)] == expected
+        assert slots.partitions_of(np.array(ids, np.bytes_)).tolist() == expected
+
+
 def test_slots_are_those_of_the_table_in_redis() -> None:
     """The first keys of Redis's `src/crc16_slottable.h`, which has one key for each slot."""
     keys = (

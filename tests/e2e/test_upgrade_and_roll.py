@@ -12,6 +12,7 @@ from tests.e2e.availability.hosts import services_on
 from tests.e2e.availability.schedule import AFTER_S, ScheduledBank, loaded_on_schedule
 from tests.e2e.clients.audit import check
 from tests.e2e.clients.costs import Cost
+from tests.e2e.clients.draws import check_draws_work, check_new_requests_fail
 from tests.e2e.clients.load import LATENCY, STOPPED, UNREACHABLE, Load, connected
 from tests.e2e.cluster import (
     TAG,
@@ -123,14 +124,18 @@ async def upgrade(
     load.bank.count("the previous release, without a fault")
     await end_step(load)
     await roll(cluster, load, WORKING_TREE, "roll")
+    await check_new_requests_fail(cluster.url, "upgrade_not_finalized")
     logs = await asyncio.to_thread(cluster.logs_since, 0)
     assert "is not used" not in logs, "services keep their files"
     await replace_readers_with_a_slow_rebuild(cluster, load)
     await roll(cluster, load, previous, "roll back")
+    await check_new_requests_fail(cluster.url, "invalid_request")
     cluster.files = (*cluster.files, "deploy/backup.yml")
     cluster.variables = bucket_access | {"EWALLET_BACKUP": str(new_prefix())}
     await roll(cluster, load, WORKING_TREE, "roll again")
+    await check_new_requests_fail(cluster.url, "upgrade_not_finalized")
     await finalize(cluster, load)
+    await check_draws_work(cluster.url)
 
 
 async def test_a_cluster_rolls_forward_and_back_and_survives_a_lost_host_once_finalized(
@@ -147,6 +152,7 @@ async def test_a_cluster_rolls_forward_and_back_and_survives_a_lost_host_once_fi
             async with loaded_on_schedule(books, session) as load:
                 await upgrade(cluster, load, previous, bucket_access)
                 await serve_without_a_host(cluster, load)
+            await check_draws_work(cluster.url)  # replayed, by the leaders that took over
             await check(session, books)
         finally:
             reported_costs += books.costs[1:]  # the first row is the load's start

@@ -1,0 +1,65 @@
+"""Requests that need journal format 12, to send before and after an upgrade is finalized.
+
+Both checks use the same ids, so the second also shows that the first consumed none.
+"""
+
+import asyncio
+from typing import Any, Final
+
+import aiohttp
+
+from tests.e2e.clients.audit import RECORD_S_MAX
+from tests.system.bank import RETRY_S
+
+_Request = tuple[str, str, dict[str, Any]]
+"""A method, a path below /wallet, and a body."""
+
+_PRICE: Final = {"from_account_id": "buyer", "to_account_id": "store", "currency": "USD"}
+_OPEN_CREDIT: Final[_Request] = (
+    "PUT",
+    "accounts/buyer@credit",
+    {"currency": "USD", "overdraft_limit": "4.00"},
+)
+_ORDER: Final = {"transaction_id": "order", "transfers": [_PRICE | {"amount": "10.00"}]}
+_DRAW: Final[_Request] = "POST", "transactions", _ORDER | {"draw_from": ["buyer@credit"]}
+_LONG: Final[_Request] = (
+    "POST",
+    "transactions",
+    {"transaction_id": "long", "transfers": [_PRICE | {"amount": "0.01"}] * 64},
+)
+
+
+async def check_new_requests_fail(url: str, code: str) -> None:
+    """Check that an id with `@`, a draw and a long transaction all get this error."""
+    async with aiohttp.ClientSession() as session:
+        for request in (_OPEN_CREDIT, _DRAW, _LONG):
+            _, body = await _send(session, url, request, final_code=code)
+            assert body.get("code") == code, body
+
+
+async def check_draws_work(url: str) -> None:
+    """Make those requests, or repeat them, and check that each took effect once."""
+    buyer: _Request = "PUT", "accounts/buyer", {"currency": "USD", "overdraft_limit": "20.00"}
+    store: _Request = "PUT", "accounts/store", {"currency": "USD"}
+    async with aiohttp.ClientSession() as session:
+        for request in (buyer, store, _OPEN_CREDIT, _DRAW, _LONG):
+            status, body = await _send(session, url, request)
+            assert status == 201, body
+        assert body["balance"] == "-6.64"
+        _, repeated = await _send(session, url, ("POST", "transactions", _ORDER))
+        assert repeated["drawn"] == [{"account_id": "buyer@credit", "amount": "4.00"}]
+
+
+async def _send(
+    session: aiohttp.ClientSession, url: str, request: _Request, final_code: str = ""
+) -> tuple[int, dict[str, Any]]:
+    """Send a request until its response is neither pending nor retryable, or has `final_code`."""
+    method, path, sent = request
+    async with asyncio.timeout(RECORD_S_MAX):
+        while True:
+            async with session.request(method, f"{url}/wallet/{path}", json=sent) as response:
+                body = await response.json(content_type=None)
+            is_retryable = response.status == 202 or response.status >= 500
+            if not is_retryable or body.get("code") == final_code:
+                return response.status, body
+            await asyncio.sleep(RETRY_S)
