@@ -301,12 +301,52 @@ def has_completed(events: list[Event]) -> bool:
     return any(isinstance(each, TransferCompleted | TransactionCompleted) for each in events)
 
 
-def test_later_debits_of_a_source_cannot_starve_a_draw() -> None:
+def test_later_debits_of_a_source_cannot_starve_a_draw_even_if_its_need_changes() -> None:
     shop = Shop(4)
-    overtake(shop, "b", 20, shop.draw("ann amy 50", "a b"))
+    draw = shop.draw("ann amy 50", "a b")
+    overtake(shop, "b", 20, draw)
+    shop.command(shop.transfer("ann a 1", "top-up"), draw)
     assert shop.command(shop.transfer("b amy 1", "later")) == []
-    shop.run(shop.draw("ann amy 50", "a b"))
-    assert shop.decision("t") == (None, {"a": 10, "b": 20})
+    shop.deliver_all()
+    assert shop.decision("t") == (None, {"a": 11, "b": 20})
+
+
+def test_later_debits_of_the_first_payer_cannot_starve_a_draw() -> None:
+    shop = Shop(4)
+    draw = shop.draw("ann amy 110", "a")
+    overtake(shop, "ann", 100, draw)
+    assert shop.command(draw, shop.transfer("ann amy 1", "later")) == []
+    shop.deliver_all()
+    assert shop.decision("t") == (None, {"a": 10})
+
+
+def test_a_draw_stops_waiting_for_a_source_once_that_has_enough() -> None:
+    shop = Shop(4)
+    draw = shop.draw("ann amy 50", "a b")
+    overtake(shop, "b", 20, draw)
+    shop.command(shop.transfer("ann a 25", "top-up"), draw)
+    assert shop.decision("t") == (None, {"a": 35, "b": 15})
+
+
+@pytest.mark.parametrize("awaited", ["a", "ann"])
+def test_a_draw_that_now_waits_for_another_account_gives_up_its_place(awaited: str) -> None:
+    shop = Shop(4)
+    draw = shop.draw("ann amy 110", "a b")
+    overtake(shop, "b", 20, draw)
+    if awaited == "ann":  # the draw gets that far only if it can skip `b`
+        shop.command(changed(shop, shop.ids["b"], AccountStatus.FROZEN, 0))
+    shop.command(shop.transfer(f"{awaited} nobody 5", "doomed"))
+    assert shop.command(draw) == []
+    assert shop.partitions()[1].layer.reservations.shortfalls.overtaken == []
+
+
+@pytest.mark.parametrize(("text", "sources"), [("ann cat 9", "d a"), ("ann cat 131", "a b")])
+def test_a_draw_that_fails_never_begins_even_with_a_payer_elsewhere(
+    text: str, sources: str
+) -> None:
+    shop = Shop(4)
+    (event,) = shop.command(shop.draw(f"{text}, cat dan 1", sources))
+    assert isinstance(event, TransactionRejected)
 
 
 @pytest.mark.parametrize("retry", ["a b", "a", ""])
