@@ -120,6 +120,10 @@ async def test_a_caller_cannot_tell_a_strangers_source_from_a_missing_one(tmp_pa
             assert rejected.error == (403, "account_not_owned", 1)
             record = await call(wallet, "GET", f"/wallet/accounts/{ANN}/transfers/t{number}")
             assert record.body["transfers"][1] == leg(source, ANN, "10.00")
+        wallet.client.headers["Authorization"] = f"Bearer {bank}"
+        for account_id, count in ((ANN, 3), (TRIAL, 0)):  # she plants nothing in a source's list
+            listed = await call(wallet, "GET", f"/wallet/accounts/{account_id}/rejections")
+            assert len(listed.body["rejections"]) == count
 
 
 async def test_the_longest_transaction_is_paid_listed_and_refunded(wallet: HttpWallet) -> None:
