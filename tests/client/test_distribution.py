@@ -12,7 +12,7 @@ from typing import Any, Union, get_args, get_origin, get_type_hints, is_typeddic
 
 import pytest
 
-from contracts.identifiers import ID_PATTERN
+from contracts.identifiers import ACCOUNT_ID_PATTERN, ID_PATTERN
 from contracts.limits import ID_LENGTH_MAX
 from ewallet_client import (
     AsyncSubscription,
@@ -92,7 +92,8 @@ def test_the_clients_types_describe_what_the_server_sends(declared: type, sent: 
     assert shape(declared) == shape(sent), "update ewallet_client/types.py"
 
 
-def test_client_and_server_accept_the_same_account_ids() -> None:
+def test_client_and_server_accept_the_same_ids() -> None:
+    assert _values.ACCOUNT_ID_PATTERN == ACCOUNT_ID_PATTERN
     assert _values.ID_PATTERN == ID_PATTERN
     assert _values.ID_LENGTH_MAX == ID_LENGTH_MAX
 

@@ -1,7 +1,13 @@
 /** The client: one method per task. Requests and results are the API's JSON documents. */
 
 import { checkNoTerms, sendBatches } from "./batches.js";
-import { RejectedError, UnavailableError, checkedId, invalidRequest } from "./errors.js";
+import {
+  RejectedError,
+  UnavailableError,
+  checkedAccountId,
+  checkedId,
+  invalidRequest,
+} from "./errors.js";
 import { metadataFilters, withCheckedMetadata } from "./metadata.js";
 import { netAmountOf } from "./refunds.js";
 import { Backoff } from "./retries.js";
@@ -135,9 +141,12 @@ export class WalletClient {
   }
 
   /**
-   * Make 1 to 16 transfers atomically and exactly once: all of them happen, or none does.
+   * Make 1 to 64 transfers atomically and exactly once: all of them happen, or none does.
    *
    * The `leg` of a RejectedError is the index of the transfer that failed.
+   *
+   * `draw_from` lists accounts, such as `ann@credit`, that pay in turn before the first payer, `ann`,
+   * pays the rest. The result's `drawn` says what each paid. A retry may have another list, or none.
    */
   async transaction(body: T.TransactionRequest, options: T.CallOptions = {}) {
     const write = payment("/wallet/transactions", body, options);
@@ -345,7 +354,7 @@ function payment(path: string, body: { transaction_id: string }, options: T.Call
 }
 
 function accountPath(accountId: string): string {
-  return `/wallet/accounts/${checkedId(accountId)}`;
+  return `/wallet/accounts/${checkedAccountId(accountId)}`;
 }
 
 function holdPath(accountId: string, holdId: string): string {

@@ -80,6 +80,14 @@ export function checkedId(id: string): string {
   throw invalidRequest(`${JSON.stringify(id)} is not an id. Use ${syntax}.`);
 }
 
+/** Like `checkedId`, for an account id, which may also contain `@`. */
+export function checkedAccountId(id: string): string {
+  if (typeof id === "string" && /^(?!\.*(@|$))[\w:.@-]{1,64}$/.test(id)) return id;
+  const syntax = "1 to 64 characters from A-Z a-z 0-9 _ - : . @";
+  const root = "the part before any @ not empty, and not only dots";
+  throw invalidRequest(`${JSON.stringify(id)} is not an id. Use ${syntax} (${root}).`);
+}
+
 /** Throw RejectedError for options that would be ignored, such as a misplaced `hold_id`. */
 export function checkNoOthers(options: object): void {
   const [name] = Object.entries(options).find(([, value]) => value !== undefined) ?? [];

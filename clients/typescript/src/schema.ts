@@ -231,8 +231,15 @@ export interface paths {
          *     needs room below a payee's `max_balance` only for what that payee received in the original. The
          *     `refund` scope allows only such transactions.
          *
-         *     Retries are safe, as for a transfer, and must keep the order of the transfers. The transaction
-         *     id is consumed for every payer, in the same namespace as the ids of transfers.
+         *     With `draw_from` instead of either, the first payer's net debit is taken from those accounts in
+         *     turn, as `up_to` would take it, and the rest from the first payer. Each that pays is added to
+         *     `transfers`, and listed in `drawn`. You must be allowed to debit all of them. A frozen or closed
+         *     one pays nothing, and a missing one or one in another currency rejects the transaction. They,
+         *     and every payer that pays more than it receives, must have the first payer's part before `@`.
+         *
+         *     Retries are safe, as for a transfer, and must keep the order of the transfers. `draw_from` may
+         *     differ. The transaction id is consumed for every payer, in the same namespace as the ids of
+         *     transfers.
          *
          *     If there is only one transfer, its record and its events are those of a plain transfer.
          */
@@ -673,7 +680,7 @@ export interface components {
             errors?: components["schemas"]["FieldProblem"][];
             /**
              * Format: int64
-             * @description Index in a transaction's `transfers`, from 0, of the one that failed.
+             * @description Index in a transaction's `transfers`, from 0, of the one that failed. The accounts of `draw_from` are counted after the request's transfers.
              */
             leg?: number;
             /** Format: int64 */
@@ -861,7 +868,7 @@ export interface components {
                 [key: string]: string;
             };
             /**
-             * @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots).
+             * @description 1 to 64 characters from A-Z a-z 0-9 _ - : . @ (the part before any @ not empty, and not only dots). Ids with the same part before @ share a partition.
              * @example alice
              */
             account_id: string;
@@ -1507,6 +1514,8 @@ export interface components {
              * @example 2031-02-03T04:05:06.789Z
              */
             completed_at: string;
+            /** @description The sources that paid, in order; absent if none did. Each is also one of the last `transfers`, to the first payer. */
+            drawn?: components["schemas"]["DrawnAmount"][];
             /** @example ride-17 */
             hold_id?: string;
             /**
@@ -1541,6 +1550,19 @@ export interface components {
             /** @example order-4711 */
             transaction_id: string;
             transfers: components["schemas"]["Leg"][];
+        };
+        /**
+         * DrawnAmount
+         * @description What one account of `draw_from` paid.
+         */
+        DrawnAmount: {
+            /** @example alice@credit */
+            account_id: string;
+            /**
+             * @description Decimal string with all decimals of the currency.
+             * @example 10.50
+             */
+            amount: string;
         };
         /**
          * RefundedPair
@@ -1645,6 +1667,13 @@ export interface components {
             metadata?: {
                 [key: string]: string;
             };
+            /**
+             * @description Accounts that pay the first payer's net debit, each in turn and as much as it can. The first payer pays the rest. They must have the first payer's part before `@`, and each counts as a transfer. A retry may have another list, or none.
+             * @example [
+             *       "alice@credit"
+             *     ]
+             */
+            draw_from?: string[];
         };
         /**
          * LegRequest
@@ -2926,6 +2955,8 @@ export interface components {
             caller: string;
             /** @description The error code, if it was rejected. */
             code: components["schemas"]["RejectionCode"] | null;
+            /** @description The sources that paid, in order; absent if none did. Each is also one of the last `transfers`, to the first payer. */
+            drawn?: components["schemas"]["DrawnAmount"][];
             /** @description The hold that it names, if any. */
             hold_id: string | null;
             /**
@@ -3363,7 +3394,7 @@ export interface components {
          * @description What is wrong with a field of a request, or with a component.
          * @enum {string}
          */
-        FieldCode: "missing_field" | "unknown_field" | "duplicate_field" | "invalid_type" | "invalid_identifier" | "unknown_currency" | "invalid_asset_code" | "invalid_decimals" | "invalid_amount" | "too_many_decimals" | "amount_too_large" | "amount_not_positive" | "invalid_reference" | "invalid_metadata" | "invalid_transfers" | "invalid_transfer" | "invalid_original" | "invalid_boolean" | "invalid_owner" | "unknown_status" | "invalid_spending_limit" | "unknown_period" | "unknown_consistency" | "unknown_direction" | "unknown_order" | "invalid_timestamp" | "invalid_date" | "reversed_range" | "invalid_number" | "number_out_of_range" | "invalid_page_token" | "invalid_cursor" | "conflicting_fields" | "unknown_coordination" | "not_connected" | "no_writer" | "no_reader" | "quarantined" | "no_stream_leader" | "server_unhealthy" | "clock_skew" | "low_memory" | "incomplete_history" | "jwks_stale" | "jwks_unavailable";
+        FieldCode: "missing_field" | "unknown_field" | "duplicate_field" | "invalid_type" | "invalid_identifier" | "unknown_currency" | "invalid_asset_code" | "invalid_decimals" | "invalid_amount" | "too_many_decimals" | "amount_too_large" | "amount_not_positive" | "invalid_reference" | "invalid_metadata" | "invalid_transfers" | "invalid_sources" | "invalid_transfer" | "invalid_original" | "invalid_boolean" | "invalid_owner" | "unknown_status" | "invalid_spending_limit" | "unknown_period" | "unknown_consistency" | "unknown_direction" | "unknown_order" | "invalid_timestamp" | "invalid_date" | "reversed_range" | "invalid_number" | "number_out_of_range" | "invalid_page_token" | "invalid_cursor" | "conflicting_fields" | "unknown_coordination" | "not_connected" | "no_writer" | "no_reader" | "quarantined" | "no_stream_leader" | "server_unhealthy" | "clock_skew" | "low_memory" | "incomplete_history" | "jwks_stale" | "jwks_unavailable";
     };
     responses: never;
     parameters: never;
@@ -3387,7 +3418,7 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . @ (the part before any @ not empty, and not only dots). Ids with the same part before @ share a partition. */
                 account_id: string;
             };
             cookie?: never;
@@ -3452,7 +3483,7 @@ export interface operations {
                 Prefer?: string;
             };
             path: {
-                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . @ (the part before any @ not empty, and not only dots). Ids with the same part before @ share a partition. */
                 account_id: string;
             };
             cookie?: never;
@@ -3532,7 +3563,7 @@ export interface operations {
                 Prefer?: string;
             };
             path: {
-                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . @ (the part before any @ not empty, and not only dots). Ids with the same part before @ share a partition. */
                 account_id: string;
             };
             cookie?: never;
@@ -3733,7 +3764,7 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . @ (the part before any @ not empty, and not only dots). Ids with the same part before @ share a partition. */
                 account_id: string;
             };
             cookie?: never;
@@ -3797,7 +3828,7 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . @ (the part before any @ not empty, and not only dots). Ids with the same part before @ share a partition. */
                 account_id: string;
             };
             cookie?: never;
@@ -3865,7 +3896,7 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . @ (the part before any @ not empty, and not only dots). Ids with the same part before @ share a partition. */
                 account_id: string;
             };
             cookie?: never;
@@ -3945,7 +3976,7 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . @ (the part before any @ not empty, and not only dots). Ids with the same part before @ share a partition. */
                 account_id: string;
             };
             cookie?: never;
@@ -4514,7 +4545,7 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . @ (the part before any @ not empty, and not only dots). Ids with the same part before @ share a partition. */
                 account_id: string;
                 /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 transaction_id: string;
@@ -4576,7 +4607,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . @ (the part before any @ not empty, and not only dots). Ids with the same part before @ share a partition. */
                 account_id: string;
                 /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 transaction_id: string;
@@ -4639,7 +4670,7 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . @ (the part before any @ not empty, and not only dots). Ids with the same part before @ share a partition. */
                 account_id: string;
                 /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 hold_id: string;
@@ -4703,7 +4734,7 @@ export interface operations {
                 Prefer?: string;
             };
             path: {
-                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . @ (the part before any @ not empty, and not only dots). Ids with the same part before @ share a partition. */
                 account_id: string;
                 /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 hold_id: string;
@@ -4828,7 +4859,7 @@ export interface operations {
                 Prefer?: string;
             };
             path: {
-                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . @ (the part before any @ not empty, and not only dots). Ids with the same part before @ share a partition. */
                 account_id: string;
                 /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
                 hold_id: string;
@@ -4932,7 +4963,7 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . (not only dots). */
+                /** @description 1 to 64 characters from A-Z a-z 0-9 _ - : . @ (the part before any @ not empty, and not only dots). Ids with the same part before @ share a partition. */
                 account_id: string;
             };
             cookie?: never;

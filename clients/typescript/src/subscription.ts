@@ -11,7 +11,7 @@ import {
   RejectedError,
   UnavailableError,
   checkNoOthers,
-  checkedId,
+  checkedAccountId,
   describeProblem,
 } from "./errors.js";
 import { Backoff, within } from "./retries.js";
@@ -32,7 +32,7 @@ export async function* subscribe(
 ): AsyncGenerator<AccountUpdate, void> {
   checkNoOthers(others);
   if (!(bufferSize >= 1)) throw new RangeError("bufferSize must be at least 1");
-  const accounts = [...new Set(accountIds.map(checkedId))];
+  const accounts = [...new Set(accountIds.map(checkedAccountId))];
   // Every connection starts with a state per account. Without room for them, none would progress.
   const capacity = accounts.length + bufferSize;
   const cursors = new Map(Object.entries(fromCursor));

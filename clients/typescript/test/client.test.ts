@@ -43,6 +43,21 @@ test("a wrong key is rejected, and no error quotes it", async () => {
 test("an id can't change the path of a request", async () => {
   const expected = { name: "RejectedError", code: "invalid_request", status: undefined };
   await assert.rejects(wallet.hold("alice", ".."), expected);
+  await assert.rejects(wallet.hold("alice", "a@b"), expected);
+  for (const id of ["", "..", "@x", "..@x"]) await assert.rejects(wallet.account(id), expected);
+});
+
+test("a transaction draws from a source, and a retry without the list replays that", async () => {
+  const { payer, route, payment } = await twoAccounts();
+  const source = `${payer}@credit`;
+  await wallet.openAccount(source, { currency: "USD" });
+  await wallet.transfer({ ...payment("grant", "4.00"), to_account_id: source });
+  const order = { transaction_id: "order", transfers: [{ ...route, amount: "7.00" }] };
+  const drawn = [{ account_id: source, amount: "4.00" }];
+  assert.deepEqual((await wallet.transaction({ ...order, draw_from: [source] })).drawn, drawn);
+  assert.deepEqual((await wallet.transaction(order)).drawn, drawn);
+  assert.equal((await wallet.account(source)).balance, "0.00");
+  assert.equal(await wallet.netAmount(payer, "order"), "7.00");
 });
 
 test("an account's rejections and changes are listed, newest first", async () => {

@@ -30,12 +30,14 @@ from ewallet_client._values import (
     Metadata,
     NoLimit,
     amount_text,
+    checked_account_id,
     checked_id,
     filters,
     flags,
     given,
     metadata_texts,
     object_of,
+    texts_of,
 )
 from ewallet_client._watched_accounts import WatchedAccounts
 from ewallet_client.errors import RejectedError, UnavailableError, invalid_request
@@ -267,8 +269,9 @@ class AsyncWalletClient:
         hold_id: str | None = None,
         refund_of: RefundOf | None = None,
         metadata: Metadata | None = None,
+        draw_from: Sequence[str] | None = None,
     ) -> TransactionCompleted:
-        """Make 1 to 16 transfers atomically and exactly once: all of them happen, or none does.
+        """Make 1 to 64 transfers atomically and exactly once: all of them happen, or none does.
 
         A transfer is a dict with `from_account_id`, `to_account_id`, `amount`, `currency` and
         optionally `reference`. `transaction_id` is the idempotency key of every payer: calling
@@ -276,8 +279,14 @@ class AsyncWalletClient:
         captures that hold of the first payer, and `refund_of` makes this a refund, as in
         `transfer`. The `leg` of a RejectedError is the index of the transfer that failed.
         `metadata` belongs to the whole transaction.
+
+        `draw_from` lists accounts, such as `ann@credit`, that pay in turn before the first payer,
+        `ann`, pays the rest. The result's `drawn` says what each paid, and is absent if none did.
+        The sources count towards the 64 transfers. A retry may have another list, or none.
         """
-        legs = {"transfers": [object_of("A transfer", each) for each in transfers]}
+        legs: dict[str, Any] = {"transfers": [object_of("A transfer", each) for each in transfers]}
+        if draw_from is not None:
+            legs["draw_from"] = texts_of("draw_from", draw_from)
         body = _json(
             legs | _refund(refund_of) | _metadata(metadata),
             transaction_id=transaction_id,
@@ -704,7 +713,7 @@ def _hold_path(account_id: str, hold_id: str) -> str:
 
 
 def _account_path(account_id: str) -> str:
-    return f"/wallet/accounts/{checked_id('account_id', account_id)}"
+    return f"/wallet/accounts/{checked_account_id(account_id)}"
 
 
 def _asset_path(code: str) -> str:

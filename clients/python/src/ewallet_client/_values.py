@@ -1,7 +1,7 @@
 """Python values as the strings that the API expects."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import date
 from decimal import Decimal
 from enum import Enum
@@ -12,6 +12,7 @@ from uuid import UUID
 from ewallet_client.errors import invalid_request
 
 ID_PATTERN: Final = r"^\.*[A-Za-z0-9_:-][A-Za-z0-9_:.-]*$"
+ACCOUNT_ID_PATTERN: Final = r"^\.*[A-Za-z0-9_:-][A-Za-z0-9_:.@-]*$"
 ID_LENGTH_MAX: Final = 64
 
 Amount = str | Decimal
@@ -105,6 +106,13 @@ def object_of(name: str, fields: Mapping[str, Any]) -> dict[str, str]:
     return given({**fields, "amount": None if amount is None else amount_text(amount)})
 
 
+def texts_of(name: str, values: Iterable[object]) -> list[str]:
+    """Return the texts of a list's items. Raise TypeError like `text_of`, or if it has no order."""
+    if isinstance(values, str | bytes | set | frozenset):
+        raise TypeError(f"{name} must be a list, not {type(values).__name__}.")
+    return [text_of(f"An item of {name}", each) for each in values]
+
+
 def metadata_texts(metadata: Metadata) -> dict[str, str]:
     """Return a copy of metadata. Raise TypeError unless all its keys and values are strings.
 
@@ -133,10 +141,20 @@ def checked_id(name: str, value: object) -> str:
 
     An empty id or `..` would change a path, and one malformed id fails a whole subscribe message.
     """
+    return _checked(name, value, ID_PATTERN, "_ - : . (not only dots)")
+
+
+def checked_account_id(value: object) -> str:
+    """Like `checked_id`, for an account id, which may also contain `@`."""
+    others = "_ - : . @ (the part before any @ not empty, and not only dots)"
+    return _checked("account_id", value, ACCOUNT_ID_PATTERN, others)
+
+
+def _checked(name: str, value: object, pattern: str, other_characters: str) -> str:
     text = text_of(name, value)
-    if len(text) > ID_LENGTH_MAX or not re.fullmatch(ID_PATTERN, text):
+    if len(text) > ID_LENGTH_MAX or not re.fullmatch(pattern, text):
         raise invalid_request(
             f"{name} {text!r} is not an id. Use 1 to {ID_LENGTH_MAX} characters from"
-            " A-Z a-z 0-9 _ - : . (not only dots)."
+            f" A-Z a-z 0-9 {other_characters}."
         )
     return text

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 import msgspec
 
-from ewallet_client._values import checked_id, text_of
+from ewallet_client._values import checked_account_id, text_of
 from ewallet_client.errors import RejectedError, UnavailableError, describe_problem
 from ewallet_client.types import AccountUpdate
 
@@ -22,7 +22,7 @@ class WatchedAccounts:
     def __init__(self, account_ids: Iterable[str], cursors: Mapping[str, str]) -> None:
         """Resume accounts after their `cursors`. Raise RejectedError for a malformed id."""
         known = {text_of("account_id", each): cursor for each, cursor in cursors.items()}
-        checked = [checked_id("account_id", each) for each in account_ids]
+        checked = [checked_account_id(each) for each in account_ids]
         self._cursors = {each: known.get(each) for each in checked}
         """Cursor of the latest update about each account. None: no history is wanted."""
         self._started: set[str] = set()

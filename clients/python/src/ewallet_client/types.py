@@ -405,6 +405,13 @@ class RefundedPair(TypedDict):
     refunded: str
 
 
+class DrawnAmount(TypedDict):
+    """What one account of `draw_from` paid. It is also one of the transaction's last transfers."""
+
+    account_id: str
+    amount: str
+
+
 class TransactionCompleted(_Transaction, _Replayable):
     """A transaction whose transfers have all moved, durably. `balance` is the first payer's."""
 
@@ -412,6 +419,7 @@ class TransactionCompleted(_Transaction, _Replayable):
     balance: str
     sequences: list[PartitionSequence]
     completed_at: str
+    drawn: NotRequired[list[DrawnAmount]]
     refunds: NotRequired[list[RefundedPair]]
 
 
@@ -604,6 +612,7 @@ class TransactionEvent(_Event, _Refund):
     hold_id: str | None
     code: str | None
     leg: int | None
+    drawn: NotRequired[list[DrawnAmount]]
 
 
 class HoldEvent(_Event):
