@@ -8,7 +8,13 @@ import click
 
 from ewallet.cli.account_file import open_file, parse_spending_limit
 from ewallet.cli.escaping import escape_line, json_line
-from ewallet.cli.options import CONSISTENCY, IDENTIFIER, METADATA, Function, metadata_option
+from ewallet.cli.options import (
+    ACCOUNT_ID,
+    CONSISTENCY,
+    METADATA,
+    Function,
+    metadata_option,
+)
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import (
     ACCOUNT_FIELDS,
@@ -52,7 +58,7 @@ def accounts() -> None:
 
 
 @accounts.command("open")
-@click.argument("account_id", metavar="ID", type=IDENTIFIER, required=False)
+@click.argument("account_id", metavar="ID", type=ACCOUNT_ID, required=False)
 @click.option("--currency", help="ISO 4217 code such as USD, or the code of a custom asset.")
 @click.option("--overdraft-limit", help="How far below zero the balance may go, such as 10.00.")
 @click.option("--owner", help="Name of the client that may pay from it. Defaults to you.")
@@ -113,7 +119,7 @@ def list_accounts(wallet: Wallet, **page: Any) -> None:
 
 
 @accounts.command("change")
-@click.argument("account_id", metavar="ID", type=IDENTIFIER)
+@click.argument("account_id", metavar="ID", type=ACCOUNT_ID)
 @click.option("--owner", help="Name of the client that may pay from it.")
 @click.option("--overdraft-limit", help="How far below zero the balance may go, such as 10.00.")
 @click.option(
@@ -137,7 +143,7 @@ def change_account(wallet: Wallet, **settings: Any) -> None:
 
 
 @accounts.command("history")
-@click.argument("account_id", metavar="ID", type=IDENTIFIER)
+@click.argument("account_id", metavar="ID", type=ACCOUNT_ID)
 @click.option("--limit", type=click.IntRange(min=1), help="Changes per page.")
 @click.option("--page-token", help="Page token, as printed below the previous page.")
 @CONSISTENCY
@@ -170,7 +176,7 @@ def _changed_settings(change: AccountChange) -> list[dict[str, object]]:
 
 
 @accounts.command("watch")
-@click.argument("account_ids", metavar="ID...", type=IDENTIFIER, nargs=-1, required=True)
+@click.argument("account_ids", metavar="ID...", type=ACCOUNT_ID, nargs=-1, required=True)
 @wallet_options
 def watch_accounts(wallet: Wallet, *, account_ids: tuple[str, ...]) -> None:
     """Show accounts and their changes until Ctrl-C.

@@ -4,7 +4,7 @@ from typing import Any, Final
 
 import click
 
-from ewallet.cli.options import CONSISTENCY, IDENTIFIER, METADATA
+from ewallet.cli.options import ACCOUNT_ID, CONSISTENCY, IDENTIFIER, METADATA
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import page_text, render_documents
 from ewallet_client import AsyncWalletClient
@@ -15,7 +15,7 @@ HOLD_FIELDS: Final = (
     *("captured_amount", "transaction_id", "replaces", "replaced_by", "reference", "metadata"),
 )
 
-_ACCOUNT: Final = click.argument("account_id", metavar="ACCOUNT", type=IDENTIFIER)
+_ACCOUNT: Final = click.argument("account_id", metavar="ACCOUNT", type=ACCOUNT_ID)
 _HOLD: Final = click.argument("hold_id", metavar="HOLD_ID", type=IDENTIFIER)
 
 

@@ -6,25 +6,30 @@ from typing import Any, Final, get_args
 import click
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
-from contracts.identifiers import ID_SYNTAX, is_identifier
+from contracts.identifiers import ACCOUNT_ID_SYNTAX, ID_SYNTAX, is_account_id, is_identifier
 from contracts.messages.queries import Consistency
 
 Function = Callable[..., Any]
 
 
 class IdentifierType(click.ParamType[str]):
-    """An account id or transaction id."""
+    """An id that `is_valid` accepts. `syntax` describes those for the error message."""
 
     name = "id"
 
+    def __init__(self, is_valid: Callable[[str], bool], syntax: str) -> None:
+        self._is_valid = is_valid
+        self._syntax = syntax
+
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Return the id. An invalid one fails here, before it could change a URL's meaning."""
-        if not is_identifier(value):
-            self.fail(f"{value!r} is not an id: {ID_SYNTAX}", param, ctx)
+        if not self._is_valid(value):
+            self.fail(f"{value!r} is not an id: {self._syntax}", param, ctx)
         return value
 
 
-IDENTIFIER: Final = IdentifierType()
+IDENTIFIER: Final = IdentifierType(is_identifier, ID_SYNTAX)
+ACCOUNT_ID: Final = IdentifierType(is_account_id, ACCOUNT_ID_SYNTAX)
 
 COORDINATION: Final = click.Choice(
     [name for protocol, name in COORDINATION_NAMES.items() if protocol is not Coordination.NONE],

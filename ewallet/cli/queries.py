@@ -4,7 +4,7 @@ from typing import Any, Final
 
 import click
 
-from ewallet.cli.options import CONSISTENCY, IDENTIFIER
+from ewallet.cli.options import ACCOUNT_ID, CONSISTENCY
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import ACCOUNT_FIELDS, page_text, render_documents
 from ewallet_client import AsyncWalletClient
@@ -21,7 +21,7 @@ REJECTION_FIELDS: Final = (
 
 
 @click.command()
-@click.argument("account_id", metavar="ID", type=IDENTIFIER)
+@click.argument("account_id", metavar="ID", type=ACCOUNT_ID)
 @click.option("--at", help="Show the balance at this time, such as 2026-01-31T12:00:00Z.")
 @click.option("--sequence", type=click.IntRange(min=0), help="Show the balance at this sequence.")
 @CONSISTENCY
@@ -37,10 +37,10 @@ def balance(wallet: Wallet, **query: Any) -> None:
 
 
 @click.command()
-@click.argument("account_id", metavar="ID", type=IDENTIFIER)
+@click.argument("account_id", metavar="ID", type=ACCOUNT_ID)
 @click.option("--from", "since", help="Omit entries before this time.")
 @click.option("--until", help="Omit entries after this time, such as 2026-01-31T12:00:00Z.")
-@click.option("--counterparty-id", type=IDENTIFIER, help="Only payments to or from this account.")
+@click.option("--counterparty-id", type=ACCOUNT_ID, help="Only payments to or from this account.")
 @click.option("--direction", type=click.Choice(["debit", "credit"]), help="Only this direction.")
 @click.option("--order", type=click.Choice(["asc", "desc"]), help="asc shows the oldest first.")
 @click.option("--limit", type=click.IntRange(min=1), help="Lines per page.")
@@ -63,7 +63,7 @@ def statement_text(page: Statement) -> str:
 
 
 @click.command()
-@click.argument("account_id", metavar="ID", type=IDENTIFIER)
+@click.argument("account_id", metavar="ID", type=ACCOUNT_ID)
 @click.option("--limit", type=click.IntRange(min=1), help="Lines per page.")
 @click.option("--page-token", help="Page token, as printed below the previous page.")
 @CONSISTENCY
@@ -85,7 +85,7 @@ def rejections_text(page: RejectionPage) -> str:
 
 
 @click.command()
-@click.argument("account_id", metavar="ID", type=IDENTIFIER)
+@click.argument("account_id", metavar="ID", type=ACCOUNT_ID)
 @click.option("--from", "since", help="First day (UTC), such as 2026-01-01, or an RFC 3339 time.")
 @click.option("--until", help="Last day (UTC), such as 2026-01-31, or an RFC 3339 time.")
 @wallet_options

@@ -8,6 +8,7 @@ from typing import IO, Any, Final
 import click
 
 from ewallet.cli.options import (
+    ACCOUNT_ID,
     CONSISTENCY,
     COORDINATION,
     IDENTIFIER,
@@ -59,15 +60,15 @@ _REFERENCE: Final = _single_option(
 )
 _REFUND_OF: Final = _single_option(
     "--refund-of",
-    type=(IDENTIFIER, IDENTIFIER),
+    type=(ACCOUNT_ID, IDENTIFIER),
     metavar="PAYER TRANSACTION_ID",
     help="Refund this payment. All its refunds together return at most what it paid.",
 )
 
 
 @click.command()
-@click.argument("from_account_id", metavar="FROM", type=IDENTIFIER, required=False)
-@click.argument("to_account_id", metavar="TO", type=IDENTIFIER, required=False)
+@click.argument("from_account_id", metavar="FROM", type=ACCOUNT_ID, required=False)
+@click.argument("to_account_id", metavar="TO", type=ACCOUNT_ID, required=False)
 @click.argument("amount", required=False)
 @click.argument("currency", required=False)
 @click.option(
@@ -176,11 +177,21 @@ def transfer(
 @click.option(
     "--leg",
     "legs",
-    type=(IDENTIFIER, IDENTIFIER, str, str),
+    type=(ACCOUNT_ID, ACCOUNT_ID, str, str),
     multiple=True,
     required=True,
     metavar="FROM TO AMOUNT CURRENCY",
-    help="One transfer of the transaction. Give 1 to 16.",
+    help="One transfer of the transaction. Give 1 to 64.",
+)
+@click.option(
+    "--draw-from",
+    type=ACCOUNT_ID,
+    multiple=True,
+    metavar="ACCOUNT",
+    help=(
+        "An account, such as ann@credit, that pays before the first payer, ann, pays the rest."
+        " Repeat it for several, in order."
+    ),
 )
 @_TRANSACTION_ID
 @_REFERENCE
@@ -204,6 +215,7 @@ def transaction(
     parts: list[Any] = [dict(zip(LEG_FIELDS, (*leg, reference), strict=True)) for leg in legs]
     key = transaction_id or _new_transaction_id()
     terms["refund_of"] = _original(terms["refund_of"])
+    terms["draw_from"] = terms["draw_from"] or None
     wallet.show(lambda client: client.transaction(parts, key, **terms), transfer_text)
 
 
@@ -254,7 +266,7 @@ def list_text(page: TransferPage) -> str:
 
 
 @transfers.command("show")
-@click.argument("from_account_id", metavar="FROM", type=IDENTIFIER)
+@click.argument("from_account_id", metavar="FROM", type=ACCOUNT_ID)
 @click.argument("transaction_id", metavar="TRANSACTION_ID", type=IDENTIFIER)
 @CONSISTENCY
 @wallet_options
@@ -303,6 +315,9 @@ def _terms_text(found: Any) -> str:
         clauses.append(f"refund of {original['from_account_id']}/{original['transaction_id']}")
     if found.get("force"):
         clauses.append("forced")
+    if drawn := found.get("drawn"):
+        shares = (f"{each['amount']} from {each['account_id']}" for each in drawn)
+        clauses.append(f"drew {' and '.join(shares)}")
     if "requested_amount" in found:
         clauses.append(f"up to {found['requested_amount']}")
     if Decimal(found.get("refunded", 0)):

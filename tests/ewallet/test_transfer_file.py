@@ -63,6 +63,15 @@ async def test_a_file_is_paid_once_however_often_the_command_runs(
     assert newest["body"]["entries"][0]["reference"] == 'May, "4499"'
 
 
+async def test_a_file_may_name_accounts_that_live_together(
+    wallet: HttpWallet, tmp_path: Path
+) -> None:
+    await wallet.open("ann@credit")
+    result = await pay(wallet, tmp_path / "may.csv", HEAD + "t1,firm,ann@credit,1,USD,\n")
+    assert result.exit_code == 0
+    assert (await wallet.get("/wallet/accounts/ann@credit"))["body"]["balance"] == "1.00"
+
+
 async def test_a_long_file_is_paid_exactly_once_and_reported_like_a_short_one(
     wallet: HttpWallet, tmp_path: Path
 ) -> None:
@@ -98,6 +107,8 @@ async def test_rejected_transfers_are_reported_with_their_line_numbers(
     [
         ("t1,firm,ann,50.00,USD,", "", "line 3: duplicate transaction_id"),
         ("t2,firm,ann,1e1,USD,", "", "line 3: amount '1e1'"),
+        ("t@2,firm,ann,1,USD,", "", "line 3: transaction_id 't@2'"),
+        ("t2,firm,@ann,1,USD,", "", "line 3: to_account_id '@ann'"),
         ("t2,firm", "", "Line 3 has 2 cells"),
         ("t2,firm,ann,1,USD,", "--expect-count 3", "has 2 transfers, but --expect-count is 3"),
         ("t2,firm,ann,1,USD,", "--expect-total 51.01 USD", "totals 51.00 USD, but"),

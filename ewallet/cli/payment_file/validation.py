@@ -12,7 +12,14 @@ import numpy as np
 from msgspec import Struct
 
 from contracts.arrays import Numbers
-from contracts.identifiers import ID_SYNTAX, are_identifiers, is_identifier
+from contracts.identifiers import (
+    ACCOUNT_ID_SYNTAX,
+    ID_SYNTAX,
+    are_account_ids,
+    are_identifiers,
+    is_account_id,
+    is_identifier,
+)
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.memos import metadata_problem
 from contracts.money import (
@@ -106,7 +113,9 @@ def validate(
     amounts_minor = [amount for amount in amounts.parsed if isinstance(amount, int)]
     is_valid = (
         len(amounts_minor) == len(amounts.parsed)
-        and all(are_identifiers(texts[field]) for field in ID_COLUMNS)
+        and are_identifiers(texts["transaction_id"])
+        and are_account_ids(texts["from_account_id"])
+        and are_account_ids(texts["to_account_id"])
         and all(currency_by_code.values())
         and all(map(is_reference, set(texts.get("reference", ()))))
         and not metadata_problems
@@ -146,7 +155,9 @@ def _text_problem(field: str, text: str, lookup: CurrencyLookup) -> str | None:
         if lookup(text):
             return None
         return unsupported_iso_problem(text) or UNKNOWN_CURRENCY
-    return None if is_identifier(text) else f"must be {ID_SYNTAX}"
+    if field == "transaction_id":
+        return None if is_identifier(text) else f"must be {ID_SYNTAX}"
+    return None if is_account_id(text) else f"must be {ACCOUNT_ID_SYNTAX}"
 
 
 def _metadata_columns(raw: RawBatch) -> dict[str, list[str]]:
