@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
 from tests.browser.browsing import WAIT_MS, Visit
-from tests.browser.views import balance, expect_paid, form, receipt, statement
+from tests.browser.views import balance, expect_paid, form, receipt, search, send, statement
 from tests.browser.wallet import BrowsedWallet
 
 pytestmark = [pytest.mark.browser, pytest.mark.server]
@@ -163,6 +163,32 @@ def test_a_transaction_is_refunded_for_each_pair_of_accounts(
     refund_link(page).click()
     expect(page.get_by_label(f"{fees} → {buyer}")).to_have_value("0.20")
     assert balance(wallet, buyer) == "-2.20"
+
+
+def test_a_receipt_shows_what_was_drawn_and_its_refund_returns_credit_as_credit(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    buyer, shop = wallet.open("drawn-buyer", "100"), wallet.open("drawn-shop")
+    credit = wallet.open(f"{buyer}@credit")
+    visit.expected = "status of 404"  # only the first payer has the record
+    page = visit.go("new")
+    send(page, buyer, credit, "4.00")
+    expect_paid(page, "4.00 USD")
+    order = {"transaction_id": "drawn-1", "transfers": [leg(buyer, shop, "7.00")]}
+    wallet.send("POST", "/wallet/transactions", order | {"draw_from": [credit]})
+
+    search(page, credit)
+    page.get_by_role("link", name=credit).click()
+    statement(page).first.click()
+    expect(receipt(page).get_by_role("listitem")).to_have_text(
+        [f"{buyer} → {shop} 7.00 USD", f"{credit} → {buyer} Drawn for this payment 4.00 USD"]
+    )
+    expect_paid(page, "7.00 USD")
+    refund_link(page).click()
+    expect(page.get_by_text("credit could become cash")).to_be_visible()
+    refund(page)
+    expect(receipt(page)).to_contain_text("Refund of")
+    assert (balance(wallet, credit), balance(wallet, buyer)) == ("4.00", "-4.00")
 
 
 def test_a_refund_of_money_that_was_paid_out_is_forced_and_carries_the_metadata(

@@ -4,15 +4,19 @@ import { html, nothing } from "../vendor/lit-html/lit-html.js";
 import { today } from "./format.js";
 
 const ID = "(?!\\.+$)[A-Za-z0-9_:.\\-]{1,64}";
+const ACCOUNT_ID = "(?!\\.*(@|$))[A-Za-z0-9_:.@\\-]{1,64}";
 
-/** Return whether a text can be an id, or a key of metadata. */
+/** Return whether a text can be the id of a transaction or a hold, or a key of metadata. */
 export const isId = (text) => new RegExp(`^${ID}$`).test(text);
 
-/** An id field. It optionally `suggests` accounts, and is described by the element with the id
- * `about`. It is optional if `ifEmpty` says what no id means. */
-export function idField({ label, name, value = "", suggests = false, ifEmpty = "", about = nothing }) {
+export const isAccountId = (text) => new RegExp(`^${ACCOUNT_ID}$`).test(text);
+
+/** A field for an account id, unless it `isTransaction`. It optionally `suggests` accounts, and is described by
+ * the element with the id `about`. It is optional if `ifEmpty` says what no id means. */
+export function idField({ label, name, value = "", suggests = false, ifEmpty = "", about = nothing, isTransaction = false }) {
   return html`<label>${label} <input name=${name} .value=${value} ?required=${!ifEmpty} maxlength="64"
-    pattern=${ID} title="letters, digits and _ - : ." placeholder=${ifEmpty || nothing}
+    pattern=${isTransaction ? ID : ACCOUNT_ID} title="letters, digits and _ - : .${isTransaction ? "" : " @"}"
+    placeholder=${ifEmpty || nothing}
     list=${suggests ? "known-accounts" : nothing} aria-describedby=${about}></label>`;
 }
 

@@ -48,10 +48,11 @@ export function summary(record) {
   if (!transfers) {
     return html`<p class="total">${money(record.amount, record.currency)}</p><p class="who">${accounts(record)}</p>`;
   }
+  const firstDrawn = transfers.length - (record.drawn?.length ?? 0);
   return html`<p class="total">${moved(transfers)}</p><p class="who">Transaction</p>
     <ol class="legs" aria-label="Transfers">${transfers.map((each, index) => html`<li>
       <span class="who">${accounts(each)} ${index === failed ? outcome(record) : nothing}
-        <small>${each.reference}</small></span>
+        <small>${index < firstDrawn ? each.reference : "Drawn for this payment"}</small></span>
       <b class="num">${money(each.amount, each.currency)}</b></li>`)}</ol>`;
 }
 

@@ -3,7 +3,7 @@
 
 import { request } from "../api.js";
 import { html, render } from "../vendor/lit-html/lit-html.js";
-import { isId } from "./fields.js";
+import { isAccountId } from "./fields.js";
 import { decimals, money } from "./format.js";
 
 const SHOWN = 8;
@@ -20,7 +20,7 @@ async function suggest({ target }) {
   if (target.list !== LIST) return;
   newest?.abort();
   const text = target.value.trim();
-  if (text && !isId(text)) {
+  if (text && !isAccountId(text)) {
     render([], LIST);
     return;
   }

@@ -51,7 +51,7 @@ export class ReceiptView {
       let response = await this.#get(transferPath(named));
       if (accountId && NO_RECORD.includes(response?.body.code)) {
         const entries = await entriesOf(named, accountId, at, () => this.#isOpen);
-        response = await this.#readUnderOtherPayers(entries) ?? response;
+        response = await this.#readUnderOtherPayers(entries) ?? await this.#readAsSource(entries) ?? response;
         if (!response.ok) this.#entries = entries;
       }
       if (!this.#isOpen || !response) return;
@@ -100,6 +100,13 @@ export class ReceiptView {
       if (response?.ok) return response;
     }
     return null;
+  }
+
+  /** A source of `draw_from` pays the first payer, so its only entry names the account that has the record. */
+  async #readAsSource([entry]) {
+    if (entry?.direction !== "debit" || !entry.account_id.includes("@")) return null;
+    const response = await this.#get(transferPath({ ...this.#named, from_account_id: entry.counterparty_id }));
+    return response?.body.drawn?.some((each) => each.account_id === entry.account_id) ? response : null;
   }
 
   template() {

@@ -73,6 +73,9 @@ export class RefundView {
         <p>A payment can be refunded in several parts. Together they never exceed it, whoever makes them.</p>
         ${this.#original?.transfers ? html`<p>These transfers all happen, or none does. Enter 0 to leave one
           out.</p>` : nothing}
+        ${this.#original?.drawn ? html`<p>The payment drew on other accounts of
+          ${this.#original.transfers[0].from_account_id}. Whatever you don't return to them stays in that main
+          account, so credit could become cash.</p>` : nothing}
         ${this.#mayForce ? html`<p>A forced refund can leave the account below zero. It then can't spend, or be
           paid out, until it has made up for that.</p>` : nothing}
         ${this.#isTyped ? html`<p>Your key can't read the payment, so this page can't tell how much of it is
@@ -174,7 +177,7 @@ function recordedFields(original) {
 
 function typedFields({ payer, id, payee, amount, currency }) {
   return html`${idField({ label: "Payer of the payment", name: "payer", value: payer })}
-    ${idField({ label: "Its transaction id", name: "id", value: id })}
+    ${idField({ label: "Its transaction id", name: "id", value: id, isTransaction: true })}
     ${idField({ label: "Its payee, who refunds it", name: "payee", value: payee })}
     <div class="row">
       ${amountField({ label: "Amount", name: "amount-0", value: amount, like: amount })}

@@ -1,6 +1,6 @@
 // What matches the search field. A text may be several things at once, so each reading has its own list.
 
-import { isId } from "../parts/fields.js";
+import { isAccountId, isId } from "../parts/fields.js";
 import { PagedList } from "../parts/paged_list.js";
 import { accountsWithPrefix } from "../parts/suggestions.js";
 import { accountTable, listEnd, transferTable } from "../parts/tables.js";
@@ -19,7 +19,7 @@ export class SearchView {
   constructor({ session, update }, text) {
     this.searchText = text;
     this.#seesPayments = session.may("every-account");
-    if (isId(text)) {
+    if (isAccountId(text)) {
       const list = new PagedList(() => accountsWithPrefix(text, ACCOUNTS), "accounts", update);
       this.#results.push({ title: "Accounts whose id begins with this", list, table: accountTable });
     }
