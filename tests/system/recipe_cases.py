@@ -45,18 +45,8 @@ def exchange(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
 
 def several_balances(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
     wallet.office.open_account(recipe.BANK, "USD", "1000")
-    recipe.open_till(wallet.platform)
     recipe.give_grant(wallet.platform, "grant", "5", TODAY)
-    return lambda: recipe.charge(wallet.platform, "x", FORTY, TODAY)[-1]["transaction_id"]
-
-
-def many_grants(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
-    # An unaffordable order fails at the till too. The cash's rejection wins if it is checked first.
-    wallet.relocate(recipe, "TILL", 3)
-    step = several_balances(wallet, recipe)
-    for days in range(1, 14):
-        recipe.give_grant(wallet.platform, f"grant-{days}", "0.01", TODAY + days * DAY)
-    return step
+    return partial(recipe.charge, wallet.platform, "x", FORTY, TODAY)
 
 
 def payout(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
@@ -249,7 +239,6 @@ CASES: Final[dict[Callable[[RecipeWallet, SimpleNamespace], Step], Case]] = {
     checkout: Case("checkout", "BUYER", "SELLER", CHECKOUT, is_final=True),
     exchange: Case("exchange", "ANN_USD", "FX_USD", EXCHANGE, is_final=True),
     several_balances: Case("several_balances", "CASH", "SHOP", PLAIN, is_final=True),
-    many_grants: Case("several_balances", "CASH", "SHOP", PLAIN, is_final=True),
     payout: Case("nightly_payout", "SELLER", "BANK", PAYOUT, is_final=True),
     top_up: Case("card_top_up", "CARDS", "ANN", PLAIN),
     ride: Case("authorise_and_capture", "RIDER", "DRIVER", CAPTURE, AFTER_HOLD),

@@ -3,7 +3,6 @@
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
@@ -16,9 +15,9 @@ from typing import Any
 
 import pytest
 
-from ewallet_client import RejectedError, UnknownOutcomeError, WalletClient
+from ewallet_client import RejectedError
 from tests.polling import until
-from tests.system.recipe_cases import DAY, TODAY, closed_payee
+from tests.system.recipe_cases import DAY, TODAY
 from tests.system.recipe_wallet import (
     CrashError,
     RecipeWallet,
@@ -68,11 +67,7 @@ class Customer:
         self.wallet = wallet
         self.recipe: SimpleNamespace = load("several_balances")
         self._grant_ids = count()
-        # Payers reserve in the order of their partitions, so credit is reserved before cash fails.
-        wallet.relocate(self.recipe, "CASH", wallet.served.world.slots.partition_count - 1)
-        wallet.relocate(self.recipe, "TILL", 0)
         wallet.office.open_account(self.recipe.BANK, "USD", "100000")
-        self.recipe.open_till(wallet.platform)
         wallet.fund(self.recipe.CASH, cash)
         wallet.fund(self.recipe.SHOP, 0)
 
@@ -95,10 +90,9 @@ class Customer:
     def books(self) -> Books:
         """Return the balances, while no order is unfinished."""
         recipe = self.recipe
-        assert self.wallet.balance(recipe.ESCROW) == self.wallet.balance(recipe.TILL) == 0
         books = Books(int(self.wallet.balance(recipe.CASH)))
         books.shop = int(self.wallet.balance(recipe.SHOP))
-        for account in self.wallet.office.iter_accounts(owner="grants", prefix=recipe.CREDIT):
+        for account in self.wallet.office.iter_accounts(owner="grants", prefix=f"{recipe.CASH}@"):
             last_day = date.fromisoformat(account["account_id"][-10:])
             books.credit[last_day] = int(Decimal(account["balance"]))
         return books
@@ -109,8 +103,8 @@ class Customer:
 
 
 @pytest.mark.parametrize("cash", [0, 50])
-@pytest.mark.parametrize(("grants", "price"), [(20, 13), (20, 14), (20, 15), (120, 110)])
-def test_an_order_is_paid_from_any_number_of_grants(
+@pytest.mark.parametrize(("grants", "price"), [(20, 13), (20, 14), (20, 15), (120, 63)])
+def test_an_order_is_paid_from_up_to_63_grants(
     wallet: RecipeWallet, grants: int, price: int, cash: int
 ) -> None:
     customer = Customer(wallet, cash)
@@ -118,6 +112,17 @@ def test_an_order_is_paid_from_any_number_of_grants(
     assert customer.charge("x", price) == "paid"
     assert customer.credit() == [0] * price + [1] * (grants - price)
     assert (customer.books().cash, customer.books().shop) == (cash, price)
+
+
+def test_an_order_beyond_63_grants_takes_cash_and_the_next_one_the_later_grants(
+    wallet: RecipeWallet,
+) -> None:
+    customer = Customer(wallet, cash=5)
+    customer.grant(1, range(70))
+    assert customer.charge("too much", 69) == "insufficient_funds"
+    assert customer.charge("x", 65) == "paid"
+    assert customer.charge("y", 6) == "paid"
+    assert (customer.credit(), customer.books().cash) == ([0] * 69 + [1], 3)
 
 
 def test_two_grants_that_end_on_the_same_day_add_up_and_a_repeat_adds_nothing(
@@ -153,12 +158,16 @@ def test_orders_that_fail_make_no_other_take_cash_or_be_declined(
 def test_an_order_waits_for_credit_that_a_failing_one_has_reserved(wallet: RecipeWallet) -> None:
     customer = Customer(wallet, cash=50)
     recipe = customer.recipe
-    if wallet.partition_of(recipe.CASH) == 0:
+    if wallet.served.world.slots.partition_count == 1:
         pytest.skip("within one partition, nothing is reserved")
-    day = next(
-        n for n in count() if wallet.partition_of(recipe.credit_account(TODAY + n * DAY)) < 3
+    (account_id,) = customer.grant(100, range(1))
+    missing = next(
+        each
+        for each in map(str, count())
+        if wallet.partition_of(each) != wallet.partition_of(recipe.CASH)
     )
-    (account_id,) = customer.grant(100, range(day, day + 1))
+    doomed = [recipe.leg(recipe.CASH, missing, Decimal(120))]
+    fail = partial(wallet.platform.transaction, doomed, "doomed", draw_from=[account_id])
     is_sent = Event()
 
     def note(name: str, call: Callable[[], object]) -> object:
@@ -166,16 +175,16 @@ def test_an_order_waits_for_credit_that_a_failing_one_has_reserved(wallet: Recip
             is_sent.set()
         return call()
 
-    with ThreadPoolExecutor(2) as threads, wallet.stalled(recipe.CASH):
-        failing = threads.submit(customer.charge, "failing", 500)
+    with ThreadPoolExecutor(2) as threads, wallet.stalled(missing):
+        failing = threads.submit(at_once, fail)
         until(lambda: wallet.office.account(account_id)["available"], lambda usd: usd == "0.00")
         small = threads.submit(customer.charge, "x", 1, TODAY, TappedClient(wallet.platform, note))
         until(is_sent.is_set, bool)
-    assert (failing.result(), small.result()) == ("insufficient_funds", "paid")
+    assert (failing.result(), small.result()) == (["to_account_not_found"], "paid")
     assert (customer.books().cash, customer.credit()) == (50, [99])
 
 
-def test_an_order_takes_three_requests_after_a_year_of_daily_grants(wallet: RecipeWallet) -> None:
+def test_an_order_takes_two_requests_after_a_year_of_daily_grants(wallet: RecipeWallet) -> None:
     customer = Customer(wallet, cash=0)
     recipe = customer.recipe
     expired = (recipe.credit_account(TODAY - n * DAY) for n in range(1, 366))
@@ -190,7 +199,7 @@ def test_an_order_takes_three_requests_after_a_year_of_daily_grants(wallet: Reci
         return call()
 
     assert customer.charge("x", 2, client=TappedClient(wallet.platform, note)) == "paid"
-    assert requests == ["recorded_transfer", "accounts", "transaction"]
+    assert requests == ["accounts", "transaction"]
 
 
 def test_a_grant_is_valid_through_its_last_day(wallet: RecipeWallet) -> None:
@@ -225,43 +234,27 @@ def test_an_order_skips_frozen_and_foreign_credit(wallet: RecipeWallet) -> None:
     assert (customer.credit(), customer.books().cash) == ([1, 0], 46)
 
 
-@pytest.mark.parametrize("grants", [1, 30])
+@pytest.mark.parametrize("grants", [0, 1, 63])
 def test_a_refund_returns_credit_as_credit_once(wallet: RecipeWallet, grants: int) -> None:
     customer = Customer(wallet, cash=5)
-    customer.grant(1, range(grants))
+    customer.grant(1, range(-1, grants))
     before = customer.books()
-    steps = customer.recipe.charge(wallet.platform, "x", Decimal(grants + 3), TODAY)
-    for step in 2 * steps[::-1]:
-        customer.recipe.give_back(wallet.platform, step)
+    payment_id = customer.recipe.charge(wallet.platform, "x", Decimal(grants + 3), TODAY)
+    refund = partial(customer.recipe.refund, wallet.platform, payment_id)
+    assert at_once(refund, refund) + at_once(refund) == [None] * 3
     assert customer.books() == before
 
 
-@pytest.mark.parametrize("is_declined", [False, True], ids=["paid", "declined"])
-def test_the_next_order_that_needs_cash_finishes_a_large_one_that_crashed_at_any_request(
-    wallet: RecipeWallet, *, is_declined: bool
-) -> None:
-    customer = Customer(wallet, cash=1_000)
-    recipe = customer.recipe
-    customer.grant(1, range(15))
+def test_a_declined_order_is_not_refunded(wallet: RecipeWallet) -> None:
+    customer = Customer(wallet, cash=5)
+    customer.grant(1, range(2))
+    assert customer.charge("paid", 6) == "paid"
     before = customer.books()
-    for requests in count(1):
-        order_id = f"crashes-{requests}"
-        has_crashed = True
-        with closed_payee(wallet, "", recipe.SHOP) if is_declined else nullcontext():
-            with suppress(CrashError):
-                customer.charge(order_id, 15, client=crashing(wallet.platform, requests))
-                has_crashed = False
-            assert customer.charge(f"next-{requests}", 5_000) != "paid"
-            assert customer.books().shop in {0, 15}, "and nothing is left in escrow"
-            outcome = customer.charge(order_id, 15)
-        assert outcome == ("to_account_closed" if is_declined else "paid")
-        if not is_declined:
-            assert customer.credit() == [0] * 15
-            for step in recipe.charge(wallet.platform, order_id, Decimal(15), TODAY)[::-1]:
-                recipe.give_back(wallet.platform, step)
-        assert customer.books() == before
-        if not has_crashed:
-            break
+    assert customer.charge("x", 4) == "insufficient_funds"
+    payment_id = customer.recipe.ATTEMPTS.id("charge", "x")
+    refund = partial(customer.recipe.refund, wallet.platform, payment_id)
+    assert at_once(refund) == ["original_not_found"]
+    assert customer.books() == before
 
 
 def test_a_price_with_a_fraction_of_a_cent_takes_nothing_and_blocks_no_later_order(
@@ -277,54 +270,16 @@ def test_a_price_with_a_fraction_of_a_cent_takes_nothing_and_blocks_no_later_ord
     assert customer.books().shop == 25
 
 
-def test_an_order_that_the_next_one_will_pay_is_not_reported_as_declined(
-    wallet: RecipeWallet,
-) -> None:
-    """The platform's key stops working once the order has credit in escrow."""
-    customer = Customer(wallet, cash=50)
-    customer.grant(1, range(15))
-    with WalletClient(wallet.served.url, key="revoked") as revoked:
-
-        def lose_the_key(_name: str, call: Callable[[], object]) -> object:
-            return revoked.account("any") if wallet.balance(customer.recipe.ESCROW) else call()
-
-        with pytest.raises(UnknownOutcomeError, match="unauthenticated"):
-            customer.charge("x", 15, client=TappedClient(wallet.platform, lose_the_key))
-    assert customer.charge("next", 5) == "paid"
-    assert customer.books().shop == 20
-
-
-def test_an_order_takes_no_cash_while_credit_returns_from_escrow(wallet: RecipeWallet) -> None:
-    """The large order is declined and gives its credit back just after the small one has listed."""
-    customer = Customer(wallet, cash=50)
-    recipe = customer.recipe
-    customer.grant(1, range(14))
-    with pytest.raises(CrashError):
-        customer.charge("large", 20, client=crashing(wallet.platform, 1, of="transaction"))
-    assert wallet.balance(recipe.ESCROW) == 13
-
-    def decline_the_large_order(name: str, call: Callable[[], object]) -> object:
-        if name == "holds" and wallet.balance(recipe.ESCROW):
-            wallet.office.change_account(recipe.CASH, status="frozen")
-            assert customer.charge("helper", 5_000) != "paid"
-            wallet.office.change_account(recipe.CASH, status="open")
-        return call()
-
-    tapped = TappedClient(wallet.platform, decline_the_large_order)
-    assert customer.charge("small", 5, client=tapped) == "paid"
-    assert (customer.books().cash, sum(customer.credit())) == (50, 9)
-
-
-def test_an_order_that_is_resumed_later_takes_nothing_more_from_what_has_expired(
+def test_an_order_whose_response_was_lost_takes_nothing_more_after_its_credit_has_expired(
     wallet: RecipeWallet,
 ) -> None:
     customer = Customer(wallet, cash=50)
     customer.grant(1, range(20))
     with pytest.raises(CrashError):
-        customer.charge("x", 20, client=crashing(wallet.platform, 1, of="transaction"))
-    assert customer.charge("x", 20, TODAY + 15 * DAY) == "paid"
-    assert customer.credit() == [0] * 13 + [1] * 2 + [0] * 5
-    assert customer.books().cash == 48
+        customer.charge("x", 15, client=crashing(wallet.platform, 1, of="transaction"))
+    assert customer.charge("x", 15, TODAY + 17 * DAY) == "paid"
+    assert customer.credit() == [0] * 15 + [1] * 5
+    assert customer.books().cash == 50
 
 
 @pytest.mark.parametrize("seed", range(2))

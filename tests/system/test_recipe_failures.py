@@ -43,7 +43,6 @@ from tests.system.recipe_cases import (
     frozen,
     full,
     limited,
-    many_grants,
     no_payee,
     no_payer,
     nothing,
@@ -52,7 +51,6 @@ from tests.system.recipe_cases import (
     payout,
     refund,
     ride,
-    several_balances,
     short,
     tip,
     top_up,
@@ -126,10 +124,9 @@ def test_a_step_pays_once_or_moves_nothing(
 
 def funds_of(wallet: RecipeWallet, recipe: SimpleNamespace) -> dict[str, tuple[str, str]]:
     """Return the balance and the held amount of each of a recipe's accounts, grants included."""
-    escrow = getattr(recipe, "ESCROW", None)
     prefixes = [each for each in vars(recipe).values() if str(each).endswith(f"-{recipe.RUN}")]
     return {
-        each["account_id"]: (each["balance"], each["held"] if prefix != escrow else "tickets")
+        each["account_id"]: (each["balance"], each["held"])
         for prefix in prefixes
         for each in wallet.office.iter_accounts(prefix=prefix)
     }
@@ -167,8 +164,7 @@ def funded(wallet: RecipeWallet, prepare: Prepare) -> tuple[SimpleNamespace, str
     return recipe, payer, payee
 
 
-# test_recipe_credits.py crashes an order with many grants at each request.
-@pytest.mark.parametrize("prepare", [each for each in CASES if each is not many_grants])
+@pytest.mark.parametrize("prepare", CASES)
 def test_a_step_that_crashed_at_any_request_pays_once_when_it_is_repeated(
     wallet: RecipeWallet, prepare: Prepare
 ) -> None:
@@ -364,7 +360,6 @@ def test_recipes_that_wait_for_reserved_funds_until_their_driver_aborts_pay_with
         checkout: ({"SELLER": 0, "BUYER": 1, "FEES": 2}, "BUYER"),
         exchange: ({"ANN_USD": 0, "FX_KRW": 1, "FX_USD": 2, "ANN_KRW": 2}, "FX_KRW"),
         refund: ({"SELLER": 0, "FEES": 1, "BUYER": 2}, "FEES"),
-        cash_only: ({"TILL": 0, "CASH": 1, "ESCROW": 2, "SHOP": 2}, "CASH"),
     }
     codes: list[str | None] = []
 
@@ -382,7 +377,7 @@ def test_recipes_that_wait_for_reserved_funds_until_their_driver_aborts_pay_with
     blockers: dict[str, Step] = {}
     expected: dict[str, Decimal] = {}
     for prepare, (partitions, blocked) in layouts.items():
-        case = CASES.get(prepare, CASES[several_balances])
+        case = CASES[prepare]
         recipe = load(case.recipe)
         for constant, partition in partitions.items():
             wallet.relocate(recipe, constant, partition)
@@ -409,12 +404,6 @@ def test_recipes_that_wait_for_reserved_funds_until_their_driver_aborts_pay_with
     assert set(codes) == {"coordination_timed_out"}
     assert outcomes.result() == at_once(*steps)
     assert {payee: wallet.balance(payee) for payee in expected} == expected
-
-
-def cash_only(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
-    """Return an order without grants, whose accounts could be in any partition."""
-    recipe.open_till(wallet.platform)
-    return lambda: recipe.charge(wallet.platform, "x", FORTY, TODAY)[-1]["transaction_id"]
 
 
 def test_a_checkout_returns_the_id_that_its_refunds_name(wallet: RecipeWallet) -> None:
