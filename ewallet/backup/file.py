@@ -367,6 +367,11 @@ def _is_complete(base: Base) -> bool:
         places = {(each.tip, each.stream_sequence) for each in journal.snapshots}
         if roles != roles_of(partition) or len(places) > 1 or journal.stream_sequence < 1:
             return False
+        # Of two files with one name, a download may keep another one than `Backup.fetch_base`. The
+        # same `content_hash` would then stand for two states.
+        for manifest in journal.snapshots:
+            if len({file.name for file in manifest.files}) < len(manifest.files):
+                return False
     return bool(base.snapshots)
 
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -10,15 +11,19 @@ from click.testing import Result
 from msgspec.structs import replace
 
 from contracts.chain import Tip
+from contracts.partitions import partition_name
 from contracts.slot_map import SlotMap
 from contracts.timestamps import format_timestamp
 from contracts.versions import RELEASE
+from ewallet.audit.checkpoint import format_checkpoint
+from ewallet.audit.verifier import verify
+from ewallet.backup.file import BackupWriter, End, JournalEnd
 from ewallet.backup.history import History
 from infra.backup.base import Base, JournalBase
 from infra.backup.snapshot_store import Manifest, StoredFile
 from infra.storage.partition_store import history_folder
 from tests.ewallet.audit.consumer_history import RecordedMarket
-from tests.ewallet.audit.forgery import ListedHistory, run
+from tests.ewallet.audit.forgery import ListedHistory, header_of, run
 from tests.ewallet.audit.partial_history import Bases
 from tests.ewallet.backup.based_wallet import stored_history
 from tests.ewallet.backup.snapshot_world import move_money
@@ -101,6 +106,47 @@ async def test_a_checkpoint_passes_only_the_base_that_it_names(audit: Audit) -> 
     assert (report["verified"], report["partial"]["base_in_checkpoint"]) == (True, True)
     for payments in (1, 2, 3):
         assert await audit.rules_broken(await audit.forged(payments)) == ["checkpoint"]
+
+
+async def test_a_file_does_not_give_another_state_to_the_base_that_a_location_had(
+    audit: Audit,
+) -> None:
+    """A base lists its snapshot three times. A download keeps the second, a file the third."""
+    history = await audit.honest(3)
+    true = history.base
+    forged = (await audit.forged(3)).base
+    assert true is not None
+    assert forged is not None
+    contents = {path.name: path for path in audit.root.glob("*/backup/bases/**/files/*")}
+    snapshots = []
+    for manifest, other in zip(
+        *(each.journals[0].snapshots for each in (true, forged)), strict=True
+    ):
+        *runs, true_file = manifest.files
+        forged_file = other.files[-1]
+        shutil.copy(
+            contents[forged_file.sha256],
+            audit.root / "honest-3/backup" / manifest.name_of(forged_file),
+        )
+        snapshots.append(replace(manifest, files=(*runs, forged_file, true_file, forged_file)))
+    base = replace(true, journals=true.journals | {0: JournalBase(1, tuple(snapshots))})
+    history.base = base
+    (downloaded,) = (await verify(history)).books
+    (replayed,) = (await verify(audit.whole)).books
+    assert [*downloaded.accounts()] == [*replayed.accounts()]
+    audit.checkpoint.write_text(format_checkpoint(true.tips, base, base.at_ms))
+
+    path = audit.root / "wallet.backup"
+    with path.open("wb") as file:
+        sink = BackupWriter(file, header_of(1), base)
+        for partition, journal in base.journals.items():
+            sink.add_base_frame(await history.frame_at_base(partition))
+            for stored in (each for manifest in journal.snapshots for each in manifest.files):
+                sink.add_base_file(contents[stored.sha256])
+        ends = {partition_name(each): JournalEnd.of(tip, 0) for each, tip in base.tips.items()}
+        sink.end(End(ends))
+    result = command("verify", "--backup", path, "--checkpoint", audit.checkpoint)
+    assert (result.exit_code, "base record is damaged" in result.stdout.lower()) == (1, True)
 
 
 async def test_a_checkpoint_survives_a_restore_from_a_file(audit: Audit) -> None:
