@@ -74,6 +74,8 @@ class _Stored(Struct, frozen=True):
     """Of a writer's whole state, or of a reader's balances and settings."""
     runs: Sequence[Run] | None = None
     """A writer's idempotency records, if they are compared."""
+    is_in_base: bool = False
+    """If so, nothing can rebuild it, and a checkpoint may come to vouch for it."""
 
 
 class _RecordSummary:
@@ -166,11 +168,16 @@ class _Replayed:
             return "another state"
         if stored.runs is None:
             return ""
-        with suppress(CorruptFileError):  # a writer detects corrupt runs itself, and rebuilds them
-            self._flush()
-            if not self._records.matches(stored.runs):
-                return "other idempotency records"
-        return ""
+        self._flush()
+        try:
+            if stored.is_in_base:
+                for run in stored.runs:
+                    run.check_index()
+            has_same_records = self._records.matches(stored.runs)
+        except CorruptFileError:
+            # A writer detects corrupt runs itself, and rebuilds them, except those of a base.
+            has_same_records = not stored.is_in_base
+        return "" if has_same_records else "other idempotency records"
 
     def _flush(self) -> None:
         """Take the new records out of the machine's memory, into the summary."""
@@ -203,8 +210,11 @@ class SnapshotAudit:
         """The number of snapshots that were compared with the replay."""
         self.bases: list[Base] = []
         """The bases that `add_base` has taken."""
-        self._required: set[str] = set()
-        """The names of the snapshots of bases that have not been compared yet."""
+        self._required: list[str] = []
+        """The names of the snapshots of bases that have not been compared yet.
+
+        A forged base can give several snapshots the same name, and each of them counts.
+        """
         self._partitions = all_partitions(partition_count)
         self._new_machine = partial(Machine, slots=first_slots)
         self._replayed: dict[int, _Replayed] = {}
@@ -221,7 +231,7 @@ class SnapshotAudit:
             prefix = f"{partition_name(partition)}-"
             for folder in sorted(data_dir.glob(f"history/{prefix}*")):
                 role: Role = "reader" if folder.name == f"{prefix}reader" else "writer"
-                self._add(str(folder), folder, partition, role, has_runs=self._reads_all_files)
+                self._add(str(folder), folder, partition, role, is_in_base=False)
 
     def add_backup(
         self, location: Location, secret: str, journals: Mapping[int, str], base: Base | None = None
@@ -243,7 +253,7 @@ class SnapshotAudit:
                 newest_first = [manifest for manifest in usable if manifest != at_base]
                 if newest_first:
                     newest = newest_first[0]
-                    self._download(store, newest, f"{location}/{newest.name}", partition, role)
+                    self._download(store, newest, f"{location}/{newest.name}", partition)
                 # Only the newest is compared, but a service may fall back on an older one. So read
                 # the files of all, which reports any that fails authentication to `reject`.
                 if self._reads_all_files:
@@ -258,27 +268,33 @@ class SnapshotAudit:
         for partition, journal in base.journals.items():
             for manifest in journal.snapshots:
                 name = f"{location}/{manifest.prefix}"
-                if self._download(store, manifest, name, partition, manifest.role):
-                    self._required.add(name)
-                else:
+                if not self._download(store, manifest, name, partition, is_in_base=True):
                     is_intact = False
         if is_intact:
             self.bases.append(base)
 
     def _download(
-        self, store: SnapshotStore, manifest: Manifest, name: str, partition: int, role: Role
+        self,
+        store: SnapshotStore,
+        manifest: Manifest,
+        name: str,
+        partition: int,
+        *,
+        is_in_base: bool = False,
     ) -> bool:
         """Take a snapshot from a backup. Return False if its files are damaged."""
-        has_runs = role == "writer" and (self._reads_all_files or bool(manifest.base_id))
-        if not has_runs:
+        if not self._compares_runs(manifest.role, is_in_base=is_in_base):
             # A manifest lists the snapshot last. The other files are not compared.
             snapshot_file_only = manifest.files[-1:]
             manifest = replace(manifest, files=snapshot_file_only)
         with TemporaryDirectory() as folder:  # open files outlive the folder
             if not store.download(manifest, Path(folder)):
                 return False
-            self._add(name, Path(folder), partition, role, has_runs=has_runs)
+            self._add(name, Path(folder), partition, manifest.role, is_in_base=is_in_base)
         return True
+
+    def _compares_runs(self, role: Role, *, is_in_base: bool) -> bool:
+        return role == "writer" and (self._reads_all_files or is_in_base)
 
     async def add_base_of(self, history: History, role: Role) -> None:
         """Authenticate and take one role's snapshots of the base at which a history begins.
@@ -292,8 +308,7 @@ class SnapshotAudit:
                 folder = Path(root) / role
                 await history.fetch_base(partition, role, folder)
                 name = f"the {role}'s snapshot of partition {partition_name(partition)} in the base"
-                self._required.add(name)
-                self._add(name, folder, partition, role, has_runs=role == "writer")
+                self._add(name, folder, partition, role, is_in_base=True)
 
     def start(self, base: BaseState) -> None:
         """Begin the replay in the state in which the audit begins, and take over its machines."""
@@ -303,8 +318,13 @@ class SnapshotAudit:
             self._replayed[partition] = _Replayed(snapshot.machine, runs)
             self._compare(partition, base.tips[partition])
 
-    def _add(self, name: str, folder: Path, partition: int, role: Role, *, has_runs: bool) -> None:
+    def _add(
+        self, name: str, folder: Path, partition: int, role: Role, *, is_in_base: bool
+    ) -> None:
         """Read the snapshot in a folder, and keep it until the replay reaches its frame."""
+        if is_in_base:
+            self._required.append(name)
+        has_runs = self._compares_runs(role, is_in_base=is_in_base)
         # A service discards a snapshot whose loading raises anything at all, and rebuilds its state
         # (`infra.storage.snapshotter.restored`). So such a snapshot can't be spent from.
         with suppress(Exception):
@@ -313,12 +333,13 @@ class SnapshotAudit:
                 machine = self._new_machine(partition)
                 tip = load_state(machine, chunks).tip
                 runs = files.runs if files else None
-                stored = _Stored(name, role, tip, _state_digest(machine), runs)
+                stored = _Stored(name, role, tip, _state_digest(machine), runs, is_in_base)
             else:
                 state = state_in(read_chunks(folder))
                 accounts = Accounts(checks_limits=False)
                 accounts.load_state(iter(state.accounts))
-                stored = _Stored(name, role, state.cursor.tip, accounts_digest(accounts))
+                digest = accounts_digest(accounts)
+                stored = _Stored(name, role, state.cursor.tip, digest, is_in_base=is_in_base)
             self._due[stored.tip.hash].append(stored)
 
     def add_frame(self, frame: Frame) -> None:
@@ -342,7 +363,8 @@ class SnapshotAudit:
 
     def _compare(self, partition: int, tip: Tip) -> None:
         for stored in self._due.pop(tip.hash, ()):
-            self._required.discard(stored.name)
+            if stored.is_in_base:
+                self._required.remove(stored.name)
             self.compared += 1
             if difference := self._replayed[partition].difference(stored):
                 self._report(partition, tip, f"{stored.name} has {difference} than a replay gives")

@@ -154,6 +154,30 @@ class Run:
         for first in range(0, len(self._fence_keys), part_granules):
             yield _as_records(self._read(first, first + part_granules), self.width)
 
+    def check_index(self) -> None:
+        """Raise CorruptFileError unless a lookup finds every record. This reads all of them.
+
+        Checksums don't show that for a forged file, whose filter or order can hide a record.
+        """
+        records_read = 0
+        previous_key = np.zeros(1, np.uint64)
+        for records in self.parts():
+            keys = _sort_keys(records)
+            predecessors = np.concatenate([previous_key, keys[:-1]])
+            is_sorted = (predecessors <= keys).all()
+
+            (word_indexes,) = bloom_filter.word_indexes(keys, [len(self.filter)])
+            masks = bloom_filter.bit_masks(keys)
+            is_in_filter = ((self.filter[word_indexes] & masks) == masks).all()
+
+            fence_keys = keys[::_GRANULE_RECORDS]  # a part begins with a granule
+            first_granule = records_read // _GRANULE_RECORDS
+            stored_fence_keys = self._fence_keys[first_granule : first_granule + len(fence_keys)]
+            if not (is_sorted and is_in_filter and np.array_equal(fence_keys, stored_fence_keys)):
+                raise CorruptFileError(f"{self.file.path} has records that a lookup can't find")
+            records_read += len(records)
+            previous_key = keys[-1:]
+
     def between(self, low: int, high: int) -> Records:
         """Return the records with low <= sort key <= high, in order. Raise CorruptFileError."""
         low_key = np.array([low], np.uint64)

@@ -13,6 +13,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import numpy as np
 import pytest
 from click.testing import Result
 from msgspec.structs import replace
@@ -25,9 +26,11 @@ from ewallet.audit.folder import opened_folder
 from ewallet.audit.verifier import Verification, verify
 from ewallet.backup.history import History
 from ewallet.backup.snapshots import SnapshotPublisher
-from infra.backup.snapshot_store import SnapshotStore
+from infra.backup.base import Base, store_base
+from infra.backup.snapshot_store import Manifest, SnapshotStore
 from infra.runtime.process import FatalError
-from infra.storage.partition_store import history_folder
+from infra.storage.checked_file import write_file
+from infra.storage.partition_store import PartitionStore, history_folder, read_snapshot
 from tests.ewallet.audit.consumer_history import RecordedMarket, consumer_history
 from tests.ewallet.audit.forgery import (
     ListedHistory,
@@ -46,6 +49,7 @@ from tests.ewallet.backup.backup_world import Frames, history
 from tests.ewallet.backup.growing_wallet import SECRET
 from tests.ewallet.backup.snapshot_world import move_money
 from tests.ewallet.backup.split_world import IDS, backed_up, restored, started, stopped, trade
+from tests.infra.storage.forged_runs import forged_run
 from tests.journals.recorded import FOLDER, read
 from tests.proxy.world import Services
 from tests.strategies import seeds
@@ -442,3 +446,111 @@ async def test_a_wallet_skips_what_was_audited_in_a_file_once_it_has_been_read(
         wallet = stopped(world)
         assert (await audited(folder, wallet)).findings == []
         assert wallet.event_count == events_read
+
+
+# --- bases that the folder must not vouch for, because its checkpoint would name them ---
+
+
+class Forger:
+    """An operator who keeps a wallet's true bases back, and records forged ones instead."""
+
+    def __init__(self, world: Services, root: Path) -> None:
+        self.world = world
+        self.location = based_wallet.archive_of(world).location
+        self.files = root / "forged"
+        """The history folder from which `published` takes a writer's snapshot."""
+        self._store = SnapshotStore(self.location, SECRET)
+
+    async def true_base(self) -> Base:
+        base = await based_wallet.new_base(self.world)
+        self._forget_bases()
+        return base
+
+    def fetch(self, base: Base) -> Manifest:
+        """Download a base's snapshot of the writer, and return its manifest."""
+        manifest = base.journals[0].snapshots[0]
+        assert self._store.download(manifest, self.files)
+        return manifest
+
+    def forget_a_key(self) -> None:
+        (runs, *_), chunks = read_snapshot(self.files)
+        records = np.concatenate([part for run in runs for part in run.parts()])
+        files = PartitionStore(self.files)
+        files.clear()
+        files.store(records[1:], chunks)
+
+    def empty_a_filter(self) -> None:
+        """Keep all records, but let no lookup find those of one run."""
+        files, chunks = read_snapshot(self.files)
+        run = files.runs[0]
+        forged = forged_run(run, run.filter.tobytes(), bytes(run.filter.nbytes))
+        salts = files.salts | {forged.file.path.name: forged.file.salt}
+        all_chunks = json.dumps(salts).encode(), *chunks, b""
+        sized = [len(chunk).to_bytes(8, "little") + chunk for chunk in all_chunks]
+        write_file(self.files / "snapshot", sized)
+
+    def published(self, true: Manifest, base_id: str) -> Manifest:
+        place = true.tip, true.stream_sequence
+        return self._store.publish(true.journal, true.role, self.files, *place, base_id)
+
+    def record(self, base: Base, *snapshots: Manifest) -> None:
+        """Record a base with other snapshots of partition 0."""
+        journals = base.journals | {0: replace(base.journals[0], snapshots=snapshots)}
+        store_base(self.location, "1", replace(base, journals=journals), SECRET)
+
+    def _forget_bases(self) -> None:
+        for records in ("recent/1/bases", "bases/timelines"):
+            shutil.rmtree(based_wallet.folder_of(self.world) / records)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("secret")
+async def test_a_true_snapshot_of_the_same_name_does_not_hide_a_forged_one_in_a_base(
+    tmp_path: Path, folder: Path
+) -> None:
+    world = await opened_world(tmp_path)
+    location = based_wallet.folder_of(world)
+    forger = Forger(world, tmp_path)
+    async with started(world) as gateway:
+        audited_already = await forger.true_base()
+        await trade(gateway, "second")
+        await based_wallet.back_up(world)
+        assert report_of(folder, location)["verified"]
+        new = await forger.true_base()
+
+    true = forger.fetch(audited_already)
+    move_money(forger.files, "writer", {IDS[0]: -900, IDS[1]: 900})
+    decoys = new.journals[0].snapshots
+    forger.record(new, forger.published(true, decoys[0].base_id), *decoys)
+    assert [each["rule"] for each in report_of(folder, location)["findings"]] == ["snapshot"]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("secret")
+@pytest.mark.parametrize("disguise", ["no id", "an empty filter"])
+async def test_a_base_that_has_forgotten_a_key_is_a_finding(
+    tmp_path: Path, folder: Path, disguise: str
+) -> None:
+    world = await based_wallet.backed_up_world(tmp_path, 1)
+    location = based_wallet.folder_of(world)
+    forger = Forger(world, tmp_path)
+    async with started(world) as gateway:
+        await based_wallet.open_accounts(gateway)
+        await based_wallet.back_up(world)
+        assert report_of(folder, location)["verified"]
+        await trade(gateway, "first")
+        base = await forger.true_base()
+
+    true = forger.fetch(base)
+    if disguise == "an empty filter":
+        forger.empty_a_filter()
+        forged = forger.published(true, true.base_id)
+    else:
+        forger.forget_a_key()
+        forged = forger.published(true, base_id="")  # as if it were no part of a base
+    forger.record(base, forged, base.journals[0].snapshots[1])
+    shutil.rmtree(
+        location / f"recent/snapshots/{true.journal}/writer/manifests", ignore_errors=True
+    )
+    (finding,) = report_of(folder, location)["findings"]
+    assert "has other idempotency records" in finding["detail"]

@@ -2,6 +2,7 @@
 
 import tracemalloc
 from collections.abc import Iterable
+from contextlib import nullcontext
 from pathlib import Path
 from random import Random
 
@@ -22,6 +23,7 @@ from infra.storage.sorted_runs import (
     merge,
     write_run,
 )
+from tests.infra.storage.forged_runs import forged_run
 
 SHARED = st.sampled_from([b"\0" * 8, b"\xff" * 8, b"\x80" + b"\0" * 7])
 """Names may begin alike, though it hardly ever happens to random ones."""
@@ -136,3 +138,20 @@ def test_nothing_is_found_without_fingerprints_or_runs(tmp_path: Path) -> None:
     run = write_run(tmp_path / "one", rows([record_of(b"n" * KEY_BYTES)]))
     assert find([], [b"n" * KEY_BYTES]) == {}
     assert find([run], []) == {}
+
+
+@pytest.mark.parametrize("forgery", ["none", "order", "filter", "fence key"])
+def test_a_run_whose_index_hides_a_record_is_corrupt(tmp_path: Path, forgery: str) -> None:
+    records = sorted(map(record_of, random_names(0, 70_000)))  # more than one part
+    run = write_run(tmp_path / "ids", rows(records))
+    first, second = records[-2:]
+    fence_key = np.uint64(int.from_bytes(records[69_984][:8])).tobytes()
+    true, forged = {
+        "none": (first, first),
+        "order": (first + second, second + first),
+        "filter": (run.filter.tobytes(), bytes(run.filter.nbytes)),
+        "fence key": (fence_key, b"\xff" * 8),
+    }[forgery]
+    run = forged_run(run, true, forged)
+    with nullcontext() if forgery == "none" else pytest.raises(checked_file.CorruptFileError):
+        run.check_index()
