@@ -3,6 +3,7 @@
     lock                           held while an audit runs
     audit-7/index/                 the `Summary`, and what each payment paid (`payments.originals`)
     audit-7/history/0-writer/      the verified frames, replayed into a writer's snapshot and keys
+    audit-7/base/history/0-writer/ the same at the base at which the first audit began, if any
     audit.draft/                   the next audit: hard links to those files, and its new ones
 
 An audit changes only the draft, and one rename commits it. So a crash or a finding leaves the last
@@ -14,6 +15,7 @@ import asyncio
 import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from functools import cached_property
 from pathlib import Path
 from typing import Final
 
@@ -25,14 +27,14 @@ from contracts.messages.events import EpochOpened
 from contracts.messages.frames import EventFrame
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
-from ewallet.audit.base import BaseState, books_of, load_snapshot
+from ewallet.audit.base import BaseState, Snapshot, books_of, load_snapshot
 from ewallet.audit.books import Books
 from ewallet.audit.cause_times import CauseTimes, restore_times
 from ewallet.audit.findings import Finding
 from ewallet.audit.payments.originals import NewOriginals, find_original
 from ewallet.audit.payments.refunds import Original, Pair
 from ewallet.audit.rules import Rules
-from ewallet.backup.history import Frame, History, Position
+from ewallet.backup.history import DamagedHistoryError, Frame, History, Position
 from ewallet.host.data_folder import try_lock
 from ewallet.host.split_draft import link_files, sync_tree
 from infra.backup.base import Base
@@ -55,6 +57,7 @@ FLUSH_EVENTS: Final = 250_000
 """After this many events, a draft moves its new records from memory to its files."""
 
 _COMMITTED: Final = "audit-"
+_BASE: Final = "base"
 _INDEX: Final = "index"
 _NO_SUMMARY: Final = b"unfinished"
 
@@ -85,13 +88,9 @@ class ResumedState(BaseState):
 
     def __init__(self, root: Path, summary: Summary) -> None:
         """Raise FatalError, CorruptFileError or OSError."""
-        slots = summary.slots
-        snapshots = {
-            partition: load_snapshot(_writer_folder(root, partition), partition, slots, tip)
-            for partition, tip in summary.end.tips.items()
-        }
-        super().__init__(slots, snapshots)
+        super().__init__(summary.slots, _load_snapshots(root, summary.end))
         self.formats = summary.formats
+        self._root = root
         self._summary = summary
         index, _ = read_snapshot(root / _INDEX)
         self._originals = index.runs
@@ -107,7 +106,15 @@ class ResumedState(BaseState):
 
     def may_have_paid(self, key: IdempotencyKey) -> bool:
         """Return whether a payment that the index lacks may precede the trusted base."""
-        return self._summary.trusted_base is not None and super().may_have_paid(key)
+        return self._trusted_state is not None and self._trusted_state.may_have_paid(key)
+
+    @cached_property
+    def _trusted_state(self) -> BaseState | None:
+        """The state at the trusted base. Few audits need it, so it is loaded on demand."""
+        base = self._summary.trusted_base
+        if base is None:
+            return None
+        return BaseState(base.slots, _load_snapshots(self._root / _BASE, Position.of(base)))
 
 
 class AuditFolder:
@@ -139,6 +146,7 @@ class AuditFolder:
             for partition in start.cursors:
                 folder = _writer_folder(self._draft, partition)
                 await history.fetch_base(partition, "writer", folder)
+                link_files(folder, _writer_folder(self._draft / _BASE, partition))
         else:
             start = Position(await history.first_slots(), {})
         return Draft(self._draft, start, self._flush_events)
@@ -323,6 +331,19 @@ class Draft:
 
     def _fail(self, partition: int, tip: Tip, detail: str) -> None:
         self._findings.append(Finding(partition, tip.sequence, "snapshot", detail))
+
+
+def _load_snapshots(root: Path, position: Position) -> dict[int, Snapshot]:
+    """Raise FatalError, CorruptFileError or OSError."""
+    try:
+        return {
+            partition: load_snapshot(
+                _writer_folder(root, partition), partition, position.slots, tip
+            )
+            for partition, tip in position.tips.items()
+        }
+    except DamagedHistoryError as damage:  # the folder is at fault, so this is no finding
+        raise CorruptFileError(f"{root} has the files of different audits") from damage
 
 
 def _writer_folder(root: Path, partition: int) -> Path:

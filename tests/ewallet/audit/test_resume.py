@@ -254,6 +254,16 @@ def test_a_folder_that_is_in_use_or_damaged_is_no_finding_and_no_fresh_start(
     assert report_of(wallet.folder, wallet.file())["resumed"]
 
 
+def test_a_folder_with_files_of_two_audits_is_damaged_and_no_finding(wallet: Wallet) -> None:
+    old = shutil.copytree(wallet.folder / "audit-1/history", wallet.root / "old")
+    wallet.pay()
+    assert report_of(wallet.folder, wallet.file())["verified"]
+    shutil.rmtree(wallet.folder / "audit-2/history")
+    shutil.copytree(old, wallet.folder / "audit-2/history")
+    damaged = command("verify", "--backup", wallet.file(), "--resume", wallet.folder)
+    assert (damaged.exit_code, "is damaged" in damaged.stderr) == (os.EX_CONFIG, True)
+
+
 def test_only_a_first_audit_takes_a_checkpoint(wallet: Wallet, tmp_path: Path) -> None:
     checkpoint = tmp_path / "checkpoint.txt"
     checkpoint.write_text(report_of(wallet.folder, wallet.file())["checkpoint"])
@@ -335,9 +345,13 @@ async def test_a_folder_remembers_that_its_first_audit_began_at_a_base(tmp_path:
     assert (report["complete_through"], report["partial"]["base_audited"]) == (None, False)
 
 
+@pytest.mark.parametrize("begins_at_base", [False, True])
 async def test_a_refund_between_other_accounts_than_an_audited_payment_is_a_finding(
-    wallet: Wallet,
+    tmp_path: Path, *, begins_at_base: bool
 ) -> None:
+    wallet = Wallet(tmp_path)
+    first = await wallet.based(wallet.before_paid) if begins_at_base else wallet.whole()
+    assert (await audited(wallet.folder, first)).findings == []
     terms = Refund(wallet.market.ids["ann"], "paid", (10,), (0,))
     for names, expected in (("cat ann 1", ["refund"]), ("bob ann 1", [])):
         refund = TransactionCompleted("r", wallet.market.transaction(names).transfers, None, terms)
