@@ -1,6 +1,6 @@
 """`ewallet accounts`: open accounts, list and change them, and watch their balances."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import IO, Any
 
@@ -168,11 +168,17 @@ def _changed_settings(change: AccountChange) -> list[dict[str, object]]:
             "at": change["at"],
             "caller": change.get("caller") or None,
             "setting": name,
-            "from": cell_of(change["previous"], name) or None,
-            "to": cell_of(change, name) or None,
+            "from": _setting_cell(change["previous"], name),
+            "to": _setting_cell(change, name),
         }
         for name in change["previous"]
     ]
+
+
+def _setting_cell(settings: Mapping[str, Any], name: str) -> object:
+    if name == "owner" and settings[name] is None:
+        return "(someone else)"
+    return cell_of(settings, name) or None
 
 
 @accounts.command("watch")

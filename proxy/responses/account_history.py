@@ -39,6 +39,10 @@ from proxy.responses.representations import (
 _OTHER_TRANSFER_FAILED: Final = "Another transfer of this transaction failed."
 
 _PageToken = Annotated[str | None, Meta(description="null on the last page.")]
+_VisibleOwner = Annotated[
+    Owner | None,
+    Meta(description="null for another client, unless you have the scope `every-account`."),
+]
 
 
 class Rejection(RefundFields):
@@ -96,7 +100,7 @@ class AccountSettings(AccountLimits):
     """All that a request can change about an account."""
 
     status: Status
-    owner: Owner
+    owner: _VisibleOwner
     overdraft_limit: Text
     metadata: Metadata
 
@@ -105,7 +109,7 @@ class PreviousSettings(TypedDict, total=False):
     """The values that a change replaced. A setting that it left as it was is absent."""
 
     status: Status
-    owner: Owner
+    owner: _VisibleOwner
     overdraft_limit: Text
     max_balance: Text | None
     spending_limit: SpendingLimit | None
@@ -192,20 +196,23 @@ def _rejection(item: RejectedItem) -> Rejection:
 
 
 def account_change_list(
-    account_id: str, found: SettingsResponse, *, reads_all: bool
+    account_id: str, found: SettingsResponse, viewer: str | None
 ) -> AccountChangePage:
-    """Describe a page of an account's changes. Only a client that reads all accounts sees who."""
+    """Describe a page of an account's changes to its owner, who gets no other client's name.
+
+    `viewer` is that owner, or None for a client that reads all accounts and gets all names.
+    """
     return {
         "account_id": account_id,
         "currency": currency_code(found.currency),
         "partition": found.partition,
         "sequence": found.sequence,
-        "changes": [_change(each, found.currency, reads_all=reads_all) for each in found.changes],
+        "changes": [_change(each, found.currency, viewer) for each in found.changes],
         "next_page_token": _token(found.next_before, ACCOUNT_CHANGES),
     }
 
 
-def _change(change: SettingsChange, currency: str, *, reads_all: bool) -> AccountChange:
+def _change(change: SettingsChange, currency: str, viewer: str | None) -> AccountChange:
     settings = _settings(change.settings, currency)
     old_settings = _settings(change.previous, currency)
     replaced = {name: old for name, old in old_settings.items() if old != settings.get(name)}
@@ -215,8 +222,15 @@ def _change(change: SettingsChange, currency: str, *, reads_all: bool) -> Accoun
         **settings,  # type: ignore[typeddict-item]  # mypy wants the optional `caller` in it
         "previous": cast("PreviousSettings", replaced),
     }
-    if reads_all:
+    if viewer is None:
         described["caller"] = change.caller
+        return described
+    # An earlier owner is another customer, or the agent who opened the account.
+    visible_owners = {viewer, ""}
+    if described["owner"] not in visible_owners:
+        described["owner"] = None
+    if described["previous"].get("owner", "") not in visible_owners:
+        described["previous"]["owner"] = None
     return described
 
 

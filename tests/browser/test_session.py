@@ -296,7 +296,8 @@ def test_an_agent_sees_why_an_account_was_declined_and_who_froze_it(
 ) -> None:
     agent_key = make_key(guarded, "omar", "read", "open", "transfer", "operate", "every-account")
     with WalletClient(guarded.url, key=agent_key) as agent:
-        agent.open_account("una", "USD", owner="una")
+        agent.open_account("una", "USD")  # which makes the agent its first owner
+        agent.change_account("una", owner="una")
         agent.open_account("cafe", "USD")
         with pytest.raises(RejectedError):
             agent.transfer("una", "cafe", "25.17", "USD", "lunch")
@@ -317,6 +318,7 @@ def test_an_agent_sees_why_an_account_was_declined_and_who_froze_it(
             changes = page.get_by_role("table", name="Account changes")
             expect(changes).to_contain_text("Status: open → frozen")
             expect(changes).to_contain_text("ticket=T-1")
+            expect(changes).to_contain_text(f"{'omar' if sees_who else 'someone else'} → una")
             assert ("omar" in page.locator("main").inner_text()) is sees_who
             check_view(page, WIDE["width"], "rejections and changes")
             page.get_by_role("link", name="Details of fuel").click()

@@ -63,7 +63,10 @@ export class AccountChanges {
 
 function difference(name, change) {
   const [label, show] = SETTINGS[name];
-  const shown = (value) => (value ? show(value) : "none");
+  const shown = (value) => {
+    if (name === "owner" && value === null) return "someone else"; // the user may not know who
+    return value ? show(value) : "none";
+  };
   return html`<div><span class="note">${label}:</span> ${shown(change.previous[name])} → <b>${shown(change[name])}</b></div>`;
 }
 

@@ -212,16 +212,15 @@ async def rejections(app: App, request: Request) -> WholeResponse:
 async def account_changes(app: App, request: Request) -> WholeResponse:
     """List the changes of an account's status, owner, limits and metadata, newest first.
 
-    As in the event feed, seeing who made them requires the `every-account` scope. Requests that
-    changed nothing are left out, so a page may be short, even empty, and still have a
-    `next_page_token`.
+    As in the event feed, seeing who made them requires the `every-account` scope. So do the names
+    of other owners. Requests that changed nothing are left out, so a page may be short, even empty,
+    and still have a `next_page_token`.
     """
     app.gateway.require_version(ACCOUNT_LISTINGS_SINCE, "Listing an account's changes")
     fields = listing_fields(request.values, ACCOUNT_CHANGES)
     query = SettingsQuery(**fields, owner=request.identity.owner)
     page = await query_reader(app, query, SettingsResponse)
-    reads_all = query.owner is None
-    return json_response(200, account_change_list(query.account_id, page, reads_all=reads_all))
+    return json_response(200, account_change_list(query.account_id, page, query.owner))
 
 
 _LISTING_PROBLEMS: Final = (

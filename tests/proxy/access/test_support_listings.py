@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from contracts.versions import OLDEST_COMPATIBLE
+from ewallet.cli.accounts import history_text
 from ewallet.cli.queries import rejections_text
 from ewallet_client import AsyncWalletClient, RejectedError, WalletClient, WalletError
 from proxy.access.identity import Scope
@@ -142,6 +143,23 @@ async def test_only_staff_see_who_froze_an_account(clients: Clients) -> None:
     assert [each["at"] for each in own["changes"]] == [limited["at"], frozen["at"]]
     for secret in ("caller", "omar", "maria"):
         assert secret not in str(own)
+
+
+async def test_an_owner_learns_no_name_of_an_earlier_owner(clients: Clients) -> None:
+    """An agent who opens an account without naming an owner is its first owner."""
+    await clients.maria.change_account(FEES, max_balance="50")
+    for owner in ("shop", "", "ann"):
+        await clients.maria.change_account(FEES, owner=owner)
+    own = await clients.ann.account_changes(FEES)
+    assert [(each["previous"], each["owner"]) for each in own["changes"]] == [
+        ({"owner": ""}, "ann"),
+        ({"owner": None}, ""),
+        ({"owner": None}, None),
+        ({"max_balance": None}, None),
+    ]
+    assert history_text(own).count("(someone else)") == 3
+    staff = await clients.omar.account_changes(FEES)
+    assert [each["owner"] for each in staff["changes"]] == ["ann", "", "shop", "maria"]
 
 
 @pytest.mark.parametrize("account_id", [ANN, SHOP], ids=["plain", "opened with metadata"])

@@ -247,7 +247,7 @@ class PreviousSettings(TypedDict, total=False):
     """The values that a change of an account replaced. Unchanged settings are absent."""
 
     status: str
-    owner: str
+    owner: str | None
     overdraft_limit: str
     max_balance: str | None
     spending_limit: SpendingLimit | None
@@ -258,13 +258,14 @@ class AccountChange(_Limits):
     """A change of an account, with all its settings afterwards.
 
     `caller` needs the scope `every-account`. It is None if a release before 2.2 made the change.
+    Without that scope, an `owner` that is another client is None, also in `previous`.
     """
 
     sequence: int
     at: str
     caller: NotRequired[str | None]
     status: str
-    owner: str
+    owner: str | None
     overdraft_limit: str
     metadata: dict[str, str]
     previous: PreviousSettings
