@@ -722,7 +722,7 @@ class RejectedItem(Struct, frozen=True, array_like=True, gc=False):
 
 
 class RejectionsResponse(Struct, frozen=True, array_like=True, tag=36):
-    """A page of an account's rejections."""
+    """A page of an account's rejections. It may be short and not the last."""
 
     partition: int
     sequence: int

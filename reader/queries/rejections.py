@@ -34,7 +34,7 @@ from reader.core.rows import (
     TransactionState,
 )
 from reader.queries.history import History
-from reader.queries.lookups import Lookup
+from reader.queries.lookups import FILTERED_ROWS_MAX, Lookup
 
 
 def list_rejections(
@@ -59,7 +59,14 @@ def list_rejections(
     def lookup() -> RejectionsResponse:
         # Every row has an item, and an item beyond the limit shows that another page follows.
         items: list[RejectedItem] = []
+        next_before = None
+        examined_count = 0
         for row in history.rejections_between(account.number, unlisted.sequence, before, limit + 1):
+            # A transaction is read whole, even if only one of its transfers is the account's.
+            if examined_count >= FILTERED_ROWS_MAX:
+                next_before = EventCursor(items[-1].sequence, items[-1].at_ms)
+                break
+            examined_count += _transfer_count(row)
             row_items = items_of(row, query.account_id, account.currency)
             if row.sequence == cursor.sequence:  # the previous page ended within this event
                 row_items = row_items[-cursor.remaining :]
@@ -67,7 +74,6 @@ def list_rejections(
             if len(items) > limit:
                 break
         page = items[:limit]
-        next_before = None
         if surplus := items[limit:]:
             last = page[-1]
             remaining = sum(item.sequence == last.sequence for item in surplus)
@@ -75,6 +81,15 @@ def list_rejections(
         return RejectionsResponse(partition, tip, page, next_before, complete_from_ms)
 
     return Lookup(lookup, limit + history.search_rows)
+
+
+def _transfer_count(row: RejectedRow) -> int:
+    """Return what reading a row costs: each transfer of a transaction counts as a row."""
+    if isinstance(row, PostingsRow) and row.outcome is not None:
+        return len(row.outcome.transfers)
+    if isinstance(row, AbortRow):
+        return len(row.transfers) or 1  # a hold's row on disk is decoded as this type too
+    return 1
 
 
 def items_of(row: RejectedRow, account_id: str, currency: str) -> list[RejectedItem]:

@@ -201,6 +201,7 @@ async def rejections(app: App, request: Request) -> WholeResponse:
     A rejection is listed under each payer whose id it has consumed, and never under a payee. Of a
     transaction, you get only the transfers that this account was to pay, and a `code` only with the
     one that failed. A request that consumed no id, such as an unauthorised one, is not listed.
+    A page with long transactions may be short and still have a `next_page_token`.
     """
     app.gateway.require_version(ACCOUNT_LISTINGS_SINCE, "Listing rejections")
     fields = listing_fields(request.values, REJECTIONS)

@@ -13,7 +13,13 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination
-from contracts.limits import AMOUNT_MINOR_MAX, ENTRY_BYTES_MAX, ID_LENGTH_MAX, MEMO_BYTES_MAX
+from contracts.limits import (
+    AMOUNT_MINOR_MAX,
+    ENTRY_BYTES_MAX,
+    ID_LENGTH_MAX,
+    MEMO_BYTES_MAX,
+    TRANSACTION_TRANSFERS_MAX,
+)
 from contracts.memos import memo_of
 from contracts.messages.changes import EntryTerms, Kind
 from contracts.messages.commands import (
@@ -28,7 +34,7 @@ from contracts.rejections import Rejection
 from reader.core.projection import COLUMNS_MIN
 from reader.core.snapshot import dump_state
 from reader.queries.history import store
-from reader.queries.lookups import Lookup
+from reader.queries.lookups import FILTERED_ROWS_MAX, Lookup
 from reader.queries.rejections import list_rejections
 from tests.infra.storage.reads import BLOCK, counted_reads
 from tests.reader.desk import Desk
@@ -338,6 +344,19 @@ def test_a_page_costs_the_same_whatever_else_was_paid_or_rejected(
     amy = desk.projection.accounts.numbers[market.ids["amy"]]
     assert list(desk.history.entries_before(amy, desk.projection.cursor.tip.sequence, 50)) == []
     assert sum(reads) <= 3 * BLOCK, "a statement reads no rejection"
+
+
+def test_a_page_of_long_transactions_ends_early_so_that_it_delays_nobody(tmp_path: Path) -> None:
+    """Ann pads her transactions with transfers of a stranger, which her list leaves out."""
+    market = Market(1)
+    text = "ann bob 1" + ", bob cat 1" * (TRANSACTION_TRANSFERS_MAX - 1)
+    page_size = FILTERED_ROWS_MAX // TRANSACTION_TRANSFERS_MAX
+    names = [f"t{number}" for number in range(2 * page_size)]
+    for name in names:
+        market.command(market.transaction(text, name, caller=ANN))
+    readers = Readers(market, tmp_path)
+    assert [len(page.items) for page in readers.pages("ann")] == [page_size, page_size]
+    assert [item.transaction_id for item in readers.items("ann")] == names[::-1]
 
 
 def test_the_largest_item_is_no_larger_than_an_entry() -> None:
