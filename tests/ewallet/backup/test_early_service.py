@@ -18,6 +18,8 @@ from contracts.messages.queries import (
     Missing,
     NotFound,
     RefundedQuery,
+    RejectionsQuery,
+    SettingsQuery,
     TransferQuery,
     TransferResponse,
 )
@@ -169,6 +171,8 @@ async def test_payments_work_at_once_and_old_history_is_never_misreported(
         # Whatever may depend on old history fails soon, and moves nothing.
         for query in (
             STATEMENT,
+            RejectionsQuery(PAYER, 50),
+            SettingsQuery(PAYER, 50),
             TransferQuery(PAYER, "old-0"),
             TransferQuery(PAYER, "never-sent"),
             AccountQuery(PAYER, at_sequence=12),
