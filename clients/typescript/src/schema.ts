@@ -124,6 +124,7 @@ export interface paths {
          * @description A rejection is listed under each payer whose id it has consumed, and never under a payee. Of a
          *     transaction, you get only the transfers that this account was to pay, and a `code` only with the
          *     one that failed. A request that consumed no id, such as an unauthorised one, is not listed.
+         *     A page with long transactions may be short and still have a `next_page_token`.
          */
         get: operations["list_rejections"];
         put?: never;
@@ -143,9 +144,9 @@ export interface paths {
         };
         /**
          * List the changes of an account's status, owner, limits and metadata, newest first
-         * @description As in the event feed, seeing who made them requires the `every-account` scope. Requests that
-         *     changed nothing are left out, so a page may be short, even empty, and still have a
-         *     `next_page_token`.
+         * @description As in the event feed, seeing who made them requires the `every-account` scope. So do the names
+         *     of other owners. Requests that changed nothing are left out, so a page may be short, even empty,
+         *     and still have a `next_page_token`.
          */
         get: operations["list_account_changes"];
         put?: never;
@@ -1222,8 +1223,8 @@ export interface components {
              * @example 10.50
              */
             overdraft_limit: string;
-            /** @description Name of the client that may pay from the account; empty for none. */
-            owner: string;
+            /** @description null for another client, unless you have the scope `every-account`. */
+            owner: string | null;
             previous: components["schemas"]["PreviousSettings"];
             /** Format: int64 */
             sequence: number;
@@ -1255,8 +1256,8 @@ export interface components {
              * @example 10.50
              */
             overdraft_limit?: string;
-            /** @description Name of the client that may pay from the account; empty for none. */
-            owner?: string;
+            /** @description null for another client, unless you have the scope `every-account`. */
+            owner?: string | null;
             spending_limit?: components["schemas"]["SpendingLimit"] | null;
             /**
              * @description An `open` account pays and receives, a `frozen` one only receives, and a `closed` one does neither.
