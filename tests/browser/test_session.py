@@ -12,11 +12,12 @@ from playwright.sync_api import Browser, Page, Route, expect
 
 from ewallet.host.ports import free_loopback_ports
 from ewallet_client import RejectedError, WalletClient
-from tests.browser.browsing import Visit
+from tests.browser.browsing import WAIT_MS, Visit
 from tests.browser.views import NARROW, WIDE, check_view, search
 from tests.system.embedded_stack import Stack
 
 pytestmark = [pytest.mark.browser, pytest.mark.server, pytest.mark.xdist_group("guarded")]
+expect.set_options(timeout=WAIT_MS)
 
 
 @pytest.fixture(scope="module")
