@@ -9,7 +9,7 @@ A new snapshot replaces the old one atomically, and files that it doesn't refere
 afterwards. The snapshot on disk therefore matches its files whenever the process dies.
 
 A store may be used before its oldest files have been downloaded. Its snapshots go on referencing
-those *awaited* files, and a lookup that needs one fails until `adopt_awaited` has opened them all.
+those *awaited* files, and a lookup that needs one fails until `adopt_awaited` has opened them.
 """
 
 import struct
@@ -84,6 +84,11 @@ class Files(NamedTuple):
 def history_folder(data_dir: Path, partition: int, owner: str) -> Path:
     """Return the folder of a partition's history. `owner` is a writer's name, or "reader"."""
     return data_dir / "history" / f"{partition_name(partition)}-{owner}"
+
+
+def is_run(name: str) -> bool:
+    """Return whether a file of a history folder has idempotency keys, judging by its name."""
+    return name.startswith(_RUN)
 
 
 def read_snapshot(folder: Path) -> tuple[Files, Iterator[bytes]]:
@@ -194,9 +199,9 @@ class PartitionStore:
         return self._files.unreadable.keys() if self._files else ()
 
     @property
-    def awaits_files(self) -> bool:
-        """Whether the snapshot references files that `adopt_awaited` has yet to open."""
-        return self._files is not None and bool(self._files.awaited)
+    def awaited(self) -> Collection[str]:
+        """The names of the files that `adopt_awaited` has yet to open."""
+        return self._files.awaited.keys() if self._files else ()
 
     def newest_segments_first(self) -> Iterator[Segment]:
         """Yield the segments. Then raise CorruptFileError if there are older ones, unread."""
@@ -225,20 +230,27 @@ class PartitionStore:
         self._adopt(files)
         return chunks
 
-    def adopt_awaited(self) -> None:
-        """Start using the awaited files, which have all arrived.
+    def adopt_awaited(self, *, only_runs: bool = False) -> None:
+        """Start using the awaited files, or only the runs among them. They must all have arrived.
 
         Raise CorruptFileError if any file of the store can't be opened, or OSError.
         """
-        arrived = _open_readable(self.folder, self._usable_files().awaited)
+        awaited = self._usable_files().awaited
+        remaining = {name: salt for name, salt in awaited.items() if only_runs and not is_run(name)}
+        adopted = {name: salt for name, salt in awaited.items() if name not in remaining}
+        arrived = _open_readable(self.folder, adopted)
         with self._lock:
             files = self._usable_files()
             if unreadable := [*arrived.unreadable, *files.unreadable]:
                 raise CorruptFileError(f"{', '.join(unreadable)} in {self.folder} can't be used")
-            # From now on a compaction may replace these files, so no restart may await them.
-            (self.folder / DOWNLOAD).unlink(missing_ok=True)
-            sync_folder(self.folder)
-            self._files = Files([*arrived.runs, *files.runs], [*arrived.segments, *files.segments])
+            if not remaining:
+                (self.folder / DOWNLOAD).unlink(missing_ok=True)
+                sync_folder(self.folder)
+            self._files = Files(
+                [*arrived.runs, *files.runs],
+                [*arrived.segments, *files.segments],
+                awaited=remaining,
+            )
 
     def clear(self) -> None:
         """Delete all files and start empty."""
@@ -400,7 +412,7 @@ class PartitionStore:
             *self._referenced,
             *(self._files or Files()).salts,
         }
-        if self.awaits_files:
+        if self.awaited:
             used.add(DOWNLOAD)
         for path in paths:
             if path.stem not in used:

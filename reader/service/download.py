@@ -1,6 +1,9 @@
 """Downloads a partition's old history from the backup, while the reader serves from its state.
 
-    state ─▶ catch up, and serve ─▶ files, one by one ─▶ adopt all ─▶ take any query
+    state ─▶ catch up, and serve ─▶ idempotency keys ─▶ the other files ─▶ take any query
+
+The keys are a small part of the history. The store uses them as soon as they are all there, because
+it can't call an id unused before, and many clients look an id up before they pay with it.
 
 A file gets its name only once its hash is verified, so a restart fetches only those that are
 missing. See ADR 55.
@@ -16,12 +19,14 @@ from infra.backup.locations import Location
 from infra.backup.snapshot_store import Manifest, SnapshotStore, StoredFile
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.daemon_threads import DaemonThreads
-from infra.storage.partition_store import PartitionStore
+from infra.storage.partition_store import PartitionStore, is_run
 
 _log = logging.getLogger(__name__)
 
 _RETRY_S: Final = 1.0
 _RETRY_S_MAX: Final = 30.0
+_SMALL_BYTES: Final = 64_000_000
+"""A file of one flush is no larger. It may be compacted, and then pruned, within minutes."""
 
 _in_download_thread: Final = DaemonThreads(4, "history").run
 """Not the threads for snapshots, in which other partitions may have yet to fetch their state."""
@@ -38,8 +43,13 @@ class HistoryDownload:
         self._manifest = manifest
         self._files = files
         # Small files first, because they are the first to be superseded and pruned.
-        by_size = sorted(manifest.files[:-1], key=lambda file: file.size_bytes)
+        awaited = [file for file in manifest.files if file.name in files.awaited]
+        by_size = sorted(awaited, key=lambda file: file.size_bytes)
         self._fetched_bytes = dict.fromkeys(by_size, 0)
+        runs = [file for file in by_size if is_run(file.name)]
+        small_bytes = min(_SMALL_BYTES, runs[-1].size_bytes) if runs else 0
+        self._early = [file for file in by_size if file in runs or file.size_bytes <= small_bytes]
+        """The keys, and the small files that would not outlast their download."""
 
     @property
     def progress(self) -> DownloadProgress:
@@ -63,6 +73,9 @@ class HistoryDownload:
         delay_s = _RETRY_S
         while True:
             try:
+                for file in self._early:
+                    await self._fetch(store, file)
+                await asyncio.to_thread(self._files.adopt_awaited, only_runs=True)
                 for file in self._fetched_bytes:
                     await self._fetch(store, file)
                 await asyncio.to_thread(self._files.adopt_awaited)
@@ -80,6 +93,8 @@ class HistoryDownload:
         )
 
     async def _fetch(self, store: SnapshotStore, file: StoredFile) -> None:
+        if file.name not in self._files.awaited:  # adopted, so a compaction may have deleted it
+            return
         on_bytes = partial(self._fetched_bytes.__setitem__, file)
         folder = self._files.folder
         if not await _in_download_thread(

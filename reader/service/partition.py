@@ -79,7 +79,7 @@ class Partition:
         files, state = opened_despite_damage(folder, number, awaited)
         self._download: HistoryDownload | None = None
         """Set while the store lacks its oldest files."""
-        if manifest and files.awaits_files:
+        if manifest and files.awaited:
             self._download = HistoryDownload(shared.backup, manifest, files)
         self.download_ended = asyncio.Event()
         """Set once the partition serves and fetches no files, because it has all or gave up."""

@@ -2,17 +2,20 @@
 
 import asyncio
 import shutil
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import BinaryIO
 
 import pytest
 
+from contracts.coordination import Coordination, Step
 from contracts.messages.commands import CountedRefund, LinkedTransfer, Transaction, Transfer
 from contracts.messages.frames import RESPONSE_FRAME
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
+    CreditStepsQuery,
+    CreditStepsResponse,
     EntriesQuery,
     EntriesResponse,
     Missing,
@@ -86,6 +89,10 @@ class Wallet:
     def largest(self) -> StoredFile:
         *_, largest = sorted(self.manifest.files[:-1], key=lambda file: file.size_bytes)
         return largest
+
+    @property
+    def runs(self) -> list[StoredFile]:
+        return [file for file in self.manifest.files if file.name.startswith("ids")]
 
     @property
     def folder(self) -> Path:
@@ -174,7 +181,6 @@ async def test_payments_work_at_once_and_old_history_is_never_misreported(
             RejectionsQuery(PAYER, 50),
             SettingsQuery(PAYER, 50),
             TransferQuery(PAYER, "old-0"),
-            TransferQuery(PAYER, "never-sent"),
             AccountQuery(PAYER, at_sequence=12),
             RefundedQuery(PAYER, "old-0", [(PAYER, PAYEE)]),
         ):
@@ -199,10 +205,47 @@ async def test_payments_work_at_once_and_old_history_is_never_misreported(
         assert excess.rejection is Rejection.REFUND_EXCEEDED
         assert await balance(gateway) == -117
         assert await entry_count(gateway) == len(OLD) + 4
-        unused = await gateway.query(TransferQuery(PAYER, "never-sent"))
+    assert "damaged" not in caplog.text
+
+
+async def test_an_id_is_called_unused_as_soon_as_the_keys_have_arrived(wallet: Wallet) -> None:
+    """The recipes look an id up before each payment, so they can't wait for the whole history."""
+    lookup = TransferQuery(PAYER, "never-sent")
+    run = wallet.manifest.name_of(wallet.runs[0])
+    wallet.location.failing.add(run)
+    async with started(wallet.world) as gateway:
+        await asyncio.sleep(SETTLE_S)
+        with pytest.raises(Problem, match="still downloading"):
+            await gateway.query(lookup)
+
+        wallet.location.failing.remove(run)
+        await asyncio.sleep(SETTLE_S)
+        assert await downloads(gateway)
+        unused = await gateway.query(lookup)
         assert isinstance(unused, NotFound)
         assert unused.missing is Missing.TRANSFER
-    assert "damaged" not in caplog.text
+        with pytest.raises(Problem, match="still downloading"):
+            await gateway.query(TransferQuery(PAYER, "old-0"))
+
+
+async def test_a_restart_fetches_no_keys_that_a_compaction_has_replaced(wallet: Wallet) -> None:
+    wallet.world.settings = replace(wallet.world.settings, snapshot_events=1)
+    wallet.world.stops_cleanly = True
+    async with started(wallet.world) as gateway:
+        await asyncio.sleep(SETTLE_S)
+        for number in range(12):
+            ids = [f"new-{number}-{each}" for each in range(8)]
+            await submit(gateway, *(Transfer(PAYER, PAYEE, 1, "USD", each) for each in ids))
+            await asyncio.sleep(1)
+    replaced = [run for run in wallet.runs if not (wallet.folder / run.name).exists()]
+    assert replaced
+    wallet.location.failing.update(map(wallet.manifest.name_of, replaced))
+    wallet.location.failing.remove(wallet.manifest.name_of(wallet.largest))
+    async with started(wallet.world) as gateway:
+        await asyncio.sleep(SETTLE_S)
+        assert await downloads(gateway) == []
+        assert await entry_count(gateway) == len(OLD) + 1 + 12 * 8
+        assert isinstance(await gateway.query(TransferQuery(PAYER, "old-0")), TransferResponse)
 
 
 async def test_beside_a_complete_reader_it_takes_no_query_and_offers_no_snapshot(
@@ -296,9 +339,15 @@ async def test_every_fork_of_a_split_serves_before_its_history_has_arrived(walle
         assert paid.rejection is None
         assert await submit(gateway, OLD[0]) == [None]
         assert await balance(gateway) == -126
+        # Without these steps, a payment with a commit protocol gets 202 instead of its result.
+        coordinated = Transfer(PAYEE, PAYER, 1, "USD", "tcc", coordination=Coordination.TCC)
+        await submit(gateway, coordinated)
+        credit = await gateway.query(CreditStepsQuery(PAYER, PAYEE, "tcc", is_paid=True))
+        assert isinstance(credit, CreditStepsResponse)
+        assert [each.step for each in credit.steps] == [Step.TRY_CREDIT, Step.CONFIRM_CREDIT]
         traded = await trade(gateway, "early")  # holds, changes and lists of accounts work too
         await wallet.let_history_arrive()
         assert await downloads(gateway) == []
         own = [each for each in traded if PAYER in {each.from_account_id, each.to_account_id}]
-        assert await entry_count(gateway) == len(OLD) + 2 + len(own)
+        assert await entry_count(gateway) == len(OLD) + 3 + len(own)
     assert wallet.location.opened.count(wallet.manifest.name_of(wallet.largest)) == 1

@@ -245,7 +245,7 @@ def test_files_are_adopted_only_if_all_are_those_of_the_snapshot(tmp_path: Path,
     shutil.copy(history.folder / name.replace("1", "3").replace("2", "4"), history.folder / name)
     with pytest.raises(CorruptFileError, match=name):
         history.adopt_awaited()
-    assert history.awaits_files
+    assert name in history.awaited
 
 
 def test_corruption_found_during_a_snapshot_aborts_it(tmp_path: Path) -> None:
