@@ -130,8 +130,13 @@ class Feed(Generic[L]):
             gap = Gap(watch.account_id, watch.after, owner, watch.after_ms, watch.remaining)
             found[gap].append(watch)
         self._waiting.clear()
-        gaps = list(found.items())
-        return [gaps[at : at + limit] for at in range(0, len(gaps), limit)]
+        # A client's cursor may need history that the readers are still downloading. Its whole chunk
+        # then fails, so it must not share one with the listeners that need no such history.
+        recent = [(gap, watches) for gap, watches in found.items() if gap.after_ms is None]
+        resumed = [(gap, watches) for gap, watches in found.items() if gap.after_ms is not None]
+        return [
+            gaps[at : at + limit] for gaps in (recent, resumed) for at in range(0, len(gaps), limit)
+        ]
 
     def resolve(
         self, gaps: Sequence[OpenGap[L]], response: ChangesResponse | NotFound | None

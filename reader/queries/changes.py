@@ -16,6 +16,7 @@ from contracts.messages.changes import Change
 from contracts.messages.queries import AccountChanges, Gap
 from reader.core.changes import changes_to
 from reader.core.directory import Account
+from reader.core.rows import HOLDS
 from reader.queries.history import History
 
 _CHANGES_BYTES_MAX: Final = RESPONSE_BYTES_MAX - CHANGES_QUERY_ACCOUNTS_MAX * (
@@ -48,7 +49,7 @@ def changed_accounts(
         past_limits: dict[int, int] = {}
         if history is not None:
             ids = accounts.account_ids
-            missed = _missed(history, gap, account.number, ids, tip=tip, limit=limit)
+            missed = _missed(history, gap, account, ids, tip=tip, limit=limit)
             past_limits = _past_overdraft_limits(history, accounts, account, missed or [])
 
         added_bytes = len(msgpack.encode((missed, past_limits))) if missed else 0
@@ -65,7 +66,7 @@ def changed_accounts(
 
 
 def _missed(
-    history: History, gap: Gap, account: int, ids: Sequence[str], *, tip: int, limit: int
+    history: History, gap: Gap, account: Account, ids: Sequence[str], *, tip: int, limit: int
 ) -> list[Change] | None:
     """Return the changes in a gap. Return None if none are wanted, or if they exceed `limit`."""
     if gap.after_sequence is None:
@@ -73,14 +74,17 @@ def _missed(
     after = gap.after_sequence
     if gap.remaining > 0:  # the client has only some changes of that event, so read it too
         after -= 1
-    rows = history.changes(account, after, tip, limit)
+    rows = history.changes(account.number, after, tip, limit)
     if rows is None:
         return None
 
     changes: list[Change] = []
-    held_minor = history.held_at(account, after) if rows else 0
+    held_minor = account.held_minor
+    # Only then, because for an account without holds, `held_at` searches the whole history.
+    if rows and history.has_changed(HOLDS + account.number, after, tip):
+        held_minor = history.held_at(account.number, after)
     for row in rows:
-        row_changes = changes_to(account, row, ids, held_minor)
+        row_changes = changes_to(account.number, row, ids, held_minor)
         held_minor = row_changes[-1].held_minor
         if row.sequence == gap.after_sequence:
             changes += row_changes[-gap.remaining :]

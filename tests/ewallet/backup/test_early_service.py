@@ -14,10 +14,13 @@ from contracts.messages.frames import RESPONSE_FRAME
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
+    ChangesQuery,
+    ChangesResponse,
     CreditStepsQuery,
     CreditStepsResponse,
     EntriesQuery,
     EntriesResponse,
+    Gap,
     Missing,
     NotFound,
     RefundedQuery,
@@ -280,6 +283,21 @@ async def test_beside_a_complete_reader_it_takes_no_query_and_offers_no_snapshot
         await wallet.let_history_arrive()
         await response_to(broker, query_subject(0), STATEMENT, timeout_s=0.1)
         assert len(await collect_positions(broker, "reader", 0, wanted=1)) == 1
+
+
+async def test_a_subscriber_gets_the_new_changes_that_it_has_missed(wallet: Wallet) -> None:
+    async with started(wallet.world) as gateway:
+        (seen,) = await submit(gateway, NEW)
+        assert seen
+        await submit(gateway, Transfer(PAYER, PAYEE, 7, "USD", "missed"))
+        gap = Gap(PAYER, seen.sequence, after_ms=seen.at_ms)
+        response = await gateway.query_partition(0, ChangesQuery([gap], 10))
+        assert isinstance(response, ChangesResponse)
+        (account,) = response.accounts
+        assert account
+        assert [(each.transaction_id, each.held_minor) for each in account.changes] == [
+            ("missed", 0)
+        ]
 
 
 @pytest.mark.parametrize("stops_cleanly", [False, True])

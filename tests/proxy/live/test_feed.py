@@ -134,6 +134,16 @@ def test_a_client_that_reconnects_gets_what_it_missed_and_delays_no_other(
     ]
 
 
+def test_a_cursor_that_readers_cannot_serve_yet_holds_up_no_client_without_one(
+    live: Feed[str],
+) -> None:
+    """A query fails as a whole while the history that one of its gaps needs is being downloaded."""
+    live.subscribe("resuming", "ann", 4, after_ms=1_000)
+    live.subscribe("new", "ann", None)
+    chunks = [[gap for gap, _ in chunk] for chunk in live.next_gaps(10)]
+    assert chunks == [[Gap("ann", None)], [Gap("ann", 4, after_ms=1_000)]]
+
+
 def test_a_client_that_missed_too_much_is_told_so(live: Feed[str]) -> None:
     live.apply(frame(5_000, 5_000))
     found = live.resolve(queried(live), respond(5_000))
