@@ -531,7 +531,9 @@ class Gateway:
         requested_ms = self._clocks.wall_ms()
         status = await self.request_status(b"", _STATUS_WAIT_S)
         self._clocks.observe(status.writers, requested_ms)
-        self._readers.incomplete = status.incomplete_partitions
+        self._readers.observe(
+            complete=status.complete_partitions, incomplete=status.incomplete_partitions
+        )
         self._quorum.observe(status.writers, int(self._loop.time() * 1_000))
         self._commands.admission = Admission(
             status.writers, is_full=status.is_full, has_lost_quorum=self._quorum.has_lost_quorum

@@ -8,7 +8,8 @@ response is linearizable.
 
 A reader that is still downloading its history receives only the queries for all readers, and
 declines those that it can't serve. While a partition has no other reader, its queries go to all at
-once, and a declined one fails instead of being resent.
+once. A declined one fails instead of being resent, unless a complete reader was seen lately, which
+may be merely busy or restarting.
 
 A large response takes milliseconds to render, so callers take turns to receive theirs (fair
 queueing), and the event loop runs after each turn. Before a query for a page is sent, it waits for
@@ -65,6 +66,9 @@ off exponentially, up to _PAUSE_S_MAX.
 """
 _PAUSE_S_MAX: Final = 2.0
 
+_ABSENT_S_MAX: Final = 15.0
+"""How long a complete reader may miss the status, and still be expected to respond to queries."""
+
 _TIMER_GAP_S: Final = 0.02
 """Shortest interval between two scans of the table for overdue queries."""
 
@@ -100,8 +104,10 @@ class Readers:
     """One proxy process's client for the readers."""
 
     def __init__(self, broker: Broker, proxy_id: str) -> None:
-        self.incomplete: Collection[int] = ()
+        self._incomplete: Collection[int] = ()
         """The partitions whose readers all lacked old history in the latest status."""
+        self._complete_seen_s: dict[int, float] = {}
+        """When a status last showed a complete reader, by partition."""
         self._broker = broker
         self._reply_to = response_subject(proxy_id)
         self._loop = asyncio.get_running_loop()
@@ -135,6 +141,11 @@ class Readers:
                     for data in query_frames(self._reply_to, numbered):
                         await self._broker.publish(subject, data)
 
+    def observe(self, *, complete: Collection[int], incomplete: Collection[int]) -> None:
+        """Note which partitions have a complete reader in a new status, and which only others."""
+        self._incomplete = incomplete
+        self._complete_seen_s |= dict.fromkeys(complete, self._loop.time())
+
     async def query(self, partition: int, query: Query, *, long_poll_s: float = 0) -> Response:
         """Return the first response from a reader of a partition.
 
@@ -153,7 +164,7 @@ class Readers:
             encoded = await self._query_page(partition, query, page_bytes, deadline_s)
 
         if encoded is None:
-            if partition in self.incomplete:
+            if partition in self._incomplete:
                 raise _history_missing(partition)
             raise _timeout(partition)
         try:
@@ -245,7 +256,7 @@ class Readers:
             resend_at_s,
         )
         self._held[number] = held
-        subject_of = query_all_subject if partition in self.incomplete else query_subject
+        subject_of = query_all_subject if partition in self._incomplete else query_subject
         self._unsent[subject_of(partition)].append(held)
         self._has_unsent.set()
         if resend_at_s < self._timer_at_s:
@@ -302,9 +313,10 @@ class Readers:
                 held.resolve()
                 continue
             if held.resend_at_s <= now_s:
-                is_incomplete = held.partition in self.incomplete
+                is_incomplete = held.partition in self._incomplete
+                unseen_s = now_s - self._complete_seen_s.get(held.partition, -inf)
                 # Only now, so that a complete reader which the status has missed could respond.
-                if is_incomplete and held.was_declined:
+                if is_incomplete and held.was_declined and unseen_s > _ABSENT_S_MAX:
                     held.resolve()
                     continue
                 held.pause_s = min(2 * held.pause_s, _PAUSE_S_MAX)

@@ -178,11 +178,16 @@ class GatewayStatus(Struct, frozen=True):
         return writers | {each.id: each.memory_percent for each in self.readers}
 
     @property
+    def complete_partitions(self) -> set[int]:
+        """The partitions that have a reader which is not downloading their history."""
+        consumed = (each for reader in self.readers for each in reader.partitions)
+        return {each.partition for each in consumed if each.download is None}
+
+    @property
     def incomplete_partitions(self) -> set[int]:
         """The partitions that have readers, all of which are still downloading their history."""
-        consumed = [each for reader in self.readers for each in reader.partitions]
-        complete = {each.partition for each in consumed if each.download is None}
-        return {each.partition for each in consumed} - complete
+        consumed = {each.partition for reader in self.readers for each in reader.partitions}
+        return consumed - self.complete_partitions
 
     @property
     def is_full(self) -> bool:

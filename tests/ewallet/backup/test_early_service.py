@@ -285,6 +285,19 @@ async def test_beside_a_complete_reader_it_takes_no_query_and_offers_no_snapshot
         assert len(await collect_positions(broker, "reader", 0, wanted=1)) == 1
 
 
+async def test_a_complete_reader_that_is_away_briefly_still_gets_its_queries(
+    wallet: Wallet,
+) -> None:
+    async with started(wallet.world) as gateway:
+        async with wallet.world.reader(wallet.healthy):
+            await downloads(gateway)
+        assert "must wait" in (await downloads(gateway))[0]
+        counting = asyncio.create_task(entry_count(gateway))
+        await asyncio.sleep(3)
+        async with wallet.world.reader(wallet.healthy):
+            assert await counting == len(OLD) + 1
+
+
 async def test_a_subscriber_gets_the_new_changes_that_it_has_missed(wallet: Wallet) -> None:
     async with started(wallet.world) as gateway:
         (seen,) = await submit(gateway, NEW)
