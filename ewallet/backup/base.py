@@ -251,8 +251,9 @@ async def _newest_offer(broker: Broker, partition: int, role: Role) -> _Offer:
         positions = await collect_positions(broker, role, partition, wanted)
         if not positions and rounds >= _SILENT_ROUNDS_MAX:
             raise FatalError(
-                f"{title} has no running {role}, so its state can't be copied. Start the wallet,"
-                " wait until `ewallet status` shows it as ready, and run the command again."
+                f"{title} has no running {role} with all its files, so its state can't be copied."
+                " Start the wallet, wait until `ewallet status` shows it as ready and lists no"
+                " download, and run the command again."
             )
         usable = [each for each in positions if each.stream_sequence >= wanted]
         if usable:
