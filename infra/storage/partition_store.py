@@ -182,6 +182,8 @@ class PartitionStore:
         """Names of the files that the snapshot on disk references."""
         self._compaction_output = ""
         """Name of the file that a compaction is writing."""
+        self._uncompactable: set[str] = set()
+        """Names of the inputs of compactions that met damage. They would only fail again."""
         self._numbers = count(1)
         """Numbers for new file names. Safe to use from several threads."""
         self._lock = Lock()
@@ -322,25 +324,50 @@ class PartitionStore:
         self._is_interrupted = True
 
     def _compact_runs(self) -> None:
-        while due := sorted_runs.due_for_compaction(self._usable_files().runs):
+        while due := sorted_runs.due_for_compaction(self._compactable_runs()):
             _check_capacity(due)
-            merged = sorted_runs.merge(self._compaction_path(_RUN), due, self._check_interrupt)
+            with self._excluding_damaged(due):
+                merged = sorted_runs.merge(self._compaction_path(_RUN), due, self._check_interrupt)
             with self._lock:
                 files = self._usable_files()  # a flush may have added a file in the meantime
                 self._files = files._replace(runs=_replaced(files.runs, due, merged))
 
     def _compact_segments(self, part_marks: int) -> None:
-        while due := segments.due_for_compaction(self._usable_files().segments):
+        while due := segments.due_for_compaction(self._compactable_segments()):
             _check_capacity(due)
             path = self._compaction_path(_SEGMENT)
-            merged = segments.merge(path, due, self._check_interrupt, part_marks=part_marks)
+            with self._excluding_damaged(due):
+                merged = segments.merge(path, due, self._check_interrupt, part_marks=part_marks)
             with self._lock:
                 files = self._usable_files()  # a flush may have added a file in the meantime
                 self._files = files._replace(segments=_replaced(files.segments, due, merged))
 
+    def _compactable_runs(self) -> list[Run]:
+        runs = self._usable_files().runs
+        return [run for run in runs if run.file.path.name not in self._uncompactable]
+
+    def _compactable_segments(self) -> list[Segment]:
+        """Return those after the last damage, because only adjacent segments can be merged."""
+        newer: list[Segment] = []
+        for segment in self._usable_files().segments:
+            if segment.file.path.name in self._uncompactable:
+                newer.clear()
+            else:
+                newer.append(segment)
+        return newer
+
+    @contextmanager
+    def _excluding_damaged(self, inputs: Sequence[Run | Segment]) -> Iterator[None]:
+        try:
+            yield
+        except CorruptFileError:
+            self._uncompactable.update(each.file.path.name for each in inputs)
+            raise
+
     def _adopt(self, files: Files) -> None:
         """Start using the files that the snapshot on disk references, and delete all others."""
         self._referenced = files.salts
+        self._uncompactable.clear()
         self._files = files
         # An unreadable or awaited file may be missing, and a new one must not take its name.
         names = [*(path.stem for path in self.folder.glob("*")), *files.salts]

@@ -2,7 +2,7 @@
 
 import shutil
 from collections.abc import Callable, Iterator
-from itertools import chain
+from itertools import chain, pairwise
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -189,6 +189,31 @@ def test_a_store_that_keeps_damage_never_forgets_a_missing_file(tmp_path: Path) 
         assert len(history.segments) == number - 1
         with pytest.raises(CorruptFileError):
             list(history.newest_segments_first())
+
+
+@pytest.mark.parametrize("name", ["ids-1", "segment-2"])
+def test_a_damaged_file_that_is_kept_does_not_stop_all_compactions(
+    tmp_path: Path, name: str
+) -> None:
+    """Otherwise each flush would add two open files, until the process can open no more."""
+    stored(tmp_path, 1)
+    history = PartitionStore(tmp_path, keeps_damage=True)
+    history.load()
+    damaged = tmp_path / name
+    damaged.write_bytes(bytes(damaged.stat().st_size))
+    failures = 0
+    for number in range(1, 40):
+        store(history, number)
+        try:
+            history.merge()
+        except CorruptFileError:
+            failures += 1
+    assert failures == 1
+    assert len(snapshot_files(tmp_path)) < 40
+    assert damaged.exists()
+    assert history.find(names(5, 195)).keys() == set(names(5, 195))
+    heads = [each.head for each in history.segments]
+    assert all(old.last_sequence + 1 == new.first_sequence for old, new in pairwise(heads))
 
 
 def awaiting(folder: Path, *, chunks: int) -> tuple[PartitionStore, Callable[[], object]]:
