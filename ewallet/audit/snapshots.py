@@ -162,7 +162,8 @@ class _Replayed:
         if stored.tip != self._machine.tip:
             return "another position"
         if stored.role == "reader":
-            digest = accounts_digest(self._machine.partition.accounts)
+            partition = self._machine.partition
+            digest = accounts_digest(partition.accounts, partition.assets)
             return "" if stored.digest == digest else "other accounts"
         if stored.digest != _state_digest(self._machine):
             return "another state"
@@ -338,7 +339,7 @@ class SnapshotAudit:
                 state = state_in(read_chunks(folder))
                 accounts = Accounts(checks_limits=False)
                 accounts.load_state(iter(state.accounts))
-                digest = accounts_digest(accounts)
+                digest = accounts_digest(accounts, state.assets)
                 stored = _Stored(name, role, state.cursor.tip, digest, is_in_base=is_in_base)
             self._due[stored.tip.hash].append(stored)
 

@@ -9,7 +9,7 @@ went into it.
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import aclosing, suppress
 from functools import partial
 from hashlib import sha256
@@ -19,6 +19,7 @@ from typing import Final
 from msgspec import msgpack
 
 from contracts.accounts import Accounts
+from contracts.assets import Asset
 from contracts.chain import Tip
 from contracts.messages.frames import frame_hash
 from contracts.partitions import COORDINATOR, partition_title
@@ -190,8 +191,11 @@ def snapshot_cursor(folder: Path, role: Role, partition: int, slots: SlotMap) ->
     return _CORES[role](folder, partition, slots).cursor
 
 
-def accounts_digest(accounts: Accounts) -> bytes:
-    """Return a hash of the balances and settings, on which writers and readers must agree."""
+def accounts_digest(accounts: Accounts, assets: Mapping[str, Asset]) -> bytes:
+    """Return a hash of the balances and settings, on which writers and readers must agree.
+
+    It covers the decimals of the `assets`, which decide what an amount means.
+    """
     digest = sha256()
     for column in (
         accounts.account_ids,
@@ -203,6 +207,7 @@ def accounts_digest(accounts: Accounts) -> bytes:
         bytes(accounts.statuses),
         [accounts.current_owner(number) for number in range(len(accounts))],
         sorted(accounts.current_limits.items()),
+        sorted((code, asset.decimals) for code, asset in assets.items()),
         sorted((each, str(sent)) for each, sent in accounts.in_transit_minor.items() if sent),
     ):
         digest.update(msgpack.encode(column))
@@ -217,10 +222,11 @@ def stored_accounts_digest(folder: Path, role: Role, partition: int, slots: Slot
     if role == "writer":
         machine = Machine(partition, slots)
         writer_snapshot.load_state(machine, read_chunks(folder))
-        return accounts_digest(machine.partition.accounts)
+        return accounts_digest(machine.partition.accounts, machine.partition.assets)
+    state = reader_snapshot.state_in(read_chunks(folder))
     accounts = Accounts(checks_limits=False)
-    accounts.load_state(iter(reader_snapshot.state_in(read_chunks(folder)).accounts))
-    return accounts_digest(accounts)
+    accounts.load_state(iter(state.accounts))
+    return accounts_digest(accounts, state.assets)
 
 
 async def _advance(

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from contracts.assets import Asset
 from contracts.chain import tip_after
 from contracts.messages.commands import OpenAccount, Transfer
 from contracts.partitions import all_partitions
@@ -112,6 +113,17 @@ def grant_overdraft(folder: Path) -> None:
     accounts = machine.partition.accounts
     accounts._opening_overdraft_minor[accounts.numbers["eve"]] = 1_000_000  # noqa: SLF001
     files.store(machine.rules.outcomes.begin_flush(), dump_state(machine, head.stream_sequence))
+
+
+def redefine_asset(folder: Path, code: str, decimals: int) -> None:
+    """Change an asset in a reader's snapshot, whose checksums stay valid."""
+    files = PartitionStore(folder)
+    chunks = files.load()
+    assert chunks is not None
+    projection = Projection(reader_snapshot.state_in(chunks), Memtable())
+    true = projection.assets[code]
+    projection.assets[code] = Asset(decimals, true.sequence, true.at_ms)
+    files.store(NO_RECORDS, reader_snapshot.dump_state(projection))
 
 
 def move_money(folder: Path, role: Role, changes_minor: Mapping[str, int]) -> None:

@@ -14,7 +14,7 @@ from typing import Any, BinaryIO
 import pytest
 from msgspec import structs
 
-from contracts.messages.commands import Transfer
+from contracts.messages.commands import DefineAsset, Transfer
 from contracts.messages.queries import AccountsQuery
 from contracts.slot_map import SlotMap
 from ewallet.backup.base import take_base
@@ -56,7 +56,7 @@ from tests.ewallet.backup.based_wallet import (
     wallet_history,
 )
 from tests.ewallet.backup.growing_wallet import SECRET
-from tests.ewallet.backup.snapshot_world import move_money
+from tests.ewallet.backup.snapshot_world import move_money, redefine_asset
 from tests.ewallet.backup.split_world import IDS, archive_in, empty_world, started, trade
 from tests.full_disk import full_disk
 from tests.proxy.world import Services, submit
@@ -301,15 +301,24 @@ async def test_a_base_whose_own_file_is_lost_is_replaced(world: Services) -> Non
     await check_serves(await restored(world), paid, expected)
 
 
-async def test_a_base_rejects_a_reader_whose_balances_are_not_the_writers(world: Services) -> None:
+@pytest.mark.parametrize("forged", ["balance", "decimals"])
+async def test_a_base_rejects_a_reader_whose_balances_are_not_the_writers(
+    world: Services, forged: str
+) -> None:
+    """Proxies parse and show amounts with the decimals that a reader gives them."""
     data_dir = world.settings.data_dir
     impostors = data_dir.with_name("impostor")
     async with world.gateway() as gateway, world.writer():
         async with world.reader():
+            await submit(gateway, DefineAsset("POINTS", 2))
             paid = await fill(world, gateway)
             expected = await balances(gateway)
         shutil.copytree(data_dir, impostors)
-        move_money(history_folder(impostors, 0, "reader"), "reader", {IDS[0]: 1_000_000})
+        folder = history_folder(impostors, 0, "reader")
+        if forged == "balance":
+            move_money(folder, "reader", {IDS[0]: 1_000_000})
+        else:
+            redefine_asset(folder, "POINTS", 8)
         lose_backup(world)
         async with world.reader(impostors):
             with pytest.raises(FatalError, match="has other accounts than the writer's"):
