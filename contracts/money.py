@@ -21,6 +21,8 @@ from contracts.limits import (
 )
 
 AMOUNT_PATTERN: Final = r"^(0|[1-9][0-9]*)(?:\.([0-9]+))?$"
+UNLIMITED: Final = "unlimited"
+"""In requests and for people, the name of the largest overdraft limit, AMOUNT_MINOR_MAX."""
 CODE_PATTERN: Final = f"^[A-Z0-9]{{3,{ASSET_CODE_LENGTH_MAX}}}$"
 
 _CODE: Final = re.compile(CODE_PATTERN)

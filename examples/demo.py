@@ -80,7 +80,7 @@ class Marketplace:
 
     async def open(self) -> None:
         """Open the accounts. Money enters through the bank, which may go below zero."""
-        await self.client.open_account("bank", "USD", overdraft_limit="1000000000000")
+        await self.client.open_account("bank", "USD", overdraft_limit="unlimited")
         for account in ("fees", *SHOPS):
             await self.client.open_account(account, "USD")
         for number, customer in enumerate(CUSTOMERS, 1001):
@@ -161,7 +161,7 @@ def _wages(employer: str, until_s: float) -> Iterator[dict[str, str]]:
 
 async def run_payroll(client: AsyncWalletClient, employer: str) -> int:
     """Pay wages as a batch, print the rate, and return the number of transfers."""
-    await client.open_account(employer, "USD", overdraft_limit="1000000000000")
+    await client.open_account(employer, "USD", overdraft_limit="unlimited")
     print(f"{_clock()} {employer} pays the shifts of {len(STAFF):,} staff as a batch.")
     completed = 0
     began_s = monotonic()

@@ -325,8 +325,9 @@ TOO_MANY_ASSETS: Final = ProblemKind(
 ACCOUNT_EXISTS: Final = ProblemKind(
     "account_exists",
     409,
-    "The account already exists with a different currency, owner or limits, and is"
-    " unchanged. Choose another id for a new account.",
+    "The account was opened with a different currency, owner, limits or metadata, and is"
+    " unchanged. A repeated opening must have the original settings, even if they have changed"
+    " since. Choose another id for a new account.",
 )
 ACCOUNT_LIMIT_REACHED: Final = ProblemKind(
     "account_limit_reached",

@@ -53,6 +53,8 @@ class AccountQuery(Struct, frozen=True, array_like=True, tag=1):
     read every account.
     """
     consistency: Consistency = "linearizable"
+    as_opened: bool = False
+    """Whether to get the state right after the account's opening. Release 2.1 ignores this."""
 
 
 class EntriesQuery(Struct, frozen=True, array_like=True, tag=2):

@@ -6,6 +6,8 @@ from typing import IO, Any
 
 import click
 
+from contracts.limits import AMOUNT_MINOR_MAX
+from contracts.money import UNLIMITED
 from ewallet.cli.account_file import open_file, parse_spending_limit
 from ewallet.cli.escaping import escape_line, json_line
 from ewallet.cli.options import (
@@ -19,6 +21,7 @@ from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import (
     ACCOUNT_FIELDS,
     cell_of,
+    is_unlimited,
     memo_text,
     metadata_text,
     page_text,
@@ -52,6 +55,11 @@ def _limit_options(command: Function) -> Function:
     return max_balance(spending_limit(command))
 
 
+_OVERDRAFT_LIMIT = click.option(
+    "--overdraft-limit", help="How far below zero the balance may go, such as 10.00, or unlimited."
+)
+
+
 @click.group()
 def accounts() -> None:
     """Open, list, change and watch accounts."""
@@ -60,7 +68,7 @@ def accounts() -> None:
 @accounts.command("open")
 @click.argument("account_id", metavar="ID", type=ACCOUNT_ID, required=False)
 @click.option("--currency", help="ISO 4217 code such as USD, or the code of a custom asset.")
-@click.option("--overdraft-limit", help="How far below zero the balance may go, such as 10.00.")
+@_OVERDRAFT_LIMIT
 @click.option("--owner", help="Name of the client that may pay from it. Defaults to you.")
 @_limit_options
 @METADATA
@@ -94,9 +102,10 @@ def open_account(wallet: Wallet, *, files: tuple[IO[bytes], ...], **settings: An
 
 def opened_text(opened: AccountOpened) -> str:
     """Return a one-line summary of an opened account."""
+    limit = UNLIMITED if is_unlimited(opened["overdraft_limit"]) else opened["overdraft_limit"]
     return (
         f"{opened['account_id']} is open: {opened['currency']}, overdraft limit "
-        f"{opened['overdraft_limit']}, partition {opened['partition']}{memo_text(opened)}"
+        f"{limit}, partition {opened['partition']}{memo_text(opened)}"
     )
 
 
@@ -121,7 +130,7 @@ def list_accounts(wallet: Wallet, **page: Any) -> None:
 @accounts.command("change")
 @click.argument("account_id", metavar="ID", type=ACCOUNT_ID)
 @click.option("--owner", help="Name of the client that may pay from it.")
-@click.option("--overdraft-limit", help="How far below zero the balance may go, such as 10.00.")
+@_OVERDRAFT_LIMIT
 @click.option(
     "--status",
     type=click.Choice(list(STATUSES)),
@@ -222,10 +231,17 @@ def watch_header(width: int) -> str:
 
 def watch_line(update: AccountUpdate, width: int) -> str:
     """Format an update for an account whose id has at most `width` characters."""
-    numbers = (update["balance"], update["held"], update["available"])
+    numbers = (update["balance"], update["held"], _available_text(update))
     amounts = "".join(f"{number:>{AMOUNT_WIDTH}}" for number in numbers)
     line = f"{update['at']}  {update['account_id']:<{width}}{amounts}  {change_text(update)}"
     return f"{line} (changes before it were left out)" if update["conflated"] else line.rstrip()
+
+
+def _available_text(update: AccountUpdate) -> str:
+    """Return what is available. A change doesn't state the overdraft limit, but implies it."""
+    amounts = (update["available"], update["balance"], update["held"])
+    available, balance, held = (int(amount.replace(".", "")) for amount in amounts)
+    return UNLIMITED if available - balance + held == AMOUNT_MINOR_MAX else update["available"]
 
 
 def change_text(update: AccountUpdate) -> str:

@@ -4,6 +4,8 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from contracts.limits import AMOUNT_MINOR_MAX
+from contracts.money import UNLIMITED
 from ewallet.cli.escaping import escape_line
 
 ACCOUNT_FIELDS: Final = (
@@ -17,6 +19,9 @@ _RARE_FIELDS: Final = frozenset(
     | {"refund_of", "force", "requested_amount", "metadata"}
 )
 """Fields that get a column only if some row has a value."""
+
+_OF_OVERDRAFT: Final = frozenset({"overdraft_limit", "available", "granted"})
+"""Fields whose numbers mean nothing if the overdraft is unlimited."""
 
 _QUOTED: Final = frozenset(' "=')
 """Characters that would make a metadata value look like several pairs."""
@@ -76,9 +81,16 @@ def memo_text(document: Mapping[str, Any]) -> str:
     return "".join(f", {name}: {text}" for name, text in texts.items() if text)
 
 
+def is_unlimited(overdraft_limit: str) -> bool:
+    """Return whether an overdraft limit in a response is the largest, which `unlimited` sets."""
+    return overdraft_limit.replace(".", "") == str(AMOUNT_MINOR_MAX)
+
+
 def cell_of(document: Mapping[str, Any], field: str) -> object:
     """Return a document's field as a cell of a table."""
     cell = document.get(field)
+    if field in _OF_OVERDRAFT and is_unlimited(document.get("overdraft_limit", "")):
+        return UNLIMITED
     return metadata_text(cell or {}) if field == "metadata" else cell
 
 

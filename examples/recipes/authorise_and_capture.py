@@ -40,7 +40,7 @@ def capture(wallet: WalletClient, ride_id: str, fare: str, fee: str) -> None:
 
 def main(wallet: WalletClient) -> None:
     """Complete one ride, and cancel another."""
-    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    wallet.open_account(BANK, "USD", overdraft_limit="unlimited")
     for account_id in (RIDER, DRIVER, FEES):
         wallet.open_account(account_id, "USD")
     wallet.transfer(BANK, RIDER, "50.00", "USD", "top-up-1")

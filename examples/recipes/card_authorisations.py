@@ -117,7 +117,7 @@ def is_open(hold: Hold | None) -> bool:
 
 def main(wallet: WalletClient) -> None:
     """With 200, check in to a hotel for 100, add 50, take off 30, and clear 40 and then 90."""
-    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    wallet.open_account(BANK, "USD", overdraft_limit="unlimited")
     for account_id in (CARD, NETWORK):
         wallet.open_account(account_id, "USD")
     wallet.transfer(BANK, CARD, "200.00", "USD", "top-up-1")

@@ -27,7 +27,7 @@ def top_up(wallet: WalletClient, charge_id: str, account_id: str, amount: str) -
 
 def main(wallet: WalletClient) -> None:
     """Deliver a webhook before Ann's account is open, and twice afterwards."""
-    wallet.open_account(CARDS, "USD", overdraft_limit="1000.00")
+    wallet.open_account(CARDS, "USD", overdraft_limit="unlimited")
     print(top_up(wallet, "charge-1", ANN, "50.00"))
     wallet.open_account(ANN, "USD")
     print(top_up(wallet, "charge-1", ANN, "50.00"))

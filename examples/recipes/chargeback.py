@@ -56,7 +56,7 @@ def win_dispute(wallet: WalletClient, dispute_id: str, order_id: str, usd: Decim
 
 def main(wallet: WalletClient) -> None:
     """Sell for 40, spend 30, refund 5, and get a chargeback of 40. Then win, and refund 4 more."""
-    wallet.open_account(CARDS, "USD", overdraft_limit="1000.00")
+    wallet.open_account(CARDS, "USD", overdraft_limit="unlimited")
     for account_id in (SHOP, SUPPLIER):
         wallet.open_account(account_id, "USD")
     wallet.transfer(CARDS, SHOP, "40.00", "USD", "order-1")

@@ -31,7 +31,7 @@ def checkout(wallet: WalletClient, order_id: str, price: Decimal) -> str:
 
 def main(wallet: WalletClient) -> None:
     """Pay for one order twice, and then for one that the buyer can't afford."""
-    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    wallet.open_account(BANK, "USD", overdraft_limit="unlimited")
     for account_id in (BUYER, SELLER, FEES):
         wallet.open_account(account_id, "USD")
     wallet.transfer(BANK, BUYER, "100.00", "USD", "top-up-1")

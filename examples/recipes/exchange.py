@@ -44,7 +44,7 @@ def exchange(
 
 def main(wallet: WalletClient) -> None:
     """Exchange dollars that Ann has, and then dollars that she doesn't."""
-    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    wallet.open_account(BANK, "USD", overdraft_limit="unlimited")
     wallet.open_account(FX_USD, "USD")
     wallet.open_account(FX_KRW, "KRW", overdraft_limit="1000000")  # the most won that we may owe
     wallet.open_account(ANN_USD, "USD")

@@ -29,7 +29,7 @@ def alerts(updates: Iterable[AccountUpdate], threshold: Decimal) -> Iterator[Acc
 
 def main(wallet: WalletClient) -> None:
     """Let a balance go from 20 to 10, 8, 5, 25 and 2, with a threshold of 10."""
-    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    wallet.open_account(BANK, "USD", overdraft_limit="unlimited")
     wallet.open_account(ANN, "USD")
     wallet.transfer(BANK, ANN, "20.00", "USD", "top-up-1")
 

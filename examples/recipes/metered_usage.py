@@ -45,7 +45,7 @@ def settle(wallet: WalletClient, request_id: str, cost: str) -> None:
 
 def main(wallet: WalletClient) -> None:
     """With 2.00, serve a request below its estimate, a repeat of it, and one that overruns."""
-    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    wallet.open_account(BANK, "USD", overdraft_limit="unlimited")
     for account_id in (USER, REVENUE):
         wallet.open_account(account_id, "USD")
     wallet.transfer(BANK, USER, "2.00", "USD", "top-up-1")

@@ -31,7 +31,7 @@ def pay_out(wallet: WalletClient, seller: str, day: date) -> str:
 
 def main(wallet: WalletClient) -> None:
     """Run one night's job twice with a sale in between, and then those of two more nights."""
-    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    wallet.open_account(BANK, "USD", overdraft_limit="unlimited")
     wallet.open_account(SELLER, "USD")
     wallet.transfer(BANK, SELLER, "70.00", "USD", "sale-1")
 

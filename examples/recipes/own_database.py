@@ -98,7 +98,7 @@ def is_abandoned(db: Connection, hold_id: str) -> bool:
 
 def main(wallet: WalletClient) -> None:
     """With 100, pay an order of 10, and recover from crashes before and after a commit."""
-    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    wallet.open_account(BANK, "USD", overdraft_limit="unlimited")
     for account_id in (BUYER, SHOP):
         wallet.open_account(account_id, "USD")
     wallet.transfer(BANK, BUYER, "100.00", "USD", "top-up-1")

@@ -54,7 +54,7 @@ def ship(wallet: WalletClient, item_id: str, price: str) -> None:
 
 def main(wallet: WalletClient) -> None:
     """With 50, order two items and ship one. Then order two more, of which only one is covered."""
-    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    wallet.open_account(BANK, "USD", overdraft_limit="unlimited")
     for account_id in (BUYER, SHOP):
         wallet.open_account(account_id, "USD")
     wallet.transfer(BANK, BUYER, "50.00", "USD", "top-up-1")

@@ -35,7 +35,7 @@ def leg(payer: str, payee: str, usd: Decimal) -> LegRequest:
 
 def main(wallet: WalletClient) -> None:
     """Refund part of an order twice, and then try to refund all of it."""
-    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    wallet.open_account(BANK, "USD", overdraft_limit="unlimited")
     for account_id in (BUYER, SELLER, FEES):
         wallet.open_account(account_id, "USD")
     wallet.transfer(BANK, BUYER, "100.00", "USD", "top-up-1")

@@ -67,7 +67,7 @@ def leg(payer: str, payee: str, usd: Decimal) -> LegRequest:
 
 def main(wallet: WalletClient) -> None:
     """With 20 in cash and 21 daily grants of 1, one expired, order for 41, 15 (twice) and 7."""
-    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    wallet.open_account(BANK, "USD", overdraft_limit="unlimited")
     for account_id in (CASH, SHOP):
         wallet.open_account(account_id, "USD")
     wallet.transfer(BANK, CASH, "20.00", "USD", "top-up-1")

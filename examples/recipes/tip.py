@@ -34,7 +34,7 @@ def pay_with_tip(wallet: WalletClient, order_id: str, price: Decimal, tip: Decim
 
 def main(wallet: WalletClient) -> None:
     """Tip on two orders of 20. The diner has 47, which is enough for one of the tips."""
-    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    wallet.open_account(BANK, "USD", overdraft_limit="unlimited")
     for account_id in (DINER, COURIER):
         wallet.open_account(account_id, "USD")
     wallet.transfer(BANK, DINER, "47.00", "USD", "top-up-1")

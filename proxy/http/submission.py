@@ -43,8 +43,10 @@ from contracts.timestamps import format_timestamp
 from infra.runtime.wall_clock import unix_us
 from proxy.gateway.gateway import PAYMENTS, WAIT_MS_MIN, OneAccountQuery, Pending
 from proxy.http.app import App, Request
+from proxy.http.opening_conflicts import describe_conflict
 from proxy.http.whole_response import WholeResponse, json_response, problem_response
 from proxy.problems import (
+    ACCOUNT_EXISTS,
     BY_MISSING,
     BY_REJECTION,
     HOLD_DETAILS,
@@ -136,6 +138,12 @@ async def submit(
     shown_timing = timing if preferences.is_timed else None
     if result.rejection is not None:
         headers = _headers(result, shown_timing, is_transfer=is_transfer)
+        if isinstance(command, OpenAccount) and result.rejection is Rejection.ACCOUNT_EXISTS:
+            detail = await describe_conflict(
+                app.gateway, request.identity, command, result.sequence
+            )
+            problem = Problem(ACCOUNT_EXISTS, detail, headers=headers, is_decided=True)
+            return problem_response(problem)
         return _rejected(command, result, headers, is_transfer=is_transfer)
 
     try:

@@ -43,6 +43,7 @@ from contracts.money import (
     AMOUNT_PATTERN,
     CODE_PATTERN,
     UNKNOWN_CURRENCY,
+    UNLIMITED,
     is_asset_code,
     is_code,
     unsupported_iso_problem,
@@ -108,6 +109,21 @@ Amount = Annotated[
         description="Decimal string, with no more decimal places than the currency has.",
         examples=["10.50"],
         extra_json_schema={"pattern": AMOUNT_PATTERN, "maxLength": AMOUNT_TEXT_LENGTH_MAX},
+    ),
+]
+OverdraftLimit = Annotated[
+    str,
+    Meta(
+        description=(
+            f"How far the balance may go below zero: a decimal string, or `{UNLIMITED}` for an"
+            " account through which money enters the wallet. That stands for the largest amount,"
+            f" {AMOUNT_MINOR_MAX} minor units, which responses show as a decimal string."
+        ),
+        examples=["10.50", UNLIMITED],
+        extra_json_schema={
+            "pattern": f"{AMOUNT_PATTERN}|^{UNLIMITED}$",
+            "maxLength": AMOUNT_TEXT_LENGTH_MAX,
+        },
     ),
 ]
 PositiveAmount = Annotated[

@@ -37,6 +37,7 @@ from proxy.requests.fields import (
     Identifier,
     Members,
     Metadata,
+    OverdraftLimit,
     Owner,
     PositiveAmount,
     Reference,
@@ -46,7 +47,6 @@ from proxy.requests.fields import (
 )
 from proxy.requests.validation import members_of, to_minor, valid_values, validate, validate_body
 
-_LIMIT: Final = "How far the balance may go below zero."
 MAX_BALANCE: Final = "A credit that would take the balance above it is rejected. null for none."
 SPENDING_LIMIT: Final = "A debit or hold that would exceed it is rejected. null for none."
 
@@ -98,7 +98,7 @@ class OpenAccountRequest(Struct, frozen=True, forbid_unknown_fields=True):
     """The settings of a new account."""
 
     currency: Currency
-    overdraft_limit: Annotated[Amount, Meta(description=_LIMIT)] = "0"
+    overdraft_limit: OverdraftLimit = "0"
     owner: Annotated[Owner, Meta(description="The owner's name. Defaults to the caller.")] = (
         optional()
     )
@@ -123,7 +123,7 @@ class ChangeAccountRequest(Struct, frozen=True, forbid_unknown_fields=True):
     """An account update. Omitted fields are left unchanged, and `metadata` is replaced whole."""
 
     owner: Owner = optional()
-    overdraft_limit: Annotated[Amount, Meta(description=_LIMIT)] = optional()
+    overdraft_limit: OverdraftLimit = optional()
     status: Status = optional()
     max_balance: _MaxBalance = optional()
     spending_limit: _SpendingLimit = optional()

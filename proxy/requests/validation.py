@@ -8,8 +8,15 @@ from typing import Any, Final, NoReturn
 from msgspec import UNSET, Struct
 from msgspec.structs import fields
 
-from contracts.limits import ID_LENGTH_MAX
-from contracts.money import ISO_DECIMALS, AmountProblem, CurrencyLookup, iso_currency, parse_amount
+from contracts.limits import AMOUNT_MINOR_MAX, ID_LENGTH_MAX
+from contracts.money import (
+    ISO_DECIMALS,
+    UNLIMITED,
+    AmountProblem,
+    CurrencyLookup,
+    iso_currency,
+    parse_amount,
+)
 from proxy.problems import INVALID_JSON, INVALID_REQUEST, FieldProblem, Problem
 from proxy.requests.fields import JSON_RULES, RULES, InvalidValue, Members, invalid
 
@@ -140,6 +147,9 @@ def to_minor(
     values: dict[str, Any], field: str, currency: str | None, min_minor: int
 ) -> list[FieldProblem]:
     """Convert an amount to minor units in place, and return its error if it has one."""
+    if field == "overdraft_limit" and values[field] == UNLIMITED:
+        values[field] = AMOUNT_MINOR_MAX
+        return []
     minor = values[field] = parse_amount(values[field], currency or _MOST_DECIMALS)
     if isinstance(minor, AmountProblem):
         is_certain = currency is not None or minor is AmountProblem.FORMAT

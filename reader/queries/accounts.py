@@ -96,6 +96,9 @@ class AccountQueryHandler:
             page_rows = FILTERED_ROWS_MAX if query.is_filtered else query.limit
             cost_rows = page_rows + searches * self._history.search_rows
             return Lookup(lambda: self._entries_as_of(account, query, tip), cost_rows)
+        if query.as_opened:
+            opening = AccountQuery(query.account_id, at_sequence=account.opened_sequence)
+            return self._one_account(opening, tip)
         is_past_sequence = query.at_sequence is not None and query.at_sequence < tip
         if query.at_ms is None and not is_past_sequence:
             return self._at_tip(account, query)

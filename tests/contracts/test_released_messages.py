@@ -23,6 +23,7 @@ ADDED: Final[dict[str, str]] = {
     "DownloadProgress": "only in `ReaderPartition.download`",
     "ResponseFrame.01.declined": "An old proxy ignores it, and lets those queries time out.",
     "Result.12.has_drawn": "An old proxy ignores it, and nothing is drawn while one runs.",
+    "AccountQuery.06.as_opened": "set only after finalization",
     "EXPIRING_FRAME": "sent only after finalization",
     "subjects.RENEWAL_SUBJECT": "used only after finalization",
     "subjects.probe_subject": "likewise",

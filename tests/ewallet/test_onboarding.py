@@ -110,3 +110,14 @@ async def test_a_hold_in_a_stated_currency_is_captured_by_one_leg(wallet: HttpWa
     assert (await run(wallet, "holds place shop h2 8.00 --currency USD")).exit_code == 0
     paid = await run(wallet, "transaction --leg shop ann 6.50 USD --hold-id h2")
     assert paid.stdout.startswith("completed: 1 transfer, hold h2 (")
+
+
+async def test_an_unlimited_overdraft_is_entered_and_shown_as_a_word(wallet: HttpWallet) -> None:
+    opened = await run(wallet, "accounts open bank --currency USD --overdraft-limit unlimited")
+    assert "overdraft limit unlimited," in opened.stdout
+    text = "account_id,currency,overdraft_limit\nmint,JPY,unlimited\nann,USD,5\n"
+    assert (await run(wallet, "accounts open --file -", text)).exit_code == 0
+    rows = (await run(wallet, "accounts list")).stdout.splitlines()[1:]
+    assert [row.split()[4:6] for row in rows] == [["5.00"] * 2, *[["unlimited"] * 2] * 2]
+    listed = json.loads((await run(wallet, "accounts list --json")).stdout)
+    assert listed["accounts"][1]["overdraft_limit"] == "92233720368547758.07"

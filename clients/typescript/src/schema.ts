@@ -785,8 +785,9 @@ export interface components {
              */
             currency: string;
             /**
-             * @description How far the balance may go below zero. Defaults to `0`.
+             * @description How far the balance may go below zero: a decimal string, or `unlimited` for an account through which money enters the wallet. That stands for the largest amount, 9223372036854775807 minor units, which responses show as a decimal string. Defaults to `0`.
              * @example 10.50
+             * @example unlimited
              */
             overdraft_limit?: string;
             /** @description The owner's name. Defaults to the caller. */
@@ -849,8 +850,9 @@ export interface components {
              */
             currency: string;
             /**
-             * @description How far the balance may go below zero. Defaults to `0`.
+             * @description How far the balance may go below zero: a decimal string, or `unlimited` for an account through which money enters the wallet. That stands for the largest amount, 9223372036854775807 minor units, which responses show as a decimal string. Defaults to `0`.
              * @example 10.50
+             * @example unlimited
              */
             overdraft_limit?: string;
             /** @description The owner's name. Defaults to the caller. */
@@ -950,8 +952,9 @@ export interface components {
             /** @description Name of the client that may pay from the account; empty for none. */
             owner?: string;
             /**
-             * @description How far the balance may go below zero.
+             * @description How far the balance may go below zero: a decimal string, or `unlimited` for an account through which money enters the wallet. That stands for the largest amount, 9223372036854775807 minor units, which responses show as a decimal string.
              * @example 10.50
+             * @example unlimited
              */
             overdraft_limit?: string;
             /**
@@ -3521,7 +3524,7 @@ export interface operations {
                     "application/json": components["schemas"]["AccountPending"];
                 };
             };
-            /** @description `account_exists`: The account already exists with a different currency, owner or limits, and is unchanged. Choose another id for a new account. */
+            /** @description `account_exists`: The account was opened with a different currency, owner, limits or metadata, and is unchanged. A repeated opening must have the original settings, even if they have changed since. Choose another id for a new account. */
             409: {
                 headers: {
                     [name: string]: unknown;

@@ -29,6 +29,14 @@ export function amountField({ label, name, value = "", like = "", ifEmpty = "", 
     title="an amount such as ${zero ? `1${zero}` : "10.50"}"></label>`;
 }
 
+/** The field `overdraft_limit`: an amount, or `unlimited`. */
+export function overdraftField(value) {
+  return html`<label>Overdraft limit <input name="overdraft_limit" value=${value} required maxlength="32"
+      pattern="[0-9]+(\\.[0-9]+)?|unlimited" list="overdraft-limits" autocapitalize="off"
+      title="an amount, or unlimited"></label>
+    <datalist id="overdraft-limits"><option value="0"></option><option value="unlimited"></option></datalist>`;
+}
+
 export function currencyField(value = "USD") {
   return html`<label class="short">Currency <input name="currency" value=${value} .value=${value}
     list="known-assets" required maxlength="8" pattern="[A-Z0-9]{3,8}" title="a code such as USD"></label>`;

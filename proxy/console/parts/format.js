@@ -12,6 +12,14 @@ export function amount(text) {
 
 export const money = (text, currency) => `${amount(text)} ${currency}`;
 
+const LARGEST_MINOR = "9223372036854775807";
+
+/** Return whether an account has the largest overdraft limit, which a request calls `unlimited`. */
+export const isUnlimited = (account) => account.overdraft_limit.replace(".", "") === LARGEST_MINOR;
+
+/** Format an account's `available` or `overdraft_limit`. */
+export const funds = (account, field) => (isUnlimited(account) ? "Unlimited" : amount(account[field]));
+
 export const isZero = (text) => !/[1-9]/.test(text);
 
 /** Add signed amounts exactly. The result has as many decimals as the most precise of them. */

@@ -1,7 +1,7 @@
 // The tables of transfers, accounts and totals, which several views show.
 
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
-import { amount, money, timestamp } from "./format.js";
+import { amount, funds, money, timestamp } from "./format.js";
 import { KINDS, reason } from "./labels.js";
 
 export function outcome({ status, code }) {
@@ -71,7 +71,7 @@ export function accountTable(accounts) {
       <td class="with"><a href="#/accounts/${each.account_id}">${each.account_id}</a></td>
       <td class="when">${accountStatus(each)}</td>
       <td class="wide">${each.owner || "–"}</td>
-      <td class="num wide ${each.available.startsWith("-") ? "bad" : ""}">${amount(each.available)}</td>
+      <td class="num wide ${each.available.startsWith("-") ? "bad" : ""}">${funds(each, "available")}</td>
       <td class="num">${money(each.balance, each.currency)}</td></tr>`)}</tbody></table>`;
 }
 

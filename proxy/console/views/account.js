@@ -5,8 +5,8 @@ import { accountPath, request, problemText, UnreachableError, retryUntilResponse
 import { AccountDetails } from "../parts/account_details.js";
 import { BalanceHistory, RANGES, rangeSince } from "../parts/balance_history.js";
 import { formDialog } from "../parts/dialog.js";
-import { amountField } from "../parts/fields.js";
-import { amount, timestampText, money } from "../parts/format.js";
+import { overdraftField } from "../parts/fields.js";
+import { amount, funds, isUnlimited, timestampText, money } from "../parts/format.js";
 import { facts, metadataFacts } from "../parts/receipts.js";
 import { accountStatus } from "../parts/tables.js";
 import { wholeScale } from "../parts/time_chart.js";
@@ -142,14 +142,15 @@ export class AccountView {
   }
 
   #now() {
-    const { balance, currency, available, held, overdraft_limit: limit } = this.#account;
+    const { balance, currency, available, held } = this.#account;
     const isOverdrawn = available.startsWith("-");
     return html`<section class="card ${this.#isLive ? "" : "stale"}" aria-label="Balance now">
       <h2>Balance now <span>${this.#isLive ? "live" : "last known"}</span></h2>
       <p class="total" aria-live="polite">${amount(balance)} <small>${currency}</small></p>
       ${facts({
-        Available: html`<span class=${isOverdrawn ? "bad" : ""}>${amount(available)}</span>`,
-        Held: amount(held), "Overdraft limit": amount(limit), ...limitFacts(this.#account, this.#details.spent),
+        Available: html`<span class=${isOverdrawn ? "bad" : ""}>${funds(this.#account, "available")}</span>`,
+        Held: amount(held), "Overdraft limit": funds(this.#account, "overdraft_limit"),
+        ...limitFacts(this.#account, this.#details.spent),
       })}
       ${isOverdrawn ? html`<p class="note">A forced debit took this account below its limit. It can't spend until
         it has recovered.</p>` : nothing}
@@ -200,7 +201,7 @@ export class AccountView {
       title: "Change account", button: "Change", feedback: this.#changeFeedback, onSubmit: this.#change,
       onClose: () => this.#showChangeFeedback(""),
       fields: html`
-        ${amountField({ label: "Overdraft limit", name: "overdraft_limit", value: limit, like: limit })}
+        ${overdraftField(isUnlimited(this.#account) ? "unlimited" : limit)}
         <label>Status <select name="status">${["open", "frozen", "closed"].map((each) => html`
           <option ?selected=${each === status}>${each}</option>`)}</select></label>
         <label>Owner <input name="owner" maxlength="256" value=${owner}></label>

@@ -2,7 +2,7 @@
 
 import { accountPath, request, problemText, retryUntilSettled } from "../api.js";
 import { formDialog } from "../parts/dialog.js";
-import { amountField, currencyField, idField } from "../parts/fields.js";
+import { currencyField, idField, overdraftField } from "../parts/fields.js";
 import { decimals, timestamp } from "../parts/format.js";
 import { PagedList } from "../parts/paged_list.js";
 import { accountTable, listEnd } from "../parts/tables.js";
@@ -52,9 +52,9 @@ export class AccountsView {
       fields: html`${idField({ label: "Account id", name: "account_id" })}
         ${currencyField()}
         ${this.#app.session.may("issue") ? html`
-        ${amountField({ label: "Overdraft limit", name: "overdraft_limit", value: "0" })}
+        ${overdraftField("0")}
         <p class="note">Money enters the wallet through an account that may go below zero, such as a
-          bank's. Leave 0 for all others.</p>` : nothing}`,
+          bank's. Enter <code>unlimited</code> for that one, and leave 0 for all others.</p>` : nothing}`,
     });
   }
 

@@ -8,7 +8,7 @@ import { transferAddress } from "../parts/tables.js";
 import { forget, isReplayed, send } from "../submission.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
-const ACCOUNTS = { bank: "1000.00", alice: "0", bob: "0" }; // and how far each may go below zero
+const ACCOUNTS = { bank: "unlimited", alice: "0", bob: "0" }; // and how far each may go below zero
 const READ_MAX = 500; // with more rejections, this first step would not help
 
 export const isCompleted = (transfer) => transfer.status === "completed";

@@ -2,7 +2,7 @@
 
 import { accountPath, request, retryUntilResponse } from "../api.js";
 import { amountField, currencyField, idField, ignoreHeldEnter } from "../parts/fields.js";
-import { money } from "../parts/format.js";
+import { funds } from "../parts/format.js";
 import { rejection } from "../parts/receipts.js";
 import { transferAddress } from "../parts/tables.js";
 import { CHOICES } from "../parts/labels.js";
@@ -41,7 +41,7 @@ export class NewTransferView {
         <div>
           ${idField({ label: "From", name: PAYER, value: payer, suggests: true, about: "payer-has" })}
           <small id="payer-has">${this.#payer
-            ? `${money(this.#payer.available, this.#payer.currency)} available` : ""}</small></div>
+            ? `${funds(this.#payer, "available")} ${this.#payer.currency} available` : ""}</small></div>
         ${idField({ label: "To", name: "to_account_id", value: payee, suggests: true })}
         <div class="row">
           ${amountField({ label: "Amount", name: "amount", value: amount, like: this.#payer?.balance })}

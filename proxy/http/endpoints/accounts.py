@@ -234,7 +234,7 @@ _LISTING_PROBLEMS: Final = (
 ACCOUNTS: Final = EndpointSection(
     "Accounts",
     "Open the accounts `bank` and `alice` first, so that the other examples work on a new wallet."
-    " Money enters the wallet through accounts with an overdraft limit, such as `bank`.",
+    " Money enters the wallet through accounts that may go below zero, such as `bank`.",
     (
         Endpoint(
             "PUT",
@@ -244,7 +244,7 @@ ACCOUNTS: Final = EndpointSection(
             parameters=AccountIdParameters,
             body=OpenAccountRequest,
             examples={
-                "bank": {"currency": "USD", "overdraft_limit": "1000.00"},
+                "bank": {"currency": "USD", "overdraft_limit": "unlimited"},
                 "alice": {"currency": "USD"},
             },
             headers=("Prefer",),

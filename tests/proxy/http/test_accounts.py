@@ -277,3 +277,69 @@ async def test_without_every_account_a_client_finds_and_changes_only_its_own() -
         assert (await change(wallet, "a1", status="frozen"))[0] == 200
         for name in ("b1", "nobody"):
             assert (await change(wallet, name, status="frozen"))[1]["code"] == "account_not_found"
+
+
+async def open_again(wallet: HttpWallet, account_id: str, **settings: object) -> tuple[int, str]:
+    """Open an account, and return the status and the first sentence of a problem's detail."""
+    body = {"currency": "USD"} | settings
+    async with wallet.client.put(f"/wallet/accounts/{account_id}", json=body) as response:
+        detail = (await response.json(content_type=None)).get("detail", "")
+        return response.status, detail.partition(". ")[0]
+
+
+@pytest.mark.parametrize(
+    ("currency", "largest"), [("USD", "92233720368547758.07"), ("JPY", "9223372036854775807")]
+)
+async def test_an_unlimited_overdraft_is_the_largest_amount(
+    wallet: HttpWallet, currency: str, largest: str
+) -> None:
+    await wallet.open("bank", currency, overdraft="unlimited")
+    await wallet.open("bank", currency, overdraft=largest)  # the same opening
+    await wallet.open("cy", currency)
+    payment = {"from_account_id": "bank", "to_account_id": "cy", "currency": currency}
+    assert (await wallet.transfer("t1", largest, **payment))["status"] == 201
+    assert (await change(wallet, "cy", overdraft_limit="unlimited"))[1][
+        "overdraft_limit"
+    ] == largest
+    assert (await wallet.transfer("t2", "unlimited", **payment))["status"] == 400
+    assert (await change(wallet, "cy", max_balance="unlimited"))[0] == 400
+
+
+async def test_a_conflicting_opening_names_what_differs_from_the_first_one(
+    wallet: HttpWallet,
+) -> None:
+    assert await open_again(wallet, "cy", metadata={"tier": "1"}) == (201, "")
+    present = {"overdraft_limit": "50.00", "metadata": {"tier": "2"}}
+    async with wallet.client.patch("/wallet/accounts/cy", json=present) as response:
+        assert response.status == 200
+    first = {"metadata": {"tier": "1"}}
+    for settings, difference in [
+        (first | {"overdraft_limit": "50"}, 'overdraft_limit "0.00", not "50.00"'),
+        (first | {"overdraft_limit": "unlimited"}, 'overdraft_limit "0.00", not "unlimited"'),
+        (first | {"currency": "JPY"}, 'currency "USD", not "JPY"'),
+        (
+            first | {"owner": "x", "max_balance": "1"},
+            'owner "", not "x"; max_balance null, not "1.00"',
+        ),
+        ({"metadata": {"tier": "2"}}, 'metadata {"tier": "1"}, not {"tier": "2"}'),
+    ]:
+        expected = (409, f"The account was opened with {difference}")
+        assert await open_again(wallet, "cy", **settings) == expected
+    assert await open_again(wallet, "cy", **first) == (201, "")
+
+
+async def test_a_conflict_shows_no_setting_to_a_client_that_may_not_read_the_account() -> None:
+    keys = {
+        "owner": key_for("ann", Scope.OPEN, Scope.READ),
+        "owner without read": key_for("ann", Scope.OPEN, key_id="blind"),
+        "stranger": key_for("eve", Scope.OPEN, Scope.READ),
+    }
+    authenticator = Authenticator()
+    authenticator.use_keys([stored for _, stored in keys.values()])
+    async with guarded_wallet(authenticator) as wallet:
+        for who, (secret, _) in keys.items():
+            wallet.client.headers["Authorization"] = f"Bearer {secret}"
+            await open_again(wallet, "a1")
+            status, detail = await open_again(wallet, "a1", currency="EUR")
+            assert (status, "USD" in detail) == (409, who == "owner")
+            assert (await open_again(wallet, "a2", overdraft_limit="unlimited"))[0] == 403

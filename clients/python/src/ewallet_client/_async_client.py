@@ -148,6 +148,7 @@ class AsyncWalletClient:
     ) -> AccountOpened:
         """Open an account, or confirm that it exists as requested. By default you own it.
 
+        Money enters the wallet through an account whose `overdraft_limit` is "unlimited".
         A credit that would take it above `max_balance` is rejected, and so is a debit or hold above
         its `spending_limit`, such as {"amount": "300.00", "per": "day"}.
         """
