@@ -91,6 +91,7 @@ async def _serve(
         authenticator=authenticator,
         callers=Callers(Limits(requests_per_s=settings.requests_per_s)),
         idle_timeout_s=settings.idle_timeout_s,
+        needs_clock=True,
         tracer=tracer,
     )
     raise_open_file_limit(app.connections_max + HANDSHAKE_LIMITS.pending_max)

@@ -292,6 +292,16 @@ TIMESTAMP_IN_FUTURE: Final = ProblemKind(
     409,
     "The timestamp is in the future according to the wallet's clock. Retry later.",
 )
+NOT_A_TEST_WALLET: Final = ProblemKind(
+    "not_a_test_wallet",
+    409,
+    "This wallet's clock can't be moved. Create a test wallet with `ewallet up --test-clock`.",
+)
+CLOCK_OUT_OF_RANGE: Final = ProblemKind(
+    "clock_out_of_range",
+    409,
+    "A test wallet's clock only moves forward, and not beyond the real time. It was not moved.",
+)
 
 WRONG_PARTITION: Final = ProblemKind(
     "wrong_partition",

@@ -62,6 +62,7 @@ from writer.service.backup_watch import BackupWatch
 from writer.service.clock import Clock
 from writer.service.group_commit import GroupCommit
 from writer.service.leader import Leader
+from writer.service.movable_clock import MovableClock
 from writer.service.partition_writer import PartitionWriter
 from writer.service.shared import PartitionContext, Shared
 from writer.service.snapshots import Snapshots
@@ -254,6 +255,7 @@ def make_writers(
         StepSender(broker, writer_id),
         GroupCommit(),
         clock,
+        MovableClock(clock.now_ms),
         fresh_key,
         election.legacy,
         needs_callers,
@@ -318,7 +320,6 @@ def _writer_metrics(writers: Writers) -> WriterMetrics:
 
 def writer_status(writers: Writers) -> WriterStatus:
     """Return this process's status. It reports no partition as led that it can't write."""
-    now_ms = writers.shared.clock.now_ms()
     # A single server keeps the probes in memory, so only its journals show that its disk is full.
     is_stalled = any(each.is_stalled for each in writers.election.leaderships.values())
     leaders = []
@@ -328,9 +329,7 @@ def writer_status(writers: Writers) -> WriterStatus:
     return WriterStatus(
         id=writers.shared.writer_id,
         partitions=[
-            _partition_status(leader, now_ms)
-            for leader in leaders
-            if leader.partition != COORDINATOR
+            _partition_status(leader) for leader in leaders if leader.partition != COORDINATOR
         ],
         coordinators=[
             _coordinator_status(leader) for leader in leaders if leader.partition == COORDINATOR
@@ -345,7 +344,7 @@ def writer_status(writers: Writers) -> WriterStatus:
     )
 
 
-def _partition_status(leader: Leader, now_ms: int) -> WriterPartition:
+def _partition_status(leader: Leader) -> WriterPartition:
     rules = leader.machine.partition
     return WriterPartition(
         partition=leader.partition,
@@ -356,7 +355,8 @@ def _partition_status(leader: Leader, now_ms: int) -> WriterPartition:
         oldest_started_at_ms=rules.oldest_started_at_ms,
         tip_hash=leader.durable.hash.hex(),
         full=rules.full_destinations,
-        now_ms=leader.machine.timestamp(now_ms),
+        now_ms=leader.machine.timestamp(leader.now_ms()),
+        behind_ms=leader.movable_clock.behind_ms if leader.movable_clock else None,
     )
 
 

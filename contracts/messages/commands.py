@@ -133,7 +133,9 @@ class CloseTimestamp(_OfAccount, frozen=True, tag=3):
     """
 
     earliest_ms: Timestamp = 0
-    """The event is dated no earlier, unless the writer's clock is CLOSE_AHEAD_MS_MAX behind."""
+    """The event is dated no earlier, unless the writer's clock is CLOSE_AHEAD_MS_MAX behind. A test
+    wallet has no such limit: this is how its clock is moved.
+    """
 
 
 class ChangeAccount(_OfAccount, frozen=True, tag=4):

@@ -15,6 +15,9 @@ from contracts.messages.frames import DECODE_ERRORS
 WITH_METRICS: Final = b"metrics"
 """The request of a scrape. Only its responses have `metrics`, so the frequent polls stay small."""
 
+CLOCK_MOVED: Final = b"clock moved to "
+"""A request by which one proxy of a test wallet tells the others its new time, Unix ms."""
+
 _UnixMs = Annotated[int, Meta(ge=0, le=253_402_300_799_999)]  # to the end of the year 9999
 _Integer = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]
 
@@ -113,6 +116,8 @@ class WriterPartition(Struct, frozen=True):
     full: list[FullDestination] = []
     now_ms: _UnixMs = 0
     """The journal's clock: the timestamp that an event would get now. 0 from a writer of 2.1."""
+    behind_ms: Count | None = None
+    """In a test wallet, how far that clock runs behind the real time. None in any other wallet."""
 
 
 class WriterCoordinator(Struct, frozen=True):

@@ -37,6 +37,7 @@ from infra.runtime.wall_clock import unix_ms
 from infra.storage.partition_store import SNAPSHOT
 from reader.core.lineage import Cursor
 from writer.core.machine import Machine
+from writer.service.movable_clock import journal_behind_ms
 
 
 class PaymentsInFlightError(FatalError):
@@ -114,15 +115,19 @@ class Split:
             raise FatalError(
                 "A partition has never had a leader. Start the wallet once, and retry."
             )
-        await self._check_settled(ends, base)
+        behind_ms = await self._check_settled(ends, base)
         # Later than every event, so that no timestamp has a part of the split.
-        at_ms = max(self.now_ms(), *(end.tip.at_ms + 1 for end in ends.values()))
+        at_ms = max(self.now_ms() - behind_ms, *(end.tip.at_ms + 1 for end in ends.values()))
         partitions = reversed(range(self.slots.partition_count))
         events = (PartitionSplit(each, self.slots.partition_counts) for each in partitions)
         return [split_frame(event, ends[event.parent].tip, at_ms) for event in events]
 
-    async def _check_settled(self, ends: Mapping[int, Cursor], base: Base | None) -> None:
-        """Raise FatalError unless the writers' states have nothing in flight, and agree."""
+    async def _check_settled(self, ends: Mapping[int, Cursor], base: Base | None) -> int:
+        """Raise FatalError unless the writers' states have nothing in flight, and agree.
+
+        Return how far the wallet's clock is behind the real time, in ms: 0 except in a test wallet.
+        """
+        distances_ms = []
         partitions = range(self.former_slots.partition_count)
         started = coordinated = 0
         is_busy = False
@@ -132,6 +137,9 @@ class Split:
             machine = await self._machine_at(partition, end, journal_base(base, partition))
             if not machine.has_all_splits:
                 raise foreign_journal_error(partition, end.tip.sequence)
+            if machine.is_test_wallet:
+                last = end.stream_sequence
+                distances_ms.append(await journal_behind_ms(self.broker, partition, machine, last))
             if partition == COORDINATOR:
                 coordinated = machine.rules.unfinished_count
                 continue
@@ -151,6 +159,7 @@ class Split:
                     " Check the NATS servers and retry; if the error persists, keep a copy of its"
                     " data."
                 )
+        return max(0, min(distances_ms, default=0))
 
     async def _machine_at(self, partition: int, end: Cursor, start: JournalBase) -> Machine:
         """Load the newest writer's snapshot into the scratch folder, and replay the rest."""

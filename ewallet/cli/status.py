@@ -32,6 +32,9 @@ def status(wallet: Wallet) -> None:
 
 def status_text(seen: WalletStatus, now: datetime) -> str:
     """Return tables of the partitions, the coordinators and the groups, and what is missing."""
+    is_test_wallet = seen.get("is_test_wallet", False)  # a proxy of 2.1 doesn't say
+    if is_test_wallet:
+        now = datetime.fromisoformat(seen["at"])
     rows = [row for part in seen["partitions"] for row in status_rows(part, now)]
     coordinators = coordinator_rows(seen["coordinators"], now)
     groups = [
@@ -46,6 +49,8 @@ def status_text(seen: WalletStatus, now: datetime) -> str:
         render_table(COORDINATOR_HEADER, coordinators),
         render_table(GROUP_HEADER, groups),
     ]
+    if is_test_wallet:
+        tables.insert(0, f"This is a test wallet. Its clock says {seen['at']}.")
     return "\n".join(["\n\n".join(tables), *missing])
 
 

@@ -20,13 +20,16 @@ import click
 import uvloop
 
 from contracts.partitions import all_partitions, divide_into_groups, format_ranges
+from contracts.slot_map import SlotMap
 from contracts.subjects import SLOT_MAP_SUBJECT, journal_stream
+from ewallet.backup.embedded import locked_server
+from ewallet.embedded.creation import create_test_wallet
 from ewallet.embedded.supervisor import Children, supervise
 from ewallet.host.child import Child, Program
 from ewallet.host.data_folder import DataFolder, lock_folder, open_data_folder
 from ewallet.host.ports import http_url, reserve_http_port
 from ewallet.nats.binary import find_nats_server, version_of
-from ewallet.nats.configuration import NatsSettings
+from ewallet.nats.configuration import NatsSettings, read_urls
 from ewallet.nats.permissions import Role
 from ewallet.nats.server import nats_program
 from infra.backup.archive import UNTRUNCATABLE, in_archive_thread
@@ -36,12 +39,14 @@ from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import BrokerError, FatalBrokerError
 from infra.broker.slot_map import raise_cluster_version
 from infra.runtime.backup_check import BackupCheck, check_backup
+from infra.runtime.connection import connect
 from infra.runtime.logs import report_fatal, set_up_logs
 from infra.runtime.ownership import check_owner
 from infra.runtime.process import FatalError, run_until
 from infra.runtime.settings import ServerSettings, read_settings
 from proxy.config import ProxySettings, read_proxy_settings
 from proxy.http.certificate import read_certificate
+from writer.service.backup_watch import BackupWatch
 
 _LOG = logging.getLogger("ewallet")
 
@@ -71,6 +76,8 @@ class UpSettings:
     proxies: int
     backup_metrics_port: int | None
     nats_server: str | None
+    test_clock: int | None
+    """Set to create a test wallet, whose clock starts at this time, Unix ms."""
     services: Mapping[str, str]
     """The environment of all services, except for what `ewallet up` sets itself."""
 
@@ -148,6 +155,12 @@ async def _preflight(settings: UpSettings) -> Plan:
     binary = find_nats_server(settings.nats_server, existing)
     folder = open_data_folder(settings.data_dir)
     lock = await lock_folder(folder)  # held until this process ends
+    if settings.test_clock is not None and folder.partitions:
+        raise FatalError(
+            f"--test-clock creates a test wallet, but {folder.root} has a wallet already. Nothing"
+            " was changed. Name a new data folder, or start that wallet without the option. A test"
+            " wallet keeps its time, which `POST /wallet/clock` moves."
+        )
     http_port = reserve_http_port(proxy.host, settings.http_port)
     location_record = folder.location_record()
     services = folder.provide_backup(settings.services)
@@ -156,6 +169,9 @@ async def _preflight(settings: UpSettings) -> Plan:
     settings = replace(settings, services=services)
     if folder.is_copy:
         _LOG.warning("%s", folder.copy_warning)
+    if settings.test_clock is not None:
+        async with locked_server(binary, folder, lock, partitions):
+            await _create_test_wallet(folder, services, partitions, settings.test_clock)
     server, nats = nats_program(binary, folder, lock, partitions)
     return Plan(
         settings=settings,
@@ -169,6 +185,25 @@ async def _preflight(settings: UpSettings) -> Plan:
         nats=nats,
         location_record=location_record,
     )
+
+
+async def _create_test_wallet(
+    folder: DataFolder, services: Mapping[str, str], partitions: int, start_ms: int
+) -> None:
+    """Create a test wallet in the folder's running server, after the checks of any new wallet."""
+    url, *_ = read_urls(folder.nats_configuration.read_text(), Role.WRITER)
+    settings = read_settings(ServerSettings, {**services, **_OVERRIDDEN, "EWALLET_NATS_URL": url})
+    try:
+        broker = await connect(settings, name="up", role=Role.WRITER.value)
+        try:
+            await BackupWatch(broker, *settings.required_backup()).check_start()
+            await create_test_wallet(broker, SlotMap(partitions), start_ms)
+        finally:
+            await broker.close()
+    except BrokerError as error:
+        raise FatalError(
+            f"The test wallet could not be created: {error}. Delete {folder.root}, and try again."
+        ) from error
 
 
 def _check_groups(settings: UpSettings, partitions: int) -> None:

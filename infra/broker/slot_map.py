@@ -3,7 +3,8 @@
 The same JSON object holds the cluster version, so one compare-and-set creates a wallet together
 with its version, and no crash or race can make an existing wallet look new.
 
-During a restore, a marker is stored under the slot map's key instead, which keeps all services out.
+During a restore or the creation of a test wallet, a marker is stored under the slot map's key
+instead, which keeps all services out.
 """
 
 from contextlib import suppress
@@ -24,6 +25,8 @@ from infra.broker.port import (
 
 RESTORING: Final = b"restoring "
 """Prefix of the restore marker. The backup's seal follows it."""
+CREATING: Final = b"creating a test wallet"
+"""The marker while a test wallet's journals get their first frames."""
 
 
 class ObsoleteReleaseError(FatalBrokerError):
@@ -116,6 +119,11 @@ async def _read(broker: Broker) -> _Stored:
         raise FatalBrokerError(
             "A backup is being restored into this broker, and the restore is not complete. Wait"
             " for `ewallet restore`; if it was interrupted, run it again with the same file."
+        )
+    if message.data == CREATING:
+        raise FatalBrokerError(
+            "The creation of this test wallet was interrupted. Delete its data folder, and create"
+            " it again."
         )
     try:
         cluster_version = msgspec.json.decode(message.data, type=_Versioned).cluster_version

@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
+from contracts.limits import DUE_EVENTS_MAX
 from contracts.messages.commands import CloseTimestamp
 from contracts.messages.queries import ClockResponse
 from contracts.messages.results import Result
@@ -91,6 +92,19 @@ class ClosedTimestamps:
         for partition, sequence in zip(lagging, advanced, strict=True):
             sequences[partition] = sequence
         return Cut(at_ms, sequences)
+
+    async def move(self, partition: int, to_ms: int) -> None:
+        """Move a test wallet's partition to a time, and wait until all that was due has expired.
+
+        Raise Problem if the writer does not respond.
+        """
+        sequence = await self._advance(partition, to_ms - 1)
+        while True:
+            # A commit group begins with DUE_EVENTS_MAX expiries, unless fewer are left.
+            closed = await self._request_close(partition)
+            if closed.sequence - sequence <= DUE_EVENTS_MAX:
+                return
+            sequence = closed.sequence
 
     async def _writer_clocks(self, partition_count: int, at_ms: int) -> list[ClockResponse]:
         """Return every partition's clock after `_close_present` has brought it up to date."""

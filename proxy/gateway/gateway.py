@@ -65,7 +65,7 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import status_subject
 from contracts.totals import Totals, decode_totals, sum_totals
 from contracts.versions import FORMAT_12_SINCE, Version
-from infra.broker.port import Broker
+from infra.broker.port import Broker, BrokerError
 from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.monitor import Monitor
 from infra.runtime.wall_clock import unix_ms
@@ -75,6 +75,7 @@ from proxy.gateway.assets import AssetCache
 from proxy.gateway.batch_delivery import Delivery
 from proxy.gateway.batch_sender import BatchSender
 from proxy.gateway.batch_split import BatchOutcomes
+from proxy.gateway.clock_mover import ClockMover
 from proxy.gateway.closed_timestamps import ClosedTimestamps, Cut
 from proxy.gateway.commands import Commands, Waiter
 from proxy.gateway.feed import EventFeed
@@ -158,7 +159,7 @@ class Gateway:
         self.monitor: Final = Monitor(["push"])
         self._loop = asyncio.get_running_loop()
         self._readers = Readers(broker, proxy_id)
-        self._clocks = JournalClocks(wall_ms)
+        self.clocks: Final = JournalClocks(wall_ms)
         self._commands = Commands(
             broker,
             proxy_id,
@@ -166,7 +167,7 @@ class Gateway:
             self.monitor.hops["push"],
             limits,
             cluster_version=self.cluster_version,
-            clocks=self._clocks,
+            clocks=self.clocks,
         )
         self.assets: Final = AssetCache(self.query_partition, slots.partition_count)
         """Parses requests whose currency may be a custom asset."""
@@ -181,8 +182,13 @@ class Gateway:
         self._closed_timestamps = ClosedTimestamps(
             lambda command: self._commands.enqueue(command, SEQUENCE_WAIT_MS).waiter, slots
         )
+        self.clock_mover: Final = ClockMover(
+            self.clocks, self._closed_timestamps, slots.partition_count, self.request_status
+        )
         self._status_request: asyncio.Task[GatewayStatus] | None = None
         """The status request in progress."""
+        self._leader_request: asyncio.Task[None] | None = None
+        """Likewise, for `meet_leader`."""
         self._quorum = QuorumDetector(limits.queue_outage_ms_max)
         self._roster: Roster = {}
         """The writers and readers that have been seen, for the log of outages."""
@@ -215,7 +221,7 @@ class Gateway:
 
     def journal_ms(self, account_id: str) -> int:
         """Estimate the present time by the journal of an account's partition, Unix ms."""
-        return self._clocks.now_ms(self.slots.partition_of(account_id))
+        return self.clocks.now_ms(self.slots.partition_of(account_id))
 
     def final_at_ms(self, command: Command) -> int:
         """Return the time after which a command could not execute if it were sent now, Unix ms."""
@@ -504,6 +510,30 @@ class Gateway:
                     await asyncio.sleep(_QUORUM_RETRY_S)  # noqa: TID251  # poll: it isn't announced
         return False
 
+    async def meet_leader(self) -> None:
+        """Ask for a leader's clock now, instead of waiting for the next poll. There may be none.
+
+        Concurrent callers share one request.
+        """
+        if self._leader_request is None or self._leader_request.done():
+            self._leader_request = asyncio.create_task(self._ask_first_writer())
+        await asyncio.shield(self._leader_request)
+
+    async def _ask_first_writer(self) -> None:
+        requested_ms = self.clocks.wall_ms()
+        try:
+            first = await self._broker.request(
+                status_subject("writer"), b"", timeout_s=_STATUS_WAIT_S
+            )
+        except BrokerError:
+            return
+        statuses = _decodable([first], self.slots.partition_count)
+        self.clocks.observe(gateway_status(statuses, is_connected=True).writers, requested_ms)
+        # A standby may have been quicker, or the leader may still be opening its epoch.
+        for _ in range(2):
+            if not self.clocks.has_met_leader:
+                await self._collect_status()
+
     async def status(self) -> GatewayStatus:
         """Collect the status of every process, which takes about 300 ms.
 
@@ -528,9 +558,10 @@ class Gateway:
 
     async def _collect_status(self) -> GatewayStatus:
         """Request every status, and update the clocks, routing, admission and the roster."""
-        requested_ms = self._clocks.wall_ms()
+        requested_ms = self.clocks.wall_ms()
         status = await self.request_status(b"", _STATUS_WAIT_S)
-        self._clocks.observe(status.writers, requested_ms)
+        self.clocks.observe(status.writers, requested_ms)
+        self.clock_mover.latest_status = status
         self._readers.observe(
             complete=status.complete_partitions, incomplete=status.incomplete_partitions
         )

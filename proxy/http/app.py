@@ -52,7 +52,9 @@ class App(Struct, eq=False, dict=True):
     Closing earlier could keep the client from reading the response.
     """
     now_ms: Callable[[], int] = unix_ms
-    """Returns the current time in Unix milliseconds."""
+    """Returns the current time in Unix milliseconds. `learn_clock` replaces it in a test wallet."""
+    needs_clock: bool = False
+    """Whether the process has yet to learn if its wallet is a test wallet."""
     meter: MetricsSampler = field(default_factory=MetricsSampler)
     request_log: RequestLog = field(default_factory=RequestLog)
     tracer: Tracer | None = None
@@ -69,6 +71,15 @@ class App(Struct, eq=False, dict=True):
     """Connected WebSocket clients."""
     is_shutting_down: bool = False
     """Whether the process is shutting down. Each connection then closes after its next response."""
+
+    async def learn_clock(self) -> None:
+        """Adopt a test wallet's clock. The first request may arrive before the first poll."""
+        clocks = self.gateway.clocks
+        if not clocks.has_met_leader:
+            await self.gateway.meet_leader()
+        self.needs_clock = not clocks.has_met_leader
+        if clocks.is_test_wallet:
+            self.now_ms = clocks.wallet_ms
 
     @cached_property
     def exporter(self) -> Exporter:

@@ -89,6 +89,8 @@ class Routes:
             raise
         if endpoint.scope is None:
             await anonymous.yield_to_others()
+        elif self._app.needs_clock:
+            await self._app.learn_clock()
         if endpoint.is_websocket or checked.quota is anonymous:  # neither counts as in flight
             return await endpoint.handler(self._app, checked)
         await checked.quota.acquire_request()

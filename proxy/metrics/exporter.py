@@ -43,6 +43,7 @@ class Exporter:
 
     async def respond(self, request: bytes) -> bytes:
         """Respond to a status request."""
+        self._gateway.clock_mover.follow(request)
         return encode_status(self._report(with_metrics=request == WITH_METRICS))
 
     async def scrape(self) -> bytes:

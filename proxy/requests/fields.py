@@ -507,6 +507,7 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "order": _text(get_args(Order).__contains__, "unknown_order"),
     "per": _period,
     "at_ms": _timestamp,
+    "to_ms": _timestamp,
     # Entries and statements take the same ranges, but were released with different error codes.
     "from_ms": _date_or_timestamp("00:00:00", "invalid_timestamp"),
     "until_ms": _date_or_timestamp("23:59:59.999", "invalid_timestamp"),

@@ -42,6 +42,7 @@ from proxy.requests.fields import (
     PositiveAmount,
     Reference,
     Status,
+    Timestamp,
     invalid,
     optional,
 )
@@ -128,6 +129,12 @@ class ChangeAccountRequest(Struct, frozen=True, forbid_unknown_fields=True):
     max_balance: _MaxBalance = optional()
     spending_limit: _SpendingLimit = optional()
     metadata: Metadata = optional()
+
+
+class MoveClockRequest(Struct, frozen=True, forbid_unknown_fields=True):
+    """The time to which a test wallet's clock moves."""
+
+    to_ms: Timestamp = msgspec.field(name="to")
 
 
 class SignInRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -335,6 +342,11 @@ def _settings(
 def parse_asset(code: str, body: bytes, caller: Caller | None) -> DefineAsset:
     """Parse the definition of a custom asset. Raise Problem listing all validation errors."""
     return DefineAsset(code, valid_values(DefineAssetRequest, members_of(body))["decimals"], caller)
+
+
+def parse_clock_move(body: bytes) -> int:
+    """Return the wanted time in Unix ms. Raise Problem listing all validation errors."""
+    return int(valid_values(MoveClockRequest, members_of(body))["to_ms"])
 
 
 def parse_sign_in(body: bytes) -> str:

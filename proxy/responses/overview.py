@@ -139,7 +139,13 @@ class StatusResponse(Overview):
     cluster_version: Annotated[
         str, Meta(description="The minor release whose features are turned on, such as `1.2`.")
     ]
-    at: Annotated[Timestamp, Meta(description="Time of the response, by the proxy's clock.")]
+    is_test_wallet: Annotated[
+        bool, Meta(description="Whether the wallet was created for tests, so its clock can move.")
+    ]
+    at: Annotated[
+        Timestamp,
+        Meta(description="Time of the response, by the proxy's clock or by a test wallet's."),
+    ]
     metrics: Annotated[
         MetricsSummary | None,
         Meta(description="Since the previous response; null if there was no recent one."),

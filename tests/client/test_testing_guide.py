@@ -14,8 +14,8 @@ GUIDE = Path(__file__).parents[2] / "docs" / "guide" / "testing.md"
 
 @pytest.mark.server
 @pytest.mark.slow
-def test_the_fixture_starts_a_wallet_and_stops_it(tmp_path: Path) -> None:
-    (code,) = re.findall(r"(?s)```python\n(.*?)```", GUIDE.read_text())
+def test_the_fixture_starts_a_wallet_moves_its_clock_and_stops_it(tmp_path: Path) -> None:
+    code = "\n\n".join(re.findall(r"(?s)```python\n(.*?)```", GUIDE.read_text()))
     (tmp_path / "test_checkout.py").write_text(code)
     program = str(Path(sys.executable).with_name("ewallet"))
     subprocess.run(

@@ -59,9 +59,9 @@ class Stack:
         self._settings |= settings
         return self
 
-    def start(self) -> Self:
+    def start(self, *options: str) -> Self:
         """Start the wallet, and return when it is ready."""
-        process = self._process = self._spawn()
+        process = self._process = self._spawn(*options)
         assert process.stdout is not None
         self.output = ""
         for line in process.stdout:

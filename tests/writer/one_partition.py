@@ -37,6 +37,7 @@ from writer.leadership.skew import SkewMonitor
 from writer.service.clock import Clock
 from writer.service.group_commit import GroupCommit
 from writer.service.leader import Leader
+from writer.service.movable_clock import MovableClock
 from writer.service.partition_writer import PartitionWriter
 from writer.service.shared import REPLAY_STALL_S_MAX, PartitionContext, Shared
 from writer.service.snapshots import Snapshots
@@ -112,6 +113,7 @@ class OnePartition:
                 steps,
                 GroupCommit(),
                 self.clock,
+                MovableClock(self.clock.now_ms),
                 lambda: _KEY,
                 Election(broker, name, [], SkewMonitor(self.clock.read), ClusterVersion()).legacy,
                 self.needs_callers,

@@ -52,6 +52,7 @@ from contracts.messages.steps import (
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from writer.core import batches, credit_ranges
+from writer.core.accounts.fingerprints import TEST_WALLET_KEY
 from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.core.coordination.coordinator import Coordinator
 from writer.core.draft import Draft
@@ -226,6 +227,11 @@ class Machine:
         if not isinstance(rules, Partition):  # the coordinator is never split
             return True
         return (rules.number, rules.slots) == self._identity
+
+    @property
+    def is_test_wallet(self) -> bool:
+        """Whether the journal's first event marked it as a test wallet's, whose clock may move."""
+        return self.rules.outcomes.key == TEST_WALLET_KEY
 
     @property
     def needs_ticks(self) -> bool:
@@ -412,6 +418,8 @@ class Machine:
                     # The clock never goes back, so a command may move it only so far ahead. A
                     # journal that is already beyond that can still close its own timestamp.
                     limit_ms = max(now_ms + CLOSE_AHEAD_MS_MAX, self.tip.at_ms + 1)
+                    if self.is_test_wallet:
+                        limit_ms = command.earliest_ms
                     requested_ms = min(command.earliest_ms, limit_ms)
                     self._observed_ms = max(self._observed_ms, requested_ms)
 

@@ -47,6 +47,7 @@ from writer.core.machine import (
 )
 from writer.core.rules import Outgoing
 from writer.leadership.legacy import PauseDetector
+from writer.service.movable_clock import journal_behind_ms
 from writer.service.queue import (
     CommitGroup,
     Queued,
@@ -88,6 +89,10 @@ class Leader:
         """Stream sequence of the last durable frame."""
         self.durable = machine.tip
         """The tip of the journal after that frame."""
+        self.movable_clock = context.shared.movable_clock if machine.is_test_wallet else None
+        """None unless the journal is a test wallet's."""
+        self.now_ms = (self.movable_clock or context.shared.clock).now_ms
+        """Reads the clock that dates this partition's events, Unix ms."""
         self._shared = context.shared
         self._broker = context.shared.broker
         self._steps = context.shared.steps
@@ -145,6 +150,12 @@ class Leader:
         # The queue comes first, so that a leader that can't read it leaves no trace in the journal.
         self._queue = await self._consume_queue(machine.position)
         extent = await self._broker.extent(journal_stream(self.partition))
+        if self.movable_clock is not None:
+            self.movable_clock.resume(
+                await journal_behind_ms(
+                    self._broker, self.partition, machine, self.journal_sequence
+                )
+            )
         if extent.is_replicated and self.journal_sequence:
             await self._outlast_read_lease(received_ns)
         if self._is_withdrawn:
@@ -154,7 +165,7 @@ class Leader:
         # Append the epoch's first frame, which fences the previous leader.
         shared.clock.note_journal(machine.tip.at_ms)
         opened = machine.open_epoch(
-            shared.writer_id, shared.fresh_key(), shared.clock.now_ms(), self._journal_format
+            shared.writer_id, shared.fresh_key(), self.now_ms(), self._journal_format
         )
         assert opened.data is not None, "an epoch is an event"
         await self._append(opened.data, opened.deadline_ms)
@@ -339,7 +350,7 @@ class Leader:
     def _decide(self, commit_group: CommitGroup) -> Decision:
         """Decide without awaiting, so that no key is flushed between lookup and decision."""
         machine = self.machine
-        now_ms = self._shared.clock.now_ms()
+        now_ms = self.now_ms()
         if isinstance(commit_group, MessageCommitGroup):
             frames = commit_group.frames
         elif isinstance(commit_group, CreditCommitGroup):
@@ -398,7 +409,7 @@ class Leader:
                 commit_group = next_commit_group(self._buffer)
                 self._taken.set()
                 return commit_group
-            if self.machine.may_expire_holds(self._shared.clock.now_ms()):
+            if self.machine.may_expire_holds(self.now_ms()):
                 return MessageCommitGroup([])
             self._woken.clear()
             await self._woken.wait()
@@ -425,7 +436,7 @@ class Leader:
         else:
             return
         if self._began_without_deadlines:
-            now_ms = self._shared.clock.now_ms()
+            now_ms = self.now_ms()
             deadline_ms = min(deadline_ms, self.machine.timestamp(now_ms) + QUEUE_OUTAGE_MS_MAX)
         await self._resolve_doubt(data, deadline_ms, note)
 
@@ -472,7 +483,7 @@ class Leader:
             self._leadership.note_stalled(is_stalled=False)
 
     def _check_deadline(self, deadline_ms: int) -> None:
-        if self.machine.timestamp(self._shared.clock.now_ms()) > deadline_ms:
+        if self.machine.timestamp(self.now_ms()) > deadline_ms:
             raise BrokerError("NATS did not store a frame before the deadline of its commands")
 
     async def _is_stored(self, data: bytes) -> bool:
@@ -503,6 +514,8 @@ class Leader:
         """Record that the frame in flight is durable."""
         self.journal_sequence += 1
         self.durable = decision.tip
+        if self.movable_clock is not None:
+            self.movable_clock.follow(self.durable.at_ms)
         self._read_lease.acknowledged()
         self._high_water_mark.record(
             self.durable.sequence, self.durable.hash, self.journal_sequence

@@ -18,6 +18,7 @@ from writer.leadership.leadership import Leadership
 from writer.leadership.legacy import Legacy
 from writer.service.clock import Clock
 from writer.service.group_commit import GroupCommit
+from writer.service.movable_clock import MovableClock
 from writer.service.snapshots import Snapshots
 from writer.service.steps import StepSender
 
@@ -34,6 +35,7 @@ class Shared(Struct, frozen=True):
     steps: StepSender
     group_commit: GroupCommit
     clock: Clock
+    movable_clock: MovableClock
     fresh_key: Callable[[], bytes]
     """Returns FINGERPRINT_KEY_BYTES random bytes, for a journal that has no key yet."""
     legacy: Legacy

@@ -317,6 +317,15 @@ export class WalletClient {
     return this.#query<T.StatusResponse>("/wallet/status", "partitions", options);
   }
 
+  /**
+   * Move a test wallet's clock forward, to a date or an RFC 3339 timestamp. When this resolves, the
+   * holds that were due have expired, and spending limits are in their new windows.
+   */
+  async moveClock(to: Date | string, options: T.CallOptions = {}) {
+    const body = { to: typeof to === "string" ? to : to.toISOString() };
+    return this.#write<T.MovedClock>({ options, method: "POST", path: "/wallet/clock", body }, "at");
+  }
+
   #write<Result>(write: Write, field: keyof Result & string, status?: string): Promise<Result> {
     const body = write.body && withCheckedMetadata(write.body);
     return this.#transport.write({ ...write, body }, documentWith<Result>(field, status));

@@ -661,6 +661,28 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/wallet/clock": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Move a test wallet's clock forward
+         * @description When this responds, the holds that were due have expired, and spending limits are in their new
+         *     windows. The time must not be in the real future. Retries are safe: a time that has passed in
+         *     the last minute leaves the clock as it is. The `every-account` scope is also required.
+         */
+        post: operations["move_clock"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
 }
 export type webhooks = Record<string, never>;
 export interface components {
@@ -3189,7 +3211,7 @@ export interface components {
         StatusResponse: {
             /**
              * Format: date-time
-             * @description Time of the response, by the proxy's clock.
+             * @description Time of the response, by the proxy's clock or by a test wallet's.
              * @example 2031-02-03T04:05:06.789Z
              */
             at: string;
@@ -3199,6 +3221,8 @@ export interface components {
             groups: components["schemas"]["GroupOverview"][];
             /** @description Whether this proxy is connected to NATS. */
             is_connected: boolean;
+            /** @description Whether the wallet was created for tests, so its clock can move. */
+            is_test_wallet: boolean;
             /** @description Memory usage of each writer and reader, in percent. At 90 or above, no account can be opened and no hold placed. */
             memory_percent: {
                 [key: string]: number;
@@ -3370,6 +3394,11 @@ export interface components {
             /** @description Null if the wallet has no authentication. */
             name: string | null;
             scopes: ("read" | "transfer" | "refund" | "force" | "open" | "operate" | "issue" | "monitor" | "every-account")[];
+            /**
+             * Format: date-time
+             * @description A test wallet's time. Other wallets omit it.
+             */
+            test_clock?: string;
         };
         /**
          * SignInRequest
@@ -3378,6 +3407,28 @@ export interface components {
         SignInRequest: {
             /** @description An API key. */
             key: string;
+        };
+        /**
+         * MovedClock
+         * @description A test wallet's clock after a move.
+         */
+        MovedClock: {
+            /**
+             * Format: date-time
+             * @description The wallet's time. The clock runs on from here.
+             */
+            at: string;
+        };
+        /**
+         * MoveClockRequest
+         * @description The time to which a test wallet's clock moves.
+         */
+        MoveClockRequest: {
+            /**
+             * Format: date-time
+             * @description RFC 3339 date and time.
+             */
+            to: string;
         };
         TransferRecord: components["schemas"]["RecordedCompleted"] | components["schemas"]["RecordedRejected"] | components["schemas"]["RecordedPending"];
         TransactionRecord: components["schemas"]["TransactionCompleted"] | components["schemas"]["TransactionRejected"] | components["schemas"]["TransactionStarted"];
@@ -3388,7 +3439,7 @@ export interface components {
          * @description A stable [error code](/docs/errors). Later versions may add codes.
          * @enum {string}
          */
-        ErrorCode: "malformed_http" | "invalid_json" | "invalid_arrow" | "invalid_request" | "not_found" | "host_not_allowed" | "unauthenticated" | "insufficient_scope" | "origin_not_allowed" | "upgrade_required" | "too_many_accounts" | "too_many_subscriptions" | "method_not_allowed" | "body_timeout" | "body_too_large" | "unsupported_media_type" | "unsupported_content_encoding" | "headers_too_large" | "account_not_found" | "asset_not_found" | "transfer_not_found" | "transfer_not_executed" | "transfer_not_visible" | "account_not_yet_open" | "sequence_not_reached" | "history_replaced" | "timestamp_in_future" | "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_limit_reached" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "spending_limit_exceeded" | "max_balance_exceeded" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_binding" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds" | "original_not_found" | "refund_exceeded" | "internal_error" | "overloaded" | "unavailable" | "query_timeout" | "journal_unreadable" | "too_many_requests" | "too_many_connections" | "not_ready" | "upgrade_not_finalized" | "bad_gateway" | "gateway_timeout";
+        ErrorCode: "malformed_http" | "invalid_json" | "invalid_arrow" | "invalid_request" | "not_found" | "host_not_allowed" | "unauthenticated" | "insufficient_scope" | "origin_not_allowed" | "upgrade_required" | "too_many_accounts" | "too_many_subscriptions" | "method_not_allowed" | "body_timeout" | "body_too_large" | "unsupported_media_type" | "unsupported_content_encoding" | "headers_too_large" | "account_not_found" | "asset_not_found" | "transfer_not_found" | "transfer_not_executed" | "transfer_not_visible" | "account_not_yet_open" | "sequence_not_reached" | "history_replaced" | "timestamp_in_future" | "not_a_test_wallet" | "clock_out_of_range" | "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_limit_reached" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "spending_limit_exceeded" | "max_balance_exceeded" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_binding" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds" | "original_not_found" | "refund_exceeded" | "internal_error" | "overloaded" | "unavailable" | "query_timeout" | "journal_unreadable" | "too_many_requests" | "too_many_connections" | "not_ready" | "upgrade_not_finalized" | "bad_gateway" | "gateway_timeout";
         /**
          * @description The [error codes](/docs/errors) with which the ledger rejects a request.
          * @enum {string}
@@ -5577,6 +5628,54 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Session"];
+                };
+            };
+            /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"];
+                };
+            };
+        };
+    };
+    move_clock: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["MoveClockRequest"];
+            };
+        };
+        responses: {
+            /** @description The clock has moved. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MovedClock"];
+                };
+            };
+            /** @description `not_a_test_wallet`: This wallet's clock can't be moved. Create a test wallet with `ewallet up --test-clock`. `clock_out_of_range`: A test wallet's clock only moves forward, and not beyond the real time. It was not moved. */
+            409: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /**
+                         * @example not_a_test_wallet
+                         * @example clock_out_of_range
+                         */
+                        code?: string;
+                    };
                 };
             };
             /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */

@@ -33,6 +33,7 @@ export type RejectionCode = Schemas["RejectionCode"];
 export type SingleTransferRequest = Schemas["SingleTransferRequest"];
 export type StateMessage = Schemas["StateMessage"];
 export type StatementEntry = Schemas["StatementEntry"];
+export type MovedClock = Schemas["MovedClock"];
 export type StatusResponse = Schemas["StatusResponse"];
 export type TransactionCompleted = Schemas["TransactionCompleted"] & Replayable;
 export type TransactionRecord = Schemas["TransactionRecord"];

@@ -9,12 +9,29 @@ from typing import Any
 import click
 
 from contracts.limits import PARTITION_COUNT_MAX
+from contracts.timestamps import parse_timestamp
 from ewallet.cli.options import COORDINATION, setting
 from ewallet.embedded.up import UpSettings, run_up
 from infra.runtime.logs import LOG_FORMATS
+from infra.runtime.wall_clock import unix_ms
 
 PROXIES_MAX = 64
 WRITERS_MAX = 16
+
+
+def _start_ms(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
+    """Return the time of --test-clock in Unix ms."""
+    if text is None:
+        return None
+    start_ms = parse_timestamp(text)
+    if start_ms is None or start_ms < 0:
+        raise click.BadParameter("It must be a time from 1970 on, such as 2024-01-31T23:00:00Z.")
+    if start_ms > unix_ms():
+        raise click.BadParameter(
+            "A test wallet's clock can't be ahead of the real time. Start it far enough in the"
+            " past for all the moves of your tests."
+        )
+    return start_ms
 
 
 @click.command()
@@ -74,6 +91,13 @@ WRITERS_MAX = 16
     help="Loopback port for the backup service's /metrics and /health.",
 )
 @setting("--nats-server", help="The nats-server to run, instead of one on the PATH.")
+# Not a `setting`, so that no stray variable can turn a new wallet into a test wallet.
+@click.option(
+    "--test-clock",
+    metavar="TIME",
+    callback=_start_ms,
+    help="Create a test wallet, whose clock starts at this past time and can be moved forward.",
+)
 def up(**options: Any) -> None:
     """Run the whole wallet on this machine until Ctrl-C."""
     own = {each.name: options.pop(each.name) for each in fields(UpSettings) if each.name in options}

@@ -40,10 +40,13 @@ async def unfinished_transfers(app: App, request: Request) -> WholeResponse:
 async def status(app: App, _: Request) -> WholeResponse:
     """Retrieve the groups, the writer and readers of each partition, and their progress."""
     found = await app.gateway.status()
+    if app.needs_clock:  # the first leader may have reported just now
+        await app.learn_clock()
     now_ms = app.now_ms()
     body: StatusResponse = {
         **_overview(app, found),
         "cluster_version": str(app.gateway.cluster_version.active),
+        "is_test_wallet": app.gateway.clocks.is_test_wallet,
         "at": format_timestamp(now_ms),
         "metrics": app.meter.measure(found.proxies, now_ms),
     }

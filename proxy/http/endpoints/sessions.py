@@ -4,12 +4,13 @@ A browser exchanges an API key for an HttpOnly cookie. The cookie holds the key 
 are stateless: they work on every proxy and end when the key is revoked.
 """
 
-from typing import Annotated, Final, TypedDict
+from typing import Annotated, Final, NotRequired, TypedDict
 
 from aiohttp import web
 from msgspec import Meta
 
 from contracts.limits import HEADER_BYTES_MAX
+from contracts.timestamps import format_timestamp
 from proxy import problems
 from proxy.access.authentication import COOKIE
 from proxy.access.identity import Identity, Scope
@@ -18,6 +19,7 @@ from proxy.http.bodies import read_body
 from proxy.http.endpoints.endpoint import Endpoint, EndpointSection, Reply
 from proxy.http.whole_response import HeaderLines, WholeResponse, json_response
 from proxy.problems import Problem
+from proxy.requests.fields import Timestamp
 from proxy.requests.schemas import SignInRequest, parse_sign_in
 
 _COOKIE_BYTES_MAX: Final = 4_096
@@ -31,11 +33,14 @@ class Session(TypedDict):
 
     name: Annotated[str | None, Meta(description="Null if the wallet has no authentication.")]
     scopes: list[Annotated[str, Meta(extra_json_schema={"enum": [each.value for each in Scope]})]]
+    test_clock: NotRequired[
+        Annotated[Timestamp, Meta(description="A test wallet's time. Other wallets omit it.")]
+    ]
 
 
 async def session(app: App, request: Request) -> WholeResponse:
     """Retrieve your name and scopes."""
-    return _respond(await app.authenticator.identity_of(request.http))
+    return await _respond(app, await app.authenticator.identity_of(request.http))
 
 
 async def sign_in(app: App, request: Request) -> WholeResponse:
@@ -51,7 +56,8 @@ async def sign_in(app: App, request: Request) -> WholeResponse:
     identity = await app.authenticator.authenticate(key)
     # Without authentication the key is unvalidated input, so it must not go into a header.
     is_checked = not app.authenticator.is_off
-    return _respond(identity, [("Set-Cookie", _cookie(request.http, key))] if is_checked else ())
+    headers = [("Set-Cookie", _cookie(request.http, key))] if is_checked else []
+    return await _respond(app, identity, headers)
 
 
 async def sign_out(_: App, request: Request) -> WholeResponse:
@@ -62,8 +68,12 @@ async def sign_out(_: App, request: Request) -> WholeResponse:
     )
 
 
-def _respond(identity: Identity, headers: HeaderLines = ()) -> WholeResponse:
+async def _respond(app: App, identity: Identity, headers: HeaderLines = ()) -> WholeResponse:
     body: Session = {"name": identity.name, "scopes": sorted(identity.scopes)}
+    if app.needs_clock:
+        await app.learn_clock()
+    if app.gateway.clocks.is_test_wallet:
+        body["test_clock"] = format_timestamp(app.now_ms())
     return json_response(200, body, headers)
 
 

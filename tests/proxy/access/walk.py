@@ -82,6 +82,9 @@ RULES: Final = {
     "unfinished_transfers": Rule(Scope.MONITOR, "insufficient_scope", "insufficient_scope", 200),
     "status": Rule(Scope.MONITOR, 200, 200, 200),
     "metrics": Rule(Scope.MONITOR, 200, 200, 200),
+    "move_clock": Rule(
+        Scope.OPERATE, "insufficient_scope", "insufficient_scope", "not_a_test_wallet"
+    ),
     "session": Rule(None, 200, 200, 200),
     "sign_in": Rule(None, 200, 200, 200),
     "sign_out": Rule(None, 200, 200, 200, unknown=200),
@@ -244,6 +247,7 @@ def _body(name: str, account_id: str, key: str) -> dict[str, Any] | list[dict[st
         "open_accounts": [{"account_id": account_id, "currency": "USD", "owner": "ann"}],
         "define_asset": {"decimals": 0},
         "change_account": {"status": "open"},
+        "move_clock": {"to": "2024-02-01T00:00:00Z"},
         "sign_in": {"key": key},
     }
     return bodies.get(name)

@@ -72,7 +72,7 @@ def test_a_body_is_described_by_the_type_that_decodes_it(endpoint: Endpoint) -> 
     schema = DOCUMENT["components"]["schemas"][endpoint.body.__name__]
     fields = msgspec.structs.fields(endpoint.body)
     assert list(schema["properties"]) == [field.encode_name for field in fields]
-    assert schema["required"] == [field.name for field in fields if field.required]
+    assert schema["required"] == [field.encode_name for field in fields if field.required]
     assert schema["additionalProperties"] is False
 
 
@@ -159,7 +159,7 @@ def test_operation_ids_are_unique_and_start_with_a_verb() -> None:
     assert len(set(names)) == len(names)
     assert {name.partition("_")[0] for name in names} == {
         *("get", "list", "download", "subscribe", "sign"),
-        *("create", "open", "change", "define", "place", "void"),
+        *("create", "open", "change", "define", "place", "void", "move"),
     }
 
 
@@ -215,12 +215,12 @@ def test_the_errors_page_escapes_its_content(monkeypatch: pytest.MonkeyPatch) ->
 
 @pytest.mark.server
 async def test_every_example_works_on_a_new_wallet(wallet: HttpWallet) -> None:
-    """Try them in the order of the API reference, except for streams."""
+    """Try them in the order of the API reference, except for streams and a test wallet's clock."""
     for section in DOCUMENT["tags"]:
         for path, methods in DOCUMENT["paths"].items():
             for method, operation in methods.items():
                 is_stream = path.endswith(("/subscribe", "/coalesced"))
-                if is_stream or operation["tags"] != [section["name"]]:
+                if is_stream or path == "/wallet/clock" or operation["tags"] != [section["name"]]:
                     continue
                 for address, body in _examples(path, operation):
                     async with wallet.client.request(method, address, json=body) as response:

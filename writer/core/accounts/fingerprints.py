@@ -58,6 +58,8 @@ from contracts.messages.batches import Columns, Texts, TransferBatch, memos_of
 _KEY_BYTES: Final = 16
 FINGERPRINT_KEY_BYTES: Final = 2 * _KEY_BYTES
 """The secret key is two AES keys: one for idempotency keys, and one for contents."""
+TEST_WALLET_KEY: Final = b"test wallet with a movable clock"
+"""The key of every test wallet, by which writers recognise one (ADR 59). Never change it."""
 _BLOCK_BYTES: Final = 16
 _FINGERPRINT_BYTES: Final = _BLOCK_BYTES
 CONTENT_BYTES: Final = 6

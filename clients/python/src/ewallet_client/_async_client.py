@@ -7,6 +7,7 @@ import warnings
 import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing
+from datetime import datetime
 from decimal import Decimal
 from typing import Any, Final, Literal, Self
 
@@ -54,6 +55,7 @@ from ewallet_client.types import (
     Hold,
     HoldPage,
     LegRequest,
+    MovedClock,
     RecordedCompleted,
     RecordedPending,
     RecordedRejected,
@@ -635,6 +637,17 @@ class AsyncWalletClient:
     async def status(self) -> WalletStatus:
         """Return which processes serve each partition, and what is missing."""
         return await self._query("/wallet/status", "partitions")
+
+    async def move_clock(self, to: datetime | str) -> MovedClock:
+        """Move a test wallet's clock forward, to an RFC 3339 timestamp or an aware datetime.
+
+        When this returns, the holds that were due have expired, and spending limits are in their
+        new windows. Any other wallet raises RejectedError with the code `not_a_test_wallet`.
+        """
+        body = msgspec.json.encode({"to": to if isinstance(to, str) else to.isoformat()})
+        return await self._transport.write(
+            Write("POST", "/wallet/clock", body), document_with("at")
+        )
 
     async def _query(self, path: str, field: str, **parameters: str | int | None) -> Any:
         return await self._transport.query(path, document_with(field), given(parameters))

@@ -113,6 +113,7 @@ class WalletClient:
     account_changes = _blocking(AsyncWalletClient.account_changes)
     events = _blocking(AsyncWalletClient.events)
     status = _blocking(AsyncWalletClient.status)
+    move_clock = _blocking(AsyncWalletClient.move_clock)
 
     iter_account_changes = blocking_items(account_changes, lambda page: page["changes"])
     iter_accounts = blocking_items(accounts, lambda page: page["accounts"])

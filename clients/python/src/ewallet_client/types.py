@@ -709,3 +709,11 @@ class WalletStatus(TypedDict):
     without_standby: list[int]
     partitions: list[PartitionStatus]
     coordinators: list[CoordinatorStatus]
+    is_test_wallet: bool
+    at: str
+
+
+class MovedClock(TypedDict):
+    """A test wallet's time after a move. Its clock runs on from there."""
+
+    at: str
