@@ -2,6 +2,7 @@
 // page does not keep it.
 
 import { request, problemText, UnreachableError, retryUntilResponse } from "./api.js";
+import { followTestClock } from "./parts/wallet_clock.js";
 
 export class Session {
   name = null; // of the client; null without authentication
@@ -65,7 +66,8 @@ export class Session {
   }
 
   /** Apply the caller's name and scopes to the page. */
-  #apply({ name, scopes }) {
+  #apply({ name, scopes, test_clock: testClock }) {
+    if (testClock) followTestClock(testClock);
     this.name = name;
     this.#scopes = scopes;
     for (const link of document.querySelectorAll("[data-scope]")) {

@@ -3,6 +3,7 @@
 
 import { PREFIX, request, useStaleReads } from "./api.js";
 import { trackProblems } from "./parts/health.js";
+import { followTestClock } from "./parts/wallet_clock.js";
 
 const KEPT = `${PREFIX}samples`;
 const KEPT_CHANGES = `${PREFIX}leader-changes`;
@@ -72,6 +73,7 @@ export class Status {
   #apply(report) {
     this.problems = trackProblems(this.problems, report, this.report === null);
     this.report = report;
+    if (report.is_test_wallet) followTestClock(report.at);
     useStaleReads(report.missing.some(({ code }) => code === "no_writer")); // as when NATS has no quorum
     this.#noteLeaderChanges(report);
     const { at, metrics } = report;

@@ -2,6 +2,7 @@
 // stay strings.
 
 import { accountPath, request, UnreachableError } from "../api.js";
+import { walletNow } from "./wallet_clock.js";
 
 const ENTRIES_MAX = 500;
 const SAMPLES = 60;
@@ -14,7 +15,7 @@ export const RANGES = {
 
 /** Return the name of the shortest range that includes `atMs`. */
 export function rangeSince(atMs) {
-  return Object.keys(RANGES).find((name) => RANGES[name] > Date.now() - atMs) ?? "10 years";
+  return Object.keys(RANGES).find((name) => RANGES[name] > walletNow() - atMs) ?? "10 years";
 }
 
 export class BalanceHistory {
@@ -35,7 +36,7 @@ export class BalanceHistory {
     this.close();
     const { signal } = this.#reading = new AbortController();
     try {
-      const points = await this.#pointsSince(Date.now() - RANGES[range], RANGES[range], signal);
+      const points = await this.#pointsSince(walletNow() - RANGES[range], RANGES[range], signal);
       const newest = points.at(-1)?.[0] ?? 0;
       this.#points = [...points, ...this.#points.filter(([at]) => at > newest)];
       this.#onChange();
@@ -57,7 +58,7 @@ export class BalanceHistory {
   /** Return columns for a chart, up to now, and the balance of each point. */
   columns() {
     if (this.range === null) return { data: [[], []], balances: [] };
-    const now = Date.now();
+    const now = walletNow();
     const from = now - RANGES[this.range];
     const first = Math.max(this.#points.findLastIndex(([at]) => at <= from), 0);
     const shown = this.#points.slice(first).map(([at, balance]) => [Math.max(at, from), balance]);

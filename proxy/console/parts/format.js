@@ -20,6 +20,12 @@ export const isUnlimited = (account) => account.overdraft_limit.replace(".", "")
 /** Format an account's `available` or `overdraft_limit`. */
 export const funds = (account, field) => (isUnlimited(account) ? "Unlimited" : amount(account[field]));
 
+/** Return a text with amounts for a `.total`, in a size at which its longest word fits on one line. */
+export function fitted(text) {
+  const length = Math.max(...text.split(" ").map((word) => word.length));
+  return html`<span .style=${`--length: ${length}`}>${text}</span>`;
+}
+
 export const isZero = (text) => !/[1-9]/.test(text);
 
 /** Add signed amounts exactly. The result has as many decimals as the most precise of them. */
@@ -43,7 +49,7 @@ export const count = (value) => value.toLocaleString("en");
 /** Format numbers compactly for a chart axis. */
 export function short(values) {
   const notation = values.every((each) => Math.abs(each) < 10_000) ? "standard" : "compact";
-  return values.map((each) => each.toLocaleString("en", { notation }).replace("-", MINUS));
+  return values.map((each) => each.toLocaleString("en", { notation, maximumFractionDigits: 3 }).replace("-", MINUS));
 }
 
 /** Format a rate per second. */

@@ -2,7 +2,7 @@
 
 import { accountPath, pagesOf, problemText } from "../api.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
-import { money, sum } from "./format.js";
+import { fitted, money, sum } from "./format.js";
 import { advice, reason } from "./labels.js";
 import { holdAddress, outcome, transferAddress } from "./tables.js";
 
@@ -46,10 +46,11 @@ export async function entriesOf({ from_account_id: payer, transaction_id: id }, 
 export function summary(record) {
   const { transfers, leg: failed } = record;
   if (!transfers) {
-    return html`<p class="total">${money(record.amount, record.currency)}</p><p class="who">${accounts(record)}</p>`;
+    return html`<p class="total">${fitted(money(record.amount, record.currency))}</p>
+      <p class="who">${accounts(record)}</p>`;
   }
   const firstDrawn = transfers.length - (record.drawn?.length ?? 0);
-  return html`<p class="total">${moved(transfers)}</p><p class="who">Transaction</p>
+  return html`<p class="total">${fitted(moved(transfers))}</p><p class="who">Transaction</p>
     <ol class="legs" aria-label="Transfers">${transfers.map((each, index) => html`<li>
       <span class="who">${accounts(each)} ${index === failed ? outcome(record) : nothing}
         <small>${index < firstDrawn ? each.reference : "Drawn for this payment"}</small></span>

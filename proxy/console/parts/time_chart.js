@@ -4,9 +4,12 @@
 import { html, render } from "../vendor/lit-html/lit-html.js";
 import uPlot from "../vendor/uplot/uPlot.esm.js";
 import { short } from "./format.js";
+import { walletNow } from "./wallet_clock.js";
 
 const HEIGHT = 168;
 const LABEL_PX = 56;
+const AXIS_PX = 48; // the least width of the value axis, so that most charts keep theirs
+const AXIS_GAP_PX = 5;
 const MARK_LABEL_PX = 18; // the height of the row above the plot
 const MARK_GAP_PX = 8; // marks that are closer share a line, or they would hide the data
 const SHORTEST_S = 60;
@@ -139,7 +142,7 @@ class TimeChart extends HTMLElement {
       axes: [
         { ...axis, size: 28, space: 80, grid: { show: false }, values: axisTimes },
         {
-          ...axis, size: 48, space: 40, side: 1, grid: { stroke: color("--line"), width: 1 },
+          ...axis, size: (plot, labels) => axisWidth(plot, labels, axis.font), gap: AXIS_GAP_PX, space: 40, side: 1, grid: { stroke: color("--line"), width: 1 },
           values: (_, heights) => short(heights),
         },
       ],
@@ -159,6 +162,15 @@ class TimeChart extends HTMLElement {
       }))],
     };
   }
+}
+
+/** Return the width of the value axis at which all its labels fit. They are null before the first layout. */
+function axisWidth({ ctx }, labels, font) {
+  ctx.save();
+  ctx.font = font;
+  const widths = (labels ?? []).map((label) => ctx.measureText(label).width);
+  ctx.restore();
+  return Math.ceil(Math.max(AXIS_PX, ...widths.map((width) => AXIS_GAP_PX + width + 1)));
 }
 
 /** Mark clipped values at the top edge. */
@@ -204,7 +216,7 @@ function drawMarks(plot, marks, color, fontFamily) {
 
 /** Return the first and last timestamp of a chart. */
 export function timeRange(times) {
-  const last = times.at(-1) ?? Date.now() / 1000;
+  const last = times.at(-1) ?? walletNow() / 1000;
   return [Math.min(times[0] ?? last, last - SHORTEST_S), last];
 }
 

@@ -6,10 +6,11 @@ import { AccountDetails } from "../parts/account_details.js";
 import { BalanceHistory, RANGES, rangeSince } from "../parts/balance_history.js";
 import { formDialog } from "../parts/dialog.js";
 import { overdraftField } from "../parts/fields.js";
-import { amount, funds, isUnlimited, timestampText, money } from "../parts/format.js";
+import { amount, fitted, funds, isUnlimited, timestampText, money } from "../parts/format.js";
 import { facts, metadataFacts } from "../parts/receipts.js";
 import { accountStatus } from "../parts/tables.js";
 import { wholeScale } from "../parts/time_chart.js";
+import { walletNow } from "../parts/wallet_clock.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 import { AccountChanges } from "./account_changes.js";
 import { ClosedHolds, Holds } from "./holds.js";
@@ -121,7 +122,7 @@ export class AccountView {
   /** Start the chart with a range that shows the first page of the statement. */
   #chooseRange(entries) {
     if (this.#balances.range !== null) return;
-    this.#balances.read(rangeSince(entries.length > 0 ? Date.parse(entries.at(-1).at) : Date.now()));
+    this.#balances.read(rangeSince(entries.length > 0 ? Date.parse(entries.at(-1).at) : walletNow()));
   }
 
   template() {
@@ -146,7 +147,7 @@ export class AccountView {
     const isOverdrawn = available.startsWith("-");
     return html`<section class="card ${this.#isLive ? "" : "stale"}" aria-label="Balance now">
       <h2>Balance now <span>${this.#isLive ? "live" : "last known"}</span></h2>
-      <p class="total" aria-live="polite">${amount(balance)} <small>${currency}</small></p>
+      <p class="total" aria-live="polite">${fitted(amount(balance))} <small>${currency}</small></p>
       ${facts({
         Available: html`<span class=${isOverdrawn ? "bad" : ""}>${funds(this.#account, "available")}</span>`,
         Held: amount(held), "Overdraft limit": funds(this.#account, "overdraft_limit"),
@@ -186,7 +187,7 @@ export class AccountView {
       const response = await request("GET", `${accountPath(this.#id)}?at=${at.toISOString()}`);
       const { balance, currency, sequence, code } = response.body;
       if (response.ok) this.#past = html`<b>${money(balance, currency)}</b> after event ${sequence}`;
-      else if (at > new Date()) this.#past = "This time is in the future.";
+      else if (at > walletNow()) this.#past = "This time is in the future.";
       else this.#past = code === "account_not_yet_open" ? "Not open yet." : problemText(response.body);
     } catch (error) {
       if (!(error instanceof UnreachableError)) throw error;

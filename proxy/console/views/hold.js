@@ -1,7 +1,7 @@
 // One hold, open or closed, with links to the holds before and after it and to its capture.
 
 import { holdPath, request, problemText, retryUntilResponse } from "../api.js";
-import { exactTimestamp, money } from "../parts/format.js";
+import { exactTimestamp, fitted, money } from "../parts/format.js";
 import { advice } from "../parts/labels.js";
 import { facts, holdLink, metadataFacts, transferLink } from "../parts/receipts.js";
 import { holdStatus } from "../parts/tables.js";
@@ -35,7 +35,7 @@ export class HoldView {
     const hold = this.#hold;
     const { account_id: accountId, currency, status, transaction_id: capture } = hold;
     return html`<h1>Hold</h1><div class="two"><section class="card" aria-label="Hold">
-      <p class="total">${money(hold.amount, currency)}</p>
+      <p class="total">${fitted(money(hold.amount, currency))}</p>
       <p class="who">on <a href="#/accounts/${accountId}">${accountId}</a></p>
       ${facts({
         Status: holdStatus(hold),

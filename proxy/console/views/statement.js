@@ -104,7 +104,7 @@ export class Statement {
       <td class="when"><a href="#/transfers/${payer}/${id}${own}" aria-label="Receipt of ${id}">
         ${timestamp(entry.at)}</a></td>
       <td class="with">${other}</td>
-      <td class=${tag === nothing ? "wide" : "kind"}>${tag} ${rejection ? nothing : memo(entry)}</td>
+      <td class="memo">${tag} ${rejection ? nothing : memo(entry)}</td>
       <td class="widest id">${id}</td>
       <td class="num ${direction}">${change(entry)}</td>
       <td class="num last">${amount(entry.balance)}</td></tr>`;
