@@ -40,7 +40,8 @@ RECORD_LABELS: Final = """
   const { fillText } = CanvasRenderingContext2D.prototype;
   window.labelFits = {};
   CanvasRenderingContext2D.prototype.fillText = function (text, x, y) {
-    labelFits[text] = x + this.measureText(text).actualBoundingBoxRight <= this.canvas.width;
+    const right = x + this.measureText(text).actualBoundingBoxRight;
+    if (this.canvas.closest("time-chart")) labelFits[text] = right <= this.canvas.width;
     fillText.call(this, text, x, y);
   };
 """

@@ -114,6 +114,8 @@ def test_the_status_shows_the_groups_and_names_partitions_without_a_standby() ->
     seen: WalletStatus = {
         "missing": [],
         "is_connected": True,
+        "is_test_wallet": False,
+        "at": "2031-02-03T04:05:06.000Z",
         "memory_percent": {},
         "groups": [{"serves": "0-3", "writers": ["w1", "w2"], "readers": []}],
         "without_standby": [1, 2],

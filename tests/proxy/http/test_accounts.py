@@ -312,8 +312,8 @@ async def test_a_conflicting_opening_names_what_differs_from_the_first_one(
     present = {"overdraft_limit": "50.00", "metadata": {"tier": "2"}}
     async with wallet.client.patch("/wallet/accounts/cy", json=present) as response:
         assert response.status == 200
-    first = {"metadata": {"tier": "1"}}
-    for settings, difference in [
+    first: dict[str, object] = {"metadata": {"tier": "1"}}
+    conflicts: list[tuple[dict[str, object], str]] = [
         (first | {"overdraft_limit": "50"}, 'overdraft_limit "0.00", not "50.00"'),
         (first | {"overdraft_limit": "unlimited"}, 'overdraft_limit "0.00", not "unlimited"'),
         (first | {"currency": "JPY"}, 'currency "USD", not "JPY"'),
@@ -322,7 +322,8 @@ async def test_a_conflicting_opening_names_what_differs_from_the_first_one(
             'owner "", not "x"; max_balance null, not "1.00"',
         ),
         ({"metadata": {"tier": "2"}}, 'metadata {"tier": "1"}, not {"tier": "2"}'),
-    ]:
+    ]
+    for settings, difference in conflicts:
         expected = (409, f"The account was opened with {difference}")
         assert await open_again(wallet, "cy", **settings) == expected
     assert await open_again(wallet, "cy", **first) == (201, "")
