@@ -303,7 +303,7 @@ class Leader:
         self._is_format_due = False
         self._journal_format = self._shared.journal_format
         self._pauses.check()
-        raised = self.machine.raise_format(self._journal_format, self._shared.clock.now_ms())
+        raised = self.machine.raise_format(self._journal_format, self.now_ms())
         assert raised.data is not None, "it is an event"
         await self._append(raised.data, raised.deadline_ms)
         self._note_durable(raised)
