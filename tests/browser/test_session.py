@@ -79,7 +79,7 @@ def test_a_user_signs_in_makes_the_first_transfer_and_signs_out(
         found: dict[str, Any] = response.json()
         return found
 
-    call_api("PUT", "/wallet/accounts/bank", currency="USD", overdraft_limit="1000")
+    call_api("PUT", "/wallet/accounts/bank", currency="USD", overdraft_limit="unlimited")
     call_api("PATCH", "/wallet/accounts/bank", status="frozen")
     for number in range(9):  # more than the overview shows
         form = {"from_account_id": "alice", "to_account_id": "bob", "amount": "1"}

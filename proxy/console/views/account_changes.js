@@ -1,7 +1,7 @@
 // The changes of an account's settings and metadata: what, when, and who if the user may know.
 
 import { accountPath } from "../api.js";
-import { amount, timestamp } from "../parts/format.js";
+import { amount, funds, timestamp } from "../parts/format.js";
 import { PagedList } from "../parts/paged_list.js";
 import { listEnd, memo } from "../parts/tables.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
@@ -12,7 +12,7 @@ const PAGE = 20;
 const SETTINGS = {
   status: ["Status", (status) => status],
   owner: ["Owner", (owner) => html`<bdi>${owner}</bdi>`],
-  overdraft_limit: ["Overdraft limit", amount],
+  overdraft_limit: ["Overdraft limit", (limit) => funds({ overdraft_limit: limit }, "overdraft_limit")],
   max_balance: ["Maximum balance", amount],
   spending_limit: ["Spending limit", (limit) => `${amount(limit.amount)} a ${limit.per}`],
   metadata: ["Metadata", (metadata) => (Object.keys(metadata).length > 0 ? memo({ metadata }) : "none")],
