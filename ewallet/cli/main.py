@@ -35,6 +35,7 @@ SECTIONS: Final = {
     },
     "For analysts and auditors": {
         "totals": "ewallet.cli.queries",
+        "trial-balance": "ewallet.cli.operator.trial_balance",
         "sql": "ewallet.cli.operator.sql",
         "export": "ewallet.cli.operator.export",
         "verify": "ewallet.cli.operator.audit",

@@ -1,7 +1,7 @@
 """Text tables for a terminal. Pure."""
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from contracts.limits import AMOUNT_MINOR_MAX
@@ -27,15 +27,20 @@ _QUOTED: Final = frozenset(' "=')
 """Characters that would make a metadata value look like several pairs."""
 
 
-def render_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+def render_table(
+    header: Sequence[str], rows: Iterable[Sequence[object]], right_aligned: Container[int] = ()
+) -> str:
     """Return lines of columns two spaces apart. Columns of whole numbers are right-aligned.
 
-    A cell that is None is shown as "-". Control characters are escaped.
+    So are the columns whose indexes are in `right_aligned`. A cell that is None is shown as "-".
+    Control characters are escaped.
     """
     body = [list(row) for row in rows]
     texts = [[_text(cell) for cell in row] for row in (header, *body)]
     widths = [max(len(line[column]) for line in texts) for column in range(len(header))]
-    is_number = [_is_number_column(body, column) for column in range(len(header))]
+    is_number = [
+        column in right_aligned or _is_number_column(body, column) for column in range(len(header))
+    ]
     return "\n".join(
         "  ".join(
             cell.rjust(width) if right else cell.ljust(width)

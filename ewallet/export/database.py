@@ -27,6 +27,7 @@ from ewallet.export.opening import add_base
 from ewallet.export.parquet import add_history, parquet_files
 from ewallet.export.rows import TABLES
 from ewallet.export.state import Snapshot, State
+from ewallet.export.trial_balance import MACROS
 from infra.backup.base import Base, JournalBase, journal_base
 from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.committed_end import committed_ends
@@ -263,7 +264,7 @@ class _Store:
                 f"CREATE OR REPLACE VIEW {table} AS {' UNION ALL '.join(sources)}"
             )
         try:
-            self._database.execute(_TOTALS + _REFUNDS)
+            self._database.execute(_TOTALS + _REFUNDS + MACROS)
         except duckdb.BinderException as error:  # a column is missing
             raise self._unusable(_OTHER_VERSION) from error
 
@@ -308,11 +309,16 @@ def asset_decimals(path: Path) -> dict[str, int]:
     return dict(rows)
 
 
-def run_query(path: Path, query: str) -> Iterator[tuple[Any, ...]]:
-    """Run a read-only query, and yield the column names and then the rows. Raise DatabaseError."""
+def run_query(
+    path: Path, query: str, parameters: Mapping[str, Any] | None = None
+) -> Iterator[tuple[Any, ...]]:
+    """Run a read-only query, and yield the column names and then the rows. Raise DatabaseError.
+
+    `parameters` has the value of each `$name` in the query.
+    """
     with _open(path, read_only=True) as database:
         database.execute("SET TimeZone = 'UTC'")
-        database.execute(query)
+        database.execute(query, parameters)
         yield tuple(column[0] for column in database.description or ())
         while rows := database.fetchmany(1_000):
             yield from rows

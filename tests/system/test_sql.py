@@ -53,8 +53,12 @@ FROM entries
 
 
 def sql(wallet: Stack, query: str, *options: str) -> subprocess.CompletedProcess[str]:
+    return run(wallet, "sql", query, *options)
+
+
+def run(wallet: Stack, *arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, "-m", "ewallet", "sql", query, *options],
+        [sys.executable, "-m", "ewallet", *arguments],
         env=environment(EWALLET_DATA_DIR=str(wallet.data)),
         capture_output=True,
         text=True,
@@ -151,11 +155,19 @@ async def test_sql_and_the_export_agree_with_the_api(wallet: Stack, tmp_path: Pa
 
 def test_results_can_be_piped_and_errors_are_explained(wallet: Stack) -> None:
     query = "-- a comment = no option\nSELECT 1.50 AS amount, 'a,b' AS name, NULL AS owner"
-    assert sql(wallet, query).stdout.splitlines() == ["amount  name  owner", "1.50    a,b       -"]
+    assert sql(wallet, query).stdout.splitlines() == ["amount  name  owner", "  1.50  a,b       -"]
     assert sql(wallet, query, "--csv").stdout == 'amount,name,owner\n1.50,"a,b",\n'
     mistaken = sql(wallet, "SELECT amont FROM transfers")
     assert mistaken.returncode == 1
     assert 'Referenced column "amont" not found' in mistaken.stderr
+
+
+def test_a_trial_balance_keeps_its_warnings_out_of_the_csv(wallet: Stack) -> None:
+    arguments = ["trial-balance", "2001-01-01", "2001-01-31", "--date-key", "misspelt", "--csv"]
+    ended = run(wallet, *arguments)
+    assert ended.stdout == "account,currency,opening,debits,credits,closing\n"
+    assert "warning: No entry has the metadata key `misspelt`" in ended.stderr
+    assert ended.returncode == 0
 
 
 @pytest.mark.parametrize(

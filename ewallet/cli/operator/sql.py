@@ -3,10 +3,12 @@
 import csv
 import os
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
+from functools import partial
 from io import TextIOWrapper
 from itertools import count
 from pathlib import Path
@@ -28,7 +30,7 @@ from ewallet.cli.operator.connection import (
     run_command,
 )
 from ewallet.cli.operator.history import base_and_store, note_first_rows, shown_progress
-from ewallet.cli.options import setting
+from ewallet.cli.options import Function, setting
 from ewallet.cli.tables import render_table
 from ewallet.host.data_folder import new_private_file
 from ewallet.nats.permissions import Role
@@ -43,36 +45,72 @@ _NICENESS: Final = 10
 _EXPLAIN_COLUMNS: Final = ("explain_key", "explain_value")
 
 
+def table_options(command: Function) -> Function:
+    """Add the options that `current_tables` takes."""
+    options = (
+        click.option(
+            "--database",
+            type=click.Path(dir_okay=False, path_type=Path),
+            help="File for the copy of the tables.  [default: sql.duckdb in the data folder]",
+        ),
+        click.option("--csv", "as_csv", is_flag=True, help="Print lines of CSV."),
+        click.option("--json", "as_json", is_flag=True, help="Print a line of JSON for each row."),
+        click.option(
+            "--output",
+            type=click.Path(dir_okay=False, path_type=Path),
+            help="Write to this file instead of stdout: atomically, and readable only by its"
+            " owner.",
+        ),
+        setting(
+            "--partitions", type=click.IntRange(min=1), help="Number of partitions of the wallet."
+        ),
+        nats_options,
+    )
+    for add_option in reversed(options):
+        command = add_option(command)
+    return command
+
+
 @click.command(context_settings={"ignore_unknown_options": True})  # a query may begin with "--"
 @click.argument("query")
-@click.option(
-    "--database",
-    type=click.Path(dir_okay=False, path_type=Path),
-    help="File for the copy of the tables.  [default: sql.duckdb in the data folder]",
-)
-@click.option("--csv", "as_csv", is_flag=True, help="Print lines of CSV.")
-@click.option("--json", "as_json", is_flag=True, help="Print a line of JSON for each row.")
-@click.option(
-    "--output",
-    type=click.Path(dir_okay=False, path_type=Path),
-    help="Write to this file instead of stdout: atomically, and readable only by its owner.",
-)
-@setting("--partitions", type=click.IntRange(min=1), help="Number of partitions of the wallet.")
-@nats_options
-def sql(
-    *,
-    query: str,
-    database: Path | None,
-    output: Path | None,
-    as_csv: bool,
-    as_json: bool,
-    **servers: Any,
-) -> None:
+@table_options
+def sql(*, query: str, **options: Any) -> None:
     """Run an SQL QUERY.
 
     The tables are accounts, transfers, entries, clearing, holds, assets, refunds and totals;
     "describe transfers" lists a table's columns. The command first adds new events to a DuckDB
     file. It needs only the readers' password.
+    """
+    with current_tables(**options) as tables:
+        tables.show(query)
+
+
+@dataclass(frozen=True)
+class Tables:
+    """A database file, and how to write the results of its queries."""
+
+    rows: Callable[[str, Mapping[str, Any] | None], Iterator[tuple[Any, ...]]]
+    """`ewallet.export.database.run_query` for the file."""
+    decimals: Mapping[str, int]
+    """Those of each currency code."""
+    output: Path | None = None
+    as_csv: bool = False
+    as_json: bool = False
+
+    def show(self, query: str, parameters: Mapping[str, Any] | None = None) -> None:
+        """Write a query's result to the output file, or to stdout."""
+        with _opened(self.output) as stream:
+            rows = self.rows(query, parameters)
+            show(rows, stream, self.decimals, as_csv=self.as_csv, as_json=self.as_json)
+
+
+@contextmanager
+def current_tables(
+    *, database: Path | None, output: Path | None, as_csv: bool, as_json: bool, **servers: Any
+) -> Iterator[Tables]:
+    """Add the wallet's new events to the database file, and yield its tables.
+
+    Raise click.ClickException, also for an error of a query within the block.
     """
     if as_csv and as_json:
         raise click.UsageError("Give --csv or --json, not both.")
@@ -116,9 +154,7 @@ def sql(
         with _private_files():
             run_command(catch_up())
             decimals = ISO_DECIMALS | copy.asset_decimals(path)
-            with _opened(output) as stream:
-                rows = copy.run_query(path, query)
-                show(rows, stream, decimals, as_csv=as_csv, as_json=as_json)
+            yield Tables(partial(copy.run_query, path), decimals, output, as_csv, as_json)
     except copy.DatabaseError as error:
         raise click.ClickException(escape_text(str(error))) from error  # it may quote values
 
@@ -200,7 +236,10 @@ def show(
         for _, plan in rows:
             print(escape_text(str(plan)), file=stream)
     else:
-        print(render_table(names, (_texts(names, row, decimals) for row in rows)), file=stream)
+        body = list(rows)
+        amounts = {at for row in body for at, value in enumerate(row) if isinstance(value, Decimal)}
+        texts = (_texts(names, row, decimals) for row in body)
+        print(render_table(names, texts, right_aligned=amounts), file=stream)
 
 
 def _unique(names: Sequence[str]) -> list[str]:

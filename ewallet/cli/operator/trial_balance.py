@@ -1,0 +1,153 @@
+"""`ewallet trial-balance`: a period's trial balance, from the macros of `ewallet sql`."""
+
+from collections.abc import Iterator, Mapping
+from datetime import datetime
+from typing import Any, Final
+
+import click
+
+from contracts.timestamps import format_timestamp, parse_timestamp
+from ewallet.cli.escaping import escape_line
+from ewallet.cli.operator.sql import Tables, current_tables, table_options
+
+_WITH_TOTALS: Final = """
+WITH lines AS MATERIALIZED (
+    FROM trial_balance(
+        $first_day, $last_day, time_zone := $time_zone, date_key := $date_key,
+        roll_up := $roll_up, booked_until := $booked_until
+    )
+)
+FROM (
+    FROM lines
+    UNION ALL
+    SELECT '(total)', currency, sum(opening), sum(debits), sum(credits), sum(closing)
+    FROM lines GROUP BY currency
+)
+ORDER BY currency, account = '(total)', account = '(in transit)', account
+"""
+
+_LATE_ENTRIES: Final = """
+FROM late_entries($last_day, $booked_after, time_zone := $time_zone, date_key := $date_key)
+WHERE time <= coalesce($booked_until::TIMESTAMPTZ, 'infinity')
+"""
+
+_DOUBTFUL_DATES: Final = """
+SELECT
+    count(metadata[$date_key]) AS with_key,
+    count(metadata[$date_key]) FILTER (stated_date IS NULL AND booked_on >= $first_day) AS invalid,
+    count(*) FILTER (booked_on <= $last_day AND date > $last_day) AS postdated
+FROM dated_entries(time_zone := $time_zone, date_key := $date_key)
+WHERE time <= coalesce($booked_until::TIMESTAMPTZ, 'infinity')
+"""
+"""An invalid date that was booked after the period counts too: it may have been meant for it."""
+
+_HOW_TO_LIST: Final = "To list them, query `dated_entries` with `ewallet sql`."
+_DAY: Final = click.DateTime(["%Y-%m-%d"])
+
+
+def _timestamp(_context: click.Context, _option: click.Parameter, text: str | None) -> str | None:
+    if text is None:
+        return None
+    at_ms = parse_timestamp(text)
+    if at_ms is None:
+        raise click.BadParameter(f"{text!r} is not a timestamp such as 2026-12-03T17:00:00Z.")
+    return format_timestamp(at_ms)
+
+
+@click.command("trial-balance")
+@click.argument("first_day", type=_DAY, metavar="FIRST_DAY")
+@click.argument("last_day", type=_DAY, metavar="LAST_DAY")
+@click.option(
+    "--time-zone",
+    default="UTC",
+    show_default=True,
+    metavar="NAME",
+    help="Where the days begin and end, such as Europe/Berlin.",
+)
+@click.option(
+    "--date-key",
+    metavar="KEY",
+    help="Take each entry's date from this metadata key, if it has one such as 2026-11-30.",
+)
+@click.option(
+    "--roll-up",
+    multiple=True,
+    metavar="PREFIX",
+    help="Sum the accounts whose ids begin with this in one line; * stands for any text. If you"
+    " repeat the option, an account counts in the first prefix that it matches.",
+)
+@click.option(
+    "--booked-until",
+    metavar="TIMESTAMP",
+    callback=_timestamp,
+    help="Leave out what was booked after this moment, to show the period as it was closed.",
+)
+@click.option(
+    "--booked-after",
+    metavar="TIMESTAMP",
+    callback=_timestamp,
+    help="Instead of balances, list the entries that have changed the period since this moment.",
+)
+@table_options
+def trial_balance(
+    *,
+    first_day: datetime,
+    last_day: datetime,
+    time_zone: str,
+    date_key: str | None,
+    roll_up: tuple[str, ...],
+    booked_until: str | None,
+    booked_after: str | None,
+    **options: Any,
+) -> None:
+    """Show the trial balance of a period.
+
+    It has each account's opening balance, debits, credits and closing balance from FIRST_DAY
+    through LAST_DAY, such as 2026-11-01 and 2026-11-30. Credit balances are positive, and debit
+    balances negative. The command uses the same file and password as `ewallet sql`.
+    """
+    if first_day > last_day:
+        raise click.UsageError("FIRST_DAY must not be after LAST_DAY.")
+    if booked_after and roll_up:
+        raise click.UsageError("--booked-after lists single entries, so leave out --roll-up.")
+    common = {
+        "last_day": last_day.date(),
+        "time_zone": time_zone,
+        "date_key": date_key,
+        "booked_until": booked_until,
+    }
+    period = {**common, "first_day": first_day.date()}
+    with current_tables(**options) as tables:
+        if booked_after:
+            tables.show(_LATE_ENTRIES, {**common, "booked_after": booked_after})
+        else:
+            show_trial_balance(tables, period, roll_up)
+        if date_key is not None:
+            for warning in date_warnings(tables, period):
+                click.echo(f"warning: {escape_line(warning)}", err=True)
+
+
+def show_trial_balance(tables: Tables, period: Mapping[str, Any], roll_up: tuple[str, ...]) -> None:
+    """Write the macro's lines, and each currency's total. `period` has its other arguments."""
+    tables.show(_WITH_TOTALS, {**period, "roll_up": list(roll_up)})
+
+
+def date_warnings(tables: Tables, period: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a sentence for each way in which metadata may have put entries in the wrong period.
+
+    Payers choose their metadata, so a date in the far future could hide a payment from the books.
+    """
+    _, (with_key, invalid, postdated) = tables.rows(_DOUBTFUL_DATES, period)
+    key = period["date_key"]
+    if not with_key:
+        yield f"No entry has the metadata key `{key}`, so each counts on the day of its booking."
+    if invalid:
+        yield (
+            f"Entries whose `{key}` is not a date such as 2026-11-30 count on the day of their"
+            f" booking. Since the period began, {invalid:,} were booked. {_HOW_TO_LIST}"
+        )
+    if postdated:
+        yield (
+            f"Entries whose `{key}` is after the period are left out, although {postdated:,} of"
+            f" them were booked before it ended. {_HOW_TO_LIST}"
+        )

@@ -1,0 +1,206 @@
+"""The rules of the trial balance, each with a case that can be checked by hand."""
+
+from datetime import date
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+from click.testing import CliRunner
+from msgspec.structs import replace
+
+from contracts.coordination import Coordination, Step
+from contracts.limits import AMOUNT_MINOR_MAX
+from contracts.memos import memo_of
+from contracts.messages.commands import OpenAccount, Transfer
+from contracts.messages.steps import PostShare
+from contracts.money import ISO_DECIMALS
+from contracts.timestamps import parse_timestamp
+from ewallet.cli.main import main
+from ewallet.cli.operator.sql import Tables
+from ewallet.cli.operator.trial_balance import date_warnings, show_trial_balance
+from ewallet.export.database import DatabaseError, catch_up, run_query
+from tests.ewallet.export.staged_market import StagedMarket
+
+NOVEMBER: Final = {
+    "first_day": date(2025, 11, 1),
+    "last_day": date(2025, 11, 30),
+    "time_zone": "UTC",
+    "date_key": None,
+    "booked_until": None,
+}
+
+
+class Office(StagedMarket):
+    """A market that was funded in 1970, and whose clock the test sets."""
+
+    def set_clock(self, timestamp: str) -> None:
+        at_ms = parse_timestamp(timestamp)
+        assert at_ms
+        self.now_ms = at_ms
+
+    def pay(self, payer: str, payee: str, minor: int, currency: str = "EUR", **pairs: str) -> None:
+        for account_id in (payer, payee):
+            self.command(OpenAccount(account_id, currency, AMOUNT_MINOR_MAX))
+        name = f"t{len(self.written)}"
+        memo = memo_of("", pairs)
+        self.command(Transfer(payer, payee, minor, currency, name, Coordination.CHOREOGRAPHY, memo))
+        self.deliver_all()
+
+    async def tables(self, folder: Path) -> Tables:
+        await catch_up(folder / "copy", await self.broker(), self.partition_count)
+        rows = partial(run_query, folder / "copy")
+        return Tables(rows, ISO_DECIMALS, folder / "report.csv", as_csv=True)
+
+
+def report(tables: Tables, currency: str, *roll_up: str, **changes: Any) -> list[str]:
+    """Return one currency's lines of the command's CSV, without that column."""
+    show_trial_balance(tables, NOVEMBER | changes, roll_up)
+    assert tables.output
+    lines = tables.output.read_text().splitlines()
+    return [line.replace(f",{currency},", " ") for line in lines if f",{currency}," in line]
+
+
+async def test_a_month_begins_and_ends_at_local_midnight(tmp_path: Path) -> None:
+    office = Office(1)
+    # New York is four hours behind UTC when November begins, and five when it ends.
+    for minor, timestamp in (
+        (100, "2025-11-01T03:59:59.999Z"),
+        (200, "2025-11-01T04:00:00.000Z"),
+        (400, "2025-12-01T04:59:59.999Z"),
+        (800, "2025-12-01T05:00:00.000Z"),
+    ):
+        office.set_clock(timestamp)
+        office.pay("bank", "card", minor)
+    tables = await office.tables(tmp_path)
+    assert report(tables, "EUR", time_zone="America/New_York") == [
+        "bank -1.00,6.00,0.00,-7.00",
+        "card 1.00,0.00,6.00,7.00",
+        "(in transit) 0.00,0.00,0.00,0.00",
+        "(total) 0.00,6.00,6.00,0.00",
+    ]
+    assert report(tables, "EUR")[1] == "card 0.00,0.00,3.00,3.00"
+    until = "2025-11-01T03:59:59.999Z"
+    assert report(tables, "EUR", booked_until=until)[1] == "card 0.00,0.00,1.00,1.00"
+    with pytest.raises(DatabaseError, match="Europe/Berlin"):
+        report(tables, "EUR", time_zone="Europe/Berln")
+    with pytest.raises(DatabaseError, match="after its last day"):
+        report(tables, "EUR", first_day=date(2025, 12, 1))
+
+
+@pytest.mark.parametrize(
+    ("payment", "in_transit"),
+    [
+        ("saga", "0.00,0.00,0.30,0.30"),
+        ("two-phase commit", "0.00,0.30,0.00,-0.30"),
+        ("transaction", "0.00,0.00,0.30,0.30"),
+    ],
+)
+async def test_a_payment_that_spans_midnight_is_in_transit_unless_it_states_its_date(
+    payment: str, in_transit: str, tmp_path: Path
+) -> None:
+    office = Office(4)
+    office.set_clock("2025-11-30T23:59:59.999Z")
+    memo = memo_of("", {"november": "2025-11-30", "december": "2025-12-01"})
+    if payment == "saga":
+        office.command(replace(office.transfer("ann bob 30"), memo=memo))
+    elif payment == "two-phase commit":
+        transfer = office.transfer("ann bob 30", protocol=Coordination.TWO_PHASE_COMMIT)
+        office.command(replace(transfer, memo=memo))
+        while getattr(office.bag[0].message, "step", None) is not Step.COMMIT_DEBIT:
+            office.deliver()
+    else:
+        order = office.transaction("ann bob 20, ann cat 10")
+        first, second = order.transfers
+        office.command(replace(order, transfers=(replace(first, memo=memo), second)))
+        while not isinstance(office.bag[0].message, PostShare):
+            office.deliver()
+    office.now_ms += 1
+    office.settle()
+    tables = await office.tables(tmp_path)
+
+    assert report(tables, "USD")[-2:] == [
+        f"(in transit) {in_transit}",
+        "(total) 0.00,0.30,0.30,0.00",
+    ]
+    for key, moved in (("november", "0.30"), ("december", "0.00")):
+        assert report(tables, "USD", date_key=key)[-2:] == [
+            "(in transit) 0.00,0.00,0.00,0.00",
+            f"(total) 0.00,{moved},{moved},0.00",
+        ]
+
+
+async def test_doubtful_dates_are_reported_and_invalid_ones_count_when_booked(
+    tmp_path: Path,
+) -> None:
+    office = Office(1)
+    office.set_clock("2025-10-31T12:00:00Z")
+    office.pay("bank", "earlier", 1, date="soon")
+    office.set_clock("2025-11-15T12:00:00Z")
+    invalid = ("2025-10-32", "2025-10-1", "25-10-01", "0000-01-01", "epoch", "2025-10-01T10:00:00Z")
+    for text in invalid:
+        office.pay("bank", "invalid", 100, date=text)
+    office.pay("bank", "missing", 100)
+    office.pay("bank", "hidden", 100, date="9999-12-31")
+    office.set_clock("2025-12-03T12:00:00Z")
+    office.pay("bank", "late", 100, date="2025-11-30")
+    office.pay("bank", "next", 100, date="2025-12-01")
+    tables = await office.tables(tmp_path)
+
+    assert report(tables, "EUR", date_key="date")[1:-2] == [
+        "earlier 0.01,0.00,0.00,0.01",
+        "invalid 0.00,0.00,6.00,6.00",
+        "late 0.00,0.00,1.00,1.00",
+        "missing 0.00,0.00,1.00,1.00",
+    ]
+    not_dates, postdated = date_warnings(tables, NOVEMBER | {"date_key": "date"})
+    assert "12 were booked" in not_dates
+    assert "2 of them were booked before it ended" in postdated
+    (misspelt,) = date_warnings(tables, NOVEMBER | {"date_key": "data"})
+    assert "No entry has the metadata key `data`" in misspelt
+
+
+async def test_an_account_counts_in_the_first_prefix_that_it_matches(tmp_path: Path) -> None:
+    office = Office(1)
+    office.set_clock("2025-11-15T12:00:00Z")
+    for power, payee in enumerate(("u:ann", "u:ann@credit:1", "u:bob@credit:2", "u_x", "U:x")):
+        office.pay("-bank", payee, 100 * 2**power)
+    office.pay("u:ann", "u:bob", 50)
+    tables = await office.tables(tmp_path)
+    assert report(tables, "EUR", "u:*@credit", "u:", "unused")[:-2] == [
+        "'-bank 0.00,31.00,0.00,-31.00",  # no formula for a spreadsheet, but the amount is a number
+        "U:x 0.00,0.00,16.00,16.00",
+        "u:* 0.00,0.50,1.50,1.00",
+        "u:*@credit* 0.00,0.00,6.00,6.00",
+        "u_x 0.00,0.00,8.00,8.00",
+    ]
+
+
+async def test_sums_beyond_64_bits_are_exact(tmp_path: Path) -> None:
+    office = Office(4)
+    office.set_clock("2025-11-15T12:00:00Z")
+    for number in range(3):
+        office.pay(f"bank:{number}", f"card:{number}", AMOUNT_MINOR_MAX, "KRW")
+    total = 3 * AMOUNT_MINOR_MAX
+    assert report(await office.tables(tmp_path), "KRW", "bank:", "card:") == [
+        f"bank:* 0,{total},0,-{total}",
+        f"card:* 0,0,{total},{total}",
+        "(in transit) 0,0,0,0",
+        f"(total) 0,{total},{total},0",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error"),
+    [
+        ("2025-11-30 2025-11-01", "must not be after LAST_DAY"),
+        ("2025-11-01 2025-11-31", "Invalid value for 'LAST_DAY'"),
+        ("2025-11-01 2025-11-30 --booked-after 2025-12-03", "is not a timestamp"),
+        ("2025-11-01 2025-11-30 --booked-after=", "is not a timestamp"),
+        ("2025-11-01 2025-11-30 --booked-after 2025-12-03T00:00:00Z --roll-up a", "leave out"),
+    ],
+)
+def test_the_command_explains_a_mistake(arguments: str, error: str) -> None:
+    result = CliRunner().invoke(main, ["trial-balance", *arguments.split()])
+    assert result.exit_code == 2
+    assert error in result.output
