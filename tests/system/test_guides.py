@@ -38,7 +38,7 @@ IN_PYTHON: Final = {
 }
 """What Alice can spend after a page's Python has run, and the end of what that prints."""
 
-NEED_PROCESSES: Final = ("live-balances", "audit", "sql")
+NEED_PROCESSES: Final = ("live-balances", "audit", "sql", "finance")
 """The wallet of `run_wallet` is cheaper, but has no subscriptions and no data folder."""
 TESTED_ELSEWHERE: Final = ("recipes", "testing", "go-and-java")
 """See test_recipes.py, tests/client/test_testing_guide.py and tests/go_java."""

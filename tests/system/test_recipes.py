@@ -55,7 +55,6 @@ OUTPUTS: Final = {
         "seller 0.00",
     ],
     "exchange": ["quote-2: insufficient_funds", "10.00 USD", "70000 KRW"],
-    "reconciliation": ["discrepancies: []", "the shop closed with 30.00"],
 }
 
 SHOW_PASSING_STATES: Final = {
@@ -65,7 +64,6 @@ SHOW_PASSING_STATES: Final = {
     "chargeback",
     "low_balance",
     "own_database",
-    "reconciliation",
 }
 """These print states on the way, which a second run no longer sees."""
 
