@@ -1,6 +1,6 @@
 """An account's list has the rejections that consumed its ids, and nothing about other payers."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -41,6 +41,7 @@ from tests.reader.desk import Desk
 from tests.strategies import examples
 from tests.writer.transactions.market import ANN, BOB, Market
 from tests.writer.transactions.requests import NAMES, random_request, up_to
+from tests.writer.transactions.shop import Shop
 from tests.writer.world import shake
 
 PLATFORM: Final = Caller("platform", may_debit_any=True)
@@ -83,7 +84,7 @@ class Readers:
     def items(self, name: str, limit: int = 500) -> list[RejectedItem]:
         return [item for page in self.pages(name, limit) for item in page.items]
 
-    def lists(self) -> dict[str, str]:
+    def lists(self, listed: Sequence[str] = NAMES) -> dict[str, str]:
         """Return the lists that aren't empty, such as "bob 101 insufficient_funds, cat 5 -"."""
         names = {account_id: name for name, account_id in self.market.ids.items()}
 
@@ -91,7 +92,7 @@ class Readers:
             reason = item.reason.name.lower() if item.reason else "-"
             return f"{names.get(item.to_account_id, 'hold')} {item.amount_minor} {reason}"
 
-        lists = {name: ", ".join(map(text, self.items(name))) for name in NAMES}
+        lists = {name: ", ".join(map(text, self.items(name))) for name in listed}
         return {name: items for name, items in lists.items() if items}
 
 
@@ -195,6 +196,55 @@ def test_who_sees_what(name: str, partitions: int, tmp_path: Path) -> None:
     in_memory = [readers.items(each) for each in NAMES]
     readers.flush()
     assert [readers.items(each) for each in NAMES] == in_memory
+
+
+@pytest.mark.parametrize(
+    ("text", "sources", "caller", "expected"),
+    [
+        pytest.param(
+            "ann bob 131", "a b", PLATFORM, {"ann": "bob 131 insufficient_funds"}, id="too little"
+        ),
+        pytest.param("ann bob 15", "a d", PLATFORM, {"ann": "bob 15 -"}, id="a missing source"),
+        pytest.param("ann bob 15", "a b", ANN, {"ann": "bob 15 -"}, id="a stranger's source"),
+        pytest.param(
+            "ann bob 15, b bob 21",
+            "a",
+            PLATFORM,
+            {"ann": "bob 15 -", "b": "bob 21 insufficient_funds"},
+            id="another payer with her root",
+        ),
+        pytest.param(
+            "ann cat 131, cat dan 1",
+            "a b",
+            PLATFORM,
+            {"ann": "cat 131 insufficient_funds"},
+            id="a seller whose partition was never asked",
+        ),
+        pytest.param(
+            "ann nobody 15",
+            "c a b",
+            PLATFORM,
+            {"ann": "nobody 15 to_account_not_found", "a": "ann 10 -", "b": "ann 5 -"},
+            id="sources that were reserved",
+        ),
+        pytest.param(
+            "ann cat 9, cat nobody 1",
+            "a b",
+            PLATFORM,
+            {"ann": "cat 9 -", "a": "ann 9 -", "cat": "nobody 1 to_account_not_found"},
+            id="a seller who reserved after the sources",
+        ),
+    ],
+)
+def test_a_draw_is_listed_under_a_source_only_if_it_had_reserved_its_money(
+    text: str, sources: str, caller: Caller, expected: dict[str, str], tmp_path: Path
+) -> None:
+    shop = Shop(4)
+    shop.run(replace(shop.draw(text, sources), caller=caller))
+    readers = Readers(shop, tmp_path)
+    for _ in ("in memory", "on disk"):
+        assert readers.lists([*NAMES, "a", "b", "c"]) == expected
+        readers.flush()
 
 
 @pytest.mark.parametrize("partitions", [1, 4])

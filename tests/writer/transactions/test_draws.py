@@ -1,6 +1,5 @@
 """Transactions that draw from several balances, in one partition and in four."""
 
-from dataclasses import dataclass
 from random import Random
 
 import pytest
@@ -9,23 +8,19 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from contracts.coordination import Step
-from contracts.draws import requested_and_drawn
 from contracts.limits import AMOUNT_MINOR_MAX as MAX
 from contracts.limits import DESTINATION_TRANSFERS_MAX, TRANSACTION_TRANSFERS_MAX
 from contracts.messages.commands import (
     AccountStatus,
     Draw,
     Limits,
-    OpenAccount,
     Period,
     SpendingLimit,
     Transaction,
 )
 from contracts.messages.events import (
     Event,
-    TransactionBegun,
     TransactionCompleted,
-    TransactionFinished,
     TransactionRejected,
     TransferCompleted,
     TransferDeduplicated,
@@ -37,58 +32,12 @@ from infra.broker.port import StoredMessage
 from infra.storage.sorted_runs import by_fingerprint
 from tests.strategies import examples
 from tests.writer.snapshots import frozen, restored
-from tests.writer.transactions.market import ANN, BOB, Market, Outcome, outcome_of
+from tests.writer.transactions.market import ANN, BOB, Outcome, outcome_of
 from tests.writer.transactions.requests import cited, forced, lock
+from tests.writer.transactions.shop import FIRST_EVENTS, Shop
 from tests.writer.world import changed, shake
 from writer.service.queue import queued_frame
 
-
-@dataclass
-class Shop(Market):
-    """Ann also has the sources `a` with 10, `b` with 20, `c` with 0 and `jpy`. `d` is missing.
-
-    She owns only `a`. In four partitions, Cat's comes before hers, and Bob's after it.
-    """
-
-    def __post_init__(self) -> None:
-        super().__post_init__()
-        self.ids |= {name: f"{self.ids['ann']}@{name}" for name in ("a", "b", "c", "d", "jpy")}
-        self.command(
-            OpenAccount(self.ids["a"], "USD", 0, "ann"),
-            OpenAccount(self.ids["b"], "USD", 0, "bank"),
-            OpenAccount(self.ids["c"], "USD", 0, "bank"),
-            OpenAccount(self.ids["jpy"], "JPY", 0),
-        )
-        self.run(self.transaction("bank a 10, bank b 20", "grants"))
-
-    def draw(self, text: str, sources: str, transaction_id: str = "t") -> Transaction:
-        source_ids = tuple(self.ids[name] for name in sources.split())
-        terms = Draw(source_ids) if source_ids else None
-        return replace(self.transaction(text, transaction_id), terms=terms)
-
-    def limit(self, name: str, limits: Limits, overdraft_minor: int = 0) -> None:
-        change = changed(self, self.ids[name], AccountStatus.OPEN, overdraft_minor)
-        assert self.run(replace(change, limits=limits)) is None
-
-    def set_status(self, name: str, status: AccountStatus) -> None:
-        assert self.change(name, status) is None
-
-    def decision(self, transaction_id: str) -> tuple[Outcome, dict[str, int]]:
-        """Return the outcome of Ann's transaction, and what its sources paid if it completed."""
-        events = [
-            event
-            for event in self.events(self.slots.partition_of(self.ids["ann"]))
-            if isinstance(event, _FIRST_EVENTS | TransactionFinished)
-            and event.transaction_id == transaction_id
-        ]
-        first, outcome = events[0], outcome_of(events[-1])
-        assert isinstance(first, _FIRST_EVENTS)
-        _, drawn = requested_and_drawn(first.transfers, first.terms)
-        paid = {each.from_account_id.split("@")[1]: each.amount_minor for each in drawn}
-        return outcome, {} if outcome else paid
-
-
-_FIRST_EVENTS = TransactionCompleted | TransactionRejected | TransactionBegun
 UNTOUCHED = [10, 20, 100]
 
 
@@ -461,7 +410,7 @@ def test_racing_draws_pay_as_if_made_in_turn_despite_failures_retries_and_crashe
     in_order = [
         each.transaction_id
         for each in events
-        if isinstance(each, _FIRST_EVENTS) and each.transaction_id in texts
+        if isinstance(each, FIRST_EVENTS) and each.transaction_id in texts
     ]
     assert sorted(in_order) == sorted(texts)
     for name in in_order:
