@@ -91,6 +91,7 @@ async def _serve(
         authenticator=authenticator,
         callers=Callers(Limits(requests_per_s=settings.requests_per_s)),
         idle_timeout_s=settings.idle_timeout_s,
+        now_ms=gateway.clocks.wallet_ms,
         needs_clock=True,
         tracer=tracer,
     )

@@ -341,6 +341,7 @@ def writer_status(writers: Writers) -> WriterStatus:
         clock_error=writers.election.clock_error or writers.shared.clock.error,
         memory_percent=memory_percent(),
         has_quorum=writers.election.quorum.has_quorum and not is_stalled,
+        is_test_wallet=any(writer.is_test_wallet for writer in writers.all_partitions),
     )
 
 

@@ -153,6 +153,8 @@ class WriterStatus(Struct, frozen=True, tag="writer"):
     """Whether NATS has just stored a write of this writer, which takes a quorum of its servers."""
     leaderless_streams: list[LeaderlessStream] = []
     """A writer reports these even while they keep it from starting."""
+    is_test_wallet: bool = False
+    """Whether a journal that the writer has read is a test wallet's, even if nobody leads it."""
 
 
 class DownloadProgress(Struct, frozen=True):

@@ -105,6 +105,8 @@ WAIT_MS_MIN: Final = 100
 """Long enough for a command to be sent, unless the broker is unreachable."""
 
 _STATUS_WAIT_S: Final = 0.3
+_LEADER_POLLS_MAX: Final = 10
+"""For how many status requests the first clients of a test wallet wait for its leader."""
 _STATUS_EVERY_S: Final = 2.0
 """Interval between the status requests that feed admission control and the log of outages."""
 _QUORUM_WAIT_S: Final = 4.0
@@ -187,8 +189,8 @@ class Gateway:
         )
         self._status_request: asyncio.Task[GatewayStatus] | None = None
         """The status request in progress."""
-        self._leader_request: asyncio.Task[None] | None = None
-        """Likewise, for `meet_leader`."""
+        self._clock_request: asyncio.Task[None] | None = None
+        """The only request of `learn_clock`."""
         self._quorum = QuorumDetector(limits.queue_outage_ms_max)
         self._roster: Roster = {}
         """The writers and readers that have been seen, for the log of outages."""
@@ -510,14 +512,17 @@ class Gateway:
                     await asyncio.sleep(_QUORUM_RETRY_S)  # noqa: TID251  # poll: it isn't announced
         return False
 
-    async def meet_leader(self) -> None:
-        """Ask for a leader's clock now, instead of waiting for the next poll. There may be none.
+    async def learn_clock(self) -> None:
+        """Learn a test wallet's time now, instead of at the next poll.
 
-        Concurrent callers share one request.
+        A process asks at most once, and only a test wallet waits for a leader. In any other, this
+        takes one round trip, so that it can serve while nobody leads.
         """
-        if self._leader_request is None or self._leader_request.done():
-            self._leader_request = asyncio.create_task(self._ask_first_writer())
-        await asyncio.shield(self._leader_request)
+        if self.clocks.has_met_leader:
+            return
+        if self._clock_request is None:
+            self._clock_request = asyncio.create_task(self._ask_first_writer())
+        await asyncio.shield(self._clock_request)
 
     async def _ask_first_writer(self) -> None:
         requested_ms = self.clocks.wall_ms()
@@ -528,11 +533,14 @@ class Gateway:
         except BrokerError:
             return
         statuses = _decodable([first], self.slots.partition_count)
-        self.clocks.observe(gateway_status(statuses, is_connected=True).writers, requested_ms)
+        writers = gateway_status(statuses, is_connected=True).writers
+        if not any(writer.is_test_wallet for writer in writers):
+            return
+        self.clocks.observe(writers, requested_ms)
         # A standby may have been quicker, or the leader may still be opening its epoch.
-        for _ in range(2):
+        for _ in range(_LEADER_POLLS_MAX):
             if not self.clocks.has_met_leader:
-                await self._collect_status()
+                await self.status()
 
     async def status(self) -> GatewayStatus:
         """Collect the status of every process, which takes about 300 ms.

@@ -52,9 +52,9 @@ class App(Struct, eq=False, dict=True):
     Closing earlier could keep the client from reading the response.
     """
     now_ms: Callable[[], int] = unix_ms
-    """Returns the current time in Unix milliseconds. `learn_clock` replaces it in a test wallet."""
+    """Returns the wallet's time in Unix milliseconds. In a test wallet, that is in the past."""
     needs_clock: bool = False
-    """Whether the process has yet to learn if its wallet is a test wallet."""
+    """Whether `learn_clock` has yet to be called."""
     meter: MetricsSampler = field(default_factory=MetricsSampler)
     request_log: RequestLog = field(default_factory=RequestLog)
     tracer: Tracer | None = None
@@ -74,17 +74,13 @@ class App(Struct, eq=False, dict=True):
 
     async def learn_clock(self) -> None:
         """Adopt a test wallet's clock. The first request may arrive before the first poll."""
-        clocks = self.gateway.clocks
-        if not clocks.has_met_leader:
-            await self.gateway.meet_leader()
-        self.needs_clock = not clocks.has_met_leader
-        if clocks.is_test_wallet:
-            self.now_ms = clocks.wallet_ms
+        await self.gateway.learn_clock()
+        self.needs_clock = False
 
     @cached_property
     def exporter(self) -> Exporter:
         """Serves `/metrics`, and this process's part of it."""
-        return Exporter(self.gateway, self.authenticator, self.now_ms)
+        return Exporter(self.gateway, self.authenticator, self.gateway.clocks.wall_ms)
 
 
 class Request(Struct, frozen=True):

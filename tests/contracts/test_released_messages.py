@@ -19,6 +19,7 @@ RECORDED_RELEASE, *RELEASED = RECORDING.read_text().splitlines()
 ADDED: Final[dict[str, str]] = {
     "WriterPartition.now_ms": "An old proxy ignores it, and without it a proxy uses its own clock.",
     "WriterPartition.behind_ms": "An old proxy ignores it, and never serves a test wallet.",
+    "WriterStatus.is_test_wallet": "An old proxy ignores it, and never serves a test wallet.",
     "Renewal.has_quorum": "An old writer ignores it, and without it nobody steps down.",
     "ReaderPartition.download": "An old proxy ignores it, and still sends overdue queries to all.",
     "DownloadProgress": "only in `ReaderPartition.download`",

@@ -52,6 +52,12 @@ class PartitionWriter:
         return self._leader if self.is_leading.is_set() else None
 
     @property
+    def is_test_wallet(self) -> bool:
+        """Whether the journal has the mark of a test wallet. False until it has been read."""
+        state = self._leader or self._standby.replayed
+        return state is not None and state.machine.is_test_wallet
+
+    @property
     def is_running(self) -> bool:
         """Whether this process leads the partition, or stands by at the journal's end.
 

@@ -31,7 +31,10 @@ async def move_clock(app: App, request: Request) -> WholeResponse:
     """
     check_reads_all(request.identity)
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
-    await app.gateway.clock_mover.move(parse_clock_move(body))
+    to_ms = parse_clock_move(body)
+    if not app.gateway.clocks.has_met_leader:  # the first poll may still be under way
+        await app.gateway.status()
+    await app.gateway.clock_mover.move(to_ms)
     moved: MovedClock = {"at": format_timestamp(app.gateway.clocks.wallet_ms())}
     return json_response(200, moved)
 

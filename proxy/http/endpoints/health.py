@@ -40,8 +40,6 @@ async def unfinished_transfers(app: App, request: Request) -> WholeResponse:
 async def status(app: App, _: Request) -> WholeResponse:
     """Retrieve the groups, the writer and readers of each partition, and their progress."""
     found = await app.gateway.status()
-    if app.needs_clock:  # the first leader may have reported just now
-        await app.learn_clock()
     now_ms = app.now_ms()
     body: StatusResponse = {
         **_overview(app, found),

@@ -11,6 +11,8 @@ from contracts.limits import CLOSE_AHEAD_MS_MAX, DUE_EVENTS_MAX
 from contracts.messages.commands import CloseTimestamp, OpenAccount, PlaceHold
 from contracts.messages.events import JOURNAL_FORMAT, EpochOpened
 from contracts.messages.queries import AccountQuery, AccountResponse
+from contracts.messages.status import WriterStatus, encode_status
+from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from contracts.subjects import status_subject
 from ewallet.embedded.creation import create_test_wallet
@@ -49,8 +51,7 @@ async def proxy(world: Services, name: str = "proxy") -> AsyncIterator[Gateway]:
     await connection.serve(status_subject("proxy"), exporter.respond)
     async with world.serving(gateway):
         while not gateway.clocks.has_met_leader:
-            await asyncio.sleep(0.01)
-            await gateway.meet_leader()
+            await gateway.status()
         yield gateway
     await connection.close()
 
@@ -105,7 +106,7 @@ async def test_a_move_returns_once_all_due_holds_have_expired(marked: Services) 
 async def test_the_clock_neither_goes_back_nor_passes_the_real_time(marked: Services) -> None:
     async with marked.reader(), marked.writer(), proxy(marked) as gateway:
         await gateway.clock_mover.move(LATER_MS)
-        await asyncio.sleep(30)
+        await asyncio.sleep(30.5)
         await gateway.clock_mover.move(LATER_MS)  # a retry
         for to_ms in (LATER_MS - 31_000, marked.now_ms() + 1_000):
             with pytest.raises(Problem) as rejected:
@@ -123,6 +124,29 @@ async def test_the_clock_runs_on_while_no_writer_does(marked: Services) -> None:
         async with marked.writer(name="successor"), proxy(marked, "two") as gateway:
             expected_ms = LATER_MS + marked.now_ms() - moved_at_ms
             assert seconds_after(expected_ms, await journal_times(gateway)) == [0, 0]
+
+
+async def test_a_new_proxy_learns_the_time_although_the_first_writer_leads_no_accounts(
+    marked: Services,
+) -> None:
+    async with marked.writer(0, 1, name="coordinator"), marked.writer(COORDINATOR):
+        gateway = Gateway(marked.connect(), "proxy", marked.slots, wall_ms=marked.now_ms)
+        await gateway.learn_clock()
+        assert gateway.clocks.wallet_ms() < START_MS + DAY_MS
+
+
+async def test_another_wallets_proxy_asks_only_once_while_nobody_leads(world: Services) -> None:
+    requests = []
+
+    async def stand_by(request: bytes) -> bytes:
+        requests.append(request)
+        return encode_status(WriterStatus("standby", [], [], standing_by=[0]))
+
+    await world.connect().serve(status_subject("writer"), stand_by)
+    gateway = Gateway(world.connect(), "proxy", world.slots, wall_ms=world.now_ms)
+    for _ in range(3):
+        await gateway.learn_clock()
+    assert len(requests) == 1
 
 
 async def test_another_wallet_is_not_moved_or_marked(world: Services) -> None:
