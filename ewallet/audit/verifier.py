@@ -56,6 +56,7 @@ from ewallet.backup.history import (
 )
 from infra.backup.base import Base
 from infra.runtime.process import FatalError
+from writer.core.accounts.fingerprints import TEST_WALLET_KEY
 
 _T = TypeVar("_T")
 
@@ -89,6 +90,8 @@ class Verification(Struct):
     """By partition, the highest format that its journal has recorded."""
     times: CauseTimes = field(default_factory=CauseTimes)
     """Of the payments that are still in flight."""
+    is_test_wallet: bool = False
+    """Whether the wallet's clock can be moved (ADR 59)."""
 
 
 async def verify(
@@ -287,6 +290,7 @@ class _Verifier:
         self._since_checkpoint = Privileges()
         self._formats = defaultdict(int, base.formats)
         """The highest format that each journal has recorded. No later epoch takes that back."""
+        self._is_test_wallet = any(each.machine.is_test_wallet for each in base.snapshots.values())
         self._waiting: dict[int, _Suspended] = {}
         """The partitions whose next event lacks its cause."""
         self._findings: list[Finding] = []
@@ -417,6 +421,8 @@ class _Verifier:
         first = frame.events[0] if isinstance(frame, EventFrame) else None
         if isinstance(first, EpochOpened | FormatRaised):
             self._formats[partition] = max(self._formats[partition], first.journal_format)
+        if isinstance(first, EpochOpened) and frame.first_sequence == 1:
+            self._is_test_wallet |= first.fingerprint_key == TEST_WALLET_KEY
         times = frame.times
         return Context(
             books=books,
@@ -452,6 +458,7 @@ class _Verifier:
             findings.append(reused)
         result = Verification(findings, self._tips, books, totals, self._privileges)
         result.formats = dict(self._formats)
+        result.is_test_wallet = self._is_test_wallet
         result.times = times_of(self._rules)
         if self._proof is not None:
             result.findings += self._proof.findings(self._tips, self._slots)

@@ -49,7 +49,10 @@ def test_a_test_wallet_survives_a_crash_a_split_and_a_restore(stack: Stack, tmp_
     move(stack, "2022-06-01T00:00:00Z")
     last_at = pay(stack, "last")
     ewallet("backup", "export", tmp_path / "wallet.backup", "--data-dir", stack.data)
-    assert stack.verify().returncode == 0
+    for beginning in ("VERIFIED", "RESUMED"):
+        report = ewallet("verify", "--resume", tmp_path / "audit", "--data-dir", stack.data)
+        assert beginning in report
+        assert "TEST WALLET" in report
     stack.stop()
 
     restored = Stack(tmp_path / "restored")
@@ -70,6 +73,7 @@ def test_no_variable_option_or_request_moves_another_wallets_clock(stack: Stack)
         assert not client.status()["is_test_wallet"]
         with pytest.raises(RejectedError, match="not_a_test_wallet"):
             client.move_clock(opened_at + timedelta(days=1))
+    assert "TEST WALLET" not in ewallet("verify", "--data-dir", stack.data)
     stack.stop()
     assert "has a wallet already" in stack.refuses_to_start(START)
 

@@ -79,6 +79,7 @@ def report_of(result: Verification, *, has_readers: bool) -> Document:
     return {
         "verified": True,
         "findings": [],
+        "is_test_wallet": result.is_test_wallet,
         "complete_through": None if base else through,
         "journals_complete_through": None if base else journals_through,
         "partial": _partial(result, base, through, journals_through) if base else None,
@@ -378,6 +379,8 @@ def _scope(report: Document) -> Iterator[str]:
         )
     else:
         yield f"VERIFIED: {counts}, complete through {report['complete_through']}."
+    if report["is_test_wallet"]:
+        yield "TEST WALLET: its clock can be moved, so the times of its events are not real."
 
 
 def _verdict(report: Document) -> Iterator[str]:
