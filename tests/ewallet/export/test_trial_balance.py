@@ -1,7 +1,9 @@
 """The rules of the trial balance, each with a case that can be checked by hand."""
 
 from datetime import date
+from decimal import Decimal
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,6 +23,7 @@ from ewallet.cli.operator.sql import Tables
 from ewallet.cli.operator.trial_balance import date_warnings, show_trial_balance
 from ewallet.export.database import DatabaseError, catch_up, run_query
 from tests.ewallet.export.staged_market import StagedMarket
+from tests.writer.transactions.requests import PROTOCOLS
 
 NOVEMBER: Final = {
     "first_day": date(2025, 11, 1),
@@ -128,6 +131,48 @@ async def test_a_payment_that_spans_midnight_is_in_transit_unless_it_states_its_
             "(in transit) 0.00,0.00,0.00,0.00",
             f"(total) 0.00,{moved},{moved},0.00",
         ]
+
+
+@pytest.mark.slow
+async def test_midnight_may_fall_after_any_step_of_any_protocol(tmp_path: Path) -> None:
+    office = Office(4)
+    office.set_clock("2025-11-30T23:59:59.999Z")
+    memo = memo_of("", {"november": "2025-11-30", "december": "2025-12-01"})
+    delayed = []
+    account_ids = []
+    for protocol, steps, is_payable in product(PROTOCOLS, range(12), (True, False)):
+        name = f"{protocol.name}-{steps}-{is_payable}"
+        payer = office.account(f"payer-{name}", 0)
+        payee = office.account(f"payee-{name}", 1)
+        office.command(OpenAccount(payer, "EUR", 100))
+        account_ids.append(payer)
+        if is_payable:
+            office.command(OpenAccount(payee, "EUR", 0))
+            account_ids.append(payee)
+        office.command(Transfer(payer, payee, 100, "EUR", name, protocol, memo))
+        for _ in range(steps):
+            if office.bag:
+                office.deliver()
+        delayed += office.bag
+        office.lose_all()
+    balances = {each: Decimal(office.columns(each)[0]) / 100 for each in account_ids}
+    office.now_ms += 1
+    office.bag += delayed
+    office.settle()
+    tables = await office.tables(tmp_path)
+
+    lines = (line.rsplit(" ", 1) for line in report(tables, "EUR"))
+    closings = {account: Decimal(amounts.split(",")[-1]) for account, amounts in lines}
+    expected = {**balances, "(in transit)": -sum(balances.values())}
+    assert expected["(in transit)"]
+    assert {each: amount for each, amount in closings.items() if amount} == {
+        each: amount for each, amount in expected.items() if amount
+    }
+    *dated, in_transit, _ = report(tables, "EUR", "payee", "payer", date_key="november")
+    paid = 12 * len(PROTOCOLS)
+    assert [line.split(",")[-1] for line in dated] == [f"{paid}.00", f"-{paid}.00"]
+    assert in_transit == "(in transit) 0.00,0.00,0.00,0.00"
+    assert report(tables, "EUR", date_key="december") == []
 
 
 async def test_doubtful_dates_are_reported_and_invalid_ones_count_when_booked(
