@@ -110,6 +110,8 @@ def trial_balance(
         raise click.UsageError("FIRST_DAY must not be after LAST_DAY.")
     if booked_after and roll_up:
         raise click.UsageError("--booked-after lists single entries, so leave out --roll-up.")
+    if booked_after and booked_until and booked_after > booked_until:  # both are in UTC
+        raise click.UsageError("--booked-after must not be later than --booked-until.")
     common = {
         "last_day": last_day.date(),
         "time_zone": time_zone,

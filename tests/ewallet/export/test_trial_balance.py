@@ -243,6 +243,13 @@ async def test_sums_beyond_64_bits_are_exact(tmp_path: Path) -> None:
         ("2025-11-01 2025-11-30 --booked-after 2025-12-03", "is not a timestamp"),
         ("2025-11-01 2025-11-30 --booked-after=", "is not a timestamp"),
         ("2025-11-01 2025-11-30 --booked-after 2025-12-03T00:00:00Z --roll-up a", "leave out"),
+        (
+            (
+                "2025-11-01 2025-11-30 --booked-after 2025-12-03T00:00:00-05:00"
+                " --booked-until 2025-12-03T01:00:00Z"
+            ),
+            "must not be later than",
+        ),
     ],
 )
 def test_the_command_explains_a_mistake(arguments: str, error: str) -> None:
