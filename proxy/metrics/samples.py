@@ -182,9 +182,12 @@ def unfinished(scrape: Scrape) -> Samples:
 
 
 def oldest_unfinished_ages(scrape: Scrape) -> Samples:
+    reports = (report for writer in scrape.status.writers for report in writer.partitions)
+    behind_ms = min((report.behind_ms or 0 for report in reports), default=0)  # in a test wallet
+    now_ms = scrape.now_ms - behind_ms
     for each in scrape.partitions:
         led = each.leader
-        age_ms = scrape.now_ms - led.oldest_started_at_ms if led and led.unfinished else 0
+        age_ms = now_ms - led.oldest_started_at_ms if led and led.unfinished else 0
         yield (each.label,), max(age_ms, 0) / 1_000
 
 

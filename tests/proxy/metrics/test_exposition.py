@@ -87,6 +87,13 @@ def other_reader(**changes: Any) -> ReaderStatus:
     return replace(READER, id="other", partitions=[replace(READER.partitions[0], **changes)])
 
 
+def test_a_test_wallets_transfers_age_by_its_own_clock() -> None:
+    behind_ms = 400 * 86_400_000
+    led = WriterPartition(0, 3, 100, 2, 1, NOW_MS - behind_ms - 2_500, "aa", behind_ms=behind_ms)
+    found = scrape(replace(LEADER, partitions=[led]))
+    assert found.sum("oldest_unfinished_age_seconds") == 2.5
+
+
 def test_a_healthy_wallet_shows_its_traffic_leaders_and_money_in_transit() -> None:
     found = scrape(*EVERYONE)
     outcomes = {"completed": 5, "rejected": 2, "pending": 3, "failed": 1}
