@@ -19,6 +19,7 @@ no knowledge of protocols (ADR 54):
 import asyncio
 import heapq
 import secrets
+from abc import abstractmethod
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
@@ -57,7 +58,36 @@ _CLOCK_SKEW_MS_MAX: Final = 60_000
 """Bounds `complete_ms` until it is known, so that a time in the future fails before the reading."""
 
 
-class WalletHistory(History):
+class SeekableHistory(History):
+    """A history that can read a journal's message at any stream sequence, unlike a backup file."""
+
+    async def frame_at_base(self, partition: int) -> bytes:
+        """See History."""
+        link = await self._start_frame(partition)
+        assert link is not None  # noqa: S101 - the partition is in `first_tips`
+        return link.message.data
+
+    async def _start_frame(self, partition: int) -> Link | None:
+        """Return the frame after which a journal is read, if any. Raise DamagedHistoryError."""
+        start = self._start.cursor(partition) if self._start else None
+        if start is None:
+            return None
+        message = await self._message_at(partition, start)
+        if message is None or not _is_frame_of(start, message):
+            error = BrokenChainError(partition, start.tip.sequence, "it lacks the base")
+            raise _damaged(partition, error)
+        return Link(start.tip, decode_events(message.data), message)
+
+    async def _has_frame(self, partition: int, cursor: Cursor) -> bool:
+        message = await self._message_at(partition, cursor)
+        return message is not None and _is_frame_of(cursor, message)
+
+    @abstractmethod
+    async def _message_at(self, partition: int, cursor: Cursor) -> StoredMessage | None:
+        """Return the message at a cursor's stream sequence. Raise the errors of `frames`."""
+
+
+class WalletHistory(SeekableHistory):
     """The journals in NATS and its archive, up to a cut that is fixed when each reading begins."""
 
     def __init__(
@@ -122,7 +152,7 @@ class WalletHistory(History):
             journals = []
             for partition, mark in marks.items():
                 end = max(ends[partition], mark.stream_sequence if mark else 0)
-                last = self.last.get(partition) or await self._base_frame(partition)
+                last = self.last.get(partition) or await self._start_frame(partition)
                 consumer = await self._broker.consume(
                     journal_stream(partition), after=last.message if last else None
                 )
@@ -145,31 +175,16 @@ class WalletHistory(History):
             for journal in journals:
                 await self._reach_nats(journal)
 
-    async def frame_at_base(self, partition: int) -> bytes:
-        """See History."""
-        link = await self._base_frame(partition)
-        assert link is not None  # noqa: S101 - the partition is in `first_tips`
-        return link.message.data
-
-    async def _base_frame(self, partition: int) -> Link | None:
-        start = self._start_of(partition)
-        if start is None:
-            return None
-        return base_frame(partition, start, await self._message_at(partition, start))
-
-    async def _has_frame(self, partition: int, cursor: Cursor) -> bool:
-        return is_frame_of(cursor, await self._message_at(partition, cursor))
-
     async def _message_at(self, partition: int, cursor: Cursor) -> StoredMessage | None:
         return await self._broker.stored_message(journal_stream(partition), cursor.stream_sequence)
 
-    def _note_start(self, journal: "JournalReader", base_link: Link | None) -> None:
-        """Note that a journal is read from its base, so that a later reading resumes there."""
-        if base_link is None:
+    def _note_start(self, journal: "JournalReader", start: Link | None) -> None:
+        """Note the frame after which a journal is read, so that a later reading resumes there."""
+        if start is None:
             return
         journal.is_inherited = journal.partition not in self.first_tips
         if not journal.is_inherited:
-            self.last[journal.partition] = base_link
+            self.last[journal.partition] = start
 
     async def _reach_nats(self, journal: "JournalReader") -> None:
         """Read beyond the cut until NATS vouches for the chain, or raise DamagedHistoryError."""
@@ -208,17 +223,9 @@ class WalletHistory(History):
         return await self._broker.last_sequence(journal_stream(partition))
 
 
-def is_frame_of(cursor: Cursor, message: StoredMessage | None) -> bool:
+def _is_frame_of(cursor: Cursor, message: StoredMessage) -> bool:
     """Return whether the message at a cursor's stream sequence is the frame of its tip."""
-    return message is not None and frame_hash(message.data) == cursor.tip.hash
-
-
-def base_frame(partition: int, start: Cursor, message: StoredMessage | None) -> Link:
-    """Return the frame of a base, given the message at its place. Raise DamagedHistoryError."""
-    tip = start.tip
-    if message is None or not is_frame_of(start, message):
-        raise _damaged(partition, BrokenChainError(partition, tip.sequence, "it lacks the base"))
-    return Link(tip, decode_events(message.data), message)
+    return frame_hash(message.data) == cursor.tip.hash
 
 
 async def close_timestamp(broker: Broker, partition: int, earliest_ms: int) -> None:

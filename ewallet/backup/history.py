@@ -70,7 +70,7 @@ class Position(NamedTuple):
         return cls(base.slots, cursors)
 
     def cursor(self, partition: int) -> Cursor | None:
-        """Return a journal's place at the cut. A later fork shares that with its ancestor."""
+        """Return a journal's place at the cut. A later fork has the place of its ancestor."""
         if partition == COORDINATOR:
             return self.cursors.get(COORDINATOR)
         return self.cursors.get(partition % self.slots.partition_count)
@@ -267,10 +267,6 @@ class History(ABC):
     async def _has_frame(self, _partition: int, _cursor: Cursor) -> bool:
         """Return whether a reading can begin after a frame. Raise the errors of `frames`."""
         return False
-
-    def _start_of(self, partition: int) -> Cursor | None:
-        """Return the frame after which a journal is read, or None to read all of it."""
-        return self._start.cursor(partition) if self._start else None
 
     async def fetch_base(self, partition: int, role: Role, folder: Path) -> None:
         """Put a snapshot of the `base` into a history folder, if that journal has one.

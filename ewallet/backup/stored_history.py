@@ -5,11 +5,10 @@ from contextlib import aclosing
 
 from contracts.partitions import all_partitions, partition_title
 from contracts.slot_map import SlotMap
-from ewallet.backup.cut import JournalReader, base_frame, by_time, is_frame_of, own_frames
+from ewallet.backup.cut import JournalReader, SeekableHistory, by_time, own_frames
 from ewallet.backup.history import (
     DamagedHistoryError,
     Frame,
-    History,
     Progress,
     SplitChecker,
     no_progress,
@@ -20,12 +19,11 @@ from infra.backup.base import Base
 from infra.backup.locations import Location
 from infra.backup.snapshot_store import SnapshotStore
 from infra.broker.port import FatalBrokerError, StoredMessage
-from infra.broker.verifier import Link
 from infra.runtime.process import FatalError
 from reader.core.lineage import Cursor
 
 
-class StoredHistory(History):
+class StoredHistory(SeekableHistory):
     """A location's history. Only a reading that ends without error has proved its frames authentic.
 
     Parts have no MAC: the cut vouches for them once their chains have reached its tips.
@@ -65,28 +63,13 @@ class StoredHistory(History):
                 evidence = "the hash chain does not lead to the end that the cut records"
                 raise self._damaged(partition, journal.tip.sequence, evidence)
 
-    async def frame_at_base(self, partition: int) -> bytes:
-        """See History."""
-        link = await self._base_frame(partition)
-        assert link is not None  # noqa: S101 - the partition is in `first_tips`
-        return link.message.data
-
-    async def _base_frame(self, partition: int) -> Link | None:
-        start = self._start_of(partition)
-        if start is None:
-            return None
-        return base_frame(partition, start, await self._message_at(partition, start))
-
-    async def _has_frame(self, partition: int, cursor: Cursor) -> bool:
-        return is_frame_of(cursor, await self._message_at(partition, cursor))
-
     async def _message_at(self, partition: int, cursor: Cursor) -> StoredMessage:
         async with aclosing(self._messages(partition, cursor.stream_sequence)) as parts:
             message, *_ = await anext(parts)
         return message
 
     async def _reader(self, partition: int) -> JournalReader:
-        after = await self._base_frame(partition)
+        after = await self._start_frame(partition)
         messages = self._messages(partition, after.message.sequence + 1 if after else 1)
         end = self.cut.journals[partition].stream_sequence
         reader = JournalReader(partition, messages, after, end, None)
