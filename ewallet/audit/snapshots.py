@@ -24,7 +24,6 @@ from typing import Final
 
 import numpy as np
 from msgspec import Struct
-from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from contracts.accounts import Accounts
@@ -204,7 +203,10 @@ class SnapshotAudit:
     def __init__(
         self, first_slots: SlotMap, partition_count: int, *, reads_all_files: bool = True
     ) -> None:
-        """Unless it `reads_all_files`, it skips those that grow with history, except in a base."""
+        """Without `reads_all_files`, only bases have their idempotency records compared.
+
+        That is for a resumed audit, because those records grow with history.
+        """
         self._reads_all_files = reads_all_files
         self.findings: list[Finding] = []
         self.compared = 0
@@ -285,9 +287,7 @@ class SnapshotAudit:
     ) -> bool:
         """Take a snapshot from a backup. Return False if its files are damaged."""
         if not self._compares_runs(manifest.role, is_in_base=is_in_base):
-            # A manifest lists the snapshot last. The other files are not compared.
-            snapshot_file_only = manifest.files[-1:]
-            manifest = replace(manifest, files=snapshot_file_only)
+            manifest = manifest.only_state()
         with TemporaryDirectory() as folder:  # open files outlive the folder
             if not store.download(manifest, Path(folder)):
                 return False

@@ -7,8 +7,8 @@
 `ewallet backup base` takes the first source, and `restore --allow-holes` the second. Every step
 only adds objects, and nothing counts before the record. So a command may be killed at any point.
 
-Anyone with the readers' password can offer a snapshot. So a running reader's counts only if it has
-the same accounts as the writer's at the cut. Its statements can't be compared with anything.
+Anyone with the readers' password can offer a snapshot. So a running reader's snapshot counts only
+if it has the same accounts as the writer's at the cut. Its statements can't be compared.
 """
 
 import asyncio
@@ -21,8 +21,6 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
-
-from msgspec.structs import replace
 
 from contracts.chain import tip_after
 from contracts.messages.frames import FrameDecodeError, decode_events
@@ -197,9 +195,8 @@ async def _fault_in(base: Base, location: Location, scratch: Path) -> str:
         with TemporaryDirectory(dir=scratch) as root:
             draft = BaseDraft(Path(root), base.slots)
             for manifest in base.journals[partition].snapshots:
-                snapshot_file_only = replace(manifest, files=manifest.files[-1:])
                 folder = draft.folder(partition, manifest.role)
-                await in_snapshot_thread(store.download, snapshot_file_only, folder)
+                await in_snapshot_thread(store.download, manifest.only_state(), folder)
             if not await draft.has_same_accounts(partition):
                 return f"in its base, the reader and the writer of partition {partition} disagree"
     return ""

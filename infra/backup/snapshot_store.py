@@ -113,6 +113,10 @@ class Manifest(Struct, frozen=True, omit_defaults=True):
         """Return the name of a file's object."""
         return f"{self.prefix}/files/{file.sha256}"
 
+    def only_state(self) -> "Manifest":
+        """Return a copy that lists the snapshot, but not the files that it references."""
+        return msgspec.structs.replace(self, files=self.files[-1:])
+
 
 def unfinished_download(folder: Path) -> Manifest | None:
     """Return the manifest of `SnapshotStore.download_state`, while a folder awaits its files."""
