@@ -9,8 +9,8 @@ and all others after it. Its own frames are consecutive, in descending order of 
 fork's frames begin with its split. `History.frames` has this order.
 
 A history with refunds is read a second time, to find their originals. One that has a base
-is verified from there on: see `ewallet.audit.base`. `ewallet.audit.resume` begins at the end of an
-earlier audit.
+is verified from there on: see `ewallet.audit.base`. `ewallet.audit.resumed` begins at the end of
+an earlier audit.
 """
 
 import sqlite3
@@ -37,7 +37,6 @@ from contracts.totals import Totals
 from ewallet.audit import batches
 from ewallet.audit.base import BaseState, load_base
 from ewallet.audit.books import Books
-from ewallet.audit.cause_times import CauseTimes, times_of
 from ewallet.audit.checkpoint import Checkpoint, CheckpointProof, is_before_base, other_base_finding
 from ewallet.audit.context import Context
 from ewallet.audit.findings import Finding, FindingError, MissingCauseError, ViolationError
@@ -45,6 +44,7 @@ from ewallet.audit.keys import ConsumedKeys
 from ewallet.audit.payments.refunds import Refunds
 from ewallet.audit.privileges import Privileges
 from ewallet.audit.replay import totals_of
+from ewallet.audit.resumed.cause_times import CauseTimes, times_of
 from ewallet.audit.rules import Rules
 from ewallet.audit.snapshots import SnapshotAudit
 from ewallet.backup.history import (

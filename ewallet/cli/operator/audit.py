@@ -28,10 +28,10 @@ from ewallet.audit.checkpoint import (
     parse_checkpoint,
 )
 from ewallet.audit.findings import FindingError
-from ewallet.audit.folder import AuditFolder, opened_folder
 from ewallet.audit.readers import compare_totals, compare_with_readers
 from ewallet.audit.replay import Replay, totals_of
-from ewallet.audit.resume import verify_with_folder
+from ewallet.audit.resumed.folder import AuditFolder, opened_folder
+from ewallet.audit.resumed.verification import verify_with_folder
 from ewallet.audit.snapshots import SnapshotAudit
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.history import DamagedHistoryError, History, check_begun, proven_ms

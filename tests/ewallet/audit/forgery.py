@@ -29,8 +29,8 @@ from contracts.messages.frames import (
 )
 from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
-from ewallet.audit.folder import FLUSH_EVENTS, opened_folder
-from ewallet.audit.resume import verify_with_folder
+from ewallet.audit.resumed.folder import FLUSH_EVENTS, opened_folder
+from ewallet.audit.resumed.verification import verify_with_folder
 from ewallet.audit.snapshots import SnapshotAudit
 from ewallet.audit.verifier import Verification, finding_of, verify
 from ewallet.backup.file import Header

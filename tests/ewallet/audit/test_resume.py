@@ -22,7 +22,7 @@ from contracts.chain import split_in
 from contracts.messages.commands import Refund
 from contracts.messages.events import Event, TransactionCompleted, TransferCompleted
 from contracts.messages.frames import decode_events
-from ewallet.audit.folder import opened_folder
+from ewallet.audit.resumed.folder import opened_folder
 from ewallet.audit.verifier import Verification, verify
 from ewallet.backup.history import History
 from ewallet.backup.snapshots import SnapshotPublisher

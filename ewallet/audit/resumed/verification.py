@@ -17,7 +17,7 @@ from contracts.partitions import COORDINATOR, all_partitions
 from contracts.timestamps import format_timestamp
 from ewallet.audit.checkpoint import Checkpoint, format_checkpoint, missed_tip_finding
 from ewallet.audit.findings import Finding, FindingError
-from ewallet.audit.folder import AuditFolder, Draft, Summary, damaged_folder_error
+from ewallet.audit.resumed.folder import AuditFolder, Draft, Summary, damaged_folder_error
 from ewallet.audit.snapshots import SnapshotAudit
 from ewallet.audit.verifier import Verification, finding_of, verify, verify_from
 from ewallet.backup.history import (
