@@ -89,7 +89,7 @@ class Verification(Struct):
     formats: dict[int, int] = {}
     """By partition, the highest format that its journal has recorded."""
     times: CauseTimes = field(default_factory=CauseTimes)
-    """Of the payments that are still in flight."""
+    """The times of the payments that are still in flight."""
     is_test_wallet: bool = False
     """Whether the wallet's clock can be moved (ADR 59)."""
 

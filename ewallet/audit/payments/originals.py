@@ -7,7 +7,7 @@ journal that has credited its payment:
     fingerprint   paid      exempt    received
 
 The fingerprint covers the pair, the journal, and the number of partitions at the time. That number
-tells which later forks inherit the payment. Auditors' folders keep records, so it must not change.
+tells which later forks inherit the payment. Auditors' folders keep this format: don't change it.
 """
 
 import struct
@@ -51,10 +51,11 @@ def find_original(runs: Sequence[Run], slots: SlotMap, journal: int, pair: Pair)
     `slots` is the slot map at the end of the index. The journal may be a later fork.
     """
     fingerprints = [_fingerprint(pair, journal % count, count) for count in slots.partition_counts]
-    for record in sorted_runs.find(runs, fingerprints).values():
-        _, *amounts = _RECORD.unpack(record)
-        return Original(*amounts)
-    return None
+    record = next(iter(sorted_runs.find(runs, fingerprints).values()), None)
+    if record is None:
+        return None
+    _, paid, exempt, received = _RECORD.unpack(record)
+    return Original(paid, exempt, received)
 
 
 def _fingerprint(pair: Pair, partition: int, partition_count: int) -> bytes:

@@ -128,11 +128,11 @@ class _Payment(NamedTuple):
     """By payer and payee."""
 
 
-class LostPayments(Protocol):
+class EarlierPayments(Protocol):
     """What is known of the payments before an audit's start: a base, or an earlier audit's end."""
 
     def refund_totals(self, pair: Pair) -> RefundTotals:
-        """Return what was refunded and what was in flight at the base."""
+        """Return what was refunded and what was in flight at the start."""
 
     def original(self, journal: int, pair: Pair) -> Original | None:
         """Return what a payment that a journal had credited by then lets a pair refund."""
@@ -145,13 +145,13 @@ class Refunds:
     """The refunds of a history. Methods that take an event's context raise ViolationError."""
 
     def __init__(
-        self, database: sqlite3.Connection, keys: ConsumedKeys, lost: LostPayments
+        self, database: sqlite3.Connection, keys: ConsumedKeys, earlier: EarlierPayments
     ) -> None:
         """`database` is empty. `keys` lends its hash function."""
         database.executescript(_SCHEMA)
         self._database = database
         self._keys = keys
-        self._lost = lost
+        self._earlier = earlier
         self.journals: set[int] = set()
         """The partitions in which refunds have cited an original."""
 
@@ -244,7 +244,7 @@ class Refunds:
         query = f"SELECT refunded, in_flight FROM totals WHERE {_OF_PAIR}"  # noqa: S608
         row = self._database.execute(query, pair).fetchone()
         if row is None:
-            return self._lost.refund_totals(pair)
+            return self._earlier.refund_totals(pair)
         return RefundTotals(*row)
 
     def _store(self, pair: Pair, refunded_minor: int, in_flight_minor: int) -> None:
@@ -281,7 +281,7 @@ class Refunds:
             if citation.is_supported:
                 continue
             original_key = citation.original_payer, citation.original_id
-            if citation.paid == 0 and self._lost.may_have_paid(original_key):
+            if citation.paid == 0 and self._earlier.may_have_paid(original_key):
                 continue  # the original may precede the base, where its amounts can't be checked
             return Finding(citation.journal, citation.sequence, _RULE, _misstatement(citation))
         return None
@@ -289,7 +289,7 @@ class Refunds:
     def _with_earlier_original(self, citation: _Citation) -> _Citation:
         """Fill in the true amounts, if an earlier audit has seen the original."""
         pair = Pair(citation.original_payer, citation.original_id, citation.payer, citation.payee)
-        original = self._lost.original(citation.journal, pair)
+        original = self._earlier.original(citation.journal, pair)
         return citation if original is None else citation._replace(**original._asdict())
 
     def _may_be_cited(self, columns: Columns) -> Mask:

@@ -43,7 +43,7 @@ class CauseTimes(Struct):
 
 
 def times_of(rules: Rules) -> CauseTimes:
-    """Return the times that some rules have noted of the payments in flight."""
+    """Return the times that the rules have noted for the payments in flight."""
     times = CauseTimes()
     for (sender, receiver), outbox in rules.outboxes.all.items():
         if outbox.settled < outbox.sent:
@@ -60,7 +60,7 @@ def times_of(rules: Rules) -> CauseTimes:
 
 
 def restore_times(rules: Rules, times: CauseTimes) -> None:
-    """Give back their times to rules that were started from a snapshot of the same cut."""
+    """Put the times into rules that were started from a snapshot of the same cut."""
     for sender, receiver, debit_runs, credit_runs in times.outboxes:
         outbox = rules.outboxes.all[sender, receiver]
         outbox.debit_times.replace(debit_runs)

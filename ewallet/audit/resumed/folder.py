@@ -59,6 +59,7 @@ _COMMITTED: Final = "audit-"
 _BASE: Final = "base"
 _INDEX: Final = "index"
 _NO_SUMMARY: Final = b"unfinished"
+"""Takes the summary's place in a flush before the audit's end, because a snapshot needs a chunk."""
 
 
 class Summary(Struct, frozen=True, tag=1):
@@ -124,9 +125,9 @@ class AuditFolder:
         self._flush_events = flush_events
         self._draft = root / "audit.draft"
         self._number = max(self._numbers(), default=0)
-        """That of the last audit, or 0."""
+        """The number of the last audit, or 0."""
         self.last = self._read_summary() if self._number else None
-        """None if no audit has passed yet."""
+        """The last audit's summary, or None if no audit has passed yet."""
 
     def load(self) -> ResumedState:
         """Return the state after the `last` audit. Raise FatalError or CorruptFileError."""
@@ -151,7 +152,7 @@ class AuditFolder:
         return Draft(self._draft, start, self._flush_events)
 
     def commit(self) -> None:
-        """Make a draft that was finished the last audit."""
+        """Turn the finished draft into the last audit, and delete the earlier one."""
         sync_tree(self._draft)
         superseded = self._numbers()
         self._draft.rename(self._path(self._number + 1))
@@ -226,7 +227,8 @@ class _Journal:
         content = frame.content
         opens_epoch = isinstance(content, EventFrame) and isinstance(content.events[0], EpochOpened)
         if not self.machine.tip.sequence and not opens_epoch:
-            # The first epoch names the key of the fingerprints, but no rule demands that epoch.
+            # A journal's first `EpochOpened` has the key of the fingerprints. No audit rule says
+            # that a journal must begin with one, so the replay must work without it.
             self.machine.rules.outcomes.set_key(bytes(FINGERPRINT_KEY_BYTES))
         self.machine.apply(content, frame.tip)
 
@@ -264,7 +266,7 @@ class Draft:
             return
         partition = frame.partition
         split = split_in(frame.content)
-        if split and split.parent != partition:
+        if split and split.parent != partition:  # a fork begins with its parent's files
             parent = self._journal(split.parent)
             await asyncio.to_thread(self._flush_journal, split.parent)
             link_files(parent.files.folder, _writer_folder(self._root, partition))
@@ -278,8 +280,16 @@ class Draft:
             return
         self.cursors[partition] = Cursor(frame.tip, frame.stream_sequence)
         self._unflushed_events += frame.content.count
-        if self._unflushed_events >= self._flush_events and self._is_flush_due():
+        if self._is_flush_due():
             await asyncio.to_thread(self._flush, _NO_SUMMARY)
+
+    def note_stream_sequence(self, frame: Frame) -> None:
+        """Note where the history now stores an audited frame, if the replay still ends there.
+
+        A restore may have renumbered the journal, and the next audit skips by that number.
+        """
+        if self.cursors[frame.partition].tip == frame.tip:
+            self.cursors[frame.partition] = Cursor(frame.tip, frame.stream_sequence)
 
     async def finish(self, audited: Iterable[Books], summary: Summary) -> list[Finding]:
         """Write what is left, after an audit without findings. Commit only if this returns none.
@@ -306,6 +316,8 @@ class Draft:
 
     def _is_flush_due(self) -> bool:
         """A flush writes every account, so a wallet with many of them flushes less often."""
+        if self._unflushed_events < self._flush_events:
+            return False
         account_count = sum(
             len(journal.machine.partition.accounts)
             for partition, journal in self._journals.items()

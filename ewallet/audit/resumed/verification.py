@@ -32,7 +32,6 @@ from ewallet.backup.history import (
 from infra.backup.base import Base
 from infra.runtime.process import FatalError
 from infra.storage.checked_file import CorruptFileError
-from reader.core.lineage import Cursor
 
 
 async def verify_with_folder(
@@ -74,7 +73,8 @@ async def verify_with_folder(
         return Verification([finding_of(damage)])
     except CorruptFileError as error:
         raise damaged_folder_error(folder.root, error) from error
-    # If the whole history is back, a full audit must still compare it with the trusted base.
+    # The lost events may be back, so that the history has no base. The checkpoint then names the
+    # base that the first audit took on trust, so that a full audit compares the two.
     named_base = history.base or result.base
     result.new_checkpoint = format_checkpoint(result.tips, named_base, proven_ms(result.tips))
     return result
@@ -97,8 +97,8 @@ async def _resume(  # noqa: PLR0917
     if base and is_new_base and _precedes(Position.of(base), end):
         raise FindingError(_earlier_base_finding(base))
 
-    # A backup file can't skip, nor can a journal that a restore has renumbered. They are read from
-    # their beginning instead. So is a forged history, to find out how it differs.
+    # The audited frames can't be skipped in a backup file, nor in a journal that a restore has
+    # renumbered. Such a history is read from its beginning. So is a forged one, to find the change.
     has_skipped = await history.skip_to(end)
     if base and not has_skipped and _precedes(end, Position.of(base)):
         raise _gap_error(base)
@@ -122,39 +122,38 @@ async def _resume(  # noqa: PLR0917
 async def _frames_after(
     end: Position, history: History, draft: Draft, progress: Progress
 ) -> AsyncIterator[Frame]:
-    """Yield the frames after a position. Raise FindingError unless the history passes through it.
-
-    Tell the draft where the history stores the position's frames, so that the next audit can skip.
-    """
+    """Yield the frames after a position. Raise FindingError unless the history goes through it."""
     first_tips = history.first_tips
-    awaited = {each: tip for each, tip in end.tips.items() if first_tips.get(each) != tip}
+    # The position's tips that the reading has yet to pass. None is left if the history has skipped.
+    ahead = {each: tip for each, tip in end.tips.items() if first_tips.get(each) != tip}
     reached = {partition: tip.sequence for partition, tip in first_tips.items()}
     async for frame in history.frames(progress=progress):
         partition = frame.partition
-        if partition not in awaited:
+        audited = ahead.get(partition)
+        if audited is None:
             is_later_fork = end.slots.partition_count <= partition < COORDINATOR
-            if is_later_fork and awaited.keys() - {COORDINATOR}:
+            if is_later_fork and ahead.keys() - {COORDINATOR}:
                 break  # this history was split before the position
             yield frame
             continue
         reached[partition] = frame.tip.sequence
-        if frame.tip == awaited[partition]:
-            del awaited[partition]
-            if draft.cursors[partition].tip == frame.tip:
-                draft.cursors[partition] = Cursor(frame.tip, frame.stream_sequence)
-        elif frame.tip.sequence >= awaited[partition].sequence:
-            sequences = awaited[partition].sequence, frame.tip.sequence
-            raise FindingError(missed_tip_finding(partition, *sequences))
-    if awaited:
-        partition = min(awaited)
-        sequences = awaited[partition].sequence, reached.get(partition, 0)
-        raise FindingError(missed_tip_finding(partition, *sequences))
+        if frame.tip == audited:
+            del ahead[partition]
+            draft.note_stream_sequence(frame)
+        elif frame.tip.sequence >= audited.sequence:
+            raise FindingError(missed_tip_finding(partition, audited.sequence, frame.tip.sequence))
+    if ahead:
+        partition = min(ahead)
+        finding = missed_tip_finding(
+            partition, ahead[partition].sequence, reached.get(partition, 0)
+        )
+        raise FindingError(finding)
 
 
 async def _with_checked_splits(
     frames: AsyncIterator[Frame], end: Position, history: History
 ) -> AsyncIterator[Frame]:
-    """Yield the frames. Raise FindingError unless their splits lead on from a position's."""
+    """Yield the frames. Raise FindingError unless their splits continue the audited lineage."""
     partition_counts = end.slots.partition_counts
     async for frame in frames:
         split = split_in(frame.content)
