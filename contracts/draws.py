@@ -15,8 +15,9 @@ _Transfers = tuple[LinkedTransfer, ...]
 
 
 def sources_problem(transfers: _Transfers, source_ids: tuple[str, ...]) -> str | None:
-    """Return why a client's transfers can't have these sources, as a predicate, or None.
+    """Return why a client's transfers can't have these sources, or None if they can.
 
+    The reason completes a sentence that begins with "draw_from", such as "must not repeat …".
     The rules don't depend on the number of partitions, so a split breaks no application.
     """
     if len(transfers) + len(source_ids) > TRANSACTION_TRANSFERS_MAX:

@@ -316,8 +316,8 @@ def _terms_text(found: Any) -> str:
     if found.get("force"):
         clauses.append("forced")
     if drawn := found.get("drawn"):
-        shares = (f"{each['amount']} from {each['account_id']}" for each in drawn)
-        clauses.append(f"drew {' and '.join(shares)}")
+        amounts = (f"{each['amount']} from {each['account_id']}" for each in drawn)
+        clauses.append(f"drew {' and '.join(amounts)}")
     if "requested_amount" in found:
         clauses.append(f"up to {found['requested_amount']}")
     if Decimal(found.get("refunded", 0)):

@@ -175,7 +175,9 @@ def _pop_terms(values: dict[str, Any], problems: list[FieldProblem]) -> Terms | 
     problems += [
         conflict(name, given[0]) for name in given[1:] if (given[0], name) not in _COMBINABLE
     ]
-    original, is_forced, is_up_to = (values.pop(name, None) for name in _EXCLUSIVE[1:])
+    original = values.pop("refund_of", None)
+    is_forced = values.pop("force", None)
+    is_up_to = values.pop("up_to", None)
     key: dict[str, Any] = {}
     if isinstance(original, Members):
         key, its_problems = validate(OriginalRequest, original)

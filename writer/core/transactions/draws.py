@@ -47,18 +47,19 @@ class Draws:
             whole = Debit(
                 source_id, first.currency, whole_minor, whole_minor, command.transaction_id
             )
-            share = self._share(whole, min(due_minor, AMOUNT_MINOR_MAX))
-            if isinstance(share, Wait):
+            drawn = self._draw_from(whole, min(due_minor, AMOUNT_MINOR_MAX))
+            if isinstance(drawn, Wait):
                 self.withdraw(command, draw, except_from=source_id)
-                return share
-            if not share:
+                return drawn
+            if not drawn:
                 continue
             if self._layer.keys.lookup((source_id, command.transaction_id)):
                 return Failure(Rejection.IDEMPOTENCY_CONFLICT, index)
-            paid_minor[source_id] = share
-            due_minor -= share
+            paid_minor[source_id] = drawn
+            due_minor -= drawn
 
-        # If the first payer waited for another remainder, this one must not queue behind that.
+        # An earlier sizing may have left the first payer waiting for a different remainder. The new
+        # remainder must not queue behind that debit, which is this draw's own.
         payer = self._accounts.numbers[first.from_account_id]
         self._shortfalls.withdraw(payer, command.transaction_id, unless_minor=due_minor)
         return _with_sources(command, paid_minor)
@@ -89,7 +90,7 @@ class Draws:
                 return Failure(Rejection.CURRENCY_MISMATCH, index)
         return None
 
-    def _share(self, whole: Debit, due_minor: int) -> int | Blocked | Awaits:
+    def _draw_from(self, whole: Debit, due_minor: int) -> int | Blocked | Awaits:
         """Return what a source pays of the amount that is still due, or what it must wait for.
 
         `whole` is a debit of the first payer's entire net debit. A source waits with that amount,

@@ -337,8 +337,8 @@ class Transactions:
             return _begun(command)
         free_payer_ids = self._checks.free_payers(command, command.caller)
         # A draw's sources have paid nothing, and a retry may list others, so their keys stay free.
-        payer_ids = (each for each in free_payer_ids if each not in command.source_ids)
-        return _rejected(command, verdict, (command.from_account_id, *payer_ids))
+        consumed_ids = (each for each in free_payer_ids if each not in command.source_ids)
+        return _rejected(command, verdict, (command.from_account_id, *consumed_ids))
 
     def decide_response(self, response: ShareResponse) -> Event | None:
         """Return the transaction's decision or its outcome, if it lacked only this response."""
