@@ -37,6 +37,7 @@ from contracts.totals import Totals
 from ewallet.audit import batches
 from ewallet.audit.base import BaseState, load_base
 from ewallet.audit.books import Books
+from ewallet.audit.cause_times import CauseTimes, times_of
 from ewallet.audit.checkpoint import Checkpoint, CheckpointProof, is_before_base, other_base_finding
 from ewallet.audit.context import Context
 from ewallet.audit.findings import Finding, FindingError, MissingCauseError, ViolationError
@@ -44,7 +45,6 @@ from ewallet.audit.keys import ConsumedKeys
 from ewallet.audit.payments.refunds import Refunds
 from ewallet.audit.privileges import Privileges
 from ewallet.audit.replay import totals_of
-from ewallet.audit.resumed.cause_times import CauseTimes, times_of
 from ewallet.audit.rules import Rules
 from ewallet.audit.snapshots import SnapshotAudit
 from ewallet.backup.history import (

@@ -28,10 +28,10 @@ from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from ewallet.audit.base import BaseState, Snapshot, books_of, load_snapshot
 from ewallet.audit.books import Books
+from ewallet.audit.cause_times import CauseTimes, restore_times
 from ewallet.audit.findings import Finding
 from ewallet.audit.payments.originals import NewOriginals, find_original
 from ewallet.audit.payments.refunds import Original, Pair
-from ewallet.audit.resumed.cause_times import CauseTimes, restore_times
 from ewallet.audit.rules import Rules
 from ewallet.backup.history import DamagedHistoryError, Frame, History, Position
 from ewallet.host.data_folder import try_lock
