@@ -526,7 +526,7 @@ UPGRADE_NOT_FINALIZED: Final = ProblemKind(
     "upgrade_not_finalized",
     503,
     "The request needs a release that is installed but not turned on, so nothing was done. Retry"
-    " with the same id after the operator has run `ewallet upgrade finalize`.",
+    " the same request after the operator has run `ewallet upgrade finalize`.",
 )
 BAD_GATEWAY: Final = ProblemKind(
     "bad_gateway",

@@ -213,7 +213,7 @@ class Gateway:
             raise Problem(
                 UPGRADE_NOT_FINALIZED,
                 f"{feature} needs version {since}, and the upgrade to it is not finalized. Retry"
-                " with the same id after the operator has run `ewallet upgrade finalize`.",
+                " the same request after the operator has run `ewallet upgrade finalize`.",
             )
 
     def require_ids(self, account_ids: Iterable[str]) -> None:
