@@ -1,6 +1,6 @@
 """`ewallet accounts`: open accounts, list and change them, and watch their balances."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import IO, Any
 
@@ -20,7 +20,6 @@ from ewallet.cli.options import (
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import (
     ACCOUNT_FIELDS,
-    cell_of,
     is_unlimited,
     memo_text,
     metadata_text,
@@ -28,7 +27,7 @@ from ewallet.cli.tables import (
     render_documents,
 )
 from ewallet_client import NO_LIMIT, AsyncWalletClient
-from ewallet_client.types import AccountChange, AccountChangePage, AccountOpened, AccountUpdate
+from ewallet_client.types import AccountOpened, AccountUpdate
 from proxy.requests.fields import STATUSES
 
 AMOUNT_WIDTH = 12
@@ -149,45 +148,6 @@ def change_account(wallet: Wallet, **settings: Any) -> None:
         lambda client: client.change_account(**settings),
         lambda account: render_documents(ACCOUNT_FIELDS, [account]),
     )
-
-
-@accounts.command("history")
-@click.argument("account_id", metavar="ID", type=ACCOUNT_ID)
-@click.option("--limit", type=click.IntRange(min=1), help="Changes per page.")
-@click.option("--page-token", help="Page token, as printed below the previous page.")
-@CONSISTENCY
-@wallet_options
-def account_history(wallet: Wallet, **page: Any) -> None:
-    """Show the changes of account ID, newest first.
-
-    Seeing who made them needs the scope every-account.
-    """
-    wallet.show_page(AsyncWalletClient.account_changes, "changes", page, history_text)
-
-
-def history_text(page: AccountChangePage) -> str:
-    """Return a table with a line for each setting that a change replaced."""
-    lines = [line for change in page["changes"] for line in _changed_settings(change)]
-    return page_text(("at", "caller", "setting", "from", "to"), lines, page["next_page_token"])
-
-
-def _changed_settings(change: AccountChange) -> list[dict[str, object]]:
-    return [
-        {
-            "at": change["at"],
-            "caller": change.get("caller") or None,
-            "setting": name,
-            "from": _setting_cell(change["previous"], name),
-            "to": _setting_cell(change, name),
-        }
-        for name in change["previous"]
-    ]
-
-
-def _setting_cell(settings: Mapping[str, Any], name: str) -> object:
-    if name == "owner" and settings[name] is None:
-        return "(someone else)"
-    return cell_of(settings, name) or None
 
 
 @accounts.command("watch")

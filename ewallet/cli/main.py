@@ -28,6 +28,7 @@ SECTIONS: Final = {
         "balance": "ewallet.cli.queries",
         "entries": "ewallet.cli.queries",
         "rejections": "ewallet.cli.queries",
+        "account-changes": "ewallet.cli.queries",
         "statement": "ewallet.cli.queries",
         "transfers": "ewallet.cli.transfers",
         "follow": "ewallet.cli.events.follow",

@@ -1,14 +1,21 @@
-"""`ewallet balance`, `entries`, `rejections`, `statement` and `totals`: queries about accounts."""
+"""`ewallet balance`, `entries`, `rejections`, `account-changes`, `statement` and `totals`."""
 
+from collections.abc import Mapping
 from typing import Any, Final
 
 import click
 
 from ewallet.cli.options import ACCOUNT_ID, CONSISTENCY
 from ewallet.cli.requests import Wallet, wallet_options
-from ewallet.cli.tables import ACCOUNT_FIELDS, page_text, render_documents
+from ewallet.cli.tables import ACCOUNT_FIELDS, cell_of, page_text, render_documents
 from ewallet_client import AsyncWalletClient
-from ewallet_client.types import RejectionPage, Statement, WalletTotals
+from ewallet_client.types import (
+    AccountChange,
+    AccountChangePage,
+    RejectionPage,
+    Statement,
+    WalletTotals,
+)
 
 ENTRY_FIELDS: Final = (
     *("sequence", "at", "amount", "balance"),
@@ -82,6 +89,45 @@ def rejections_text(page: RejectionPage) -> str:
     if page["next_page_token"] is None and page["complete_from"] is not None:
         text += f"\nRejections before {page['complete_from']} are not listed. Use `ewallet sql`."
     return text
+
+
+@click.command("account-changes")
+@click.argument("account_id", metavar="ID", type=ACCOUNT_ID)
+@click.option("--limit", type=click.IntRange(min=1), help="Changes per page.")
+@click.option("--page-token", help="Page token, as printed below the previous page.")
+@CONSISTENCY
+@wallet_options
+def account_changes(wallet: Wallet, **page: Any) -> None:
+    """Show the changes of an account's settings, newest first.
+
+    Seeing who made them needs the scope every-account.
+    """
+    wallet.show_page(AsyncWalletClient.account_changes, "changes", page, account_changes_text)
+
+
+def account_changes_text(page: AccountChangePage) -> str:
+    """Return a table with a line for each setting that a change replaced."""
+    lines = [line for change in page["changes"] for line in _changed_settings(change)]
+    return page_text(("at", "caller", "setting", "from", "to"), lines, page["next_page_token"])
+
+
+def _changed_settings(change: AccountChange) -> list[dict[str, object]]:
+    return [
+        {
+            "at": change["at"],
+            "caller": change.get("caller") or None,
+            "setting": name,
+            "from": _setting_cell(change["previous"], name),
+            "to": _setting_cell(change, name),
+        }
+        for name in change["previous"]
+    ]
+
+
+def _setting_cell(settings: Mapping[str, Any], name: str) -> object:
+    if name == "owner" and settings[name] is None:
+        return "(someone else)"
+    return cell_of(settings, name) or None
 
 
 @click.command()

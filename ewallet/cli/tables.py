@@ -20,7 +20,7 @@ _RARE_FIELDS: Final = frozenset(
 )
 """Fields that get a column only if some row has a value."""
 
-_OF_OVERDRAFT: Final = frozenset({"overdraft_limit", "available", "granted"})
+_INCLUDE_OVERDRAFT: Final = frozenset({"overdraft_limit", "available", "granted"})
 """Fields whose numbers mean nothing if the overdraft is unlimited."""
 
 _QUOTED: Final = frozenset(' "=')
@@ -94,7 +94,7 @@ def is_unlimited(overdraft_limit: str) -> bool:
 def cell_of(document: Mapping[str, Any], field: str) -> object:
     """Return a document's field as a cell of a table."""
     cell = document.get(field)
-    if field in _OF_OVERDRAFT and is_unlimited(document.get("overdraft_limit", "")):
+    if field in _INCLUDE_OVERDRAFT and is_unlimited(document.get("overdraft_limit", "")):
         return UNLIMITED
     return metadata_text(cell or {}) if field == "metadata" else cell
 

@@ -9,8 +9,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from contracts.versions import OLDEST_COMPATIBLE
-from ewallet.cli.accounts import history_text
-from ewallet.cli.queries import rejections_text
+from ewallet.cli.queries import account_changes_text, rejections_text
 from ewallet_client import AsyncWalletClient, RejectedError, WalletClient, WalletError
 from proxy.access.identity import Scope
 from reader.core.projection import COLUMNS_MIN
@@ -157,7 +156,7 @@ async def test_an_owner_learns_no_name_of_an_earlier_owner(clients: Clients) -> 
         ({"owner": None}, None),
         ({"max_balance": None}, None),
     ]
-    assert history_text(own).count("(someone else)") == 3
+    assert account_changes_text(own).count("(someone else)") == 3
     staff = await clients.omar.account_changes(FEES)
     assert [each["owner"] for each in staff["changes"]] == ["ann", "", "shop", "maria"]
 
@@ -195,10 +194,12 @@ async def test_commands_and_the_blocking_client_have_both_listings(wallet: HttpW
         "second",
     ]
     assert "first" in await output(wallet, f"rejections issuer {more.removeprefix('more: ')}")
-    await output(wallet, "accounts change ann --status frozen --spending-limit 5/day")
-    _, *lines = (await output(wallet, "accounts history ann")).splitlines()
+    settings = "--status frozen --overdraft-limit unlimited --spending-limit 5/day"
+    await output(wallet, f"accounts change ann {settings}")
+    _, *lines = (await output(wallet, "account-changes ann")).splitlines()
     assert [line.split()[1:] for line in lines] == [
         ["-", "status", "open", "frozen"],
+        ["-", "overdraft_limit", "0.00", "unlimited"],
         ["-", "spending_limit", "-", "5.00/day"],
     ]
 
