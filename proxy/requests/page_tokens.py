@@ -51,3 +51,8 @@ def unescaped_id(part: str) -> str | None:
     """Return the id in a part of a token, or None if `escaped_id` can't have returned it."""
     identifier = part.replace("~", ".")
     return identifier if "." not in part and is_account_id(identifier) else None
+
+
+def token_text(cursor: EventCursor | None, listing: str) -> str | None:
+    """Return a listing's `next_page_token`, which is None on the last page."""
+    return None if cursor is None else str(PageToken(cursor, listing))

@@ -25,12 +25,13 @@ from ewallet_client import (
 )
 from proxy.live import messages
 from proxy.responses import (
-    account_history,
+    account_changes,
     events,
     holds,
     outcomes,
     overview,
     recorded,
+    rejections,
     representations,
     transactions,
 )
@@ -69,8 +70,8 @@ def shape(kind: Any) -> Any:
         (types.AccountOpened, representations.AccountOpened),
         (types.AccountPage, representations.AccountPage),
         (types.Statement, representations.Statement),
-        (types.RejectionPage, account_history.RejectionPage),
-        (types.AccountChangePage, account_history.AccountChangePage),
+        (types.RejectionPage, rejections.RejectionPage),
+        (types.AccountChangePage, account_changes.AccountChangePage),
         (types.TransferCompleted, representations.TransferCompleted),
         (types.TransferOutcome, outcomes.TransferOutcome),
         (types.RecordedCompleted, recorded.RecordedCompleted),

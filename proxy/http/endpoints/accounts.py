@@ -53,13 +53,9 @@ from proxy.requests.schemas import (
     parse_account,
     parse_change,
 )
-from proxy.responses.account_history import (
-    AccountChangePage,
-    RejectionPage,
-    account_change_list,
-    rejection_list,
-)
+from proxy.responses.account_changes import AccountChangePage, account_change_list
 from proxy.responses.outcomes import AccountOutcome
+from proxy.responses.rejections import RejectionPage, rejection_list
 from proxy.responses.representations import (
     AccountOpened,
     AccountPage,
