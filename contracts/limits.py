@@ -260,8 +260,11 @@ PAGE_ENTRIES_MAX: Final = 500
 ENTRY_BYTES_MAX: Final = 3 * (ID_LENGTH_MAX + 2) + 131 + MEMO_BYTES_MAX
 """Size of a statement entry, and of a row in a listing of transfers."""
 
-PAGE_ACCOUNT_CHANGES_MAX: Final = PAGE_ENTRIES_MAX // 3
-"""An account change has the old settings, the new ones and a caller, each as large as an entry."""
+ACCOUNT_CHANGE_BYTES_MAX: Final = 3 * ENTRY_BYTES_MAX
+"""Size of an account change: old settings, new settings and a caller, each as large as an entry."""
+
+PAGE_ACCOUNT_CHANGES_MAX: Final = PAGE_ENTRIES_MAX * ENTRY_BYTES_MAX // ACCOUNT_CHANGE_BYTES_MAX
+"""Account changes per page, so that the page is no larger than one of a statement."""
 
 PAYMENT_BYTES_MAX: Final = (
     2 * ENTRY_BYTES_MAX
@@ -273,7 +276,7 @@ sequences of two partitions.
 """
 
 CHANGE_BYTES_MAX: Final = 5 * (ID_LENGTH_MAX + 2) + 56 + MEMO_BYTES_MAX
-"""Size of a change. That of a refund is the largest."""
+"""Size of a change of a live balance. That of a refund is the largest."""
 
 CHANGE_FRAME_CHANGES_MAX: Final = 700
 """Changes that a reader pushes in one frame."""

@@ -29,8 +29,10 @@ That is the previous minor release, if the major version has one. Older wallets 
 DEADLINES_SINCE: Final = Version(2, 2)
 """From this cluster version on, commands have deadlines, and leases are plain messages."""
 
-ACCOUNT_LISTINGS_SINCE: Final = Version(2, 2)
-"""From this cluster version on, all readers list an account's rejections and changes."""
+ACCOUNT_QUERIES_SINCE: Final = Version(2, 2)
+"""From this cluster version on, all readers list an account's rejections and changes, and can
+return its settings as it was opened.
+"""
 
 FORMAT_12_SINCE: Final = Version(2, 2)
 """From this cluster version on, journals have format 12: account ids with `@`, draws, and

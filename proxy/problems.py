@@ -332,12 +332,16 @@ TOO_MANY_ASSETS: Final = ProblemKind(
     422,
     f"The wallet has {ASSETS_MAX} custom assets, which is the limit. Use one of them.",
 )
+REPEATED_OPENING: Final = (
+    "A repeated opening must have the original settings, even if they have changed since. Choose"
+    " another id for a new account."
+)
+"""The advice in every `account_exists`."""
 ACCOUNT_EXISTS: Final = ProblemKind(
     "account_exists",
     409,
     "The account was opened with a different currency, owner, limits or metadata, and is"
-    " unchanged. A repeated opening must have the original settings, even if they have changed"
-    " since. Choose another id for a new account.",
+    f" unchanged. {REPEATED_OPENING}",
 )
 ACCOUNT_LIMIT_REACHED: Final = ProblemKind(
     "account_limit_reached",

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from contracts.limits import (
+    ACCOUNT_CHANGE_BYTES_MAX,
     ENTRY_BYTES_MAX,
     PAGE_ENTRIES_MAX,
     PAYMENT_BYTES_MAX,
@@ -46,7 +47,7 @@ _ITEM_BYTES_MAX: Final[dict[type, int]] = {
     EntriesQuery: ENTRY_BYTES_MAX,
     HoldsQuery: ENTRY_BYTES_MAX,
     RejectionsQuery: ENTRY_BYTES_MAX,
-    SettingsQuery: 3 * ENTRY_BYTES_MAX,  # see PAGE_ACCOUNT_CHANGES_MAX
+    SettingsQuery: ACCOUNT_CHANGE_BYTES_MAX,
     StatementQuery: ENTRY_BYTES_MAX,
     UnfinishedQuery: ENTRY_BYTES_MAX,
     FeedQuery: PAYMENT_BYTES_MAX,

@@ -1,21 +1,17 @@
 """Says how a rejected opening differs from the one that opened the account."""
 
 import json
-from typing import Final
 
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.memos import metadata_of
 from contracts.messages.commands import OpenAccount
 from contracts.messages.queries import AccountQuery, AccountResponse
 from contracts.money import UNLIMITED, currency_code, format_amount
-from contracts.versions import Version
+from contracts.versions import ACCOUNT_QUERIES_SINCE
 from proxy.access.identity import Identity, Scope
 from proxy.gateway.gateway import Gateway
-from proxy.problems import Problem
+from proxy.problems import REPEATED_OPENING, Problem
 from proxy.responses.representations import account_limits
-
-_SINCE: Final = Version(2, 2)
-"""Earlier readers would respond with the account's present settings."""
 
 
 async def describe_conflict(
@@ -25,8 +21,10 @@ async def describe_conflict(
 
     It is empty if the client may not read the account, or if no reader responds.
     """
-    if Scope.READ not in identity.scopes or gateway.cluster_version.active < _SINCE:
+    if Scope.READ not in identity.scopes:
         return ""
+    if gateway.cluster_version.active < ACCOUNT_QUERIES_SINCE:
+        return ""  # an earlier reader would respond with the account's present settings
     query = AccountQuery(
         command.account_id,
         min_sequence=sequence,
@@ -49,11 +47,7 @@ async def describe_conflict(
     differences = "; ".join(
         f"{name} {_json(original[name])}, not {_json(requested[name])}" for name in names
     )
-    return (
-        f"The account was opened with {differences}. It is unchanged. A repeated opening must have"
-        " the original settings, even if they have changed since. Choose another id for a new"
-        " account."
-    )
+    return f"The account was opened with {differences}. It is unchanged. {REPEATED_OPENING}"
 
 
 def _settings(account: OpenAccount | AccountResponse) -> dict[str, object]:
