@@ -303,6 +303,7 @@ class PostingsRow(LinesRow, frozen=True, tag=7):
 class AbortRow(PostingsRow, frozen=True, tag=7):
     """The release of a share that has consumed the ids of payers other than the first.
 
+    Only the first payer has the transaction's outcome, so this row is the other payers' rejection.
     Only the listing of rejections decodes it as this type.
     """
 

@@ -46,15 +46,18 @@ def list_rejections(
     if account is None:
         return NotFound(partition, tip, Missing.ACCOUNT)
 
-    # After a rollback, the index has older rows and then a gap. They are left out, or a client
-    # could skip the gap and get its last page from a reader whose index is complete.
+    # Release 2.1 doesn't fill the index, so a rollback to it leaves a gap. The listing ends at that
+    # gap, even if the index has older rows. Otherwise a client could page across the gap, and then
+    # get its last page, which claims that nothing is missing, from a reader that has no gap.
     unlisted = projection.unlisted_until
     is_complete = account.opened_sequence > unlisted.sequence
     complete_from_ms = None if is_complete else unlisted.at_ms + 1
 
     limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
     cursor = query.before or EventCursor(tip + 1, 0)
-    before = cursor.sequence + 1 if cursor.remaining else cursor.sequence
+    before = cursor.sequence
+    if cursor.remaining:  # the previous page ended within this event, so read it again
+        before += 1
 
     def lookup() -> RejectionsResponse:
         # Every row has an item, and an item beyond the limit shows that another page follows.
@@ -68,7 +71,7 @@ def list_rejections(
                 break
             examined_count += _transfer_count(row)
             row_items = items_of(row, query.account_id, account.currency)
-            if row.sequence == cursor.sequence:  # the previous page ended within this event
+            if row.sequence == cursor.sequence:
                 row_items = row_items[-cursor.remaining :]
             items += row_items
             if len(items) > limit:
@@ -88,12 +91,12 @@ def _transfer_count(row: RejectedRow) -> int:
     if isinstance(row, PostingsRow) and row.outcome is not None:
         return len(row.outcome.transfers)
     if isinstance(row, AbortRow):
-        return len(row.transfers) or 1  # a hold's row on disk is decoded as this type too
+        return len(row.transfers) or 1  # a rejected hold is decoded as an AbortRow without any
     return 1
 
 
 def items_of(row: RejectedRow, account_id: str, currency: str) -> list[RejectedItem]:
-    """Return what an account in some currency may know of a row under its key."""
+    """Return an account's items of a row in its index. `currency` is the account's."""
     match row:
         case RejectionRow():
             return [_transfer_item(row, row.payee_id, row.currency)]

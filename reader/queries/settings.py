@@ -48,7 +48,8 @@ def list_settings(
         # One more row has the settings that the page's oldest change replaced.
         rows = history.settings_before(account.number, before, limit + 1)
         is_opening_missing = not rows or rows[-1].sequence != opening.sequence
-        if len(rows) <= limit and is_opening_missing:  # only an opening with metadata has a row
+        # The first change replaced the opening settings. Only an opening with metadata has a row.
+        if len(rows) <= limit and is_opening_missing:
             rows.append(opening)
         changes = [
             SettingsChange(row.sequence, row.at_ms, row.caller, _settings(older), _settings(row))

@@ -6,7 +6,7 @@ import { PagedList } from "../parts/paged_list.js";
 import { holdAddress, kindTag, listEnd, memo, outcome, transferAddress } from "../parts/tables.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
-const PAGE = 5; // they stand above the statement
+const PAGE = 5; // few, because the statement follows below
 const POLL_MS = 5000; // a rejection changes no balance, so no live message announces it
 
 export class Rejections {
@@ -22,15 +22,19 @@ export class Rejections {
     const path = `${accountPath(accountId)}/rejections?limit=${PAGE}&consistency=stale`;
     this.#list = new PagedList(() => `${path}&min_sequence=${this.#sequence}`, "rejections", update);
     this.#timer = setInterval(() => {
-      if (this.#sequence !== null && document.visibilityState === "visible") this.#list.refresh(performance.now());
+      if (this.#sequence !== null && document.visibilityState === "visible") this.#reload();
     }, POLL_MS);
   }
 
-  /** Show the rejections up to a sequence of the account's partition, or later. Only the first call reads at once. */
+  /** Note the sequence that a read must reflect. The first call reads at once, and the timer does from then on. */
   refresh(sequence) {
     const isFirst = this.#sequence === null;
     this.#sequence = sequence;
-    if (isFirst) this.#list.refresh(performance.now());
+    if (isFirst) this.#reload();
+  }
+
+  #reload() {
+    this.#list.refresh(performance.now()); // the list reloads only for a version that it hasn't read
   }
 
   close() {
