@@ -86,11 +86,16 @@ def shape(kind: Any) -> Any:
         (types.StateMessage, messages.StateMessage),
         (types.ChangeMessage, messages.ChangeMessage),
         *zip(get_args(types.Event), events.EVENT_TYPES, strict=True),
-        (types.WalletStatus, overview.Overview),
     ],
 )
 def test_the_clients_types_describe_what_the_server_sends(declared: type, sent: type) -> None:
     assert shape(declared) == shape(sent), "update ewallet_client/types.py"
+
+
+def test_the_clients_status_lacks_only_the_cluster_version_and_the_metrics() -> None:
+    sent = shape(overview.StatusResponse)
+    del sent["cluster_version"], sent["metrics"]
+    assert shape(types.WalletStatus) == sent, "update ewallet_client/types.py"
 
 
 def test_client_and_server_accept_the_same_ids() -> None:

@@ -54,7 +54,7 @@ from ewallet.nats.permissions import Role
         ("up --proxies 0", "0 is not in the range"),
         ("up --http-port 70000", "70000 is not in the range"),
         ("nonsense", "No such command"),
-        ("balnce a", "Did you mean 'balance'?"),
+        ("entires a", "Did you mean 'entries'?"),
         ("accounts opne a", "Did you mean 'open'?"),
     ],
 )
