@@ -3994,7 +3994,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `upgrade_not_finalized`: The request needs a release that is installed but not turned on, so nothing was done. Retry with the same id after the operator has run `ewallet upgrade finalize`. */
+            /** @description `upgrade_not_finalized`: The request needs a release that is installed but not turned on, so nothing was done. Retry the same request after the operator has run `ewallet upgrade finalize`. */
             503: {
                 headers: {
                     [name: string]: unknown;
@@ -4074,7 +4074,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `upgrade_not_finalized`: The request needs a release that is installed but not turned on, so nothing was done. Retry with the same id after the operator has run `ewallet upgrade finalize`. */
+            /** @description `upgrade_not_finalized`: The request needs a release that is installed but not turned on, so nothing was done. Retry the same request after the operator has run `ewallet upgrade finalize`. */
             503: {
                 headers: {
                     [name: string]: unknown;
