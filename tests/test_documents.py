@@ -14,8 +14,11 @@ LINK = re.compile(r"\]\(([^)#:\s]+)(#[^)]+)?\)")
 BROKEN_STRING = re.compile(r'"\n\s*f?"')
 """Matches the break where a string literal continues on the next line."""
 CODE_SPAN = re.compile(r"`([^`]+)`")
-COMMAND = re.compile(r"(\.venv/bin/)?ewallet |deploy/|docker |kubectl |date |make |GET |\d{3} ")
-"""Matches the runbook's commands, requests and responses. Its other phrases are log lines."""
+CODE_BLOCK = re.compile(r"```.*?```", re.DOTALL)
+COMMAND = re.compile(
+    r"(\.venv/bin/)?ewallet |deploy/|docker |kubectl |helm |date |make |GET |\d{3} |--|\w+="
+)
+"""Matches an operator's commands, requests and responses. Other phrases are the wallet's output."""
 
 
 @pytest.mark.parametrize("name", PAGES)
@@ -58,10 +61,11 @@ def test_documents_name_tests_that_exist() -> None:
     assert named - tests == set()
 
 
-def test_the_runbook_names_what_is_logged() -> None:
+@pytest.mark.parametrize("name", ["runbook.md", "backup.md", "upgrade.md"])
+def test_operators_pages_quote_what_the_wallet_says(name: str) -> None:
     paths = [path for folder in SERVICES for path in (ROOT / folder).rglob("*.py")]
     code = "".join(BROKEN_STRING.sub("", path.read_text()) for path in paths)
-    runbook = (ROOT / "docs" / "operate" / "runbook.md").read_text()
-    lines = [span for span in CODE_SPAN.findall(runbook) if " " in span and not COMMAND.match(span)]
+    page = CODE_BLOCK.sub("", (ROOT / "docs" / "operate" / name).read_text())
+    lines = [span for span in CODE_SPAN.findall(page) if " " in span and not COMMAND.match(span)]
     assert lines
     assert [line for line in lines if line not in code] == []

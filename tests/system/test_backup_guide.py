@@ -19,16 +19,17 @@ from infra.backup.locations import Folder
 from infra.backup.timeline import timelines_with_cuts
 from infra.runtime.wall_clock import unix_ms
 from tests.polling import until
-from tests.system.commands import COMMAND_S_MAX, environment, ewallet, run
+from tests.system.commands import COMMAND_S_MAX, environment, ewallet
 from tests.system.embedded_stack import Stack
 from tests.system.examples import ROOT
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 GUIDE: Final = (ROOT / "docs/operate/backup.md").read_text()
+RUNBOOK: Final = (ROOT / "docs/operate/runbook.md").read_text()
 BLOCKS: Final = [
-    *re.findall(r"(?ms)^```\n(.*?)^```", GUIDE),
-    *re.findall(r"`(ewallet backup [^`]+)`", GUIDE),
+    *re.findall(r"(?ms)^```\n(.*?)^```", re.sub(r" +# .*", "", GUIDE)),
+    *re.findall(r"`(ewallet backup [^`]+)`", RUNBOOK),
 ]
 
 
@@ -40,12 +41,12 @@ class Shell:
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         self._environment = environment() | {"PATH": path}
 
-    def run(self, word: str, option: str = "", **settings: str) -> subprocess.CompletedProcess[str]:
-        """Run the block with this word, except for `ewallet up` and what needs other machines."""
+    def run(self, word: str, omit: str = "", **settings: str) -> subprocess.CompletedProcess[str]:
+        """Run the block with this word, except for `ewallet up` and what needs a cluster."""
         lines = [
-            each for each in self._lines(word) if not re.match("ewallet up|docker|.*files/", each)
+            each for each in self._lines(word) if not re.search("ewallet up|docker |kubectl ", each)
         ]
-        script = "\n".join(lines).replace(word, f"{word} {option}")
+        script = "\n".join(lines).replace(omit, "")
         return subprocess.run(
             ["bash", "-ec", script],
             cwd=self._folder,
@@ -70,7 +71,7 @@ class Shell:
     def _lines(self, word: str) -> list[str]:
         (block,) = (each for each in BLOCKS if word in each)
         local = re.sub("s3://my-wallet(?=/ledger)|/mnt|/safe", str(self._folder), block)
-        return local.splitlines()
+        return local.replace(".venv/bin/", "").splitlines()
 
 
 @pytest.fixture
@@ -104,11 +105,12 @@ def await_cut(location: Path) -> None:
 
 def check_bases(shell: Shell, location: Path, beside: dict[str, str]) -> None:
     """Give a running wallet, whose location is empty, a base. Then replace that."""
-    unasked = run("backup", "base", **beside)
+    unasked = shell.run("backup base\n", **beside)
     assert (unasked.returncode, "add --accept-loss" in unasked.stderr) == (os.EX_CONFIG, True)
     assert not list(location.iterdir())
     assert "history now begins at" in shell.run("base --accept-loss", **beside).stdout
     assert "needs no new base" in shell.run("base --accept-loss", **beside).stdout
+    assert "is up to date, and can be restored" in shell.run("backup base\n", **beside).stdout
     assert "history now begins at" in shell.run("base --replace", **beside).stdout
 
 
@@ -122,7 +124,7 @@ def test_a_wallet_outlives_its_old_data_folder_and_the_loss_of_its_backup(
     # A default backup fills again by itself.
     pay(first.start(), "first")
     assert "older history is stored only there" not in first.output
-    shutil.copy(DataFolder(first.data).backup_secret, tmp_path)
+    assert shell.run("cp .ewallet/backup-secret").returncode == 0
     own = DataFolder(first.data).backup
     until(lambda: list(own.glob("recent/*/cuts/*")), bool)
     own.rename(tmp_path / "deleted")
@@ -130,9 +132,11 @@ def test_a_wallet_outlives_its_old_data_folder_and_the_loss_of_its_backup(
     first.stop()
 
     # The restored wallet needs nothing of the old data folder.
-    inside = shell.run("--data-dir restored", EWALLET_BACKUP=str(own))
+    inside = shell.run(
+        "--data-dir restored", omit="unset EWALLET_BACKUP\n", EWALLET_BACKUP=str(own)
+    )
     assert (inside.returncode, "Unset it" in inside.stderr) == (os.EX_CONFIG, True)
-    assert shell.run("--data-dir restored").returncode == 0
+    assert shell.run("--data-dir restored", EWALLET_BACKUP=str(own)).returncode == 0
     shutil.rmtree(first.data)
     assert pay(restored.start(), "second") == "2.00"
     restored.stop()
@@ -164,10 +168,10 @@ def test_a_wallet_outlives_its_old_data_folder_and_the_loss_of_its_backup(
     restored.stop()
 
     # Only the operator's word replaces it.
-    unasked = shell.run("--data-dir replacement")
+    unasked = shell.run("--data-dir replacement", omit="--supersede")
     assert (unasked.returncode, "To rehearse" in unasked.stderr) == (os.EX_CONFIG, True)
     assert not replacement.data.exists()
-    assert shell.run("--data-dir replacement", "--supersede").returncode == 0
+    assert shell.run("--data-dir replacement").returncode == 0
     assert pay(replacement.configure(EWALLET_BACKUP=str(location)).start(), "first") == "5.00"
     verified = replacement.verify()
     assert (verified.returncode, "complete through" in verified.stdout) == (0, False)
