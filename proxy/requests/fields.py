@@ -402,9 +402,8 @@ def _transfers(value: object) -> list[object] | InvalidValue:
 
 def _sources(value: object) -> tuple[str, ...] | InvalidValue:
     """Check the syntax of `draw_from`. How it relates to the transfers is validated later."""
-    if type(value) is not list or len(value) >= TRANSACTION_TRANSFERS_MAX:
-        detail = f"must be an array of up to {TRANSACTION_TRANSFERS_MAX - 1} account ids"
-        return InvalidValue("invalid_sources", detail)
+    if type(value) is not list:
+        return InvalidValue("invalid_sources", "must be an array of account ids")
     for index, item in enumerate(value):
         if type(item) is not str or not is_account_id(item):
             detail = f"must list only account ids, but item {index} is not {ACCOUNT_ID_SYNTAX}"

@@ -3,6 +3,7 @@
 from typing import Annotated, Any, Final
 
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from contracts.coordination import Coordination
 from contracts.draws import sources_problem
@@ -194,6 +195,16 @@ def _pop_terms(values: dict[str, Any], problems: list[FieldProblem]) -> Terms | 
     return UpTo(values["amount"]) if is_up_to else None
 
 
+class UnsuitableSourcesError(Problem):
+    """A transaction is valid, but its `draw_from` doesn't suit its transfers."""
+
+    def __init__(self, detail: str, *, without_sources: Transaction) -> None:
+        unsuitable = InvalidValue("invalid_sources", detail)
+        super().__init__(INVALID_REQUEST, errors=[unsuitable.of("draw_from")])
+        self.without_sources: Final = without_sources
+        """The command that replays an earlier attempt, if there was one."""
+
+
 def parse_transaction(
     body: bytes, caller: Caller | None, lookup: CurrencyLookup = iso_currency
 ) -> Transaction:
@@ -216,9 +227,14 @@ def parse_transaction(
     transfers = tuple(
         LinkedTransfer(amount_minor=leg.pop("amount"), memo=pop_memo(leg), **leg) for leg, _ in legs
     )
-    if source_ids:
-        terms = _draw(transfers, source_ids)
-    return Transaction(values["transaction_id"], transfers, values["hold_id"] or "", caller, terms)
+    command = Transaction(
+        values["transaction_id"], transfers, values["hold_id"] or "", caller, terms
+    )
+    if not source_ids:
+        return command
+    if detail := sources_problem(transfers, source_ids):
+        raise UnsuitableSourcesError(detail, without_sources=command)
+    return replace(command, terms=Draw(source_ids))
 
 
 def _check_references(references: list[str]) -> None:
@@ -231,14 +247,6 @@ def _check_references(references: list[str]) -> None:
         )
         too_large = InvalidValue("invalid_transfers", detail)
         raise Problem(INVALID_REQUEST, errors=[too_large.of("transfers")])
-
-
-def _draw(transfers: tuple[LinkedTransfer, ...], source_ids: tuple[str, ...]) -> Draw:
-    """Return the terms for `draw_from`. Raise Problem if it doesn't suit the transfers."""
-    if detail := sources_problem(transfers, source_ids):
-        unsuitable = InvalidValue("invalid_sources", detail)
-        raise Problem(INVALID_REQUEST, errors=[unsuitable.of("draw_from")])
-    return Draw(source_ids)
 
 
 def _validate_leg(

@@ -46,6 +46,7 @@ from proxy.requests.schemas import TransferRequest
 from proxy.requests.transactions import (
     SingleTransferRequest,
     TransactionRequest,
+    UnsuitableSourcesError,
     parse_single_transfer,
     parse_transaction,
 )
@@ -133,7 +134,15 @@ async def transaction(app: App, request: Request) -> WholeResponse:
 
 
 async def _make_transaction(app: App, request: Request, body: bytes) -> WholeResponse:
-    command = await app.gateway.assets.parse(parse_transaction, body, request.identity.caller)
+    try:
+        command = await app.gateway.assets.parse(parse_transaction, body, request.identity.caller)
+    except UnsuitableSourcesError as problem:
+        # A retry replays whatever its list, which may have grown too long since it was paid.
+        command = problem.without_sources
+        key = (command.from_account_id, command.transaction_id)
+        record = await app.gateway.query(TransferQuery(*key, owner=request.identity.owner))
+        if not isinstance(record, TransferResponse):
+            raise
     check_payment(command, request.identity)
     transfer_count = len(command.transfers) + len(command.source_ids)
     request.quota.charge(transfer_count - 1)  # the request itself was charged as one

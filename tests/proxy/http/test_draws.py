@@ -72,6 +72,24 @@ async def test_the_response_its_replays_the_record_and_the_feed_say_what_each_so
     assert (event["type"], event["drawn"]) == ("transaction_completed", drawn)
 
 
+@pytest.mark.parametrize(
+    "sources",
+    [[f"{ANN}@{number}" for number in range(100)], [TRIAL, TRIAL], [SHOP], [BANK]],
+    ids=["too many", "repeated", "in a leg", "another root"],
+)
+async def test_an_unsuitable_list_pays_nothing_but_does_not_hide_an_earlier_payment(
+    wallet: HttpWallet, sources: list[str]
+) -> None:
+    invalid = await transact(wallet, "order", *ORDER, draw_from=sources)
+    assert (invalid.status, invalid.body["errors"][0]["code"]) == (400, "invalid_sources")
+    paid = await transact(wallet, "order", *ORDER, draw_from=[TRIAL])
+    again = await transact(wallet, "order", *ORDER, draw_from=sources)
+    assert (again.status, again.body) == (201, paid.body)
+    other = await transact(wallet, "order", ORDER[0], draw_from=[BANK])
+    assert other.body["code"] == "idempotency_conflict"
+    assert await balances(wallet) == ["0.00", "3.00", "94.00", "9.70"]
+
+
 async def test_a_payment_that_drew_nothing_draws_nothing_when_it_is_repeated(
     wallet: HttpWallet,
 ) -> None:
@@ -120,6 +138,9 @@ async def test_a_caller_cannot_tell_a_strangers_source_from_a_missing_one(tmp_pa
             assert rejected.error == (403, "account_not_owned", 1)
             record = await call(wallet, "GET", f"/wallet/accounts/{ANN}/transfers/t{number}")
             assert record.body["transfers"][1] == leg(source, ANN, "10.00")
+        for name in ("grants", "unused"):  # an unsuitable list doesn't show which ids others used
+            probe = await transact(wallet, name, leg(BANK, SHOP, "1.00"), draw_from=[TRIAL])
+            assert probe.status == 400
         wallet.client.headers["Authorization"] = f"Bearer {bank}"
         for account_id, count in ((ANN, 3), (TRIAL, 0)):  # she plants nothing in a source's list
             listed = await call(wallet, "GET", f"/wallet/accounts/{account_id}/rejections")
