@@ -54,6 +54,7 @@ _UNSUPPORTED: Final = {
     "force": TERMS["force"],
     "forced": TERMS["force"],
     "upto": TERMS["up_to"],
+    "drawfrom": "a batch can't draw from other accounts. Send each such transaction on its own",
     "replaces": "a batch can't replace holds. Place each hold on its own",
     "holdid": _CAPTURE,
     "hold": _CAPTURE,
