@@ -451,7 +451,8 @@ def fields_in(body: object, path: str = "") -> Iterator[str]:
 def test_the_attacks_use_every_field_of_every_request() -> None:
     requests = [request for send in SENDS for request in send(Attack(send, length=2))]
     for endpoint in ENDPOINTS:
-        if endpoint.body in {None, SignInRequest}:  # signing in reaches no writer or reader
+        # Signing in reaches no writer or reader, and only a test wallet's operator moves its clock.
+        if endpoint.body in {None, SignInRequest} or endpoint.path == "/wallet/clock":
             continue
         path = endpoint.path.removesuffix(SUFFIX)  # each line is handled as a request to this path
         route = re.sub(r"{\w+}", "[^/]+", f"{endpoint.method} {path}")

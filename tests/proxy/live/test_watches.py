@@ -173,9 +173,8 @@ async def test_a_future_sequence_is_rejected_and_affects_no_other(world: Service
                 made.watch(watcher, account_id, EventCursor(2**53, 2**53))
             made.watch(watcher, honest, None)
             await watcher.until(lambda delivered: len(delivered) == 21)
-    *others, last = watcher.heard
-    assert (last["type"], last.get("account_id")) == ("state", honest)
-    assert {each.get("code") for each in others} == {"sequence_not_reached"}
+    heard = {each.get("account_id"): each.get("code", each["type"]) for each in watcher.heard}
+    assert heard == {honest: "state", **dict.fromkeys(far, "sequence_not_reached")}
 
 
 async def test_a_partition_without_a_reader_blocks_no_other(world: Services) -> None:
