@@ -358,7 +358,7 @@ PROBLEM_CODES: Final = (
     "server_unhealthy",
     "clock_skew",
     "low_memory",
-    "incomplete_history",
+    "history_downloading",
     "jwks_stale",
     "jwks_unavailable",
 )
@@ -436,7 +436,7 @@ def _downloads(status: GatewayStatus) -> Iterator[FieldProblem]:
             percent = 100 * each.download.fetched_bytes // max(each.download.total_bytes, 1)
             yield {
                 "field": f"partition.{each.partition}",
-                "code": "incomplete_history",
+                "code": "history_downloading",
                 "detail": f"{reader.id} has downloaded {percent} % of"
                 f" {each.download.total_bytes / 1e6:,.1f} MB of history. {effect}",
             }

@@ -382,7 +382,7 @@ FIRING: Final = [
             {f'ewallet_problems{{code="{code}"}}': "0x9 1x14"},
             Alert("EwalletDegraded", f"The wallet's status reports {code}.", {"code": code}),
         )
-        for code in ("server_unhealthy", "jwks_stale", "incomplete_history")
+        for code in ("server_unhealthy", "jwks_stale", "history_downloading")
     ),
     Case("a process finds damage", {FAULTS: "0x9 1x14"}, FAULT),
     Case("a process finds damage before its first scrape", {FAULTS: "_x10 1x14"}, FAULT),

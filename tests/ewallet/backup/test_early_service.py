@@ -150,7 +150,7 @@ async def downloads(gateway: Gateway) -> list[str]:
     """Return what the status says about downloads. None of them makes the wallet unready."""
     overview = wallet_overview(gateway.slots.partition_count, await gateway.status())
     assert is_ready(overview)
-    return [each["detail"] for each in overview["missing"] if each["code"] == "incomplete_history"]
+    return [each["detail"] for each in overview["missing"] if each["code"] == "history_downloading"]
 
 
 async def test_payments_work_at_once_and_old_history_is_never_misreported(
