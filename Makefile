@@ -86,23 +86,24 @@ $(PYC): $(DEV)
 	$(BIN)/pytest --collect-only --quiet --ignore tests/browser >/dev/null || true
 	touch $@
 
-# `make test` runs the quick tests, and `make test-slow` the others that need only Python.
+# `make test` runs the quick tests, and `make test-slow` the others that need only Python. Both run
+# the properties, the first with a tenth of the examples.
 SLOW   = slow or faults
 # Each worker takes seconds to collect all modules, and only a few have tests marked `elections`.
 ELECTIONS = $(shell grep -rlw --include 'test_*.py' elections tests)
 PYTEST = $(NICE) $(BIN)/pytest --ignore tests/browser --dist loadgroup --durations 10
 
-test: $(DEV)          ## `make lint` and the quick tests: about four minutes on two cores
+test: $(DEV)          ## `make lint` and the quick tests: under three minutes on two cores
 	$(MAKE) --no-print-directory --jobs 2 lint $(PYC)
-	$(PYTEST) --numprocesses $$(($(CORES) + 1)) -m "not e2e and not external and not ($(SLOW))"
+	$(PYTEST) --numprocesses $(CORES) --hypothesis-profile quick -m "not e2e and not external and not ($(SLOW))"
 	@echo "Left out:"
-	@echo "  make test-slow  fault injection, whole wallets and more seeds; make test-all includes them"
+	@echo "  make test-slow  fault injection, whole wallets, more seeds and examples; make test-all includes them"
 	@echo "  .ci/run         also the TypeScript client and a cluster under Docker; CONTRIBUTING.md lists its other phases"
 
 # A NATS server that waits for a core misses heartbeats, so tests with real election timers get one
 # worker per core. pytest exits with 5 if TESTS selects none of them.
 test-slow: $(PYC)     ## the slow tests, or a part of them: make test-slow TESTS="not server"
-	$(PYTEST) --numprocesses $(WORKERS) -m "not e2e and not external and not elections and ($(SLOW)) and ($(TESTS))"
+	$(PYTEST) --numprocesses $(WORKERS) -m "not e2e and not external and not elections and ($(SLOW) or hypothesis) and ($(TESTS))"
 	$(PYTEST) --numprocesses $(CORES) -m "elections and ($(TESTS))" $(ELECTIONS) || [ $$? = 5 ]
 
 test-all: test        ## every test that needs only Python

@@ -20,6 +20,7 @@ pytest_plugins = ["tests.hang_guard", "tests.retries"]
 
 # The verdict on a commit must be reproducible, so only `make fuzz` draws new examples.
 settings.register_profile("reproducible", deadline=None, derandomize=True)
+settings.register_profile("quick", deadline=None, derandomize=True, max_examples=10)
 settings.register_profile("inner loop", deadline=None, max_examples=5)
 settings.register_profile("fuzz", deadline=None, max_examples=1_000, print_blob=True)
 settings.load_profile("reproducible")

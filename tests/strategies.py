@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from math import ceil, prod
 from typing import Any, TypeVar
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 
@@ -11,13 +12,15 @@ _T = TypeVar("_T")
 
 
 def examples(count: int) -> settings:
-    """Return settings for `count` examples of a property. `make unit` tries a twentieth."""
+    """Return settings for `count` examples of a property. `make test` tries a tenth."""
     return settings(max_examples=_scaled(count))
 
 
-def seeds(count: int) -> range:
-    """Return `count` seeds for a test's parameter, scaled like `examples`."""
-    return range(_scaled(count))
+def seeds(count: int) -> list[object]:
+    """Return `count` seeds for a test's parameter. Like examples, most are left to the gate."""
+    quick_count = ceil(count / 10)
+    slow = (pytest.param(seed, marks=pytest.mark.slow) for seed in range(quick_count, count))
+    return [*range(quick_count), *slow]
 
 
 def _scaled(count: int) -> int:

@@ -6,6 +6,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 ROOT: Final = Path(__file__).parent.parent
 
 # Each test sets the guard's timer to expire at once, so that nothing here depends on a duration.
@@ -37,6 +39,7 @@ async def test_goes_on():
 """
 
 
+@pytest.mark.slow
 def test_a_hang_fails_only_its_test_and_names_the_line(tmp_path: Path) -> None:
     (tmp_path / "test_hanging.py").write_text(HANGING_TESTS)
     options = "-p tests.hang_guard -p asyncio -o asyncio_mode=auto -o faulthandler_timeout=600"

@@ -68,6 +68,7 @@ def test_help_describes_every_target() -> None:
     assert described == set(targets)
 
 
+@pytest.mark.slow
 def test_dependencies_are_installed_only_from_wheels() -> None:
     commands = make("--dry-run", "--always-make", "install", "site", "chart").stdout.splitlines()
     installs = [command for command in commands if "--require-hashes" in command]

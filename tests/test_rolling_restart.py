@@ -5,6 +5,8 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 SCRIPT: Final = Path(__file__).parents[1] / "deploy" / "rolling-restart.sh"
 SERVICES: Final = (
     *("nats-1", "nats-2", "nats-3", "reader-1", "reader-2"),
@@ -49,6 +51,7 @@ def test_a_busy_service_is_replaced_only_once_its_peer_is_healthy(tmp_path: Path
     assert roll(tmp_path, states, "writer-1") == ["writer-1 unhealthy healthy"]
 
 
+@pytest.mark.slow
 def test_a_stopped_service_is_replaced_first_and_then_its_broken_peer(tmp_path: Path) -> None:
     replaced = roll(tmp_path, {"writer-1": ["unhealthy"], "writer-2": ["exited"]})
     assert replaced[:2] == ["writer-2 unhealthy exited", "writer-1 unhealthy healthy"]

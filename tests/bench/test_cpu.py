@@ -4,6 +4,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 from bench.peers.postgresql import process_group
 from bench.rig.cpu import (
     US_PER_TICK,
@@ -47,6 +49,7 @@ def test_a_child_that_worked_and_ended_stays_in_the_sum() -> None:
     assert machine_busy_us() > 0
 
 
+@pytest.mark.slow
 @needs_linux("/proc")
 def test_a_process_cpu_time_includes_all_its_threads() -> None:
     program = """

@@ -103,6 +103,7 @@ def test_the_client_knows_the_limits_of_a_coalesced_request() -> None:
     assert _coalescer.BYTES_MAX == COALESCED_BYTES_MAX
 
 
+@pytest.mark.slow
 async def test_concurrent_calls_share_a_request_and_get_their_own_records(
     wallet: HttpWallet,
 ) -> None:
@@ -123,6 +124,7 @@ async def test_calls_go_alone_unless_the_application_asks_for_coalescing(
     assert shared_requests(wallet) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("coalesce", [True, False])
 async def test_threads_share_requests_too(wallet: HttpWallet, *, coalesce: bool) -> None:
     def make(number: int) -> str:

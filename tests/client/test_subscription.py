@@ -118,6 +118,7 @@ async def test_from_cursor_brings_later_changes_and_then_the_state(wallet: LiveW
     assert updates[-1]["type"] == "state"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_a_disconnect_at_any_byte_loses_and_duplicates_nothing(
     wallet: LiveWallet, relay: Relay, seed: int
@@ -246,6 +247,7 @@ async def test_a_subscription_retries_a_full_proxy(wallet: LiveWallet) -> None:
     assert "(too_many_subscriptions)" in losses.reasons[0]
 
 
+@pytest.mark.slow
 async def test_more_accounts_than_a_message_may_name_are_watched(wallet: LiveWallet) -> None:
     many = [f"user-{number}" for number in range(450)]
     for at in range(0, 450, 50):
@@ -255,6 +257,7 @@ async def test_more_accounts_than_a_message_may_name_are_watched(wallet: LiveWal
     assert sorted(each["account_id"] for each in updates) == sorted(many)
 
 
+@pytest.mark.slow
 async def test_waiting_that_is_cancelled_loses_nothing(wallet: LiveWallet) -> None:
     async with watching(wallet.url, "ann") as live:
         received = [await anext(live)]
@@ -268,6 +271,7 @@ async def test_waiting_that_is_cancelled_loses_nothing(wallet: LiveWallet) -> No
         assert sequences(received) == await paying
 
 
+@pytest.mark.slow
 @with_limits(LiveLimits(send_queue_bytes_max=2_000, send_queue_updates_max=20))
 async def test_a_slow_reader_gets_conflated_states(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch

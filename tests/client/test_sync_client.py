@@ -197,6 +197,7 @@ def test_a_query_without_a_wallet_raises_an_error_without_a_status() -> None:
     assert (failed.value.status, failed.value.code, failed.value.problem) == (None, None, None)
 
 
+@pytest.mark.slow
 async def test_forked_workers_and_their_parent_share_a_client_that_is_never_closed(
     url: str,
 ) -> None:
@@ -251,6 +252,7 @@ async def holding() -> AsyncIterator[Holding]:
         yield holding
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_preempted", [False, True])
 async def test_ctrl_c_abandons_a_transfer_and_leaves_the_client_usable(
     holding: Holding, *, is_preempted: bool

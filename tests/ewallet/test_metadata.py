@@ -110,6 +110,7 @@ async def test_the_client_neither_drops_nor_converts_metadata(client: AsyncWalle
     assert found == {name: {"Order": "007"} if name in "ad" else {} for name in "abcdef"}
 
 
+@pytest.mark.slow
 def test_batches_of_the_largest_transfers_fit_into_a_request() -> None:
     metadata = dict.fromkeys("abcdefghijklmnop", '"' * 31)
     ids = dict.fromkeys(("transaction_id", "from_account_id", "to_account_id"), "x" * 64)
@@ -121,6 +122,7 @@ def test_batches_of_the_largest_transfers_fit_into_a_request() -> None:
     assert len(batch.encode()) <= ARROW_BYTES_MAX
 
 
+@pytest.mark.slow
 async def test_iterators_and_commands_go_on_after_an_empty_page(
     wallet: HttpWallet, client: AsyncWalletClient
 ) -> None:
@@ -139,6 +141,7 @@ async def test_iterators_and_commands_go_on_after_an_empty_page(
     assert json.loads(printed)["entries"] == found
 
 
+@pytest.mark.slow
 async def test_many_invalid_rows_with_metadata_do_not_hide_the_outcome_of_a_paid_one(
     client: AsyncWalletClient,
 ) -> None:

@@ -73,6 +73,7 @@ async def test_a_malformed_file_opens_nothing(wallet: HttpWallet) -> None:
     assert (await wallet.get("/wallet/accounts"))["body"]["accounts"] == []
 
 
+@pytest.mark.slow
 async def test_the_client_splits_any_number_of_accounts_into_requests(wallet: HttpWallet) -> None:
     def onboard() -> list[str | None]:
         with WalletClient(wallet.url) as client:

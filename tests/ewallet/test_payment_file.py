@@ -197,6 +197,7 @@ def test_amounts_and_references_survive_every_dialect(
     assert [(minor, reference) for *_, reference, minor in found] == rows
 
 
+@pytest.mark.slow
 def test_a_key_is_a_payer_and_an_id_anywhere_in_the_file() -> None:
     lines = "".join(f"t{number},firm,ann,1,USD,\n" for number in range(BATCH_ROWS))
     with pytest.raises(InvalidFileError) as raised:
@@ -240,6 +241,7 @@ def test_a_second_file_is_an_error_instead_of_replacing_the_first() -> None:
     assert (result.exit_code, "one --file" in result.stderr) == (2, True)
 
 
+@pytest.mark.slow
 def test_a_file_can_come_from_a_pipe() -> None:
     command = [sys.executable, "-m", "ewallet", "transfer", "--file", "/dev/stdin", "--dry-run"]
     done = subprocess.run(command, input=as_parquet(), capture_output=True, check=True)

@@ -68,6 +68,7 @@ def die_at(step: int, patch: pytest.MonkeyPatch) -> None:
         patch.setattr(os, name, mortal(getattr(os, name)))
 
 
+@pytest.mark.slow
 async def test_a_split_that_is_killed_at_any_step_leaves_the_old_wallet_or_the_new_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

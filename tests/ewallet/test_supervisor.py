@@ -121,6 +121,7 @@ async def test_children_start_and_stop_in_order(stage: Stage) -> None:
     assert stage.trace()[3:] == ["stopped c", "stopped b", "stopped a"]
 
 
+@pytest.mark.slow
 async def test_a_killed_child_is_restarted_and_the_others_keep_running(stage: Stage) -> None:
     first, second = stage.child("a"), stage.child("b")
     running = stage.supervise(first, second)
@@ -136,6 +137,7 @@ async def test_a_killed_child_is_restarted_and_the_others_keep_running(stage: St
     assert await running is True
 
 
+@pytest.mark.slow
 async def test_a_child_that_keeps_dying_is_restarted_until_it_lives(stage: Stage) -> None:
     running = stage.supervise(stage.child("a", "die", "die", "die", "run"))
     await until(lambda: stage.was_ready)
@@ -167,6 +169,7 @@ async def test_only_the_first_of_two_simultaneous_fatal_errors_is_reported(
     assert "Traceback" not in caplog.text
 
 
+@pytest.mark.slow
 async def test_a_fatal_error_after_a_restart_stops_everything(stage: Stage) -> None:
     child = stage.child("b", "run", "reject")
     running = stage.supervise(stage.child("a"), child, stage.child("c"))
@@ -272,6 +275,7 @@ uvloop.run(main(*sys.argv[1:]))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("system", [{}, LIKE_MACOS], ids=["native", "like macOS"])
 async def test_children_die_with_a_supervisor_that_is_killed(
     stage: Stage, system: dict[str, str]

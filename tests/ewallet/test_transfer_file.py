@@ -49,6 +49,7 @@ def payment(transaction_id: str, to_account_id: str) -> dict[str, str]:
     }
 
 
+@pytest.mark.slow
 async def test_a_file_is_paid_once_however_often_the_command_runs(
     wallet: HttpWallet, tmp_path: Path
 ) -> None:
@@ -72,6 +73,7 @@ async def test_a_file_may_name_accounts_that_live_together(
     assert (await wallet.get("/wallet/accounts/ann@credit"))["body"]["balance"] == "1.00"
 
 
+@pytest.mark.slow
 async def test_a_long_file_is_paid_exactly_once_and_reported_like_a_short_one(
     wallet: HttpWallet, tmp_path: Path
 ) -> None:
@@ -205,6 +207,7 @@ def table(number: int) -> pa.Table:
     )
 
 
+@pytest.mark.slow
 async def test_the_client_takes_tables_too(wallet: HttpWallet) -> None:
     async with AsyncWalletClient(wallet.url, timeout_s=20) as client:
         outcomes = [outcome async for outcome in client.transfer_batch(table(21_000))]

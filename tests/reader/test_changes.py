@@ -94,6 +94,7 @@ async def test_a_reader_pushes_nothing_until_a_proxy_listens(tmp_path: Path) -> 
     ]
 
 
+@pytest.mark.slow
 async def test_many_changes_come_in_consecutive_frames(tmp_path: Path) -> None:
     journals, writer = Journals(), opened_writer()
     await journals.append(writer.frames)
@@ -141,6 +142,7 @@ def test_a_full_frame_of_the_largest_refunds_can_be_sent() -> None:
     assert len(CHANGE_FRAME.encode(frame)) <= FRAME_BYTES_MAX
 
 
+@pytest.mark.slow
 async def test_changes_with_the_largest_memo_fit_in_frames_and_responses(tmp_path: Path) -> None:
     """A replay that is too large for any response is conflated."""
     journals, writer = Journals(), opened_writer()

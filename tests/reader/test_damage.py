@@ -59,6 +59,7 @@ async def test_a_reader_that_finds_its_files_damaged_rebuilds_them(
     assert found[:count] == whole[:count]
 
 
+@pytest.mark.slow
 async def test_files_that_are_damaged_under_a_running_reader_are_rebuilt_online(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, new_faults: Callable[[], Counter[str]]
 ) -> None:

@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.chain import genesis
@@ -27,6 +27,7 @@ from reader.service.flusher import Flusher
 from tests.reader.desk import Desk, stored_rows
 from tests.reader.histories import busy_writer, written, written_frames
 from tests.reader.journal_writer import Writer
+from tests.strategies import examples
 
 HANG_S = 30
 
@@ -48,7 +49,7 @@ def test_stored_rows_are_found_again(tmp_path: Path) -> None:
         assert is_own == _has_row(fact.event)
 
 
-@settings(max_examples=30)
+@examples(30)
 @given(written_frames, st.data())
 def test_a_restart_anywhere_ends_in_the_same_history(
     tmp_path_factory: pytest.TempPathFactory,

@@ -154,6 +154,7 @@ async def test_the_feed_serves_no_forged_event_and_recovers_with_the_part(
     assert await wallet.limits(feed, first - 1) == {REAL}
 
 
+@pytest.mark.slow
 async def test_an_old_page_needs_only_the_parts_up_to_an_anchor(tmp_path: Path) -> None:
     wallet = Wallet(tmp_path)
     wallet.frames = frames_after(genesis(0), FRAME_COUNT, REAL, events=3 * ANCHOR_EVENTS)
@@ -172,6 +173,7 @@ async def test_a_reader_without_anchors_serves_the_pages_after_a_hole(wallet: Wa
     assert await wallet.limits(wallet.feed(Anchors()), 12) == {REAL}
 
 
+@pytest.mark.slow
 async def test_a_page_before_the_base_needs_no_anchor_in_the_lost_parts(wallet: Wallet) -> None:
     await wallet.truncate()
     feed = wallet.feed(wallet.anchors())

@@ -26,6 +26,7 @@ from tests.reader.histories import issuer_and_anna, opened_writer
 LONGEST = LARGEST_MEMO
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("memo", ["", LONGEST], ids=["no memo", "largest memo"])
 def test_an_open_hold_takes_little_more_than_its_size_in_snapshots_and_restarts(
     tmp_path: Path, memo: str

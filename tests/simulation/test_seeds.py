@@ -40,7 +40,7 @@ _HASH: Final = "from simulation.run import run_seed; print(run_seed({seed}).jour
 
 @pytest.mark.parametrize(
     ("seed", "lineage"),
-    [(7_441, UNSPLIT), (1, (1, 2, 4))],
+    [pytest.param(7_441, UNSPLIT, marks=pytest.mark.slow), (1, (1, 2, 4))],
     ids=["unsplit", "split twice"],
 )
 def test_a_wallet_among_faults_passes_the_audit(seed: int, lineage: tuple[int, ...]) -> None:

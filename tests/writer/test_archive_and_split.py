@@ -3,6 +3,8 @@
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 from contracts.messages.commands import OpenAccount
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
@@ -33,6 +35,7 @@ async def archive_all(world: Services, partition: int, folder: Path) -> int:
     return extent.first
 
 
+@pytest.mark.slow
 async def test_journals_are_archived_on_both_sides_of_a_split(tmp_path: Path) -> None:
     world = Services(tmp_path)
     (tmp_path / "archive").mkdir()

@@ -107,6 +107,7 @@ async def test_a_steady_stream_of_expiries_does_not_defer_another_accounts_batch
     assert TransferDeferred not in kinds
 
 
+@pytest.mark.slow
 async def test_a_quiet_partition_releases_a_backlog_of_expired_holds_without_waiting_for_ticks(
     world: OnePartition,
 ) -> None:

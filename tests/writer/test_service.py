@@ -253,6 +253,7 @@ async def test_the_state_of_a_former_leader_is_freed_before_another_one_is_made(
     assert set(are_alive) == {False}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("service_gc")
 async def test_other_partitions_keep_running_while_a_large_state_is_freed() -> None:
     """A long pause would cost them their leases."""

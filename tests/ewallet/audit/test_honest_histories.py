@@ -84,6 +84,7 @@ def test_journals_of_every_format_are_verified(name: str) -> None:
         assert found[account.account_id] == (account.posted_minor, account.held_minor)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(6))
 def test_all_protocols_are_verified_at_any_moment_despite_crashes(seed: int) -> None:
     world = history(seed)
@@ -94,6 +95,7 @@ def test_all_protocols_are_verified_at_any_moment_despite_crashes(seed: int) -> 
     check(world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2))
 def test_a_wallet_that_was_restored_to_a_point_in_time_is_verified(seed: int) -> None:
     written = history(seed).written
@@ -103,6 +105,7 @@ def test_a_wallet_that_was_restored_to_a_point_in_time_is_verified(seed: int) ->
         check(world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scale", [1, 2**55], ids=["small amounts", "amounts that may overflow"])
 @pytest.mark.parametrize("seed", seeds(4))
 def test_batches_with_rejections_duplicates_and_returns_are_verified(seed: int, scale: int) -> None:
@@ -164,6 +167,7 @@ def test_a_wallet_that_is_split_is_verified(seed: int, counts: tuple[int, ...]) 
     check(consumer_history(seed, counts=counts))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(4))
 def test_no_protocol_leaves_anything_in_flight_at_a_split(seed: int) -> None:
     world = history(seed)
@@ -174,6 +178,7 @@ def test_no_protocol_leaves_anything_in_flight_at_a_split(seed: int) -> None:
     check(world)
 
 
+@pytest.mark.slow
 def test_a_restored_wallet_finishes_its_refunds_and_forced_debits() -> None:
     journals = consumer_history(0).journals
     written = [(partition, data) for partition, each in journals.items() for data in each]

@@ -33,6 +33,7 @@ def test_only_equal_keys_are_a_finding(coefficients: np.ndarray | None, *, is_re
         assert finding is None
 
 
+@pytest.mark.slow
 def test_a_key_takes_less_than_16_bytes_of_memory(tmp_path: Path) -> None:
     size, count = 5_000, 500_000
     names = np.array([f"{number:036}" for number in range(size)], "S36")

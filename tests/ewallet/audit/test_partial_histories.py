@@ -143,6 +143,7 @@ async def check_bases(world: History, root: Path, rng: Random, count: int) -> No
         assert is_stricter or places_in(found) == places_in(expected), length
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1))
 @pytest.mark.parametrize("kind", WORLDS)
 async def test_any_base_leads_to_the_books_and_findings_of_the_whole_history(
@@ -240,6 +241,7 @@ async def rules_broken(bases: Bases, base: Base, *lines: tuple[int, Event]) -> l
     return [each.rule for each in result.findings]
 
 
+@pytest.mark.slow
 async def test_events_after_the_base_get_the_full_rules(tmp_path: Path) -> None:
     market = busy_market()
     bases = Bases(market, tmp_path)

@@ -309,6 +309,7 @@ async def test_a_history_from_before_an_audited_split_is_a_finding(wallet: Walle
 # --- bases ---
 
 
+@pytest.mark.slow
 async def test_a_forged_base_before_or_at_the_last_audit_is_a_finding(wallet: Wallet) -> None:
     earlier = await wallet.based(wallet.before_paid, wallet.theft(), stolen=90)
     assert (await verify(earlier)).findings == []

@@ -370,6 +370,7 @@ def check_needs_its_cause(contents: Contents) -> None:
             assert places(each, 2) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lines", CAUSAL_CHAINS.values(), ids=CAUSAL_CHAINS)
 def test_an_effect_that_is_dated_before_its_cause_is_located(lines: list[Line]) -> None:
     contents = story(lines)
@@ -458,6 +459,7 @@ def test_a_credit_with_other_metadata_than_its_debit_is_located() -> None:
         assert places(frames, 2) == [(1, 3, "credit")]
 
 
+@pytest.mark.slow
 def test_a_range_that_is_dated_before_its_cause_is_located() -> None:
     contents: Contents = [*story([]), (0, decided([SENT[1]])), (1, received([CREDITED[1]]))]
     check_needs_its_cause(contents)

@@ -88,6 +88,7 @@ async def test_an_unspent_overdraft_in_a_writers_snapshot_is_found(world: Backed
     assert await only_finding(world) == f"{folder} has another state than a replay gives"
 
 
+@pytest.mark.slow
 async def test_so_is_one_that_was_published_with_the_stolen_secret(world: BackedUpWorld) -> None:
     grant_overdraft(history_folder(world.folder / "service", 0, "writer"))
     await world.publish(3)

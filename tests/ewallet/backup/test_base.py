@@ -132,6 +132,7 @@ LOSSES: dict[str, Callable[[Services], object]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("world", "loss"),
     [*((1, each) for each in LOSSES), (4, "everything"), (4, "one part")],
@@ -198,6 +199,7 @@ async def test_a_base_under_load_is_a_consistent_cut_that_can_be_split(world: Se
     await check_serves(await restored(new, "again"), paid, expected)
 
 
+@pytest.mark.slow
 async def test_a_restore_goes_back_to_the_base_and_no_further(world: Services) -> None:
     async with started(world) as gateway:
         paid = await fill(world, gateway)
@@ -211,6 +213,7 @@ async def test_a_restore_goes_back_to_the_base_and_no_further(world: Services) -
         await restored(world, "earlier", base.at_ms - 1)
 
 
+@pytest.mark.slow
 async def test_processes_that_were_away_catch_up_from_the_base(world: Services) -> None:
     away = world.settings.data_dir.with_name("away")
     world.stops_cleanly = True
@@ -227,6 +230,7 @@ async def test_processes_that_were_away_catch_up_from_the_base(world: Services) 
     await check_serves(world, paid, expected)
 
 
+@pytest.mark.slow
 async def test_a_location_that_went_back_to_an_older_copy_gets_a_base_too(world: Services) -> None:
     older = folder_of(world).with_name("older")
     async with started(world) as gateway:
@@ -263,6 +267,7 @@ class FailingFolder(Folder):
         self.writes_left[0] -= 1
 
 
+@pytest.mark.slow
 async def test_a_base_that_ends_before_any_of_its_writes_can_be_taken_again(
     world: Services,
 ) -> None:
@@ -288,6 +293,7 @@ async def test_a_base_that_ends_before_any_of_its_writes_can_be_taken_again(
     await check_serves(await restored(world), paid, expected)
 
 
+@pytest.mark.slow
 async def test_a_base_whose_own_file_is_lost_is_replaced(world: Services) -> None:
     async with started(world) as gateway:
         paid = await fill(world, gateway)
@@ -301,6 +307,7 @@ async def test_a_base_whose_own_file_is_lost_is_replaced(world: Services) -> Non
     await check_serves(await restored(world), paid, expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forged", ["balance", "decimals"])
 async def test_a_base_rejects_a_reader_whose_balances_are_not_the_writers(
     world: Services, forged: str
@@ -329,6 +336,7 @@ async def test_a_base_rejects_a_reader_whose_balances_are_not_the_writers(
     await check_serves(await restored(world), paid, expected)
 
 
+@pytest.mark.slow
 async def test_a_base_whose_reader_contradicts_its_writer_is_replaced(world: Services) -> None:
     async with started(world) as gateway:
         paid = await fill(world, gateway)
@@ -341,6 +349,7 @@ async def test_a_base_whose_reader_contradicts_its_writer_is_replaced(world: Ser
     await check_serves(await restored(world), paid, expected)
 
 
+@pytest.mark.slow
 async def test_a_base_that_does_not_fit_on_the_disk_writes_nothing(world: Services) -> None:
     async with started(world) as gateway:
         await fill(world, gateway)
@@ -354,6 +363,7 @@ async def test_a_base_that_does_not_fit_on_the_disk_writes_nothing(world: Servic
     assert files_in(folder_of(world).with_name("scratch")) == files_in(folder_of(world)) == {}
 
 
+@pytest.mark.slow
 async def test_a_new_secret_seals_the_base_that_nats_knows_and_no_other(world: Services) -> None:
     location = archive_of(world).location
     async with started(world) as gateway:
@@ -380,6 +390,7 @@ def record_as_in_2_1(world: Services) -> Path:
     return record
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("made_by", ["this release", "2.1"])
 async def test_a_base_outlives_the_loss_of_all_recent_files(world: Services, made_by: str) -> None:
     async with started(world) as gateway:
@@ -402,6 +413,7 @@ def seal_of(record: Path, content: bytes) -> bytes:
     return seal("guessed", f"recent/1/bases/{record.name}", content)
 
 
+@pytest.mark.slow
 async def test_a_second_copy_gets_the_base(world: Services) -> None:
     second = archive_in(folder_of(world).with_name("second"))
     async with started(world) as gateway:
@@ -420,6 +432,7 @@ async def test_a_second_copy_gets_the_base(world: Services) -> None:
     await check_serves(await restored(use_backup(world, second)), paid, expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("world", [1, 4], indirect=True)
 async def test_a_restore_over_a_hole_makes_a_base_or_fails_before_it_writes(
     world: Services,
@@ -451,6 +464,7 @@ async def test_a_restore_over_a_hole_makes_a_base_or_fails_before_it_writes(
 # --- truncation ---
 
 
+@pytest.mark.slow
 async def test_a_wallet_that_crashes_without_its_backup_serves_again(world: Services) -> None:
     async with started(world) as gateway:
         paid = await fill(world, gateway)
@@ -459,6 +473,7 @@ async def test_a_wallet_that_crashes_without_its_backup_serves_again(world: Serv
     await check_serves(world, paid, expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("past", ["restore", "split", "absence"])
 async def test_a_process_that_caught_up_from_the_backup_can_restart_without_it(
     world: Services, past: str
@@ -479,6 +494,7 @@ async def test_a_process_that_caught_up_from_the_backup_can_restart_without_it(
         await check_serves(world, paid, expected)
 
 
+@pytest.mark.slow
 async def test_every_running_process_can_restart_from_its_own_disk(world: Services) -> None:
     second = world.settings.data_dir.with_name("second")
     async with started(world) as gateway:
@@ -490,6 +506,7 @@ async def test_every_running_process_can_restart_from_its_own_disk(world: Servic
     await check_serves(world, paid, expected)
 
 
+@pytest.mark.slow
 async def test_a_reader_that_cannot_write_a_snapshot_holds_truncation_back_until_it_stops(
     world: Services,
 ) -> None:
@@ -507,6 +524,7 @@ async def test_a_reader_that_cannot_write_a_snapshot_holds_truncation_back_until
         assert (await firsts_in_nats(world))[0] > 1
 
 
+@pytest.mark.slow
 async def test_a_default_backup_is_only_a_copy_and_fills_again(world: Services) -> None:
     use_backup(world, structs.replace(archive_of(world), keeps_all=True))
     async with started(world) as gateway:
@@ -521,6 +539,7 @@ async def test_a_default_backup_is_only_a_copy_and_fills_again(world: Services) 
     await check_serves(await restored(world), paid, expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("field", ["journal", "base_id", "name"])
 async def test_a_base_that_is_read_without_a_secret_names_nothing_outside_its_folder(
     world: Services, field: str

@@ -49,6 +49,7 @@ async def split_twice(wallet: ArchivedWallet, *, with_snapshots: bool = False) -
     return await wallet.back_up()
 
 
+@pytest.mark.slow
 async def test_a_split_of_a_split_is_restored_with_one_frame_per_journal(
     wallet: ArchivedWallet,
 ) -> None:
@@ -234,6 +235,7 @@ async def test_a_split_is_not_restored_with_another_archive(wallet: ArchivedWall
     assert not world.server.streams
 
 
+@pytest.mark.slow
 async def test_the_scrub_reports_a_lost_inherited_part(
     wallet: ArchivedWallet,
 ) -> None:

@@ -85,6 +85,7 @@ async def follow(wallet: GrowingWallet, folder: Folder, steps: int, frames: int 
             assert await service.advance()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reads_in_bulk", [False, True])
 async def test_each_cut_is_complete_and_only_superseded_ones_are_deleted(
     wallet: GrowingWallet, folder: Folder, *, reads_in_bulk: bool
@@ -103,6 +104,7 @@ async def test_each_cut_is_complete_and_only_superseded_ones_are_deleted(
         folder.delete(str(min(kept)))
 
 
+@pytest.mark.slow
 async def test_the_first_cut_of_an_old_wallet_holds_at_most_a_part_of_each_journal(
     wallet: GrowingWallet, folder: Folder
 ) -> None:
@@ -215,6 +217,7 @@ async def test_a_cut_is_never_replaced(wallet: GrowingWallet, folder: Folder) ->
         store_cut(folder, stored(folder).cut, SECRET)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", ["recent/*/cuts/*1", "recent/*/cuts/*2", "**/*"])
 async def test_a_service_replaces_cuts_that_vanish(
     wallet: GrowingWallet, folder: Folder, lost: str
@@ -243,6 +246,7 @@ async def test_a_backup_whose_cuts_have_vanished_covers_nothing_until_the_next_o
         assert service.covered_ms > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_cuts", [True, False])
 async def test_an_older_copy_of_nats_never_supersedes_the_backup(
     tmp_path: Path, folder: Folder, *, has_cuts: bool
@@ -264,6 +268,7 @@ async def test_an_older_copy_of_nats_never_supersedes_the_backup(
     assert (cuts(folder), parts(folder)) == before
 
 
+@pytest.mark.slow
 async def test_a_second_service_copies_a_truncated_wallet_to_a_second_location(
     broker: NatsBroker, tmp_path: Path, folder: Folder
 ) -> None:
@@ -289,6 +294,7 @@ async def test_a_second_service_copies_a_truncated_wallet_to_a_second_location(
     assert parts(second) == parts(folder)
 
 
+@pytest.mark.slow
 async def test_a_split_wallet_reads_like_its_backup_file(
     broker: NatsBroker, tmp_path: Path, folder: Folder
 ) -> None:

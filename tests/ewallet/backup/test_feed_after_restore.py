@@ -28,6 +28,7 @@ async def forge_later_forks(world: Services, wallet: ArchivedWallet) -> None:
         store_lineage(wallet.location, journal, [forged, *older])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("later_count", [1, 20])
 async def test_the_cursor_at_the_fork_skips_and_repeats_nothing(
     tmp_path: Path, later_count: int

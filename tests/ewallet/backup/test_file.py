@@ -60,6 +60,7 @@ async def test_an_intact_backup_yields_every_frame(frames: Frames, tmp_path: Pat
     assert backup.end == end_of(frames)
 
 
+@pytest.mark.slow
 async def test_a_flipped_bit_in_any_byte_is_found(frames: Frames, why: Why) -> None:
     whole = sealed(frames)
     assert why(whole) is None
@@ -69,6 +70,7 @@ async def test_a_flipped_bit_in_any_byte_is_found(frames: Frames, why: Why) -> N
         assert why(bytes(damaged)) is not None, at
 
 
+@pytest.mark.slow
 async def test_missing_and_additional_bytes_are_found(frames: Frames, why: Why) -> None:
     whole = sealed(frames)
     for length in range(len(whole)):

@@ -240,6 +240,7 @@ async def test_an_idle_service_lists_no_cuts_until_there_are_payments(
     assert read_cut(location, "1", SECRET).tips[0] == tip_after(wallet.cores.journals[0][-1])
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_a_writer_sees_cuts_past_junk_and_a_new_numbering_with_few_listings(
     wallet: ArchivedWallet,

@@ -102,6 +102,7 @@ async def test_a_backup_has_all_chained_frames_and_no_others(
     assert by_partition(await frames_of(backup)) == by_partition(world.written)
 
 
+@pytest.mark.slow
 async def test_events_during_a_backup_are_in_it_if_their_causes_are(
     memory: Connect, tmp_path: Path
 ) -> None:
@@ -126,6 +127,7 @@ async def test_events_during_a_backup_are_in_it_if_their_causes_are(
     check_recovers(restored(kept), world.transfers)
 
 
+@pytest.mark.slow
 async def test_journals_that_contradict_each_other_give_no_backup(
     memory: Connect, tmp_path: Path
 ) -> None:
@@ -191,6 +193,7 @@ class _Disconnecting(NatsBroker):
         )
 
 
+@pytest.mark.slow
 @pytest.mark.server
 async def test_an_interrupted_restore_keeps_writers_out_and_can_be_resumed(
     server: Callable[[], str], memory: Connect, tmp_path: Path
@@ -219,6 +222,7 @@ async def test_an_interrupted_restore_keeps_writers_out_and_can_be_resumed(
             await restore_file(broker, backup, tmp_path / "new")
 
 
+@pytest.mark.slow
 @pytest.mark.server
 async def test_servers_with_journals_are_not_changed_by_a_restore(
     server: Callable[[], str], tmp_path: Path
@@ -235,6 +239,7 @@ async def test_servers_with_journals_are_not_changed_by_a_restore(
             await read_slot_map(broker)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3))
 async def test_a_wallet_recovers_from_a_restore_to_any_time(seed: int, tmp_path: Path) -> None:
     world, path = history(seed), tmp_path / "a.backup"

@@ -53,6 +53,7 @@ def built(world: BackedUpWorld) -> Path:
     return history_folder(world.folder / "service", 0, "writer")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", ["disk", "snapshot"])
 async def test_services_without_usable_files_replay_only_what_follows_the_stored_snapshot(
     world: BackedUpWorld, caplog: Log, loss: str
@@ -69,6 +70,7 @@ async def test_services_without_usable_files_replay_only_what_follows_the_stored
     assert await world.check_start(caplog) == [rest, rest]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("service_gc")
 async def test_the_service_keeps_no_state_between_snapshots(world: BackedUpWorld) -> None:
     def cores() -> int:
@@ -147,6 +149,7 @@ async def test_an_overdraft_in_a_stored_snapshot_is_rejected_and_cannot_be_spent
     assert not [*world.settings.data_dir.glob("history/*/*.verified")]
 
 
+@pytest.mark.slow
 async def test_an_older_snapshot_replaces_a_rejected_one(world: BackedUpWorld, caplog: Log) -> None:
     await world.publish(5)
     await world.publish(5)
@@ -286,6 +289,7 @@ async def test_an_unfinished_upload_is_neither_used_nor_pruned_and_is_resumed(
     assert await world.manifests() == [new, old]
 
 
+@pytest.mark.slow
 async def test_pruning_deletes_only_the_files_of_superseded_snapshots(world: BackedUpWorld) -> None:
     await world.publish(2)
     (first,) = await world.manifests()

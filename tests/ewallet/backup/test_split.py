@@ -136,6 +136,7 @@ def _place(each: PartitionRecord) -> tuple[int, int]:
     return each.partition, each.record.sequence
 
 
+@pytest.mark.slow
 async def test_a_backup_has_the_shared_past_once_and_restores_every_copy(tmp_path: Path) -> None:
     world, backup = await twice_split(tmp_path)
     assert sorted(await frames_of(backup)) == sorted(world.written)
@@ -279,6 +280,7 @@ async def test_a_split_is_later_than_every_event_whatever_the_clock_says(
     assert [tip_after(data).at_ms for data in frames] == [split_ms] * 4
 
 
+@pytest.mark.slow
 async def test_a_later_split_starts_from_the_latest_partitions(tmp_path: Path) -> None:
     old, backup = await twice_split(tmp_path)
     world = await restored(backup, tmp_path / "new")

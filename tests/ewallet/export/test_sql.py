@@ -229,6 +229,7 @@ async def test_sql_has_the_totals_of_readers_at_every_timestamp(tmp_path: Path) 
     assert any(in_transit for _, _, in_transit in shown.values())
 
 
+@pytest.mark.slow
 async def test_totals_do_not_explain_missing_money_as_in_transit(tmp_path: Path) -> None:
     broker = new_broker()
     sent = TransferSent("ann", "ben", 100, "USD", "a", 1, 0)

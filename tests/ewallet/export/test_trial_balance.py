@@ -64,6 +64,7 @@ def report(tables: Tables, currency: str, *roll_up: str, **changes: Any) -> list
     return [line.replace(f",{currency},", " ") for line in lines if f",{currency}," in line]
 
 
+@pytest.mark.slow
 async def test_a_month_begins_and_ends_at_local_midnight(tmp_path: Path) -> None:
     office = Office(1)
     # New York is four hours behind UTC when November begins, and five when it ends.
@@ -91,6 +92,7 @@ async def test_a_month_begins_and_ends_at_local_midnight(tmp_path: Path) -> None
         report(tables, "EUR", first_day=date(2025, 12, 1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("payment", "in_transit"),
     [
@@ -175,6 +177,7 @@ async def test_midnight_may_fall_after_any_step_of_any_protocol(tmp_path: Path) 
     assert report(tables, "EUR", date_key="december") == []
 
 
+@pytest.mark.slow
 async def test_doubtful_dates_are_reported_and_invalid_ones_count_when_booked(
     tmp_path: Path,
 ) -> None:

@@ -88,6 +88,7 @@ async def test_an_interrupted_iteration_resumes_where_it_stopped(connect: Connec
     assert [m.sequence for m in first + rest] == list(range(1, 201))
 
 
+@pytest.mark.slow
 async def test_a_long_stream_is_consumed_without_a_gap(connect: Connect) -> None:
     broker = await connect()
     responses = [

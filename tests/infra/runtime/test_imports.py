@@ -21,18 +21,21 @@ def _imported(code: str) -> set[str]:
     return set(run.stdout.split())
 
 
+@pytest.mark.slow
 def test_services_without_http_import_no_http_library() -> None:
     imported = _imported("import reader.__main__, writer.__main__")
     assert {"reader.bootstrap", "writer.bootstrap"} <= imported
     assert not imported & WEB
 
 
+@pytest.mark.slow
 def test_the_supervisor_and_the_offline_tools_import_no_http_library() -> None:
     commands = ("audit", "backup", "export", "roles", "sql", "up")
     modules = ["ewallet.embedded.up", *(f"ewallet.cli.operator.{each}" for each in commands)]
     assert not _imported(f"import {', '.join(modules)}") & WEB
 
 
+@pytest.mark.slow
 def test_aiohttp_can_be_imported_after_the_broker() -> None:
     assert _imported("import infra.broker.nats, aiohttp.web") >= WEB
 

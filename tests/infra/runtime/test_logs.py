@@ -76,6 +76,7 @@ run_service("writer", serve)
 """
 
 
+@pytest.mark.slow
 def test_warnings_libraries_uncaught_exceptions_and_fatal_errors_are_json_too() -> None:
     ended = subprocess.run(
         [sys.executable, "-c", NOISY_SERVICE],

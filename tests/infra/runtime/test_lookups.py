@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.platforms import needs_linux
 
 SERVICE = """
@@ -46,6 +48,7 @@ run_service("lookups", serve)
 """
 
 
+@pytest.mark.slow
 def test_a_failed_lookup_without_a_waiting_task_is_not_logged() -> None:
     run = subprocess.run(
         [sys.executable, "-c", LEFT],
@@ -59,6 +62,7 @@ def test_a_failed_lookup_without_a_waiting_task_is_not_logged() -> None:
     assert "no such name" not in run.stderr
 
 
+@pytest.mark.slow
 @needs_linux("glibc's HOSTALIASES")
 def test_hanging_lookups_do_not_block_others(tmp_path: Path) -> None:
     """For unknown names the C library reads HOSTALIASES, which never ends here."""

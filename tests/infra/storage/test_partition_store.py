@@ -85,6 +85,7 @@ def test_a_new_folder_has_no_snapshot(tmp_path: Path) -> None:
     assert history.find(names(0, 1)) == {}
 
 
+@pytest.mark.slow
 def test_the_store_is_consistent_after_a_kill_at_any_point(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -7,13 +7,14 @@ from random import Random
 
 import numpy as np
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.arrays import Numbers
 from infra.storage import segments
 from infra.storage.segments import Segment, due_for_compaction, merge, write_segment
 from tests.infra.storage.notes import Note
+from tests.strategies import examples
 
 KEYS = (0, 1, 2, 700, 1 << 28, segments.KEYS_MAX - 1)
 
@@ -71,7 +72,7 @@ def check(found: list[Segment], written: list[Part], rng: Random) -> None:
         assert few == every[-1][:3]
 
 
-@settings(max_examples=40)
+@examples(40)
 @given(st.lists(st.integers(1, 300), min_size=1, max_size=5), st.integers(0, 2**32))
 def test_segments_behave_like_a_list_of_rows(
     tmp_path_factory: pytest.TempPathFactory, sizes: list[int], seed: int
@@ -85,6 +86,7 @@ def test_segments_behave_like_a_list_of_rows(
     check([merge(folder / "merged", found, check_interrupt)], written, Random(seed))
 
 
+@pytest.mark.slow
 def test_a_large_index_is_compacted_in_parts(tmp_path: Path) -> None:
     written = parts(1, [4_000] * 8)
     found = [

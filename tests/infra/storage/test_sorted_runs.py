@@ -8,7 +8,7 @@ from random import Random
 
 import numpy as np
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from infra.storage import checked_file
@@ -24,6 +24,7 @@ from infra.storage.sorted_runs import (
     write_run,
 )
 from tests.infra.storage.forged_runs import forged_run
+from tests.strategies import examples
 
 SHARED = st.sampled_from([b"\0" * 8, b"\xff" * 8, b"\x80" + b"\0" * 7])
 """Names may begin alike, though it hardly ever happens to random ones."""
@@ -51,7 +52,7 @@ def check_interrupt() -> None:
     """Let a merge go on."""
 
 
-@settings(max_examples=40)
+@examples(40)
 @given(st.lists(st.dictionaries(NAMES, RESTS, min_size=1, max_size=300), max_size=3))
 def test_sorted_runs_behave_like_a_dict(
     tmp_path_factory: pytest.TempPathFactory, chunks: list[dict[bytes, bytes]]
@@ -84,6 +85,7 @@ def test_the_greatest_record_of_a_key_wins_in_any_run_and_after_compaction(tmp_p
     assert find(runs, [name]) == find([merged], [name]) == {name: totals[-2]}
 
 
+@pytest.mark.slow
 def test_many_ids_are_found_before_and_after_compaction(tmp_path: Path) -> None:
     names, runs = random_names(1, 40_000), list[Run]()
     for number, at in enumerate(range(0, len(names), 5_000)):
@@ -113,6 +115,7 @@ def test_ids_are_found_however_few_are_looked_up_at_once(tmp_path: Path, count: 
             assert memtable.find(keys) == expected
 
 
+@pytest.mark.slow
 def test_a_compaction_of_any_size_fits_in_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -54,6 +54,7 @@ def test_definitions_go_to_the_same_partition_in_every_wallet(partition_count: i
     assert SlotMap(partition_count).partition_of(routing_id) == ASSET_PARTITION
 
 
+@pytest.mark.slow
 async def test_a_flood_of_unknown_codes_shares_one_query(tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         network = Network(await serve(stack, tmp_path))

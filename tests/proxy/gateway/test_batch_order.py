@@ -239,6 +239,7 @@ async def test_commands_that_wait_for_a_leaderless_partition_do_not_block_other_
         assert await stuck == [PENDING, COMPLETED, PENDING]
 
 
+@pytest.mark.slow
 async def test_a_retry_skips_the_decided_part_of_a_long_chain(tmp_path: Path) -> None:
     """Each wave is a frame in a queue, and replaying the chain would take 200 of them."""
     world = Services(tmp_path, 2)

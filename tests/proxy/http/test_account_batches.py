@@ -73,6 +73,7 @@ async def test_a_batch_may_be_json_lines_or_empty_but_not_too_long(wallet: HttpW
     assert (await open_all(wallet, too_long))["code"] == "body_too_large"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("partition_count", [1, 5])
 async def test_a_batch_may_exceed_what_a_proxy_can_hold(partition_count: int) -> None:
     names = [f"user-{number}" for number in range(HELD_REQUESTS_MAX + 100)]

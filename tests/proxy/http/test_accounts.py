@@ -185,6 +185,7 @@ async def test_transfers_of_all_partitions_are_listed_newest_first(open_wallet: 
             assert [each["transaction_id"] for each in page] == ["t4"]
 
 
+@pytest.mark.slow
 async def test_a_search_misses_nothing_when_partitions_stop_early_at_different_points(
     open_wallet: Any,
 ) -> None:

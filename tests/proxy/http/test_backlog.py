@@ -98,6 +98,7 @@ async def pongs_for_a_burst(websocket: aiohttp.ClientWebSocketResponse) -> int:
     return BURST
 
 
+@pytest.mark.slow
 async def test_websockets_share_a_limit_on_unread_messages(open_wallet: Any) -> None:
     async with (
         open_wallet(receive_backlog=Backlog(1)) as wallet,

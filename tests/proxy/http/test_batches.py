@@ -24,6 +24,7 @@ from proxy.requests.json_batch import parse_transfers
 from tests.proxy.access.issuer import guarded_wallet, key_for
 from tests.proxy.conftest import run_wallet
 from tests.proxy.world import turns
+from tests.strategies import examples
 
 if TYPE_CHECKING:
     from tests.proxy.conftest import HttpWallet
@@ -214,6 +215,7 @@ async def test_an_empty_batch_has_no_outcomes(wallet: HttpWallet) -> None:
     assert await send(wallet, []) == []
 
 
+@pytest.mark.slow
 async def test_the_largest_batch_is_executed_in_full(wallet: HttpWallet) -> None:
     items = [payment(f"t{number}", "0.01") for number in range(JSON_BATCH_TRANSFERS_MAX)]
     outcomes = await send(wallet, items)
@@ -340,7 +342,7 @@ drawn = st.lists(
 )
 
 
-@settings(max_examples=25, deadline=None, suppress_health_check=list(HealthCheck))
+@settings(examples(25), suppress_health_check=list(HealthCheck))
 @given(drawn, st.integers(1, 12))
 def test_outcomes_are_the_same_in_a_batch_and_one_by_one(items: list[Any], size: int) -> None:
     async def made(*, in_batch: bool) -> tuple[object, list[str]]:

@@ -213,6 +213,7 @@ async def test_lines_beyond_the_quota_take_turns() -> None:
         assert [each.status for each in responses] == [400] * 3
 
 
+@pytest.mark.slow
 async def test_a_flood_of_invalid_lines_leaves_the_event_loop_to_other_callers(
     wallet: HttpWallet,
 ) -> None:

@@ -422,6 +422,7 @@ async def test_a_transfer_completes_after_its_client_disconnects(wallet: HttpWal
             pass
 
 
+@pytest.mark.slow
 async def test_a_client_that_does_not_read_its_responses_is_cut_off(open_wallet: Any) -> None:
     async with open_wallet(send_timeout_s=0.2) as wallet, asyncio.timeout(60):
         reader, writer = await asyncio.open_connection(wallet.host, wallet.port, limit=1)

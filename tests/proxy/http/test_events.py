@@ -126,6 +126,7 @@ async def test_a_transfer_between_partitions_has_one_outcome_and_a_return_is_no_
     }
 
 
+@pytest.mark.slow
 async def test_a_large_batch_comes_in_bounded_pages_with_the_same_ids(wallet: HttpWallet) -> None:
     payees = [near(wallet), far(wallet), far(wallet), far(wallet, "gone")]
     content = {"from_account_id": "issuer", "amount": "0.01", "currency": "USD"}

@@ -88,6 +88,7 @@ async def test_a_patch_replaces_an_accounts_metadata_and_the_past_keeps_its_own(
     assert labelled.body["code"] == "account_exists"
 
 
+@pytest.mark.slow
 async def test_full_frames_and_pages_of_the_largest_memos_are_delivered(wallet: HttpWallet) -> None:
     cursor, count = await now(wallet), CHANGE_FRAME_CHANGES_MAX + 80
     for payee, status in (("nobody", "rejected"), (SHOP, "completed")):

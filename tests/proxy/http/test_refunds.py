@@ -240,6 +240,7 @@ async def test_a_refund_waits_for_a_pending_original_but_tells_a_stranger_nothin
     assert result.rejection is None
 
 
+@pytest.mark.slow
 async def test_the_total_refunded_survives_flushes_and_a_restart(tmp_path: Path) -> None:
     world = Services(tmp_path)
     world.settings = replace(world.settings, snapshot_events=4)

@@ -32,6 +32,7 @@ def test_every_client_receives_every_change_once_and_in_order(
         client.check_complete()
 
 
+@pytest.mark.slow
 def test_the_simulation_covers_replays_conflation_and_rejections() -> None:
     """The test above would prove little without replays, conflations and rejections."""
     seen = {"conflated": 0, "rejected": 0, "heard": 0}

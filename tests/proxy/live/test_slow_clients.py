@@ -88,6 +88,7 @@ async def slow_socket(wallet: LiveWallet) -> AsyncIterator[SlowSocket]:
         writer.close()
 
 
+@pytest.mark.slow
 @with_limits(LiveLimits(send_queue_bytes_max=2_000, send_queue_updates_max=20))
 async def test_a_slow_client_gets_the_newest_state_and_is_told_so(wallet: LiveWallet) -> None:
     """Another client that watches the same account gets every change."""
@@ -110,6 +111,7 @@ async def test_a_slow_client_gets_the_newest_state_and_is_told_so(wallet: LiveWa
         assert after == same | {"conflated": bool(skipped)}
 
 
+@pytest.mark.slow
 @with_limits(LiveLimits(send_queue_bytes_max=2_000))
 async def test_queued_updates_are_not_conflated_below_the_limit(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch

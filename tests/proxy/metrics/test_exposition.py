@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
+import pytest
 from msgspec.structs import replace
 
 from contracts.histogram import Histogram
@@ -192,6 +193,7 @@ def variants(value: Any) -> Iterator[Any]:
         yield from (-1, 2**63 - 1, 10**400)
 
 
+@pytest.mark.slow
 def test_no_report_breaks_a_scrape_or_the_status() -> None:
     """A process with a stolen password may send anything, and more than once."""
     accepted = 0

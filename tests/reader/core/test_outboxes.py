@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from contracts.coordination import Coordination
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.batches import COMPLETED, SENT
@@ -80,6 +82,7 @@ def test_a_transfer_is_settled_after_a_restart_between_debit_and_settlement(tmp_
     assert outcomes == [(True, RETURNED), (True, None), (False, None)]
 
 
+@pytest.mark.slow
 def test_a_settlement_is_found_however_many_events_and_settlements_precede_it(
     tmp_path: Path,
 ) -> None:

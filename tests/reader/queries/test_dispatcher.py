@@ -455,6 +455,7 @@ async def test_an_account_without_entries_has_one_empty_page(
         assert page == EntriesResponse(0, writer.tip.sequence, "USD", [], None)
 
 
+@pytest.mark.slow
 def test_pages_and_changes_read_few_parts_of_a_long_statement(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -477,6 +478,7 @@ def test_pages_and_changes_read_few_parts_of_a_long_statement(
         assert (found is None) == (len(reads) <= 2)
 
 
+@pytest.mark.slow
 async def test_a_balance_at_every_past_sequence(tmp_path: Path) -> None:
     """Part of the history is on disk, and the rest is in the memtable."""
     journals, writer = Journals(), busy_writer(300)

@@ -130,6 +130,7 @@ async def test_pages_of_any_size_have_each_event_once_and_no_fenced_one(limit: i
     assert [record.event for record in await Journal(messages).records(limit=limit)] == opened
 
 
+@pytest.mark.slow
 async def test_positions_and_ids_survive_a_restore_that_drops_fenced_frames() -> None:
     old = Journal(turbulent()[0])
     restored, records = Journal(old.chained), await old.records()

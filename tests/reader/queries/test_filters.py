@@ -69,6 +69,7 @@ async def closed_pages(
         pairs = [*first, ("page_token", token)]
 
 
+@pytest.mark.slow
 async def test_filters_and_order_select_from_the_whole_statement(tmp_path: Path) -> None:
     journals, writer = Journals(), marketplace_writer(0)
     legs = [("issuer", "anna"), ("anna", "bert"), ("anna", "issuer")] * 3

@@ -117,6 +117,7 @@ async def test_a_result_does_not_wait_for_a_backlog_of_queries(tmp_path: Path) -
         assert got.qsize() < 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("query", [EntriesQuery("idle-0", 1), TransferQuery("idle-0", "t1")])
 async def test_a_turn_is_short_if_searches_must_visit_many_batches(
     tmp_path: Path, query: Query
@@ -130,6 +131,7 @@ async def test_a_turn_is_short_if_searches_must_visit_many_batches(
     assert served.index("bob") <= 4
 
 
+@pytest.mark.slow
 async def test_a_past_listing_of_many_accounts_leaves_turns_to_others(tmp_path: Path) -> None:
     async with after_batches(tmp_path) as broker:
         idle = await response_to(broker, SUBJECT, AccountQuery(f"idle-{IDLE - 1}"), DEADLINE_S)

@@ -21,7 +21,6 @@ CLIENTS: Final = 4
 AT_ONCE: Final = 500
 
 
-@pytest.mark.nightly
 async def test_a_wallet_works_with_a_truncated_journal_and_an_archive(
     stack: Stack, tmp_path: Path
 ) -> None:

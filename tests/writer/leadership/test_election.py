@@ -92,6 +92,7 @@ async def test_no_partition_is_handed_to_a_dead_writer(wallet: WriterCluster) ->
             await wallet.until_even()
 
 
+@pytest.mark.slow
 async def test_a_writer_that_was_isolated_comes_back_as_one_of_two(wallet: WriterCluster) -> None:
     async with wallet.writer("a"), wallet.writer("b"):
         await wallet.until_even()
@@ -167,6 +168,7 @@ async def test_a_standby_takes_over_while_a_leader_recovers(
         await wallet.until_even()
 
 
+@pytest.mark.slow
 async def test_a_leader_keeps_its_epoch_through_a_long_outage(wallet: WriterCluster) -> None:
     async with wallet.writer("a"):
         await wallet.until_even()
@@ -220,6 +222,7 @@ async def test_a_writer_that_hears_no_other_takes_nothing_over_without_a_quorum(
 # --- leaders that fail ---
 
 
+@pytest.mark.slow
 async def test_a_writer_that_always_fails_as_the_leader_seldom_interrupts_others(
     wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -250,6 +253,7 @@ async def test_a_writer_that_stayed_on_standby_leads_as_soon_as_the_partition_ha
             await wallet.until(lambda: wallet.load()["b"] == len(ALL))
 
 
+@pytest.mark.slow
 async def test_a_writer_that_stayed_on_standby_leads_as_soon_as_the_leader_cannot(
     wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

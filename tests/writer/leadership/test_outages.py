@@ -119,6 +119,7 @@ async def test_a_standby_takes_over_from_a_leader_that_is_heard_but_cannot_appen
         assert openings(wallet, partition) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [OLDEST_COMPATIBLE, RELEASE], ids=["2.1", "deadlines"])
 async def test_a_frame_is_not_sent_again_after_the_deadline_of_its_commands(
     wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch, version: Version
@@ -169,6 +170,7 @@ async def test_no_partition_moves_if_one_writers_probe_succeeds_first_after_an_o
         assert wallet.epochs() == epochs
 
 
+@pytest.mark.slow
 async def test_a_standby_keeps_its_state_when_it_cannot_take_over_at_first(
     wallet: WriterCluster, monkeypatch: pytest.MonkeyPatch, replays: pytest.LogCaptureFixture
 ) -> None:
