@@ -95,7 +95,7 @@ PYTEST = $(NICE) $(BIN)/pytest --ignore tests/browser --dist loadgroup --duratio
 
 test: $(DEV)          ## `make lint` and the quick tests: under three minutes on two cores
 	$(MAKE) --no-print-directory --jobs 2 lint $(PYC)
-	$(PYTEST) --numprocesses $(CORES) --hypothesis-profile quick -m "not e2e and not external and not ($(SLOW))"
+	$(PYTEST) --numprocesses $$(($(CORES) + 1)) --hypothesis-profile quick -m "not e2e and not external and not ($(SLOW))"
 	@echo "Left out:"
 	@echo "  make test-slow  fault injection, whole wallets, more seeds and examples; make test-all includes them"
 	@echo "  .ci/run         also the TypeScript client and a cluster under Docker; CONTRIBUTING.md lists its other phases"
@@ -263,7 +263,7 @@ PREVIOUS := .tools/previous
 cluster-cost: $(DEV)  ## what a payment costs with three replicas, beside the previous release; needs root and perf
 	rm -rf $(PREVIOUS)
 	mkdir -p $(PREVIOUS)
-	$(BIN)/python -m tests.previous_release $(PREVIOUS)
+	$(BIN)/python -m tests.support.previous_release $(PREVIOUS)
 	$(MAKE) -C $(PREVIOUS) $(RUN) PYTHON=$(abspath $(BIN))/python
 	$(BIN)/python -m bench.cluster --baseline $(PREVIOUS)/$(BIN)/ewallet
 	$(BIN)/python -m bench.document

@@ -14,9 +14,9 @@ from hypothesis import settings
 from infra.runtime.process import GC_THRESHOLDS, raise_open_file_limit
 from infra.storage.integrity import fault_counts
 from simulation.loop import VirtualLoop
-from tests.steady_loop import SteadyLoop
+from tests.support.steady_loop import SteadyLoop
 
-pytest_plugins = ["tests.hang_guard", "tests.retries"]
+pytest_plugins = ["tests.support.hang_guard", "tests.support.retries"]
 
 # The verdict on a commit must be reproducible, so only `make fuzz` draws new examples.
 settings.register_profile("reproducible", deadline=None, derandomize=True)

@@ -42,7 +42,9 @@ async def test_goes_on():
 @pytest.mark.slow
 def test_a_hang_fails_only_its_test_and_names_the_line(tmp_path: Path) -> None:
     (tmp_path / "test_hanging.py").write_text(HANGING_TESTS)
-    options = "-p tests.hang_guard -p asyncio -o asyncio_mode=auto -o faulthandler_timeout=600"
+    options = (
+        "-p tests.support.hang_guard -p asyncio -o asyncio_mode=auto -o faulthandler_timeout=600"
+    )
     ended = subprocess.run(
         [sys.executable, "-m", "pytest", *options.split()],
         cwd=tmp_path,

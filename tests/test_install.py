@@ -16,7 +16,7 @@ ROOT: Final = Path(__file__).parents[1]
 def make(*arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
     inherited = {name: value for name, value in os.environ.items() if name != "PYTHON"}
     return subprocess.run(
-        ["make", *arguments],
+        ["make", "--no-print-directory", *arguments],
         cwd=ROOT,
         env=inherited | {"MAKEFLAGS": ""} | variables,
         capture_output=True,

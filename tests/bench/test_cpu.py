@@ -18,7 +18,7 @@ from bench.rig.cpu import (
 )
 from bench.rig.measurement import cpu_per_unit
 from bench.rig.wallet import role_of
-from tests.platforms import needs_linux
+from tests.support.platforms import needs_linux
 
 STAT = "{} ({}) S {} 1 1 0 -1 4194304 7 8 9 10 11 12 13 14 20 0 1 0 500 1000 20\n"
 

@@ -14,7 +14,7 @@ from bench.reports.comparison import PEER
 from bench.reports.latency import Load, latency_plot, latency_rows
 from bench.rig.wallet import wallet
 from bench.settings import BenchError
-from tests.platforms import needs_linux
+from tests.support.platforms import needs_linux
 
 
 def test_a_stall_counts_for_every_request_that_was_due_in_it() -> None:

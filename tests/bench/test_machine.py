@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from bench.rig.machine import describe, filesystem
-from tests.platforms import needs_linux
+from tests.support.platforms import needs_linux
 
 MOUNTS = """\
 /dev/vda / ext4 rw 0 0

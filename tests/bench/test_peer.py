@@ -10,7 +10,7 @@ import pytest
 
 from bench.peers.postgresql import find_binaries, postgresql
 from bench.rig.wallet import wallet
-from tests.platforms import needs_linux
+from tests.support.platforms import needs_linux
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 

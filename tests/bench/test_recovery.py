@@ -9,7 +9,7 @@ from bench.recovery import Drill
 from bench.reports.recovery import Recovery, recovery_of, recovery_rows
 from bench.rig.aged import aged_wallet
 from bench.settings import Settings
-from tests.platforms import needs_linux
+from tests.support.platforms import needs_linux
 
 
 def test_copies_that_overlap_are_subtracted_from_the_time_once() -> None:

@@ -8,7 +8,7 @@ import sys
 
 from contracts.partitions import COORDINATOR
 from infra.runtime.cluster_version import ClusterVersion
-from tests.connections import connected
+from tests.support.connections import connected
 from writer.leadership.election import Election
 from writer.leadership.skew import SkewMonitor
 from writer.service.clock import Clock

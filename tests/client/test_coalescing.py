@@ -41,7 +41,7 @@ from tests.proxy.access.issuer import key_for
 from tests.proxy.conftest import HttpWallet, run_wallet
 from tests.proxy.gateway.batch_lines import ids_in
 from tests.proxy.world import running
-from tests.strategies import examples
+from tests.support.strategies import examples
 
 pytestmark = pytest.mark.server
 

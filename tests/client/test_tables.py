@@ -10,8 +10,8 @@ import pyarrow as pa
 import pytest
 
 from ewallet_client import AsyncWalletClient, RejectedError
-from tests.float_ids import FLOAT_IDS, FRAGILE_IDS, OTHER_IDS
 from tests.proxy.conftest import run_wallet
+from tests.support.float_ids import FLOAT_IDS, FRAGILE_IDS, OTHER_IDS
 
 pytestmark = pytest.mark.server
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from infra.runtime.quarantine import QUARANTINED
-from tests.polling import until
+from tests.support.polling import until
 
 REPOSITORY: Final = Path(__file__).parents[2]
 TAG: Final = os.environ.get("EWALLET_TAG", "e2e")

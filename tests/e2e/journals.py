@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from tests import journal_files
 from tests.e2e.cluster import NATS, Cluster
+from tests.support import journal_files
 
 _READ: Final = (
     Path(journal_files.__file__).read_text()

@@ -22,8 +22,8 @@ from infra.storage.s3 import S3Path
 from tests.e2e.clients.audit import check, get, statement
 from tests.e2e.clients.load import PAUSE_S, PacedBank, connected, loaded
 from tests.e2e.cluster import FILES, NATS, SERVICES, Cluster
-from tests.polling import until
 from tests.s3.seaweed import new_prefix
+from tests.support.polling import until
 from tests.system.bank import STALL_S_MAX
 from tests.system.market import send_until_decided
 

@@ -23,9 +23,9 @@ from tests.e2e.cluster import (
 )
 from tests.e2e.faults import RUN_S_MAX
 from tests.e2e.logs import keep_logs
-from tests.polling import until
-from tests.previous_release import extract_previous_release
 from tests.s3.seaweed import new_prefix
+from tests.support.polling import until
+from tests.support.previous_release import extract_previous_release
 from tests.system.bank import open_accounts
 
 pytestmark = [pytest.mark.e2e, pytest.mark.server]

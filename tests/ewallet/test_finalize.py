@@ -23,8 +23,8 @@ from infra.broker.nats.streams import ensure_stream, leases_config, queue_config
 from infra.broker.port import BrokerError
 from infra.broker.slot_map import encode_slot_map, raise_cluster_version
 from infra.runtime.cluster_version import upgrade_stopped_wallet
-from tests.nats_cluster import START_S_MAX, NatsCluster, clustered
-from tests.polling import until
+from tests.support.nats_cluster import START_S_MAX, NatsCluster, clustered
+from tests.support.polling import until
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 

@@ -24,7 +24,7 @@ from ewallet.cli.payment_file.loader import CsvOptions, load
 from proxy.requests.fields import COORDINATION_HEADER
 from proxy.requests.schemas import TransferRequest
 from proxy.requests.transactions import HoldRequest, SingleTransferRequest, TransactionRequest
-from tests.float_ids import FLOAT_IDS, FRAGILE_IDS, OTHER_IDS
+from tests.support.float_ids import FLOAT_IDS, FRAGILE_IDS, OTHER_IDS
 
 HEADER = "transaction_id,from,to,amount,currency,reference\n"
 PLAIN = HEADER + "t1,firm,ann,10.50,USD,Café\nt2,firm,bob,2500,USD,\n"

@@ -6,7 +6,7 @@ import pytest
 
 from ewallet.host.ports import free_loopback_ports, http_url, reserve_http_port
 from infra.runtime.process import FatalError
-from tests.platforms import needs_linux
+from tests.support.platforms import needs_linux
 
 
 def test_busy_port_is_rejected_even_when_its_owner_would_share_it() -> None:

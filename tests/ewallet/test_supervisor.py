@@ -17,7 +17,7 @@ from ewallet.embedded.supervisor import Children, supervise
 from ewallet.embedded.up import await_ready_line
 from ewallet.host.child import Child, Program
 from infra.runtime.process import FatalError
-from tests.platforms import LIKE_MACOS, is_alive
+from tests.support.platforms import LIKE_MACOS, is_alive
 
 pytestmark = pytest.mark.server
 

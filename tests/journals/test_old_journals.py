@@ -30,10 +30,10 @@ from contracts.messages.frames import (
 )
 from contracts.partitions import all_partitions
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
-from tests.chained_frames import decode_event_frame
 from tests.journals.record import results_of
 from tests.journals.recorded import CODECS, FOLDER, Recording, describe, format_of, read
 from tests.reader.desk import Desk
+from tests.support.chained_frames import decode_event_frame
 from tests.writer.world import Cores
 
 RECORDINGS = {path.stem: read(path) for path in sorted(FOLDER.glob("*.jsonl"), key=format_of)}

@@ -26,9 +26,9 @@ from typing import Any, Final
 
 import pytest
 
-from tests.certificates import make_certificate
-from tests.polling import until
 from tests.s3.seaweed import BUCKETS, running_seaweed
+from tests.support.certificates import make_certificate
+from tests.support.polling import until
 
 REPOSITORY: Final = Path(__file__).parents[2]
 CHART: Final = REPOSITORY / "deploy" / "helm" / "ewallet"

@@ -17,8 +17,8 @@ from contracts.slot_map import SlotMap
 from contracts.versions import OLDEST_COMPATIBLE, RELEASE
 from tests.k8s.clients import Clients
 from tests.k8s.cluster import LOCATION, SMALL, Cluster, new_cluster
-from tests.polling import until
-from tests.previous_release import extract_previous_release
+from tests.support.polling import until
+from tests.support.previous_release import extract_previous_release
 
 pytestmark = pytest.mark.external
 

@@ -13,7 +13,7 @@ from reader.core.rows import AnyRow, row_of
 from reader.core.snapshot import dump_state
 from reader.queries.history import History, store
 from reader.service.flusher import opened
-from tests.chained_frames import decode_event_frame
+from tests.support.chained_frames import decode_event_frame
 
 
 class Desk:

@@ -31,7 +31,7 @@ from tests.reader.journal_writer import (
     Writer,
 )
 from tests.reader.transaction_events import TOO_MUCH, Expire, Proceed, Share
-from tests.strategies import combinations_of
+from tests.support.strategies import combinations_of
 
 ACCOUNT_IDS: Final = ("issuer", "anna", "bert", "carl")
 STRANGER_IDS: Final = ("nobody", "astray")

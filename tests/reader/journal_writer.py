@@ -68,7 +68,7 @@ from contracts.rejections import Rejection
 from tests.reader.books import START_MS, Fact
 from tests.reader.transaction_books import TransactionBooks
 from tests.reader.transaction_events import TransactionCause, decide
-from tests.transfer_batches import batch_frame_of, outcomes_of
+from tests.support.transfer_batches import batch_frame_of, outcomes_of
 
 FAR_IDS: Final = ("far-1", "far-2")
 """Accounts of other partitions, which transfers reach by individual steps."""

@@ -29,7 +29,6 @@ from contracts.messages.queries import (
 from contracts.subjects import journal_stream
 from reader.core.changes import changes_to
 from reader.core.rows import Line, LinesRow
-from tests.memos import LARGEST_MEMO
 from tests.reader.change_listener import Heard
 from tests.reader.changed_books import all_changes, changes
 from tests.reader.desk import Desk
@@ -43,7 +42,8 @@ from tests.reader.histories import (
 )
 from tests.reader.journal_writer import AS_KNOWN_NOW, Writer
 from tests.reader.running import Journals, Running
-from tests.strategies import examples
+from tests.support.memos import LARGEST_MEMO
+from tests.support.strategies import examples
 
 # --- out of rows ---
 

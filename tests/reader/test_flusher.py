@@ -27,7 +27,7 @@ from reader.service.flusher import Flusher
 from tests.reader.desk import Desk, stored_rows
 from tests.reader.histories import busy_writer, written, written_frames
 from tests.reader.journal_writer import Writer
-from tests.strategies import examples
+from tests.support.strategies import examples
 
 HANG_S = 30
 

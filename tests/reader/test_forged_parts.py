@@ -43,9 +43,9 @@ from reader.core.snapshot import dump_state, state_in
 from reader.queries.feed import FeedQueryHandler, position_at
 from reader.queries.journal_cache import JournalCache
 from simulation.broker.broker import MemoryServer
-from tests.chained_frames import next_frame
 from tests.ewallet.backup.growing_wallet import SECRET
-from tests.polling import until
+from tests.support.chained_frames import next_frame
+from tests.support.polling import until
 
 STREAM: Final = journal_stream(0)
 FRAME_EVENTS: Final = ANCHOR_EVENTS // 8

@@ -19,9 +19,9 @@ from reader.core.rows import Hold
 from reader.core.search_terms import search_terms
 from reader.core.snapshot import dump_state, state_in
 from reader.service.flusher import Flusher
-from tests.memos import LARGEST_MEMO
 from tests.reader.desk import Desk, stored_rows
 from tests.reader.histories import issuer_and_anna, opened_writer
+from tests.support.memos import LARGEST_MEMO
 
 LONGEST = LARGEST_MEMO
 

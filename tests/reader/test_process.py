@@ -20,12 +20,12 @@ from contracts.messages.queries import (
 from contracts.subjects import journal_subject, query_subject
 from infra.broker.nats.broker import NatsBroker
 from infra.storage.partition_store import history_folder
-from tests.connections import connected
 from tests.reader.desk import stored_rows
 from tests.reader.histories import ACCOUNT_IDS, busy_writer
 from tests.reader.journal_writer import Writer
 from tests.reader.query_client import response_to
-from tests.single_server import single_server
+from tests.support.connections import connected
+from tests.support.single_server import single_server
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 

@@ -33,7 +33,7 @@ from tests.reader.histories import marketplace_writer, opened_writer, transfer
 from tests.reader.journal_writer import Writer
 from tests.reader.running import Journals, Running
 from tests.reader.transaction_events import Proceed, Share
-from tests.strategies import seeds
+from tests.support.strategies import seeds
 
 
 def transaction(name: str, *transfers: tuple[str, str, int], hold_id: str = "") -> Transaction:

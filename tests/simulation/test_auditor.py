@@ -43,7 +43,7 @@ from simulation.audit.branches import content_of
 from simulation.run import run_seed
 from simulation.splits import UNSPLIT
 from simulation.world import Appended
-from tests.chained_frames import expiring
+from tests.support.chained_frames import expiring
 
 # One process runs them all, because they share the runs that `stored` caches.
 pytestmark = [pytest.mark.simulation, pytest.mark.xdist_group("auditor"), pytest.mark.slow]

@@ -22,8 +22,8 @@ from simulation.__main__ import run_seeds
 from simulation.run import run_seed
 from simulation.splits import UNSPLIT
 from simulation.world import Appended
-from tests.chained_frames import decode_event_frame
 from tests.ewallet.backup.backup_world import by_partition, chained, check_recovers, restored, until
+from tests.support.chained_frames import decode_event_frame
 
 pytestmark = pytest.mark.simulation
 

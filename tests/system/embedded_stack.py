@@ -20,9 +20,9 @@ from ewallet.nats.configuration import read_urls
 from ewallet.nats.permissions import Role
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
-from tests.chained_frames import decode_event_frame
-from tests.journal_files import Record, block_paths, records_of, stream_folders
-from tests.platforms import children_of, command_of
+from tests.support.chained_frames import decode_event_frame
+from tests.support.journal_files import Record, block_paths, records_of, stream_folders
+from tests.support.platforms import children_of, command_of
 from tests.system.commands import environment, run
 
 STOP_S_MAX = 60.0

@@ -14,7 +14,7 @@ import pytest
 
 from ewallet_client import WalletClient
 from examples.demo import next_victim
-from tests.platforms import is_alive
+from tests.support.platforms import is_alive
 from tests.system.demo import Demo, running_demo
 
 

@@ -11,9 +11,9 @@ import pytest
 from ewallet.host.data_folder import DataFolder
 from ewallet.host.ports import free_loopback_ports
 from ewallet_client import WalletClient
-from tests.backup_settings import backup_in
 from tests.monitoring.prometheus import get
-from tests.polling import until
+from tests.support.backup_settings import backup_in
+from tests.support.polling import until
 from tests.system.commands import COMMAND_S_MAX, ewallet, run
 from tests.system.embedded_stack import Stack
 

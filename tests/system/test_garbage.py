@@ -21,13 +21,13 @@ from ewallet.host.ports import free_loopback_ports
 from ewallet_client import AsyncWalletClient, RejectedError
 from ewallet_client.types import LegRequest
 from proxy.http.whole_response import ARROW, JSON, JSON_LINES
-from tests.polling import until
+from tests.support.polling import until
 from tests.system.bank import ACCOUNTS, PROTOCOLS, STALL_S_MAX, open_accounts
 from tests.system.embedded_stack import Stack
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
-PROBE: Final = Path(__file__).parents[1] / "garbage_probe"
+PROBE: Final = Path(__file__).parents[1] / "support" / "garbage_probe"
 SERVICES: Final = ("proxy", "writer", "reader", "backup")
 PAYER: Final = "issuer"
 PAYEES: Final = ACCOUNTS[:5]

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from ewallet.cli.events.lag import Lag, serve_lag
-from tests.ipv6 import needs_ipv6
+from tests.support.ipv6 import needs_ipv6
 from tests.system.embedded_stack import Stack
 
 pytestmark = [pytest.mark.server, pytest.mark.slow, needs_ipv6]

@@ -19,7 +19,7 @@ from infra.broker.port import JournalLostError
 from infra.runtime.connection import connect
 from infra.runtime.monitor import announce_damage
 from infra.runtime.settings import ServerSettings
-from tests.scraped import Scraped
+from tests.support.scraped import Scraped
 from tests.system.bank import PATIENT, STALL_S_MAX, open_accounts
 from tests.system.commands import environment
 from tests.system.embedded_stack import Stack

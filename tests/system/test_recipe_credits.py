@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from ewallet_client import RejectedError
-from tests.polling import until
+from tests.support.polling import until
 from tests.system.recipe_cases import DAY, TODAY
 from tests.system.recipe_wallet import (
     CrashError,

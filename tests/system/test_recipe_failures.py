@@ -26,7 +26,7 @@ from ewallet_client import RejectedError, UnknownOutcomeError
 from ewallet_client.types import LegRequest, RefundOf
 from infra.broker.port import StoredMessage
 from simulation.broker.jetstream import Stream
-from tests.polling import until
+from tests.support.polling import until
 from tests.system.recipe_cases import (
     CASES,
     DAY,

@@ -14,7 +14,7 @@ from opentelemetry.proto.trace.v1.trace_pb2 import Span
 from contracts.slot_map import SlotMap
 from proxy.access.identity import Scope
 from proxy.responses.timing import ROUND_TRIPS_MAX
-from tests.collector import DEADLINE_S, Collector, attributes_of, run_collector
+from tests.support.collector import DEADLINE_S, Collector, attributes_of, run_collector
 from tests.system.bank import PATIENT, PROTOCOLS
 from tests.system.commands import run
 from tests.system.embedded_stack import Stack

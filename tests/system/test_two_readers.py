@@ -8,8 +8,8 @@ import pytest
 from contracts.messages.queries import AccountQuery, NotFound, TransferQuery
 from ewallet.nats.permissions import Role
 from proxy.gateway.readers import Readers
-from tests.connections import connected
 from tests.proxy.world import running
+from tests.support.connections import connected
 from tests.system.bank import STALL_S_MAX, some_transfers
 from tests.system.embedded_stack import Stack
 from tests.system.second_reader import second_reader

@@ -15,7 +15,7 @@ from ewallet.backup.file import Backup
 from ewallet.host.data_folder import DataFolder
 from ewallet_client import RejectedError, WalletClient
 from ewallet_client.types import RefundOf
-from tests.polling import until
+from tests.support.polling import until
 from tests.system.bank import STALL_S_MAX
 from tests.system.commands import ewallet
 from tests.system.embedded_stack import Stack

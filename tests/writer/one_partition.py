@@ -29,7 +29,7 @@ from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
 from infra.runtime.snapshot_fetch import has_replacement
 from infra.storage.partition_store import PartitionStore
 from simulation.broker.broker import MemoryBroker, MemoryServer
-from tests.chained_frames import decode_event_frame, expiring
+from tests.support.chained_frames import decode_event_frame, expiring
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.leadership.election import Election
 from writer.leadership.leadership import Leadership

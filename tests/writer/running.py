@@ -26,7 +26,7 @@ from infra.broker.slot_map import ensure_slot_map
 from infra.runtime.cluster_version import ClusterVersion
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
 from simulation.broker.broker import MemoryBroker, MemoryServer
-from tests.chained_frames import decode_event_frame, expiring
+from tests.support.chained_frames import decode_event_frame, expiring
 from writer.bootstrap import Writers, make_writers
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.service.clock import Clock

@@ -25,8 +25,8 @@ from contracts.messages.events import (
 from contracts.messages.frames import TRANSFER_BATCH
 from contracts.messages.steps import TakeStep
 from contracts.subjects import command_subject, journal_stream
-from tests.chained_frames import expiring
-from tests.transfer_batches import batch_frame_of
+from tests.support.chained_frames import expiring
+from tests.support.transfer_batches import batch_frame_of
 from tests.writer.one_partition import OPENINGS, OnePartition, transfer
 from writer.service.clock import Clock
 

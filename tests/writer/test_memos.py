@@ -21,8 +21,8 @@ from contracts.messages.events import (
     AccountOpenRejected,
 )
 from contracts.messages.frames import COMMAND_FRAME, STEP_FRAME, CommandFrame, StepFrame
-from tests.memos import LARGEST_MEMO, LARGEST_METADATA
-from tests.transfer_batches import queued
+from tests.support.memos import LARGEST_MEMO, LARGEST_METADATA
+from tests.support.transfer_batches import queued
 from tests.writer.world import Cores
 from writer.core.rules import weight_of
 from writer.service.queue import parts_of

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.backup_settings import backup_in
-from tests.nats_cluster import SERVERS, NatsCluster
-from tests.single_server import single_server
+from tests.support.backup_settings import backup_in
+from tests.support.nats_cluster import SERVERS, NatsCluster
+from tests.support.single_server import single_server
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 

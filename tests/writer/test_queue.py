@@ -19,8 +19,8 @@ from contracts.messages.commands import (
 from contracts.messages.frames import COMMAND_FRAME, TRANSFER_BATCH, CommandFrame
 from contracts.subjects import command_subject
 from infra.broker.port import StoredMessage
-from tests.memos import LARGEST_MEMO
-from tests.transfer_batches import batch_frame_of
+from tests.support.memos import LARGEST_MEMO
+from tests.support.transfer_batches import batch_frame_of
 from writer.service.queue import OncePerSecond, is_buffer_full, queued_frames
 
 ANN = Caller("ann", may_debit_any=False)

@@ -39,8 +39,8 @@ from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
 from ewallet.backup.split import split_frame
 from simulation.checks.states import replay
-from tests.chained_frames import decode_event_frame
-from tests.transfer_batches import queued
+from tests.support.chained_frames import decode_event_frame
+from tests.support.transfer_batches import queued
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.accounts.keys import key_of
 from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits

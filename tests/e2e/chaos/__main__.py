@@ -51,8 +51,8 @@ from tests.e2e.clients.load import Load, PacedBank, connected, loaded
 from tests.e2e.cluster import gateway, missing_for_docker
 from tests.e2e.faults import KINDS, RUN_S_MAX, Fault, fill_disk, inflict, random_pair, together
 from tests.e2e.journals import assert_all_whole_and_equal
-from tests.polling import until
 from tests.s3.seaweed import running_seaweed
+from tests.support.polling import until
 from tests.system.bank import ACCOUNTS, open_accounts
 from tests.system.market import TRADERS
 

@@ -44,7 +44,7 @@ from tests.ewallet.audit.forgery import (
     rechained,
     verified,
 )
-from tests.transfer_batches import batch_frame_of, outcomes_of
+from tests.support.transfer_batches import batch_frame_of, outcomes_of
 
 FUNDS, CLOSED = Rejection.INSUFFICIENT_FUNDS, Rejection.TO_ACCOUNT_CLOSED
 ANN, MALLORY = Caller("ann", may_debit_any=False), Caller("mallory", may_debit_any=False)

@@ -23,7 +23,7 @@ from tests.ewallet.audit.forgery import (
     saved,
 )
 from tests.ewallet.backup.backup_world import Frames, History, end_of, sealed
-from tests.platforms import needs_linux
+from tests.support.platforms import needs_linux
 from tests.writer.world import transfer
 
 START_MS = 1_800_000_000_000

@@ -36,7 +36,7 @@ from tests.ewallet.backup.backup_world import (
     until,
 )
 from tests.journals.recorded import FOLDER, read
-from tests.strategies import seeds
+from tests.support.strategies import seeds
 from tests.writer.transactions.market import ANN, BOB, Market
 from tests.writer.transactions.requests import NAMES, random_request
 from tests.writer.world import Cores, changed, shake, transfer

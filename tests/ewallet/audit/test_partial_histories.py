@@ -71,7 +71,7 @@ from tests.ewallet.backup.backup_world import Frames, History, history
 from tests.ewallet.backup.growing_wallet import SECRET
 from tests.ewallet.backup.snapshot_world import grant_overdraft
 from tests.ewallet.backup.split_world import IDS, started, trade
-from tests.strategies import seeds
+from tests.support.strategies import seeds
 from tests.writer.transactions.requests import cited
 from tests.writer.world import changed
 

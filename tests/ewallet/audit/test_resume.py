@@ -52,7 +52,7 @@ from tests.ewallet.backup.split_world import IDS, backed_up, restored, started, 
 from tests.infra.storage.forged_runs import forged_run
 from tests.journals.recorded import FOLDER, read
 from tests.proxy.world import Services
-from tests.strategies import seeds
+from tests.support.strategies import seeds
 from tests.writer.transactions.requests import cited
 
 pytestmark = pytest.mark.virtual_time

@@ -48,7 +48,7 @@ from tests.ewallet.audit.forgery import (
     saved,
 )
 from tests.ewallet.audit.stories import pay
-from tests.transfer_batches import batch_frame_of, outcomes_of
+from tests.support.transfer_batches import batch_frame_of, outcomes_of
 
 _IDS = [f"a{n}" for n in range(99)]
 (ANN, _), (BOB, BEA), (CY, _), (DI, DAN) = (

@@ -58,8 +58,8 @@ from tests.ewallet.backup.based_wallet import (
 from tests.ewallet.backup.growing_wallet import SECRET
 from tests.ewallet.backup.snapshot_world import move_money, redefine_asset
 from tests.ewallet.backup.split_world import IDS, archive_in, empty_world, started, trade
-from tests.full_disk import full_disk
 from tests.proxy.world import Services, submit
+from tests.support.full_disk import full_disk
 
 pytestmark = pytest.mark.virtual_time
 

@@ -10,8 +10,8 @@ from msgspec import structs
 from contracts.messages.frames import EVENT_FRAME
 from ewallet.cli.main import main
 from ewallet.cli.operator.backup import new_backup
-from tests.chained_frames import decode_event_frame
 from tests.ewallet.backup.backup_world import end_of, history, sealed
+from tests.support.chained_frames import decode_event_frame
 
 
 @pytest.fixture

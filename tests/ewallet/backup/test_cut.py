@@ -22,7 +22,7 @@ from tests.ewallet.backup.backup_world import (
     store,
 )
 from tests.infra.broker.implementations import in_memory
-from tests.strategies import examples
+from tests.support.strategies import examples
 from tests.writer.world import opened, transfer
 
 

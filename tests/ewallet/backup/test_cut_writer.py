@@ -39,9 +39,9 @@ from tests.ewallet.backup.backup_world import (
 )
 from tests.ewallet.backup.growing_wallet import SECRET, SMALL, GrowingWallet, backed_up, stored
 from tests.ewallet.backup.split_world import twice_split
-from tests.full_disk import full_disk
 from tests.infra.broker.forged_frames import frames_after
 from tests.infra.broker.implementations import over_nats
+from tests.support.full_disk import full_disk
 from writer.service.archiver import Archiver
 
 pytestmark = pytest.mark.server

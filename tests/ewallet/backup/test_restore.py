@@ -32,7 +32,6 @@ from infra.broker.port import (
 from infra.broker.slot_map import ensure_slot_map, read_slot_map
 from infra.runtime.process import FatalError
 from simulation.broker.broker import MemoryBroker
-from tests.connections import connected
 from tests.ewallet.backup.backup_world import (
     HEADER,
     PARTITIONS,
@@ -47,7 +46,8 @@ from tests.ewallet.backup.backup_world import (
 )
 from tests.ewallet.backup.split_world import archive_in, restore_file
 from tests.infra.broker.implementations import Connect, in_memory, over_nats
-from tests.strategies import seeds
+from tests.support.connections import connected
+from tests.support.strategies import seeds
 
 SLOTS = SlotMap(PARTITIONS)
 

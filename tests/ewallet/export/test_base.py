@@ -37,7 +37,7 @@ from tests.ewallet.backup.backup_world import PARTITIONS, Frames, history, store
 from tests.ewallet.backup.based_wallet import history_from_base
 from tests.ewallet.export.exported import Tables, columns, contents, new_broker
 from tests.ewallet.export.staged_market import StagedMarket, exported
-from tests.strategies import examples
+from tests.support.strategies import examples
 
 SLOTS = SlotMap(PARTITIONS)
 

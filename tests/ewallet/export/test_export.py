@@ -50,7 +50,7 @@ from tests.ewallet.audit.consumer_history import refund_of
 from tests.ewallet.backup.backup_world import HEADER, Frames, History, history, sealed
 from tests.ewallet.export.exported import Tables, columns
 from tests.journals.recorded import FOLDER, read
-from tests.strategies import examples
+from tests.support.strategies import examples
 from tests.writer.transactions.market import Market
 from tests.writer.world import Cores, changed, opened, transfer
 

@@ -28,7 +28,7 @@ from infra.backup.snapshot_store import SnapshotStore
 from tests.ewallet.backup.based_wallet import history_from_base
 from tests.ewallet.export.feed_books import IN_TRANSIT, Books, Line, bookings_of, feed_of
 from tests.ewallet.export.staged_market import StagedMarket
-from tests.strategies import examples
+from tests.support.strategies import examples
 from tests.writer.transactions.requests import PROTOCOLS, cited, random_request
 
 DAYS: Final = [date(2018, 11, day) for day in range(1, 8)]

@@ -36,9 +36,9 @@ from infra.broker.port import BrokerError
 from infra.broker.slot_map import ensure_slot_map, read_slot_map
 from infra.runtime.connection import connect
 from infra.runtime.settings import ServerSettings
-from tests.connections import DEADLINE_S
-from tests.connections import connected as connected_to
 from tests.infra.broker.implementations import all_sent
+from tests.support.connections import DEADLINE_S
+from tests.support.connections import connected as connected_to
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 

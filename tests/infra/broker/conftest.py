@@ -11,9 +11,9 @@ import pytest
 from infra.broker.nats import monitoring
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import Broker
-from tests.connections import DEADLINE_S
 from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect, over_nats
 from tests.infra.broker.nats.journal_replicas import WHOLE, Replicas
+from tests.support.connections import DEADLINE_S
 
 
 @pytest.fixture(autouse=True)

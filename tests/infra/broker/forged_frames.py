@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from contracts.chain import Tip, tip_after
 from contracts.messages.events import JOURNAL_FORMAT, AccountOpened, EpochOpened
-from tests.chained_frames import next_frame
+from tests.support.chained_frames import next_frame
 
 
 def frames_after(tip: Tip, *names: str) -> list[bytes]:

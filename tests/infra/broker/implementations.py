@@ -16,8 +16,8 @@ from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.limits import ConnectionLimits
 from infra.broker.port import Broker
 from simulation.broker.broker import MemoryServer
-from tests.connections import DEADLINE_S, LONG_TIMEOUTS, connected
-from tests.single_server import single_server
+from tests.support.connections import DEADLINE_S, LONG_TIMEOUTS, connected
+from tests.support.single_server import single_server
 
 Connect = Callable[[], Awaitable[Broker]]
 

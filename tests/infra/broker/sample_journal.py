@@ -12,7 +12,7 @@ from infra.broker.port import (
     Consumer,
     StoredMessage,
 )
-from tests.connections import DEADLINE_S
+from tests.support.connections import DEADLINE_S
 
 JOURNAL: Final = journal_stream(0)
 JOURNAL_SUBJECT: Final = journal_subject(0)

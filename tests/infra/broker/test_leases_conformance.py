@@ -6,8 +6,8 @@ import pytest
 
 from contracts.subjects import LEASES_STREAM, lease_subject
 from infra.broker.port import AppendRejectedError, Consumer, StoredMessage
-from tests.connections import DEADLINE_S
 from tests.infra.broker.implementations import Connect
+from tests.support.connections import DEADLINE_S
 
 LEASE = lease_subject("v")
 

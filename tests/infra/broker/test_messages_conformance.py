@@ -10,9 +10,9 @@ from infra.broker.port import (
     Broker,
     NoResponseError,
 )
-from tests.connections import DEADLINE_S
 from tests.infra.broker.implementations import Connect
 from tests.infra.broker.sample_journal import JOURNAL
+from tests.support.connections import DEADLINE_S
 
 
 async def test_every_subscriber_gets_every_message_in_order(connect: Connect) -> None:

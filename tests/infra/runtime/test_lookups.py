@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.platforms import needs_linux
+from tests.support.platforms import needs_linux
 
 SERVICE = """
 import asyncio

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from infra.runtime.memory import memory_percent
-from tests.platforms import needs_linux
+from tests.support.platforms import needs_linux
 
 MEMINFO = "MemTotal:  1000 kB\nMemFree:  10 kB\nMemAvailable:  300 kB\nHugePages_Total:  0\n"
 

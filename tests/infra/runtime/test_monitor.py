@@ -8,8 +8,8 @@ from infra.backup.archive import Archive
 from infra.backup.locations import Folder
 from infra.runtime.monitor import Monitor
 from infra.runtime.settings import JournalSettings
-from tests.connections import DEADLINE_S
 from tests.proxy.world import running
+from tests.support.connections import DEADLINE_S
 
 
 async def test_the_data_folder_and_a_backup_folder_have_a_disk(tmp_path: Path) -> None:

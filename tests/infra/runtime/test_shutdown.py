@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.backup_settings import backup_in
+from tests.support.backup_settings import backup_in
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 

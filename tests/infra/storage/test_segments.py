@@ -14,7 +14,7 @@ from contracts.arrays import Numbers
 from infra.storage import segments
 from infra.storage.segments import Segment, due_for_compaction, merge, write_segment
 from tests.infra.storage.notes import Note
-from tests.strategies import examples
+from tests.support.strategies import examples
 
 KEYS = (0, 1, 2, 700, 1 << 28, segments.KEYS_MAX - 1)
 

@@ -24,7 +24,7 @@ from infra.storage.sorted_runs import (
     write_run,
 )
 from tests.infra.storage.forged_runs import forged_run
-from tests.strategies import examples
+from tests.support.strategies import examples
 
 SHARED = st.sampled_from([b"\0" * 8, b"\xff" * 8, b"\x80" + b"\0" * 7])
 """Names may begin alike, though it hardly ever happens to random ones."""

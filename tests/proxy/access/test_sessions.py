@@ -11,9 +11,9 @@ import pytest
 from proxy.access.authentication import COOKIE, Authenticator
 from proxy.access.identity import Scope
 from proxy.http.certificate import Certificate
-from tests.certificates import make_certificate
 from tests.proxy.access.issuer import guarded_wallet, key_for
 from tests.proxy.conftest import HttpWallet, run_wallet
+from tests.support.certificates import make_certificate
 
 pytestmark = pytest.mark.server
 

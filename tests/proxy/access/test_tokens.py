@@ -27,7 +27,6 @@ from proxy.access.tokens import ALGORITHMS, JwksError, Tokens, keys_in
 from proxy.config import TokenSettings
 from proxy.problems import Problem
 from simulation.broker.broker import MemoryServer
-from tests.certificates import make_certificate
 from tests.proxy.access.issuer import (
     AUDIENCE,
     NAME,
@@ -36,6 +35,7 @@ from tests.proxy.access.issuer import (
     key_for,
 )
 from tests.proxy.world import running
+from tests.support.certificates import make_certificate
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ import aiohttp
 from proxy.access.identity import Scope
 from proxy.http.endpoints.endpoint import Endpoint
 from proxy.http.endpoints.table import ENDPOINTS
-from tests.certificates import hang_up
+from tests.support.certificates import hang_up
 
 Kind = Literal["ann", "stranger", "bank", "unknown"]
 

@@ -27,7 +27,7 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import LEASES_STREAM, journal_stream
 from proxy.gateway.admission import Admission, QuorumDetector
 from proxy.gateway.held import route_of
-from tests.memos import LARGEST_MEMO
+from tests.support.memos import LARGEST_MEMO
 
 SLOTS = SlotMap(3)
 NAMES = {SLOTS.partition_of(name): name for name in "abcdefgh"}

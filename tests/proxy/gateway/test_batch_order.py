@@ -33,7 +33,7 @@ from tests.proxy.gateway.batch_lines import (
 )
 from tests.proxy.tapped_gateway import TappedGateway
 from tests.proxy.world import WAIT_MS, Services, result_of, stored, submit
-from tests.strategies import seeds
+from tests.support.strategies import seeds
 
 pytestmark = pytest.mark.virtual_time
 POOR = Rejection.INSUFFICIENT_FUNDS

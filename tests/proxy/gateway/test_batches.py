@@ -29,8 +29,8 @@ from proxy.gateway.batch_split import (
 from proxy.gateway.gateway import Gateway
 from proxy.requests.columns import Transfers, columns_of
 from proxy.responses.outcomes import PENDING
-from tests.memos import LARGEST_MEMO
 from tests.proxy.world import WAIT_MS, Services, opening, result_of, stored, submit, transfer
+from tests.support.memos import LARGEST_MEMO
 
 SLOTS = SlotMap(3)
 ANN = Caller("ann", may_debit_any=False)

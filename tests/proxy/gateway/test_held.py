@@ -12,7 +12,7 @@ from contracts.messages.commands import LinkedTransfer, OpenAccount, Transaction
 from contracts.messages.frames import CommandFrame
 from contracts.messages.results import Result
 from proxy.gateway.held import ACKNOWLEDGED_AFTER_MS, Held, HeldRequests
-from tests.strategies import examples
+from tests.support.strategies import examples
 
 WAIT_MS = 10_000
 

@@ -24,7 +24,7 @@ from proxy.requests.json_batch import parse_transfers
 from tests.proxy.access.issuer import guarded_wallet, key_for
 from tests.proxy.conftest import run_wallet
 from tests.proxy.world import turns
-from tests.strategies import examples
+from tests.support.strategies import examples
 
 if TYPE_CHECKING:
     from tests.proxy.conftest import HttpWallet

@@ -9,7 +9,7 @@ import pytest
 from contracts.limits import COMMAND_AGE_MS_MAX
 from contracts.partitions import COORDINATOR
 from proxy.problems import OVERLOADED, QUERY_TIMEOUT, UNAVAILABLE, Problem
-from tests.scraped import Scraped
+from tests.support.scraped import Scraped
 
 if TYPE_CHECKING:
     from tests.proxy.conftest import HttpWallet

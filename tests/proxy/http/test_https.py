@@ -15,7 +15,7 @@ from cryptography import x509
 from infra.runtime.process import FatalError
 from proxy.http.certificate import Certificate, read_certificate
 from proxy.http.port import HANDSHAKE_LIMITS, HandshakeLimits
-from tests.certificates import Pair, make_certificate
+from tests.support.certificates import Pair, make_certificate
 
 if TYPE_CHECKING:
     from tests.proxy.conftest import HttpWallet

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from contracts.limits import CHANGE_FRAME_CHANGES_MAX, PAGE_ENTRIES_MAX
-from tests.memos import LARGEST_METADATA, LONGEST_REFERENCE
 from tests.proxy.conftest import HttpWallet, run_wallet
 from tests.proxy.http.event_feed import caught_up, now
 from tests.proxy.http.shop import ANN, BANK, FEES, HOLD, SHOP, call, fund, leg
+from tests.support.memos import LARGEST_METADATA, LONGEST_REFERENCE
 
 pytestmark = pytest.mark.server
 

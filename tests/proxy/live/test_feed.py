@@ -12,7 +12,7 @@ from contracts.messages.changes import Change, ChangeFrame, Direction
 from contracts.messages.queries import AccountChanges, ChangesResponse, Gap, Missing, NotFound
 from proxy.live.feed import Delivery, Feed, OpenGap
 from tests.proxy.live.feed_stage import Stage
-from tests.strategies import examples
+from tests.support.strategies import examples
 
 # --- whatever happens ---
 

@@ -14,7 +14,7 @@ from proxy.gateway.gateway import Gateway
 from proxy.metrics.exporter import Exporter
 from proxy.problems import Problem
 from tests.proxy.world import Services, opening, result_of, submit, transfer
-from tests.scraped import Scraped
+from tests.support.scraped import Scraped
 
 pytestmark = pytest.mark.virtual_time
 

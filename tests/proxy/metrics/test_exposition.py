@@ -35,7 +35,7 @@ from proxy.metrics.exposition import render
 from proxy.metrics.families import FAMILIES, FAULTS
 from proxy.metrics.samples import Scrape
 from proxy.responses.overview import gateway_status, wallet_overview
-from tests.scraped import Scraped
+from tests.support.scraped import Scraped
 
 NOW_MS: Final = 1_800_000_000_000
 PROCESS: Final = ProcessMetrics(

@@ -12,8 +12,8 @@ from proxy.problems import BODY_TOO_LARGE, INVALID_ARROW, Problem
 from proxy.requests.json_batch import parse_transfers
 from proxy.requests.schemas import parse_transfer
 from proxy.requests.transactions import parse_single_transfer, parse_transaction
-from tests.memos import LARGEST_MEMO, LARGEST_METADATA, LONGEST_REFERENCE
 from tests.proxy.requests.arrow_streams import PROTOCOL, commands, read, rejected, rows, stream
+from tests.support.memos import LARGEST_MEMO, LARGEST_METADATA, LONGEST_REFERENCE
 
 LEG = {"from_account_id": "a", "to_account_id": "b", "amount": "1", "currency": "USD"}
 VALID = [{}, {"b": "1:2", "a-b": "é", "a": "3"}, LARGEST_METADATA, {"k": "é" * 255 + "x"}]

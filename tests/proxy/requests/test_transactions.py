@@ -31,7 +31,7 @@ from contracts.messages.commands import (
 from contracts.messages.frames import COMMAND_FRAME, CommandFrame
 from proxy.problems import Problem
 from proxy.requests.transactions import parse_hold, parse_single_transfer, parse_transaction
-from tests.strategies import examples
+from tests.support.strategies import examples
 
 LEG = {"from_account_id": "a", "to_account_id": "b", "amount": "1.50", "currency": "USD"}
 ORIGINAL: dict[str, Any] = {"from_account_id": "b", "transaction_id": "t0"}

@@ -9,7 +9,7 @@ import pytest
 from proxy.responses.timing import Timing
 from proxy.traces.otlp import SpanExporter
 from proxy.traces.sampling import Trace
-from tests.collector import Collector, attributes_of, run_collector
+from tests.support.collector import Collector, attributes_of, run_collector
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 

@@ -36,7 +36,7 @@ from tests.reader.histories import (
     written_frames,
 )
 from tests.reader.journal_writer import AS_KNOWN_NOW, Writer
-from tests.strategies import examples
+from tests.support.strategies import examples
 
 Outcome = tuple[Rejection | None, int, int, bool]
 """(rejection, balance, sequence, is duplicate)"""

@@ -30,7 +30,7 @@ from tests.reader.histories import issuer_and_anna, transfer, written, written_f
 from tests.reader.journal_writer import Writer
 from tests.reader.query_client import served
 from tests.reader.running import Journals, Running
-from tests.strategies import examples
+from tests.support.strategies import examples
 
 
 async def is_replaced(

@@ -75,7 +75,7 @@ from tests.reader.journal_writer import AS_KNOWN_NOW, FAR_IDS, Writer
 from tests.reader.query_client import served
 from tests.reader.running import Journals, Running
 from tests.reader.transaction_books import TransactionBooks
-from tests.strategies import examples
+from tests.support.strategies import examples
 
 account_ids = st.sampled_from((*ACCOUNT_IDS, "nobody"))
 sequences = st.integers(-1, 60)

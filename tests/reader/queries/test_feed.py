@@ -35,7 +35,7 @@ from reader.core.lineage import Cursor
 from reader.queries.feed import SLICES_MAX, FeedQueryHandler
 from reader.queries.journal_cache import JournalCache
 from simulation.broker.broker import MemoryServer
-from tests.chained_frames import next_frame
+from tests.support.chained_frames import next_frame
 
 KEY: Final = b"the fingerprint key"
 START: Final = Position()

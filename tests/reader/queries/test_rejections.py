@@ -38,7 +38,7 @@ from reader.queries.lookups import FILTERED_ROWS_MAX, Lookup
 from reader.queries.rejections import list_rejections
 from tests.infra.storage.reads import BLOCK, counted_reads
 from tests.reader.desk import Desk
-from tests.strategies import examples
+from tests.support.strategies import examples
 from tests.writer.transactions.market import ANN, BOB, Market
 from tests.writer.transactions.requests import NAMES, random_request, up_to
 from tests.writer.transactions.shop import Shop

@@ -18,7 +18,7 @@ from ewallet.host.data_folder import DataFolder
 from ewallet_client import AsyncWalletClient, UnavailableError
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
-from tests.chained_frames import decode_event_frame
+from tests.support.chained_frames import decode_event_frame
 from tests.system.bank import PATIENT, STALL_S_MAX
 from tests.system.commands import run
 from tests.system.embedded_stack import Stack

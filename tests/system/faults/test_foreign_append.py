@@ -6,7 +6,7 @@ from contracts.messages.events import EpochOpened, TransferCompleted
 from contracts.subjects import journal_subject
 from ewallet.nats.permissions import Role
 from ewallet_client import AsyncWalletClient
-from tests.connections import connected
+from tests.support.connections import connected
 from tests.system.bank import STALL_S_MAX, some_transfers
 from tests.system.embedded_stack import Stack
 

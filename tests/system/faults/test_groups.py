@@ -21,7 +21,7 @@ from ewallet.nats.permissions import Role
 from ewallet.nats.server import nats_program
 from ewallet_client import AsyncWalletClient
 from infra.broker.high_water_mark import newest_high_water_mark_path
-from tests.backup_settings import backup_in
+from tests.support.backup_settings import backup_in
 from tests.system.bank import (
     ACCOUNTS,
     CLIENTS,

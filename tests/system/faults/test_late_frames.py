@@ -21,7 +21,7 @@ from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import AppendRejectedError
 from infra.storage.partition_store import history_folder
 from simulation.checks.states import replay
-from tests.connections import connected
+from tests.support.connections import connected
 from tests.system.bank import PATIENT, open_accounts
 from tests.system.embedded_stack import Stack
 from writer.core.machine import Machine, QueuedFrame

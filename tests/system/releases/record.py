@@ -27,7 +27,7 @@ from typing import Any, Final, NamedTuple
 
 from bench.rig.wallet import SCOPES, wallet
 from infra.broker.nats.monitoring import fetch
-from tests.polling import until
+from tests.support.polling import until
 
 FOLDER: Final = Path(__file__).parent
 ACCOUNTS: Final = ("alice", "bob", "carol", "dave", "erin", "ivan", "grace", "heidi")

@@ -21,7 +21,7 @@ from contracts.messages.events import (
 from contracts.partitions import COORDINATOR
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
-from tests.strategies import examples
+from tests.support.strategies import examples
 from tests.writer.world import Cores, opened, outcomes, shake, transfer
 
 ALL_PROTOCOLS = pytest.mark.parametrize("protocol", PROTOCOLS)

@@ -37,8 +37,8 @@ from contracts.messages.frames import (
 from contracts.messages.steps import Acknowledgement, Credit, CreditRange, Probe, StepMessage
 from contracts.rejections import Rejection
 from simulation.checks.states import replay, state_of
-from tests.strategies import examples
-from tests.transfer_batches import batch_frame_of, queued
+from tests.support.strategies import examples
+from tests.support.transfer_batches import batch_frame_of, queued
 from tests.writer.stories import outcome
 from tests.writer.world import Cores, changed, opened, outcomes, shake, transfer
 from writer.core.machine import CreditCommitGroup, Machine, QueuedBatch, QueuedFrame

@@ -8,7 +8,7 @@ from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.events import TransferCompleted, TransferRejected, TransferSent
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
-from tests.transfer_batches import queued
+from tests.support.transfer_batches import queued
 from tests.writer.stories import outcome
 from tests.writer.world import Cores, opened, transfer
 from writer.service.queue import parts_of

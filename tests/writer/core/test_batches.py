@@ -32,9 +32,9 @@ from contracts.messages.frames import (
 from contracts.slot_map import SlotMap
 from infra.storage.sorted_runs import by_fingerprint
 from simulation.checks.states import replay, state_of
-from tests.chained_frames import decode_event_frame
-from tests.strategies import combinations_of, examples
-from tests.transfer_batches import batch_frame_of, outcomes_of, queued
+from tests.support.chained_frames import decode_event_frame
+from tests.support.strategies import combinations_of, examples
+from tests.support.transfer_batches import batch_frame_of, outcomes_of, queued
 from tests.writer.stories import outcome
 from tests.writer.world import Cores, opened, transfer
 from writer.core import batches

@@ -9,7 +9,7 @@ from contracts.coordination import Step
 from contracts.messages.commands import CloseTimestamp, OpenAccount
 from contracts.messages.events import TimestampClosed, TransferCompleted
 from contracts.messages.steps import TakeStep
-from tests.transfer_batches import queued
+from tests.support.transfer_batches import queued
 from tests.writer.world import Cores, transfer
 from writer.service.queue import parts_of
 

@@ -29,7 +29,7 @@ from contracts.messages.events import (
 from contracts.messages.frames import CommandFrame
 from contracts.messages.steps import TakeStep
 from contracts.rejections import Rejection
-from tests.transfer_batches import queued
+from tests.support.transfer_batches import queued
 from tests.writer.world import Cores, changed, transfer
 from writer.core import snapshot
 from writer.core.fencing import FENCES_MIN, Fences

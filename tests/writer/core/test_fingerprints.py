@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from contracts.limits import AMOUNT_MINOR_MAX, ID_LENGTH_MAX
 from contracts.messages.batches import columns_of
 from contracts.messages.commands import Transfer
-from tests.transfer_batches import batch_frame_of
+from tests.support.transfer_batches import batch_frame_of
 from writer.core.accounts.fingerprints import CONTENT_BYTES, Fingerprints, TransferFingerprints
 
 KEY = bytes.fromhex("2b7e151628aed2a6abf7158809cf4f3c")

@@ -22,9 +22,9 @@ from contracts.messages.events import (
 )
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
-from tests.chained_frames import decode_event_frame
-from tests.strategies import combinations_of, examples
-from tests.transfer_batches import queued
+from tests.support.chained_frames import decode_event_frame
+from tests.support.strategies import combinations_of, examples
+from tests.support.transfer_batches import queued
 from tests.writer.world import Cores, changed, transfer
 
 MAX: Final = AMOUNT_MINOR_MAX

@@ -46,7 +46,7 @@ from contracts.messages.frames import COMMAND_FRAME, EVENT_FRAME, CommandFrame
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
 from simulation.checks.states import replay
-from tests.strategies import combinations_of, examples
+from tests.support.strategies import combinations_of, examples
 from tests.writer.stories import outcome
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.machine import Decision, Machine, QueuedFrame

@@ -16,7 +16,7 @@ from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
 from infra.storage.sorted_runs import by_fingerprint
 from simulation.checks.states import state_of
-from tests.strategies import examples
+from tests.support.strategies import examples
 from tests.writer.snapshots import STREAM_SEQUENCE, frozen, replayed, restored
 from tests.writer.world import Cores, changed, opened, shake, transfer
 from writer.core.machine import Machine

@@ -26,7 +26,7 @@ from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection as R  # noqa: N817  # keeps the tables readable
 from contracts.spending import window_end_ms
 from simulation.checks.states import state_of
-from tests.strategies import examples
+from tests.support.strategies import examples
 from tests.writer.snapshots import frozen, replayed, restored
 from tests.writer.transactions.market import Market, Outcome, outcome_of
 from tests.writer.transactions.requests import (

@@ -26,7 +26,7 @@ from contracts.messages.events import (
 )
 from contracts.rejections import Rejection as R  # noqa: N817  # keeps the tables readable
 from tests.ewallet.audit.forgery import journal_by_journal, places
-from tests.strategies import examples
+from tests.support.strategies import examples
 from tests.writer.snapshots import frozen, restored
 from tests.writer.transactions.market import ANN, BOB, Market, Outcome
 from tests.writer.transactions.requests import PROTOCOLS

@@ -30,7 +30,7 @@ from contracts.messages.frames import COMMAND_FRAME, CommandFrame
 from contracts.rejections import Rejection as R  # noqa: N817  # keeps the tables readable
 from infra.broker.port import StoredMessage
 from infra.storage.sorted_runs import by_fingerprint
-from tests.strategies import examples
+from tests.support.strategies import examples
 from tests.writer.snapshots import frozen, restored
 from tests.writer.transactions.market import ANN, BOB, Outcome, outcome_of
 from tests.writer.transactions.requests import cited, forced, lock

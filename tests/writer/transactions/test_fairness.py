@@ -42,7 +42,7 @@ from contracts.messages.events import (
 from contracts.messages.steps import Coordinate, TakeStep
 from contracts.partitions import COORDINATOR
 from contracts.rejections import Rejection
-from tests.strategies import examples
+from tests.support.strategies import examples
 from tests.writer.transactions.market import ANN, Market, outcome_of
 from tests.writer.transactions.requests import chargeback, cited, forced, lock
 from tests.writer.world import changed

@@ -12,7 +12,7 @@ from contracts.messages.commands import AccountStatus, Caller, PlaceHold, Replac
 from contracts.messages.events import HoldDeduplicated
 from contracts.rejections import Rejection as R  # noqa: N817  # keeps the tables readable
 from tests.ewallet.audit.forgery import journal_by_journal, places
-from tests.strategies import examples
+from tests.support.strategies import examples
 from tests.writer.transactions.market import ANN, Market
 from tests.writer.transactions.requests import forced
 

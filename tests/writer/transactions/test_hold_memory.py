@@ -9,7 +9,7 @@ import pytest
 from contracts.messages.events import AccountOpened, EpochOpened, Event, HoldPlaced
 from contracts.messages.frames import EventFrame, Source
 from contracts.slot_map import SlotMap
-from tests.memos import LARGEST_MEMO, LONGEST_REFERENCE
+from tests.support.memos import LARGEST_MEMO, LONGEST_REFERENCE
 from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.machine import Machine
 from writer.core.snapshot import dump_state, load_state

@@ -31,7 +31,7 @@ from contracts.messages.commands import (
     net_debit_minor,
 )
 from ewallet.audit.books import Books
-from tests.strategies import examples
+from tests.support.strategies import examples
 from tests.writer.transactions.market import Market
 from tests.writer.transactions.requests import PROTOCOLS, cited
 from tests.writer.world import changed

@@ -26,7 +26,7 @@ from contracts.messages.events import (
 from contracts.messages.steps import ShareResponse
 from contracts.partitions import COORDINATOR
 from contracts.rejections import Rejection
-from tests.strategies import examples
+from tests.support.strategies import examples
 from tests.writer.transactions.market import ANN, BOB, Market, Outcome, outcome_of
 from tests.writer.transactions.requests import chargeback, cited, forced, lock
 from writer.core.rules import Outgoing

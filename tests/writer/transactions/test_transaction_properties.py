@@ -19,7 +19,7 @@ from contracts.messages.events import (
 from contracts.postings import transaction_entries
 from contracts.rejections import Rejection
 from simulation.checks.states import state_of
-from tests.strategies import examples
+from tests.support.strategies import examples
 from tests.writer.snapshots import frozen, replayed, restored
 from tests.writer.transactions.market import Market
 from tests.writer.transactions.requests import NAMES, Request, random_request

@@ -35,7 +35,7 @@ from contracts.messages.frames import EVENT_FRAME, STEP_FRAME, StepFrame
 from contracts.messages.steps import Ping, Pong, PostShare, ReserveShare, ShareResponse, TakeStep
 from contracts.rejections import Rejection
 from simulation.checks.states import replay
-from tests.memos import LARGEST_MEMO, LONGEST_REFERENCE
+from tests.support.memos import LARGEST_MEMO, LONGEST_REFERENCE
 from tests.writer.snapshots import frozen, restored
 from tests.writer.transactions.market import ANN, BOB, Market, outcome_of
 from tests.writer.transactions.requests import lock

@@ -14,8 +14,8 @@ from infra.broker.nats.buffer import OverflowBudget
 from infra.broker.nats.limits import API_TIMEOUT_S, ConsumerLimits
 from infra.broker.nats.ordered_consumer import NatsConsumer
 from infra.broker.port import NoResponseError
-from tests.connections import DEADLINE_S
 from tests.infra.broker.sample_journal import JOURNAL, append
+from tests.support.connections import DEADLINE_S
 
 WHOLE: Final = "WHOLE"
 """The complete replica."""

@@ -9,8 +9,8 @@ import pytest
 from contracts.subjects import LEADER_ELECTED, journal_stream, journal_subject
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import AppendTimeoutError
-from tests.connections import DEADLINE_S
 from tests.infra.broker.implementations import all_sent, over_nats
+from tests.support.connections import DEADLINE_S
 
 PARTITION = 7
 """No stream stores its journal here: the test responds in place of its leaders."""

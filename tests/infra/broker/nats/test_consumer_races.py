@@ -17,8 +17,8 @@ from contracts.subjects import (
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.limits import ConsumerLimits
 from infra.broker.port import BrokerError, NoResponseError
-from tests.connections import DEADLINE_S, LONG_TIMEOUTS
 from tests.infra.broker.implementations import over_nats
+from tests.support.connections import DEADLINE_S, LONG_TIMEOUTS
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 

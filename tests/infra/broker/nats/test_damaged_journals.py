@@ -9,9 +9,9 @@ import pytest
 from contracts.subjects import journal_stream
 from infra.broker.nats.monitoring import damaged_journals
 from infra.broker.port import Consumer, FatalBrokerError
-from tests.connections import DEADLINE_S, connected_with_long_timeouts
-from tests.single_server import single_server
-from tests.written_journal import FRAMES, write_journal
+from tests.support.connections import DEADLINE_S, connected_with_long_timeouts
+from tests.support.single_server import single_server
+from tests.support.written_journal import FRAMES, write_journal
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 

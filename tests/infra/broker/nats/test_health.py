@@ -11,9 +11,9 @@ import pytest
 from contracts.messages.status import NatsServer
 from infra.broker.nats import monitoring
 from infra.broker.nats.monitoring import watch_health
-from tests.connections import DEADLINE_S, connected
-from tests.single_server import single_server
-from tests.written_journal import FRAMES, write_journal
+from tests.support.connections import DEADLINE_S, connected
+from tests.support.single_server import single_server
+from tests.support.written_journal import FRAMES, write_journal
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 

@@ -15,8 +15,13 @@ from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.limits import ConnectionLimits
 from infra.broker.port import BrokerError, NoResponseError
 from tests.client.relay import Relay, run_relay
-from tests.connections import DEADLINE_S, LONG_TIMEOUTS, connected, connected_with_long_timeouts
 from tests.infra.broker.implementations import over_nats
+from tests.support.connections import (
+    DEADLINE_S,
+    LONG_TIMEOUTS,
+    connected,
+    connected_with_long_timeouts,
+)
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 

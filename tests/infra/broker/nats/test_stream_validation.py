@@ -17,8 +17,8 @@ from contracts.subjects import (
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import BrokerError, FatalBrokerError
 from infra.broker.slot_map import ensure_slot_map, read_slot_map
-from tests.connections import connected_with_long_timeouts
 from tests.infra.broker.implementations import over_nats
+from tests.support.connections import connected_with_long_timeouts
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 

@@ -19,7 +19,7 @@ from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.streams import check_version
 from infra.broker.nats.wire import Wire, run_with_timeout
 from infra.broker.port import DisconnectedError, FatalBrokerError, NoResponseError
-from tests.connections import DEADLINE_S
+from tests.support.connections import DEADLINE_S
 
 RESET = struct.pack("ii", 1, 0)
 """SO_LINGER of a socket that is reset when it is closed, as by a process that is killed."""

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from ewallet.host.ports import free_loopback_ports
 from ewallet.nats.binary import find_nats_server
-from tests.polling import until
+from tests.support.polling import until
 
 
 class Server(NamedTuple):

@@ -1,6 +1,6 @@
 """The source of the previous release, from which the tests upgrade a cluster.
 
-`python -m tests.previous_release FOLDER` extracts it, for `make cluster-cost`.
+`python -m tests.support.previous_release FOLDER` extracts it, for `make cluster-cost`.
 """
 
 import shutil
@@ -14,7 +14,7 @@ import pytest
 PREVIOUS_COMMIT: Final = "ea56ec4af689f053f72d56556b711b05a927c9ce"
 """Release 2.1.0."""
 
-REPOSITORY: Final = Path(__file__).parents[1]
+REPOSITORY: Final = Path(__file__).parents[2]
 
 
 def extract_previous_release(folder: Path) -> Path:

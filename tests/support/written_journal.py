@@ -11,8 +11,8 @@ from nats.aio.client import Client
 
 from contracts.subjects import journal_subject
 from infra.broker.nats.streams import journal_config
-from tests.connections import DEADLINE_S
-from tests.single_server import single_server
+from tests.support.connections import DEADLINE_S
+from tests.support.single_server import single_server
 
 FRAMES = [b"one", b"two", b"three"]
 
