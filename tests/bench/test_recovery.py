@@ -37,6 +37,7 @@ def test_an_aged_wallet_of_four_partitions_passes_verify(tmp_path: Path) -> None
 
 @pytest.mark.slow
 @needs_linux("/proc")
+@pytest.mark.nightly
 def test_an_aged_wallet_recovers_by_replaying_only_what_follows_its_snapshots(
     tmp_path: Path,
 ) -> None:

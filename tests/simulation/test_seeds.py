@@ -73,6 +73,7 @@ def test_a_few_seeds_are_clean_and_take_different_courses() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_a_reader_that_asks_nats_for_a_replicated_journals_end_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -88,6 +89,7 @@ def test_a_reader_that_asks_nats_for_a_replicated_journals_end_is_caught(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [4, 5])
+@pytest.mark.nightly
 async def test_a_wallet_can_resume_from_a_backup_taken_at_any_time(seed: int) -> None:
     written = await asyncio.to_thread(_written, seed)
     rng, transfers = Random(f"{seed} cuts"), _transfers(written)

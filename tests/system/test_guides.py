@@ -123,7 +123,13 @@ def test_the_pages_work_one_after_the_other_in_one_wallet(stack: Stack, tmp_path
         assert client.account("alice")["balance"] == "93.50"  # once, in however many languages
 
 
-@pytest.mark.parametrize("name", NEED_PROCESSES)
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=pytest.mark.nightly if name == "sql" else ())
+        for name in NEED_PROCESSES
+    ],
+)
 def test_a_pages_examples_work_after_ewallet_up(name: str, stack: Stack, tmp_path: Path) -> None:
     terminal = Terminal(tmp_path, stack.start().url, EWALLET_DATA_DIR=str(stack.data))
     paste(terminal, examples_of(name))

@@ -146,7 +146,14 @@ def test_clients_of_an_upgraded_wallet_continue_where_they_were(
     assert backed_up(old_wallet, release / "split.backup").header.cluster_version == RELEASE
 
 
-@pytest.mark.parametrize("release", ["1.1.0", "1.2.0", "2.0.0", "2.1.0"], indirect=True)
+@pytest.mark.parametrize(
+    "release",
+    [
+        *(pytest.param(old, marks=pytest.mark.nightly) for old in ("1.1.0", "1.2.0", "2.0.0")),
+        "2.1.0",
+    ],
+    indirect=True,
+)
 def test_the_files_since_1_1_are_used_without_a_full_replay(
     old_wallet: Stack, release: Path
 ) -> None:
@@ -181,6 +188,7 @@ def test_an_old_backup_is_restored_and_verified(release: Path, stack: Stack) -> 
 
 
 @pytest.mark.parametrize("release", ["1.2.0"], indirect=True)
+@pytest.mark.nightly
 def test_a_wallet_without_an_archive_is_backed_up_and_one_command_lets_nats_truncate_it(
     old_wallet: Stack, release: Path
 ) -> None:
@@ -215,6 +223,7 @@ def backup_of(release: Path) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("release", ["1.0.0-archive", "1.2.0-archive"], indirect=True)
+@pytest.mark.nightly
 def test_an_old_archive_becomes_the_backup(old_wallet: Stack, release: Path) -> None:
     settings = backup_of(release)
     check_archived_past(old_wallet.configure(EWALLET_AUTH="0", **settings), release)
@@ -223,6 +232,7 @@ def test_an_old_archive_becomes_the_backup(old_wallet: Stack, release: Path) -> 
 
 
 @pytest.mark.parametrize("release", ["1.2.0-archive"], indirect=True)
+@pytest.mark.nightly
 def test_a_continuous_backup_of_1_2_is_verified_and_restored(release: Path, stack: Stack) -> None:
     location = release / "archive"
     settings = backup_of(release)
