@@ -168,6 +168,8 @@ def _rejected(
     if isinstance(command, Transaction) and not is_transfer:
         leg = result.transfer_index or 0  # none is recorded for a forbidden first payer
         detail = TRANSACTION_DETAILS.get(kind, "")
+        if leg >= len(command.transfers):  # the sources are numbered after the transfers
+            detail = f"A source in draw_from failed. {detail or kind.detail}"
     else:
         leg = None
         detail = _DETAILS.get(type(command), {}).get(kind, "")

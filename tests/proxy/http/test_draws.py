@@ -116,6 +116,7 @@ async def test_a_rejection_counts_the_sources_after_the_transfers(wallet: HttpWa
     missing = f"{ANN}@missing"
     rejected = await transact(wallet, "order", *ORDER, draw_from=[EMPTY, missing, GIFT])
     assert rejected.error == (404, "from_account_not_found", 3)
+    assert rejected.body["detail"].startswith("A source in draw_from failed.")
     assert (await transact(wallet, "order", *ORDER)).error == rejected.error
     record = (await call(wallet, "GET", f"/wallet/accounts/{ANN}/transfers/order")).body
     assert record["transfers"][record["leg"]]["from_account_id"] == missing
