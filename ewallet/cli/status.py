@@ -43,7 +43,7 @@ def status_text(seen: WalletStatus, now: datetime) -> str:
     ]
     missing = [f"{each['field']}: {each['detail']}" for each in seen["missing"]]
     if seen["without_standby"]:
-        missing.insert(0, f"partitions without a standby: {format_ranges(seen['without_standby'])}")
+        missing.insert(0, f"no standby for partitions {format_ranges(seen['without_standby'])}")
     tables = [
         render_table(STATUS_HEADER, rows),
         render_table(COORDINATOR_HEADER, coordinators),

@@ -23,7 +23,10 @@ async def show_status(location: Location, secret: str | None) -> bool:
     """Print each timeline, and return whether the current ones are whole. Raise FatalError."""
     found = timelines_with_cuts(location)
     if not found:
-        raise FatalError(f"{location} has no backup yet. Check the backup service's log.")
+        raise FatalError(
+            f"{location} has no backup. If the wallet is new, check the backup service's log."
+            " Otherwise the backup is lost: `ewallet backup base` says what to do."
+        )
     if secret is None:
         click.echo("warning: without EWALLET_BACKUP_SECRET_FILE nothing is authenticated", err=True)
     successor_by_timeline = successors(location, found, secret)
@@ -72,7 +75,7 @@ def _rows(
     yield "last cut", _with_age(cut.taken_ms)
     if secret:
         at_ms = _snapshot_ms(SnapshotStore(location, secret), cut, base)
-        yield "snapshots", _with_age(at_ms) if at_ms else "incomplete, so a restore replays"
+        yield "snapshots", _with_age(at_ms) if at_ms else "none, so a restore replays the journals"
 
 
 def _snapshot_ms(store: SnapshotStore, cut: Cut, base: Base | None) -> int:
