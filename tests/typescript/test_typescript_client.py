@@ -12,6 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from ewallet.cli.main import main
+from ewallet_client import WalletClient
 from proxy.access.identity import Scope
 from tests.nginx.server import run_nginx
 from tests.system.commands import environment
@@ -115,6 +116,10 @@ def test_the_readme_and_the_guide_work_in_a_new_project(
     (tmp_path / "package.json").write_text('{"type": "module"}')
     run("npm", "install", "--prefer-offline", "--no-audit", package, folder=tmp_path)
     shutil.copytree(PACKAGE / "build", tmp_path, dirs_exist_ok=True)
+    # The page on transactions opens Dana's accounts only with curl.
+    with WalletClient(settings["EWALLET_URL"], key=settings["EWALLET_KEY"]) as wallet:
+        wallet.open_account("dana", "USD", overdraft_limit="10.00")
+        wallet.open_account("dana@promo", "USD", overdraft_limit="4.00")
     pages = "".join(f'await import("./examples/{page}.js");' for page in ("README", *PAGES))
     capfd.readouterr()
     run("node", "--input-type=module", "--eval", pages, folder=tmp_path, settings=settings)
