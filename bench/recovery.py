@@ -31,7 +31,7 @@ from bench.rig.signals import exit_on_signals
 from bench.rig.wallet import READY_SECONDS_MAX, run_ewallet, wallet
 from bench.settings import BenchError, Settings, past_sizes, read_settings, take_no_arguments
 from contracts.messages.commands import Transfer
-from ewallet_client import WalletClient
+from ewallet_client import UnavailableError, WalletClient
 
 
 def main() -> int:
@@ -147,7 +147,7 @@ class Drill:
 
     def _read_statements(self, client: WalletClient, payees: Sequence[str]) -> None:
         for payee in payees:
-            if client.entries(payee)["entries"][0]["transaction_id"] != self._key:
+            if _newest_transaction_id(client, payee) != self._key:
                 raise BenchError(f"the statement of {payee} lacks its newest transfer")
 
     def _retry_first_payment(self, client: WalletClient) -> None:
@@ -160,6 +160,17 @@ class Drill:
             first.transaction_id,
             reference=first.memo,
         )
+
+
+def _newest_transaction_id(client: WalletClient, account_id: str) -> str:
+    """Read a statement. It is unavailable while the reader downloads its history, so retry."""
+    deadline_s = perf_counter() + READY_SECONDS_MAX
+    while True:
+        try:
+            return client.entries(account_id)["entries"][0]["transaction_id"]
+        except UnavailableError:  # the proxy has waited before it said so
+            if perf_counter() > deadline_s:
+                raise
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
 """The whole embedded wallet, driven from outside: HTTP, signals, files."""
 
+import operator
 import os
 import signal
 import subprocess
@@ -20,9 +21,11 @@ from ewallet.nats.configuration import read_urls
 from ewallet.nats.permissions import Role
 from infra.backup.archive import Archive
 from infra.backup.locations import Folder
+from infra.storage.partition_store import DOWNLOAD
 from tests.support.chained_frames import decode_event_frame
 from tests.support.journal_files import Record, block_paths, records_of, stream_folders
 from tests.support.platforms import children_of, command_of
+from tests.support.polling import until
 from tests.system.commands import environment, run
 
 STOP_S_MAX = 60.0
@@ -59,8 +62,12 @@ class Stack:
         self._settings |= settings
         return self
 
-    def start(self, *options: str) -> Self:
-        """Start the wallet, and return when it is ready."""
+    def start(self, *options: str, awaits_history: bool = True) -> Self:
+        """Start the wallet, and return when it is ready.
+
+        A wallet is ready before its readers have downloaded their history, and queries for that get
+        503 meanwhile. So by default this waits for the download too.
+        """
         process = self._process = self._spawn(*options)
         assert process.stdout is not None
         self.output = ""
@@ -68,6 +75,8 @@ class Stack:
             self.output += line
             if line.startswith("ready: "):
                 self.url = line.split()[1]
+                if awaits_history:
+                    until(lambda: [*self.data.glob(f"history/*/{DOWNLOAD}")], operator.not_)
                 return self
         pytest.fail(f"ewallet up ended with {process.wait()}:\n{self.errors()}")
 

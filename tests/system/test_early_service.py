@@ -44,7 +44,7 @@ def test_a_restored_wallet_pays_while_it_downloads_its_history(
     aside = stored.rename(tmp_path / "aside")
     os.mkfifo(stored)  # reading it blocks, like a slow bucket
     try:
-        with WalletClient(new.start().url, timeout_s=COMMAND_S_MAX) as client:
+        with WalletClient(new.start(awaits_history=False).url, timeout_s=COMMAND_S_MAX) as client:
             client.transfer("bank", "ann", "1.00", "USD", "first")
             until((folder / f"{segment.name}.new").exists, bool)
             new.kill("reader")
