@@ -87,6 +87,11 @@ class Process(ABC):
         return not self.gone.is_set()
 
     @property
+    def has_ended(self) -> bool:
+        """Return whether no incarnation is running. A crashed one takes a moment to unwind."""
+        return self._life is None or self._life.done()
+
+    @property
     def is_connected(self) -> bool:
         """Return whether the process can reach the server."""
         return self.connection is not None and self.connection.is_connected
@@ -98,8 +103,7 @@ class Process(ABC):
     def start(self) -> None:
         """Start the process. Raise InvariantError if its previous incarnation is still running."""
         assert not self.is_alive
-        is_over = self._life is None or self._life.done()
-        check(is_over, f"{self.name} did not end when it was cancelled")
+        check(self.has_ended, f"{self.name} did not end when it was cancelled")
         self.starts += 1
         self.forget()
         self.gone = asyncio.Event()

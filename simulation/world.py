@@ -258,7 +258,10 @@ class World:
         if not peer.is_alive:
             if peer not in self._wanted:
                 self._wanted.append(peer)
-            self._start(peer)
+            if peer.has_ended:
+                self._start(peer)
+            else:
+                self._start_later(peer)
 
     def take_out(self, process: Process, outage: Outage) -> None:
         """Kill, pause or isolate a process, and don't restart it, until `bring_back`."""
