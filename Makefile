@@ -93,7 +93,7 @@ SLOW   = slow or faults
 ELECTIONS = $(shell grep -rlw --include 'test_*.py' elections tests)
 PYTEST = $(NICE) $(BIN)/pytest --ignore tests/browser --dist loadgroup --durations 10
 
-test: $(DEV)          ## `make lint` and the quick tests: under three minutes on two cores
+test: $(DEV)          ## `make lint` and the quick tests: three to four minutes on two cores
 	$(MAKE) --no-print-directory --jobs 2 lint $(PYC)
 	$(PYTEST) --numprocesses $$(($(CORES) + 1)) --hypothesis-profile quick -m "not e2e and not external and not ($(SLOW))"
 	@echo "Left out:"
