@@ -42,7 +42,7 @@ PINNED  = requirements/base.txt
 INSTALL = --disable-pip-version-check --quiet install --no-compile --only-binary :all:
 PIP     = $(BIN)/pip $(INSTALL)
 
-# The lock files have wheels for these versions. If `python3` is another, the first that is installed is used.
+# The lock files have wheels for these versions. If `python3` is not one of them, the newest installed one is used.
 SUPPORTED_PYTHONS = python3.14 python3.13 python3.12 python3.11
 REQUIRE_SUPPORTED = import sys; (3, 11) <= sys.version_info < (3, 15) or sys.exit
 CHECK_PYTHON = $(REQUIRE_SUPPORTED)( \

@@ -193,7 +193,7 @@ async def introduce(market: Marketplace, url: str) -> None:
 async def disturb(market: Marketplace, folder: Path, interval_s: float) -> None:
     """Run a payroll and kill a writer in turn, until cancelled."""
     print(f"\n{len(CUSTOMERS)} customers keep paying. That load is small on purpose, so that you")
-    print(f"can follow it. Every {interval_s:g} s or so come a large payroll, and then a kill -9.")
+    print(f"can follow it. A large payroll and a kill -9 follow about every {interval_s:g} s.")
     print("The charts mark each new leader, also when the writers rebalance their partitions.")
     print("Ctrl-C stops, and audits the books.\n")
     await market.client.open_accounts([{"account_id": each, "currency": "USD"} for each in STAFF])

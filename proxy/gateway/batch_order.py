@@ -443,9 +443,9 @@ def _propagate_waiting(
     `must_wait` and `is_chained` have one entry per transfer, and `is_home` has one per request.
     """
     for _ in range(_PROPAGATION_ROUNDS_MAX):
-        is_to_send = must_wait[requests.rows]
-        is_blocked = _conflicts(requests, is_held=is_to_send | ~is_home)
-        newly_waiting = requests.rows[is_blocked & ~is_to_send]
+        is_waiting = must_wait[requests.rows]
+        is_blocked = _conflicts(requests, is_held=is_waiting | ~is_home)
+        newly_waiting = requests.rows[is_blocked & ~is_waiting]
         if len(newly_waiting) == 0:
             return
         must_wait[newly_waiting] = True
