@@ -24,8 +24,8 @@ async def show_status(location: Location, secret: str | None) -> bool:
     found = timelines_with_cuts(location)
     if not found:
         raise FatalError(
-            f"{location} has no backup. If the wallet is new, check the backup service's log."
-            " Otherwise the backup is lost: `ewallet backup base` says what to do."
+            f"{location} has no backup. Check the location and the backup service's log. If the"
+            " wallet had a backup there, it is lost, and `ewallet backup base` says what to do."
         )
     if secret is None:
         click.echo("warning: without EWALLET_BACKUP_SECRET_FILE nothing is authenticated", err=True)
