@@ -55,7 +55,7 @@ STAFF: Final = tuple(f"staff-{number:03}" for number in range(1_000))
 PAYROLL_S: Final = 3.0
 """A payroll is sized by time, so that it and its audit take seconds on any machine."""
 WAGES_MAX: Final = 5_000_000
-"""Transfers after which no payroll begins, so that a forgotten demo doesn't fill the disk."""
+"""The payrolls end after this many transfers, so that a forgotten demo doesn't fill the disk."""
 COORDINATOR: Final = "c0"
 POLL_S: Final = 0.2
 ATTEMPTS: Final = 3
@@ -210,7 +210,7 @@ async def disturb(market: Marketplace, folder: Path, interval_s: float) -> None:
 
 
 async def kill_a_leader(market: Marketplace, folder: Path, kills: Counter[str]) -> None:
-    """Kill the next journal's leader, and count that. `ewallet up` restarts it as a standby."""
+    """Kill the next leader, and count its journals in `kills`. It is restarted as a standby."""
     leaders = await settled_leaders(market.client)
     victim = next_victim(leaders, kills)
     led = [journal for journal, leader in leaders.items() if leader == victim]
@@ -289,7 +289,7 @@ async def audit(folder: Path, moment: str) -> None:
 
 
 def print_lines(output: str, pattern: str) -> None:
-    """Print the lines of a command's output that match a pattern, and mark the others' absence."""
+    """Print an ellipsis, and then only those lines of a command's output that match a pattern."""
     print("…")
     for line in output.splitlines():
         if re.search(pattern, line):

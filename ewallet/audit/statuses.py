@@ -1,4 +1,4 @@
-"""What each status allows an account to do. The auditor states this apart from the writer."""
+"""What each status allows an account to do. The auditor shares no rules with the writer."""
 
 from typing import Final
 

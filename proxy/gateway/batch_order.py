@@ -122,6 +122,7 @@ class Planner:
         """Whether the transfer has no recorded outcome yet."""
         self._is_sent = np.zeros(count, np.bool_)
         self._is_withheld = np.zeros(count, np.bool_)
+        """Whether no later wave may include the transfer; see `withhold`."""
         self._is_key_used = np.zeros(count, np.bool_)
         """Whether the transfer's key is known to be used, so that it moves no more money."""
         self._may_be_in_funds = np.zeros(count, np.bool_)
@@ -162,9 +163,10 @@ class Planner:
         self._is_sent[rows] = True
 
     def withhold(self, is_withheld: Mask) -> None:
-        """Never release these transfers, of which some may have been sent already.
+        """Leave the marked transfers out of all later waves. The mask has one entry per transfer.
 
-        One that is unsent gets no outcome and keeps its locks, so those that depend on it wait too.
+        A transfer that was already sent still gets its outcome. Any other stays pending and keeps
+        its locks, so the transfers that depend on it stay pending too.
         """
         self._is_withheld |= is_withheld
 

@@ -53,10 +53,10 @@ SPENDING_LIMIT: Final = "A debit or hold that would exceed it is rejected. null 
 
 
 class FastTransfer(Struct, frozen=True, forbid_unknown_fields=True):
-    """The fields of a transfer that the fast paths handle. Any other sends it to the slow path.
+    """The fields of a transfer that the fast paths handle. A body with others takes the slow path.
 
-    The fast paths read each field by name, so they would drop one that is only added here. A new
-    field belongs in `TransferRequest`.
+    Add a new field to `TransferRequest`, not here. The fast paths read each field by name, so they
+    would accept a new one and silently drop it.
     """
 
     from_account_id: Annotated[

@@ -202,7 +202,7 @@ class UnsuitableSourcesError(Problem):
         unsuitable = InvalidValue("invalid_sources", detail)
         super().__init__(INVALID_REQUEST, errors=[unsuitable.of("draw_from")])
         self.without_sources: Final = without_sources
-        """The command that replays an earlier attempt, if there was one."""
+        """The transaction without `draw_from`. Submit it only to replay an earlier attempt."""
 
 
 def parse_transaction(

@@ -137,7 +137,8 @@ async def _make_transaction(app: App, request: Request, body: bytes) -> WholeRes
     try:
         command = await app.gateway.assets.parse(parse_transaction, body, request.identity.caller)
     except UnsuitableSourcesError as problem:
-        # A retry replays whatever its list, which may have grown too long since it was paid.
+        # A client may list the sources anew for each attempt, so an earlier attempt may have paid
+        # with a valid list. Such a retry must get the original outcome, and not a 400.
         command = problem.without_sources
         key = (command.from_account_id, command.transaction_id)
         record = await app.gateway.query(TransferQuery(*key, owner=request.identity.owner))

@@ -42,10 +42,10 @@ async def watch_machine(began_s: float, states: dict[int, MachineState]) -> None
 def machine_table(
     bad_seconds: Mapping[int, float], states: Mapping[int, MachineState]
 ) -> Iterator[str]:
-    """Yield the lines of a Markdown table: each bad second, and the next, in which it waited.
+    """Yield the lines of a Markdown table with the machine's state in each bad second.
 
-    A second has no state of its own if the load generator slept through it. It then gets the one
-    before it, whose measurement includes it.
+    A slow request also waits during the next second, so that gets a row too. If the load generator
+    slept through a second, its row shows the previous measurement, which includes that second.
     """
     yield "| second | longest bad wait | idle | I/O wait | stolen | load | generator late by |"
     yield "|---:|---:|---:|---:|---:|---:|---:|"

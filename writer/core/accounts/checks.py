@@ -37,16 +37,17 @@ _DEPEND_ON_HOLDS: Final = _SHORTFALLS | {Rejection.BALANCE_LIMIT_EXCEEDED}
 
 
 class _Permissions(NamedTuple):
-    """What an account of some status may do."""
+    """What a status allows an account to do."""
 
     may_pay: bool
     may_pay_past_freeze: bool
-    """Whether a forced debit may take its money, and a hold of it may be lowered."""
+    """Whether a forced debit may take the account's money, and its holds may be lowered."""
     may_have_money: bool
-    """Whether it may receive money, and keep any."""
+    """Whether the account may receive money, and keep any."""
 
 
 def _permissions_of(status: AccountStatus) -> _Permissions:
+    # A match, unlike a dict, makes the type checker report a status that is missing.
     match status:
         case AccountStatus.OPEN:
             return _Permissions(may_pay=True, may_pay_past_freeze=True, may_have_money=True)
