@@ -30,7 +30,8 @@ async def watch_machine(began_s: float, states: dict[int, MachineState]) -> None
     """Add each second since `began_s` to `states` when it is over, until cancelled."""
     psutil.cpu_times_percent()  # each call measures since the previous one
     while True:
-        second = int(time.monotonic() - began_s)
+        # After a late timer, skip a short remainder: psutil's percentages of it would be too low.
+        second = round(time.monotonic() - began_s)
         due_s = began_s + second + 1
         await asyncio.sleep(due_s - time.monotonic())
         late_s = time.monotonic() - due_s
@@ -45,7 +46,7 @@ def machine_table(
     """Yield the lines of a Markdown table with the machine's state in each bad second.
 
     A slow request also waits during the next second, so that gets a row too. If the load generator
-    slept through a second, its row shows the previous measurement, which includes that second.
+    slept through most of a second, its row shows the previous measurement, which covers it.
     """
     yield "| second | longest bad wait | idle | I/O wait | stolen | load | generator late by |"
     yield "|---:|---:|---:|---:|---:|---:|---:|"
