@@ -6,12 +6,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from contracts.limits import AMOUNT_MINOR_MAX
-from contracts.messages.commands import AccountStatus, Draw, LinkedTransfer
+from contracts.messages.commands import Draw, LinkedTransfer
 from contracts.messages.commands import Transaction as Command
 from contracts.rejections import Rejection
 from simulation.audit.books import Books
 from simulation.audit.faults import Fault, payer_faults
-from simulation.audit.records import SHORTFALLS, Transaction
+from simulation.audit.records import SHORTFALLS, Transaction, may_pay
 
 _OF_AMOUNTS: Final = {*SHORTFALLS, Rejection.BALANCE_LIMIT_EXCEEDED}
 
@@ -21,7 +21,7 @@ def shares_of(books: Books, draw: Transaction, at_ms: int) -> Iterator[tuple[str
     due_minor = draw.net_debit_minor(draw.request.from_account_id)
     for source_id in draw.request.source_ids:
         source = books.accounts.get(source_id)
-        if due_minor and source is not None and source.settings.status is AccountStatus.OPEN:
+        if due_minor and source is not None and may_pay(source.settings.status):
             bounds = due_minor, source.available_minor, source.allowance_minor(at_ms)
             paid_minor = int(max(min(*bounds, AMOUNT_MINOR_MAX), 0))
             yield source_id, due_minor, paid_minor
