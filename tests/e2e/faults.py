@@ -24,17 +24,15 @@ RUN_S_MAX: Final = 300.0
 
 _FILL: Final = """
 import os
-import shutil
 import sys
 from contextlib import suppress
 from pathlib import Path
-with suppress(OSError), Path(sys.argv[1], "filler").open("wb", 0) as file:
-    most = shutil.disk_usage(sys.argv[1]).free - 2**24
-    if most > 0:  # writing gigabytes would take too long
-        os.posix_fallocate(file.fileno(), 0, most)
-        file.seek(most)
+filler = Path(sys.argv[1], "filler")
+with suppress(OSError), filler.open("wb", 0) as file:
     while True:
-        file.write(bytes(4096))
+        file.write(bytes(2**16))
+# NATS may free as much when it fails, and the disk must still count as full.
+os.truncate(filler, filler.stat().st_size - 2**23)
 """
 
 _MAKE_ROOM: Final = """
