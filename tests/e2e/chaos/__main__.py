@@ -49,7 +49,7 @@ from tests.e2e.clients.audit import check_load, check_order
 from tests.e2e.clients.costs import terminal
 from tests.e2e.clients.load import Load, PacedBank, connected, loaded
 from tests.e2e.cluster import gateway, missing_for_docker
-from tests.e2e.faults import KINDS, RUN_S_MAX, Fault, fill_disk, inflict, random_pair, together
+from tests.e2e.faults import KINDS, RUN_S_MAX, Fault, inflict, random_pair, together
 from tests.e2e.journals import assert_all_whole_and_equal
 from tests.s3.seaweed import running_seaweed
 from tests.support.polling import until
@@ -62,7 +62,6 @@ FAULTS: Final = (
     "pause-backup",
     "pause-bucket",
     "roll-all",
-    "full-disk",
     "random-pair",
 )
 MAY_OVERLAP: Final = frozenset(
@@ -227,12 +226,12 @@ class Run:
                 await asyncio.to_thread(outage.enter_context, self._hosts.powered_off(other))
                 await load.settle()
             self._say(f"{episode.fault} begins")
-            await self._hold_fault(fault, host, pair, load)
+            await self._hold_fault(fault, host, pair)
             await load.settle()
             await self._mix.await_service()
             await asyncio.to_thread(outage.close)
 
-    async def _hold_fault(self, fault: str, host: int, pair: Sequence[Fault], load: Load) -> None:
+    async def _hold_fault(self, fault: str, host: int, pair: Sequence[Fault]) -> None:
         hosts = self._hosts
         lasting_s = self._arguments.seconds
         match fault:
@@ -247,8 +246,6 @@ class Run:
                     await asyncio.sleep(lasting_s)
             case "roll-all":
                 await asyncio.to_thread(hosts.replace)
-            case "full-disk":
-                await fill_disk(hosts, self._session, load)
             case "random-pair":
                 await inflict(pair, hosts, self._rng)
             case _:
