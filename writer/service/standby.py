@@ -160,7 +160,10 @@ class Standby:
             self._leadership.note(is_ready=True, is_new=True)
             await _unless_ended(replaying, granted.wait(), timeout_s=_NEW_S)
             self._leadership.note(is_ready=True, is_new=False)
-            await _unless_ended(replaying, granted.wait())
+            # Waiting again could miss a grant that is withdrawn at once. That makes this writer
+            # new, and only the next round ends that.
+            if not granted.is_set():
+                await _unless_ended(replaying, granted.wait())
 
             await self._catch_up(replaying)
             if granted.is_set():

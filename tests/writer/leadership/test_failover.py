@@ -159,3 +159,19 @@ async def test_a_leader_that_comes_back_while_another_one_begins_does_not_stop_b
         leader = former if first == "the old one" else heir
         assert {each.partition for each in leader.all_partitions if each.leader} >= {*led}
         assert wallet.epochs_of("a") == before
+
+
+@pytest.mark.parametrize("iterations", range(8))
+async def test_a_standby_gets_its_share_however_soon_an_unused_grant_is_withdrawn(
+    wallet: WriterCluster, iterations: int
+) -> None:
+    async with wallet.writer("a"):
+        await wallet.until_even()
+        async with wallet.writer("b") as b:
+            leadership = b.election.leaderships[0]
+            await wallet.until(lambda: leadership.is_ready)
+            leadership.grant()
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+            leadership.withdraw()
+            await wallet.until_even()
