@@ -162,7 +162,7 @@ def _wages(employer: str, until_s: float) -> Iterator[dict[str, str]]:
 async def run_payroll(client: AsyncWalletClient, employer: str) -> int:
     """Pay wages as a batch, print the rate, and return the number of transfers."""
     await client.open_account(employer, "USD", overdraft_limit="unlimited")
-    print(f"{_clock()} {employer} pays the shifts of {len(STAFF):,} staff as a batch.")
+    print(f"{_clock()} {employer} pays {len(STAFF):,} staff in a batch, one transfer per shift.")
     completed = 0
     began_s = monotonic()
     async for outcome in client.transfer_batch(_wages(employer, began_s + PAYROLL_S)):
