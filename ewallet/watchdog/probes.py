@@ -46,9 +46,9 @@ _BURST_INTERVAL_S: Final = 5.0
 _BURST_WRITES: Final = 4
 """An idle disk that is throttled to a few writes a second would pass a single write at once."""
 _UNHEARD_S: Final = 60.0
-FREE_BYTES_MIN: Final = 128 * 2**20
+_FREE_BYTES_MIN: Final = 128 * 2**20
 """A disk with less free space counts as full. After a failed write, NATS turns JetStream off until
-it restarts, and meanwhile frees megabytes of its Raft logs. That is no sign of a repair.
+it restarts. That can free a few megabytes, which must not look like a repair.
 """
 _PROBE_FILE: Final = "watchdog-probe"
 _DISK_ERRORS: Final = frozenset(
@@ -159,7 +159,7 @@ class Probes:
         """Raise OSError if the disk is full. The probe's write reuses its block, and would pass."""
         usage = os.statvfs(self._store)
         has_size = usage.f_blocks > 0  # some network file systems report none
-        if has_size and usage.f_bavail * usage.f_frsize < FREE_BYTES_MIN:
+        if has_size and usage.f_bavail * usage.f_frsize < _FREE_BYTES_MIN:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def _time_burst(self) -> None:

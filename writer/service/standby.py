@@ -160,8 +160,8 @@ class Standby:
             self._leadership.note(is_ready=True, is_new=True)
             await _unless_ended(replaying, granted.wait(), timeout_s=_NEW_S)
             self._leadership.note(is_ready=True, is_new=False)
-            # Waiting again could miss a grant that is withdrawn at once. That makes this writer
-            # new, and only the next round ends that.
+            # A second wait could miss a grant that is withdrawn at once. The withdrawal sets
+            # `is_new`, which only the next iteration of this loop clears.
             if not granted.is_set():
                 await _unless_ended(replaying, granted.wait())
 

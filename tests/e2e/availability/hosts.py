@@ -30,7 +30,6 @@ from contracts.subjects import (
     queue_stream,
 )
 from ewallet.nats.configuration import MONITOR_PORT
-from ewallet.watchdog.probes import FREE_BYTES_MIN
 from infra.broker.nats.monitoring import fetch
 from tests.e2e.cluster import COMMAND_S_MAX, IMAGE, NATS, SERVICES, START_S_MAX, Cluster
 
@@ -97,8 +96,7 @@ class Disk:
         try:
             with ballast.open("wb") as file, suppress(OSError):  # it keeps what it could allocate
                 os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(self.mount).total)
-            free_bytes = shutil.disk_usage(self.mount).free
-            assert free_bytes < FREE_BYTES_MIN, f"{self.mount} could not be filled"
+            assert shutil.disk_usage(self.mount).free == 0, f"{self.mount} could not be filled"
             yield
         finally:
             ballast.unlink()
