@@ -39,7 +39,7 @@ class Reason(Enum):
     """Why a server is out. The value completes a log line."""
 
     STALLED_DISK = "its disk has stalled"
-    FAILING_DISK = "its disk is full or returns errors"
+    FAILING_DISK = "its disk is nearly full or returns errors"
     CUT_LINK = "its link to another server is cut"
 
 

@@ -48,7 +48,7 @@ _BURST_WRITES: Final = 4
 _UNHEARD_S: Final = 60.0
 _FREE_BYTES_MIN: Final = 128 * 2**20
 """A disk with less free space counts as full. After a failed write, NATS turns JetStream off until
-it restarts. That can free a few megabytes, which must not look like a repair.
+it restarts. Turning it off can free a few megabytes, which must not look like a repair.
 """
 _PROBE_FILE: Final = "watchdog-probe"
 _DISK_ERRORS: Final = frozenset(
