@@ -10,6 +10,7 @@ import io
 import os
 import sys
 from importlib import import_module
+from pathlib import Path
 from typing import Final
 
 import click
@@ -87,6 +88,14 @@ class LazyGroup(click.Group):
         except click.NoSuchCommand as error:
             raise click.NoSuchCommand(error.command_name, possibilities=COMMANDS, ctx=ctx) from None
 
+    def invoke(self, ctx: click.Context) -> object:
+        """Run the subcommand. If its output is a pipe that was closed, click then exits quietly."""
+        try:
+            return super().invoke(ctx)
+        except BrokenPipeError:
+            _flush_or_discard_output()
+            raise
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
         """List the subcommands by audience, each with the first sentence of its help."""
         width = max(map(len, COMMANDS))
@@ -130,3 +139,12 @@ def _buffer_stdout() -> None:
             errors=sys.stdout.errors,
             closefd=False,
         )
+
+
+def _flush_or_discard_output() -> None:
+    """Leave nothing in stdout that can't be written. Python 3.14 would report it at exit."""
+    try:
+        sys.stdout.flush()
+    except BrokenPipeError:
+        with Path(os.devnull).open("wb") as null:
+            os.dup2(null.fileno(), sys.stdout.fileno())
