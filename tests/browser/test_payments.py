@@ -49,8 +49,9 @@ def test_a_transaction_shows_every_leg_and_the_one_that_failed(
     expect(receipt(page)).to_contain_text(f"only the transfers of {fees}")
     expect(receipt(page)).to_contain_text("cartc-1")
 
-    with pytest.raises(HTTPError):
+    with pytest.raises(HTTPError) as rejection:
         transact(wallet, "legs-2", leg(buyer, shop, "1.00"), leg(shop, fees, "50.00"))
+    rejection.value.close()
     row = visit.go("transfers").get_by_role("row").filter(has_text="legs-2")
     expect(row).to_contain_text("50.00 USD")
     row.click()

@@ -64,8 +64,9 @@ class BrowsedWallet:
         return self.send("POST", "/wallet/transfer", form, headers)
 
     def reject(self, payer: str, payee: str, amount: str, transaction_id: str) -> None:
-        with pytest.raises(HTTPError):
+        with pytest.raises(HTTPError) as rejection:
             self.pay(payer, payee, amount, transaction_id)
+        rejection.value.close()
 
     def account(self, account_id: str) -> dict[str, Any]:
         """Return the current state of an account."""

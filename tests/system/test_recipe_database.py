@@ -45,7 +45,7 @@ class Shop:
             db.execute(self.recipe.SCHEMA)
 
     def connect(self, timeout_s: float = 60) -> closing[sqlite3.Connection]:
-        return closing(sqlite3.connect(self._file, timeout_s))
+        return closing(sqlite3.connect(self._file, timeout=timeout_s))
 
     def place(self, order_id: str = "x", price: str = "30", client: object = None) -> None:
         with self.connect() as db:

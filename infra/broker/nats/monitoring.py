@@ -43,11 +43,21 @@ _DIRECT_OPENER: Final = urllib.request.build_opener(urllib.request.ProxyHandler(
 """Ignores `http_proxy`, which is meant for other hosts and can't reach the wallet's own servers."""
 
 
+class StatusError(OSError):
+    """A server responded with an error status. The message is its reason, or else the status."""
+
+
 def fetch(url: str) -> dict[str, Any]:
-    """GET a JSON document. Blocks. Raise OSError if the response is missing or truncated."""
+    """GET a JSON document. Blocks.
+
+    Raise StatusError for an error status, and OSError if the response is missing or truncated.
+    """
     try:
         with _DIRECT_OPENER.open(url, timeout=_TIMEOUT_S) as response:
             return dict(json.load(response))
+    except urllib.error.HTTPError as error:
+        with error:  # it holds the connection
+            raise StatusError(_reason(error)) from error
     except (http.client.HTTPException, ValueError, TypeError) as error:  # e.g. a dying server
         raise OSError(f"{url}: {error!r}") from error
 
@@ -232,9 +242,9 @@ def _diagnose(url: str, peers: Collection[str]) -> _Problem | None:
     try:
         fetch(f"{url}/healthz")
         damaged = damaged_journals(url, peers)
-    except urllib.error.HTTPError as error:
+    except StatusError as error:
         return _Problem(
-            f"The NATS server at {url} is not healthy: {_reason(error)}. If this persists, check "
+            f"The NATS server at {url} is not healthy: {error}. If this persists, check "
             "its disk: if it was full, free some space and restart the server."
         )
     except OSError:
@@ -368,5 +378,5 @@ def _reason(error: urllib.error.HTTPError) -> str:
     """Return the server's error message, or the HTTP status if there is none."""
     try:
         return str(json.load(error)["error"])
-    except (OSError, ValueError, KeyError):
+    except (OSError, http.client.HTTPException, ValueError, KeyError, TypeError):
         return str(error)

@@ -9,12 +9,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from urllib.error import HTTPError
+from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
 from contracts.subjects import LEASES_STREAM, journal_stream
 from ewallet.host.ports import free_loopback_ports
-from infra.broker.nats.monitoring import fetch
 from infra.broker.nats.streams import ensure_stream, leases_config
 from infra.runtime.process import retry_until_success
 from proxy.problems import FieldProblem
@@ -87,7 +87,7 @@ def until_not_ready(port: int, words: str) -> list[FieldProblem]:
 
     def errors() -> list[FieldProblem]:
         try:
-            fetch(f"http://127.0.0.1:{port}/readyz")
+            build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}/readyz", None, 2).close()
         except HTTPError as failure:
             with failure:
                 return list(json.load(failure)["errors"])
