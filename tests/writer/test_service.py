@@ -182,6 +182,34 @@ async def test_a_writer_that_is_cancelled_just_as_its_append_fails_stops(
         assert run.cancelled()
 
 
+async def test_an_idle_writer_keeps_its_epoch_until_it_has_missed_two_frames(
+    world: OnePartition,
+) -> None:
+    """Its successors are gone, and no command makes it append."""
+    async with world.writer("idle", kind=LoneLeadership):
+        leadership = world.leaderships["idle"]
+        for name in ("second", "third"):
+            await asyncio.sleep(DEADLINE_S)
+            assert leadership.epoch == 1, "one frame could be its own"
+            async with world.writer(name):
+                pass
+        await asyncio.sleep(DEADLINE_S)
+        assert leadership.epoch == 4
+
+
+async def test_an_idle_writer_keeps_its_epoch_while_its_journal_has_no_leader(
+    world: OnePartition, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def no_leader(_stream: str) -> int:
+        raise NoResponseError("the stream has no leader")
+
+    connection = world.server.connect()
+    async with world.writer("idle", connection):
+        monkeypatch.setattr(connection, "last_sequence", no_leader)
+        await asyncio.sleep(DEADLINE_S)
+        assert world.leaderships["idle"].epoch == 1
+
+
 async def test_a_deposed_writer_leads_again_only_with_newly_granted_leadership(
     world: OnePartition,
 ) -> None:

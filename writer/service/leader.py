@@ -13,6 +13,7 @@ journal by that frame. If leadership is withdrawn, the loop exits between two fr
 import asyncio
 import logging
 from collections import deque
+from contextlib import suppress
 from functools import partial
 from time import perf_counter  # noqa: TID251  # times the hops; decides nothing
 from typing import Final
@@ -68,6 +69,8 @@ _BARRIER: Final = QueuedFrame(0, CommandFrame("", 0, [CloseTimestamp("any")]))
 """Causes a frame that changes nothing. It has no sender, so no result is pushed."""
 _RETRY_S: Final = 0.1
 """Pause between two attempts to store a frame that is in doubt."""
+_IDLE_S: Final = 5.0
+"""How often a leader that appends nothing checks that it has not been replaced."""
 
 
 class DeposedError(BrokerError):
@@ -196,7 +199,8 @@ class Leader:
         buffering = asyncio.create_task(self._buffer_queued())
         writing = asyncio.create_task(self._write())
         ticking = asyncio.create_task(self._send_ticks())
-        tasks = [buffering, writing, ticking]
+        watching = asyncio.create_task(self._watch_journal())
+        tasks = [buffering, writing, ticking, watching]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -229,6 +233,24 @@ class Leader:
             # The event loop sleeps by another clock, with a resolution of a millisecond. So add
             # one, and check the stopwatch again afterwards.
             await asyncio.sleep(left_ns / 1e9 + 0.001)  # noqa: TID251  # a lease is a duration
+
+    async def _watch_journal(self) -> None:
+        """Raise DeposedError if another writer has extended the journal while this one was idle.
+
+        An append or the successor's lease usually reveals a takeover. But the successor may be
+        gone, and this leader ignores responses for transfers that it doesn't know.
+        """
+        stream = journal_stream(self.partition)
+        while True:
+            before = self.journal_sequence
+            await asyncio.sleep(_IDLE_S)  # noqa: TID251  # poll: a new frame isn't announced
+            last = 0
+            if self.journal_sequence == before and self._broker.is_connected:
+                with suppress(BrokerError):  # an append reports any lasting error
+                    last = await self._broker.last_sequence(stream)
+            # One more frame is either this leader's own, in flight, or only opens an epoch.
+            if last > self.journal_sequence + 1:
+                raise DeposedError(self.journal_sequence)
 
     def _finish(self) -> None:
         """Stop after the current frame, because leadership has been withdrawn."""
