@@ -25,9 +25,6 @@ from simulation.world import Appended, World, deaths_of
 _OUTAGE_S: Final = (0.05, 0.5, 3.0, 9.0)
 _LAG_S: Final = (0.06, 0.5, 3.0)
 _BLIP_S: Final = 0.1
-PROBE_ID: Final = "new"
-"""The transaction id of the liveness check's payments, which must complete. None is delayed."""
-
 _BEYOND_TIMEOUT_S: Final = 1.5 * STEP_RESPONSE_TICKS_MAX * TICK_MS / 1_000
 _PAUSE_S: Final = (0.3, 2.0, 6.0, 9.0)
 _BEYOND_RESERVATION_S: Final = 1.2 * RESERVATION_MS / 1_000
@@ -66,13 +63,18 @@ class FaultSchedule:
         """The stages in which the coordinator is to die, once each."""
         self.wants_timeout = not self._per_s
         """In a calm run, the coordinator lives long enough to time out."""
+        self.delay_ends_at_s = 0.0
+        """When the delayed try's queue has a leader again; 0 until a try is delayed."""
         self.healed_at_s = 0.0
         """When the last outage that has begun so far ends, by the event loop's clock."""
         self._is_over = False
         world.listeners.append(self._after_message)
 
     async def run(self, for_s: float) -> None:
-        """Inject faults for `for_s`. Afterwards all processes recover and stay up."""
+        """Inject faults for `for_s`. Afterwards all processes recover and stay up.
+
+        Only the delay of a calm run's try can begin later.
+        """
         loop = asyncio.get_running_loop()
         end_s = loop.time() + for_s
         self._is_over = self._world.network_model.is_over = False
@@ -99,13 +101,12 @@ class FaultSchedule:
         """Keep back the first try that has to pass through a queue."""
         for event in _events(appended):
             if isinstance(event, CoordinationBegun) and event.coordination in _WITH_TRIES:
-                if event.transaction_id == PROBE_ID:
-                    continue
                 partition = self._world.slots.partition_of(event.to_account_id)
                 alive = (writer for writer in self._world.writers if writer.is_alive)
                 led = ({leader.partition for leader in writer.leaders} for writer in alive)
                 if self.wants_timeout and not any({partition, COORDINATOR} <= at for at in led):
                     self.wants_timeout = False
+                    self.delay_ends_at_s = self._world.now_s() + _BEYOND_TIMEOUT_S
                     self._world.delay_steps(partition, self._outage(_BEYOND_TIMEOUT_S))
 
     def _release_try(self, appended: Appended) -> None:

@@ -202,7 +202,10 @@ class _Run:
 
     async def _check_liveness(self) -> None:
         rng = Random(f"{self._seed} liveness")
-        await Liveness(self._world, self._auditor.books, self._clients, self._queries, rng).check()
+        books = self._auditor.books
+        await Liveness(
+            self._world, self._fault_schedule, books, self._clients, self._queries, rng=rng
+        ).check()
 
     async def _attack(self) -> None:
         """Once all partitions are available, let a hostile caller try to keep payments waiting."""

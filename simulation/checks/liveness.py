@@ -13,15 +13,17 @@ from typing import Final
 from contracts.coordination import Coordination
 from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.queries import AccountQuery
+from contracts.rejections import Rejection
 from simulation.audit.books import Books, check
 from simulation.cases import LOST_IN_FLIGHT
 from simulation.checks.queries import Queries
 from simulation.clients.commands import Clients
 from simulation.clients.workload import id_in
-from simulation.fault_schedule import PROBE_ID
+from simulation.fault_schedule import FaultSchedule
 from simulation.world import Outage, World
 
 _PROTOCOLS: Final = tuple(each for each in Coordination if each is not Coordination.NONE)
+_CAUSED_BY_DELAY: Final = {Rejection.COORDINATION_TIMED_OUT, Rejection.HOLD_EXPIRED}
 _OVERDRAFT_MINOR: Final = 100
 _POLL_S: Final = 0.5
 _DELAYS_S: Final = (0.01, 0.05, 0.2)
@@ -31,9 +33,17 @@ class Liveness:
     """Takes one process of each kind out, and checks that the others carry the wallet."""
 
     def __init__(
-        self, world: World, books: Books, clients: Clients, queries: Queries, rng: Random
+        self,
+        world: World,
+        fault_schedule: FaultSchedule,
+        books: Books,
+        clients: Clients,
+        queries: Queries,
+        *,
+        rng: Random,
     ) -> None:
         self._world = world
+        self._fault_schedule = fault_schedule
         self._books = books
         self._clients = clients
         self._queries = queries
@@ -54,9 +64,24 @@ class Liveness:
         await asyncio.gather(interrupted, self._take_out())
         while self._books.in_flight():  # noqa: ASYNC110  # the books announce nothing
             await asyncio.sleep(_POLL_S)
-        for result in await self._clients.send_all(self._transfers(PROBE_ID)):
-            check(result.rejection is None, f"a new payment returned {result}")
+        await self._pay()
         await asyncio.gather(*map(self._read, self._account_ids))
+
+    async def _pay(self) -> None:
+        """Check that new payments complete.
+
+        The fault that delays a try may still begin, and takes a queue away for so long that other
+        payments time out or expire too. In that case, payments must complete once it has ended.
+        """
+        sent_at_s = self._world.now_s()
+        results = await self._clients.send_all(self._transfers("new"))
+        rejections = {each.rejection for each in results if each.rejection is not None}
+        delay_ends_at_s = self._fault_schedule.delay_ends_at_s
+        if rejections and rejections <= _CAUSED_BY_DELAY and delay_ends_at_s > sent_at_s:
+            await asyncio.sleep(max(0.0, delay_ends_at_s - self._world.now_s()))
+            results = await self._clients.send_all(self._transfers("after-delay"))
+        for result in results:
+            check(result.rejection is None, f"a new payment returned {result}")
 
     async def _take_out(self) -> None:
         """Take the processes out soon, at a random stage of the payments that were just sent."""
