@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Iterable
+from contextlib import suppress
 from typing import Any, Final
 
 import aiohttp
@@ -20,6 +21,7 @@ LAG_S_MAX: Final = 10.0
 """How long one reader may lag behind another."""
 RECORD_S_MAX: Final = 120.0
 """Hang guard."""
+_DISCONNECTS_MAX: Final = 5
 
 
 async def check(session: aiohttp.ClientSession, bank: PacedBank) -> None:
@@ -73,7 +75,7 @@ async def find_record(
     lag_ends_s = clock() + LAG_S_MAX
     async with asyncio.timeout(RECORD_S_MAX):
         while True:
-            async with session.get(f"{bank.url}{path}") as response:
+            async with await _send_get(session, f"{bank.url}{path}") as response:
                 if response.status == 200:
                     record: dict[str, Any] = await response.json(content_type=None)
                     return record
@@ -172,10 +174,23 @@ async def statement(
 
 async def get(session: aiohttp.ClientSession, url: str) -> dict[str, Any]:
     """Return a document, which must exist."""
-    async with session.get(url) as response:
+    async with await _send_get(session, url) as response:
         assert response.status == 200, f"{url}: {response.status} {await response.text()}"
         document: dict[str, Any] = await response.json()
         return document
+
+
+async def _send_get(session: aiohttp.ClientSession, url: str) -> aiohttp.ClientResponse:
+    """Send a read, and repeat it a few times if its connection is closed before the response.
+
+    A host that loses power leaves dead connections in the load balancer's pool. Each fails one
+    request after the host's return, and the load balancer then closes that client's connection.
+    """
+    for _ in range(_DISCONNECTS_MAX):
+        with suppress(aiohttp.ServerDisconnectedError):
+            return await session.get(url)
+        await asyncio.sleep(RETRY_S)
+    return await session.get(url)
 
 
 async def few_at_a_time(checks: Iterable[Awaitable[None]]) -> None:
