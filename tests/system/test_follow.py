@@ -131,7 +131,7 @@ def check_quiet_end(stack: Stack) -> None:
     """Check that the command ends when its reader has ended, as `head -n 1` does."""
     with subprocess.Popen(
         [sys.executable, "-m", "ewallet", "follow", "--from-start"],
-        env=environment(EWALLET_URL=stack.url),
+        env=environment(EWALLET_URL=stack.url, PYTHONUNBUFFERED="1"),
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
     ) as consumer:

@@ -187,7 +187,7 @@ async def _send_get(session: aiohttp.ClientSession, url: str) -> aiohttp.ClientR
     request after the host's return, and the load balancer then closes that client's connection.
     """
     for _ in range(_DISCONNECTS_MAX):
-        with suppress(aiohttp.ServerDisconnectedError):
+        with suppress(aiohttp.ServerDisconnectedError, aiohttp.ClientOSError):
             return await session.get(url)
         await asyncio.sleep(RETRY_S)
     return await session.get(url)

@@ -86,8 +86,9 @@ def until_not_ready(port: int, words: str) -> list[FieldProblem]:
     """Return the errors of `/readyz`, once it fails and the first contains `words`."""
 
     def errors() -> list[FieldProblem]:
+        opener = build_opener(ProxyHandler({}))
         try:
-            build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}/readyz", None, 2).close()
+            opener.open(f"http://127.0.0.1:{port}/readyz", timeout=2).close()
         except HTTPError as failure:
             with failure:
                 return list(json.load(failure)["errors"])
