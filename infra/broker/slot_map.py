@@ -20,7 +20,6 @@ from infra.broker.port import (
     Broker,
     BrokerError,
     FatalBrokerError,
-    StoredMessage,
 )
 
 RESTORING: Final = b"restoring "
@@ -86,18 +85,6 @@ async def read_slot_map(broker: Broker) -> SlotMap:
 async def read_cluster_version(broker: Broker) -> Version:
     """Return the version that the wallet has turned on. Raise the errors of `read_slot_map`."""
     return (await _read(broker)).cluster_version
-
-
-def cluster_version_in(slot_map: StoredMessage | None) -> Version:
-    """Return the cluster version in the slot map's value.
-
-    A wallet that is still being created or restored has no slot map. It will get this
-    release's version, so that is returned.
-    """
-    if slot_map is not None:
-        with suppress(msgspec.DecodeError):
-            return msgspec.json.decode(slot_map.data, type=_Versioned).cluster_version
-    return RELEASE
 
 
 async def raise_cluster_version(broker: Broker) -> None:

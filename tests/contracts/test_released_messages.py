@@ -1,8 +1,9 @@
 """The previous release runs beside this one, so all that it can say keeps its encoding.
 
 `released_messages.txt` was recorded from that release. Edit it only to follow a renaming that
-changes no bytes. CONTRIBUTING.md says how to change a message. Nothing rolls to a new major
-version, so until that is released, record a deliberate change with
+changes no bytes, or to drop what that release used only beside its own predecessor.
+CONTRIBUTING.md says how to change a message. Nothing rolls to a new major version, so
+until that is released, record a deliberate change with
 `python -m tests.contracts.wire_format`. What a release has stored must stay readable even then.
 """
 
@@ -16,42 +17,13 @@ from tests.contracts.wire_format import RECORDING, type_facts, wire_format
 
 RECORDED_RELEASE, *RELEASED = RECORDING.read_text().splitlines()
 
-ADDED: Final[dict[str, str]] = {
-    "WriterPartition.now_ms": "An old proxy ignores it, and without it a proxy uses its own clock.",
-    "WriterPartition.behind_ms": "An old proxy ignores it, and never serves a test wallet.",
-    "WriterStatus.is_test_wallet": "An old proxy ignores it, and never serves a test wallet.",
-    "Renewal.has_quorum": "An old writer ignores it, and without it nobody steps down.",
-    "ReaderPartition.download": "An old proxy ignores it, and still sends overdue queries to all.",
-    "DownloadProgress": "only in `ReaderPartition.download`",
-    "ResponseFrame.01.declined": "An old proxy ignores it, and lets those queries time out.",
-    "Result.12.has_drawn": "An old proxy ignores it, and nothing is drawn while one runs.",
-    "AccountQuery.06.as_opened": "set only after finalization",
-    "EXPIRING_FRAME": "sent only after finalization",
-    "subjects.RENEWAL_SUBJECT": "used only after finalization",
-    "subjects.probe_subject": "likewise",
-    "writer may publish to wallet.renewal": "likewise",
-    "writer may subscribe to wallet.renewal": "likewise",
-}
+ADDED: Final[dict[str, str]] = {}
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""
 
-GATED: Final[tuple[str, ...]] = (
-    "Draw",
-    "ExpiringFrame",
-    "LeaseMessage",
-    "RejectedItem",
-    "RejectionsQuery",
-    "RejectionsResponse",
-    "Settings",
-    "SettingsChange",
-    "SettingsQuery",
-    "SettingsResponse",
-)
+GATED: Final[tuple[str, ...]] = ()
 """New structs, which are neither sent nor journaled before finalization."""
 
-RAISED: Final[dict[str, str]] = {
-    "journal format = 11": "journal format = 12",
-    "max_length=16": "max_length=64",  # the transfers of a transaction
-}
+RAISED: Final[dict[str, str]] = {}
 """The end of each fact that changed → its new end. Only finalization allows the new values."""
 
 

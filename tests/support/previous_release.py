@@ -11,8 +11,8 @@ from typing import Final
 
 import pytest
 
-PREVIOUS_COMMIT: Final = "ea56ec4af689f053f72d56556b711b05a927c9ce"
-"""Release 2.1.0."""
+PREVIOUS_COMMIT: Final = "d77c1c7512540d3b526f2999a5b8184f5c2d1b21"
+"""Release 2.2.0."""
 
 REPOSITORY: Final = Path(__file__).parents[2]
 

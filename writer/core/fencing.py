@@ -74,8 +74,10 @@ _FENCED_BY: Final[dict[type, tuple[FenceKind, ...]]] = {
 """For each type of command, the fences that its own rejections can raise."""
 
 FENCES_MIN: Final = 4_096
-"""How many of the newest fences are kept whatever their age. Under the cluster version 2.1,
-commands have no deadline, so after a jump of the clock they could outlive their fence.
+"""How many of the newest fences are kept whatever their age.
+
+Snapshots contain the fences, and `ewallet verify` compares them with a replay. So another value
+would fail the audit of a wallet whose snapshots an earlier release wrote.
 """
 
 

@@ -49,7 +49,7 @@ class QuorumProbe:
         """Whether NATS has stored one within QUEUE_OUTAGE_MS_MAX, which outlasts an election."""
         return self._loop.time() - self._stored_s < QUEUE_OUTAGE_MS_MAX / 1_000
 
-    def note_stored(self, sent: Reading, message: StoredMessage) -> None:
+    def _note_stored(self, sent: Reading, message: StoredMessage) -> None:
         """Record a value that NATS has stored. `sent` has the clocks from before it was sent."""
         self._stored_s = self._loop.time()
         if message.sequence == 1:
@@ -81,7 +81,7 @@ class QuorumProbe:
         message = await self._broker.stored_message(LEASES_STREAM, revision)
         if message is None or message.subject != self._subject:
             raise BrokerError("it was acknowledged, but is gone")
-        self.note_stored(sent, message)
+        self._note_stored(sent, message)
 
     async def _restore_bucket(self) -> None:
         """Recreate the bucket if it is missing. A single server loses it in a restart."""
