@@ -1,9 +1,7 @@
-"""What all service processes share: settings, startup, quarantine and shutdown.
+"""What all service processes share: settings, startup, logs and shutdown.
 
 Invariants:
 
-- Nothing from a bucket is trusted by itself. A snapshot needs a sealed manifest, and a service's
-  replay must end at a frame that NATS holds (`journal_check`).
 - Until an upgrade is finalized, nothing is sent or journaled that the previous release can't read
   (`cluster_version`).
 - Only a service that needs NATS or the archive to proceed waits for them indefinitely, and it logs

@@ -29,7 +29,7 @@ from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from contracts.totals import encode_totals
 from contracts.versions import RELEASE, Version
-from ewallet.backup import file as backup
+from ewallet.history import file as backup
 from ewallet.nats.permissions import permissions_of_roles
 from infra.backup.archive import _Part
 from infra.broker import slot_map

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
+from infra.recovery.quarantine import Quarantine
 from infra.runtime.process import FatalError
-from infra.runtime.quarantine import Quarantine
 
 pytestmark = pytest.mark.virtual_time
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from infra.runtime.quotas import BURST_S, RateLimiter
+from proxy.access.rates import BURST_S, RateLimiter
 
 FULL = 2 * BURST_S
 
