@@ -3994,18 +3994,6 @@ export interface operations {
                     };
                 };
             };
-            /** @description `upgrade_not_finalized`: The request needs a release that is installed but not turned on, so nothing was done. Retry the same request after the operator has run `ewallet upgrade finalize`. */
-            503: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
-                        /** @example upgrade_not_finalized */
-                        code?: string;
-                    };
-                };
-            };
             /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */
             default: {
                 headers: {
@@ -4070,18 +4058,6 @@ export interface operations {
                          * @example sequence_not_reached
                          * @example history_replaced
                          */
-                        code?: string;
-                    };
-                };
-            };
-            /** @description `upgrade_not_finalized`: The request needs a release that is installed but not turned on, so nothing was done. Retry the same request after the operator has run `ewallet upgrade finalize`. */
-            503: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
-                        /** @example upgrade_not_finalized */
                         code?: string;
                     };
                 };
