@@ -5,7 +5,8 @@ folder, a checkpoint and its HTTP responses. Its API key is valid only in that d
 release is out, its recordings are never replaced. By default, this records `plain` and `base`, and
 skips one that exists.
 
-- `plain`, in `<version>.tar.xz`, also has a backup file.
+- `plain`, in `<version>.tar.xz`, also has a backup file. From 2.2 on, its snapshots have an expired
+  fence, so recording it takes over four minutes.
 - `truncated`, in `<version>-truncated.tar.xz`, has its old frames only in its default backup.
 - `base`, in `<version>-base.tar.xz`, was split in four, lost its backup, and got a base. The files
   of its writer and reader are left out, so it can start only from the base's snapshots.
@@ -18,6 +19,7 @@ import json
 import subprocess
 import sys
 import tarfile
+import time
 from collections.abc import Iterator
 from http.client import HTTPConnection
 from itertools import count
@@ -26,6 +28,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple
 
 from bench.rig.wallet import SCOPES, wallet
+from contracts.limits import FENCE_MS
 from infra.broker.nats.monitoring import fetch
 from tests.support.polling import until
 
@@ -184,6 +187,14 @@ def _responses(url: str, key: str, *, fills_journals: bool) -> dict[str, Any]:
     }
 
 
+def _leave_expired_fence(url: str, first_key: str, second_key: str) -> None:
+    """Raise one caller's fence, and another's once it has expired. Only FENCES_MIN keeps both."""
+    path = f"/accounts/{ACCOUNTS[0]}/holds/unknown"
+    assert exchange(url, first_key, "DELETE", path).response["code"] == "hold_not_found"
+    time.sleep(FENCE_MS / 1_000 + 1)
+    assert exchange(url, second_key, "DELETE", path).response["code"] == "hold_not_found"
+
+
 def _anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
     member.uid = member.gid = 0
     member.uname = member.gname = ""
@@ -211,10 +222,13 @@ def record(program: Path, folder: Path, kind: str) -> None:
     if is_truncated:
         settings["EWALLET_JOURNAL_KEEP"] = "1MB"
     with wallet(folder, _PARTITIONS, program, **settings) as running:
-        scopes = (f"--scope={each}" for each in (*SCOPES, "every-account"))
+        scopes = [f"--scope={each}" for each in (*SCOPES, "every-account")]
         key = run("keys", "create", "shop", *scopes, data).strip()
         responses = _responses(running.base_url, key, fills_journals=is_truncated)
         (folder / "responses.json").write_text(json.dumps(responses))
+        if kind == "plain":
+            other_key = run("keys", "create", "support", *scopes, data).strip()
+            _leave_expired_fence(running.base_url, key, other_key)
         if is_truncated:
             monitor_url = running.monitor_url
             assert monitor_url
