@@ -6,8 +6,7 @@ part uses the wallet's own tables; the steps that move money are stated again he
 """
 
 from collections import Counter
-from collections.abc import Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
@@ -110,6 +109,15 @@ class Transfer(Struct):
         return not self.is_payer_done and self.payer_steps == (Step.PREPARE_DEBIT,)
 
 
+class TransferTimes(NamedTuple):
+    """The times of a `Transfer`. Auditors' folders store this type."""
+
+    key: IdempotencyKey
+    started_ms: int
+    steps_ms: dict[Step, int]
+    requested_ms: dict[Step, int]
+
+
 class Branches:
     """The transfers in flight. Methods that take an event raise ViolationError."""
 
@@ -117,10 +125,21 @@ class Branches:
         self._slots = slots
         self._transfers: dict[IdempotencyKey, Transfer] = {}
 
-    @property
-    def all(self) -> Mapping[IdempotencyKey, Transfer]:
-        """The transfers that may take further steps."""
-        return self._transfers
+    def times(self) -> list[TransferTimes]:
+        """Return the times of the transfers in flight."""
+        return [
+            TransferTimes(key, transfer.started_ms, transfer.steps_ms, transfer.requested_ms)
+            for key, transfer in self._transfers.items()
+            if transfer.is_in_flight
+        ]
+
+    def restore_times(self, times: list[TransferTimes]) -> None:
+        """Take the result of `times`, after a start from a snapshot of the same cut."""
+        for key, started_ms, steps_ms, requested_ms in times:
+            if transfer := self._transfers.get(key):
+                transfer.started_ms = started_ms
+                transfer.steps_ms |= steps_ms
+                transfer.requested_ms |= requested_ms
 
     def in_transit_minor(self) -> Counter[str]:
         """Return, by currency, what was debited minus what was credited."""
