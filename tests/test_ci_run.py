@@ -60,6 +60,7 @@ class Machine:
         self.engine = scripts / "engine.pid"
         """Exists while the engine is running."""
         self.setup, self.teardown = scripts / "setup.sh", scripts / "teardown.sh"
+        self.variables = {"CI": "true", "DOCKER_SETUP": ""}
         tools = {"make": MAKE, "docker": DOCKER}
         texts = {folder / "bin" / name: text for name, text in tools.items()}
         for path, text in (texts | {self.setup: SETUP, self.teardown: TEARDOWN}).items():
@@ -78,7 +79,7 @@ class Machine:
             "CALLS": str(self._calls),
             "FAILS": fails,
             "DOCKER_HOST": docker_host,
-            "DOCKER_SETUP": "",
+            **self.variables,
         }
         return subprocess.run(
             [program, *phases],
@@ -121,6 +122,15 @@ def test_an_engine_that_the_script_only_reports_keeps_running(machine: Machine) 
     assert machine.run(RUN) == 0
     assert machine.calls() == ["setup", *PHASES]
     assert machine.engine.exists()
+
+
+def test_on_a_contributors_machine_only_the_named_script_runs(machine: Machine) -> None:
+    machine.variables["CI"] = ""
+    machine.run(RUN)
+    assert "setup" not in machine.calls()
+    machine.variables["DOCKER_SETUP"] = str(machine.setup)
+    assert machine.run(RUN) == 0
+    assert machine.calls() == ["setup", *PHASES, "teardown"]
 
 
 def test_no_engine_is_started_if_one_is_reachable(machine: Machine) -> None:
