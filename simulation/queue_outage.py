@@ -8,10 +8,12 @@ import asyncio
 from random import Random
 from typing import Final
 
-from simulation.audit.auditor import FINAL_AFTER_S
+from contracts.limits import COMMAND_AGE_MS_MAX, WAIT_MS_DEFAULT
 from simulation.cases import BEYOND_FINAL_AT
 from simulation.world import Outage, World
 
+_OUTAGE_S_MIN: Final = (COMMAND_AGE_MS_MAX + 3 * WAIT_MS_DEFAULT) / 1_000
+"""Outlasts the deadlines of the copies that proxies resend early in the outage too."""
 _LEADERLESS_SHARE: Final = 0.8
 """The share of outages in which the standbys are out too."""
 _OUTAGES: Final = (Outage.KILLED, Outage.ISOLATED, Outage.PAUSED, Outage.PAUSED)
@@ -32,7 +34,7 @@ async def outlast_final_at(world: World, rng: Random) -> None:
         world.take_out(writer, rng.choice(_OUTAGES))
     await asyncio.sleep(rng.choice(_LEADS_S))
     world.cases[BEYOND_FINAL_AT] += 1
-    outage_s = FINAL_AFTER_S + rng.uniform(5.0, 10.0)
+    outage_s = _OUTAGE_S_MIN + rng.uniform(5.0, 10.0)
     world.lose_queue_server(partition, outage_s, is_paused=rng.random() < 0.7)
     await asyncio.sleep(outage_s + rng.choice(_RETURNS_S))
     world.bring_back()

@@ -100,16 +100,12 @@ class Outage(Enum):
 class Appended:
     """A message that a stream has stored."""
 
-    __slots__ = ("at_s", "message", "received_at_s", "stream")
+    __slots__ = ("at_s", "message", "stream")
 
-    def __init__(
-        self, stream: str, message: StoredMessage, at_s: float, received_at_s: float | None = None
-    ) -> None:
+    def __init__(self, stream: str, message: StoredMessage, at_s: float) -> None:
         self.stream = stream
         self.message = message
         self.at_s = at_s
-        self.received_at_s = at_s if received_at_s is None else received_at_s
-        """Earlier than `at_s` if the message waited in the socket of a paused server."""
 
 
 class World:
@@ -538,8 +534,7 @@ class World:
 
     def announce(self, stream: str, message: StoredMessage) -> None:
         """Pass a stored message to the listeners."""
-        received_at_s = self.server.received_at_s.get(message.data)
-        appended = Appended(stream, message, self.now_s(), received_at_s)
+        appended = Appended(stream, message, self.now_s())
         for listener in self.listeners:
             listener(appended)
 

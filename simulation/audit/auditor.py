@@ -130,9 +130,6 @@ _EXECUTIONS: Final = (
     TransactionCompleted,
 )
 
-FINAL_AFTER_S: Final = 165.0
-"""Under the cluster version 2.1, `final_at` is this long after a command's last copy was sent."""
-
 
 class Auditor:
     """Consumes every stored message. Raises InvariantError on a violation."""
@@ -156,10 +153,8 @@ class Auditor:
         self._outboxes = Outboxes(self.books, self._branches, self.journals, cases)
         self._outboxes.capacity = outbox_capacity
         self._commands: dict[tuple[str, int], Command] = {}
-        self._sent_at_s: dict[tuple[str, int], float] = {}
-        """Proxy id and request number to the time at which the request last reached a server."""
         self._deadlines_ms: dict[tuple[str, int], int] = {}
-        """Likewise, to the request's deadline."""
+        """Proxy id and request number to the request's deadline."""
         self._splits = Splits(self.books, self._outboxes, self.journals, cases)
         self._holds = Holds(self.books, self.phantoms, cases)
         self._transactions = Transactions(self.books, self.phantoms, cases)
@@ -215,7 +210,6 @@ class Auditor:
             commands = transfers_of(frame) if isinstance(frame, TransferBatch) else frame.commands
             for number, command in enumerate(commands, frame.first_number):
                 self._commands[frame.sender_id, number] = command
-                self._sent_at_s[frame.sender_id, number] = appended.received_at_s
                 self._deadlines_ms[frame.sender_id, number] = deadline_ms
                 self._note_debits(command)
 
@@ -276,7 +270,7 @@ class Auditor:
                 )
                 event, caller = next(events)
                 self._take_event(event, caller, position)
-                self._check_final_at(event, position, appended.at_s)
+                self._check_final_at(event, position)
                 self.timeouts.take(event, journal.partition, appended.at_s)
                 if self.books.former_slots:
                     self._splits.count_cases(event, position, is_batch=stored is not frame)
@@ -312,18 +306,14 @@ class Auditor:
         requester = command.caller if isinstance(command, ClientCommand) else None
         check(caller == requester, f"requested by {requester}, but attributed to {caller}")
 
-    def _check_final_at(self, event: Event, position: Position, at_s: float) -> None:
+    def _check_final_at(self, event: Event, position: Position) -> None:
         """Check that a request executes neither after its deadline nor after its `final_at`."""
         request = position.sender_id, position.number
         if request not in self._commands or not isinstance(event, _EXECUTIONS):
             return
         deadline_ms = self._deadlines_ms[request]
         if deadline_ms == NO_DEADLINE:
-            age_s = at_s - self._sent_at_s[request]
-            check(
-                age_s <= FINAL_AFTER_S, f"{event} executed after its final_at, at age {age_s:.0f} s"
-            )
-            return
+            raise InvariantError(f"{event} executed without a deadline")
         promised = self.books.final_at_ms.get((position.sender_id, self._commands[request]))
         final_at_ms = min(deadline_ms, max(promised or [deadline_ms]))
         if position.at_ms > final_at_ms:

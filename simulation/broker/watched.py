@@ -46,8 +46,6 @@ class WatchedServer(MemoryServer):
         self._violate = violate
         self.first_lost: dict[str, list[bytes]] = {}
         """For the subjects that are watched, the first few messages that no stream accepted."""
-        self.received_at_s: dict[bytes, float] = {}
-        """When each message for a queue last reached a server, which may have been paused."""
         self._absences: list[_Absence] = []
 
     def store(self, subject: str, data: bytes) -> None:
@@ -55,8 +53,6 @@ class WatchedServer(MemoryServer):
         lost = self.first_lost.get(subject)
         if lost is not None and len(lost) < _LATE_MAX and self._accepting_stream(subject) is None:
             lost.append(data)
-        if subject in self._by_subject:
-            self.received_at_s[data] = asyncio.get_running_loop().time()
         for absence in self._reached_absences(subject):
             if absence.is_paused:
                 absence.in_sockets.append((subject, data))

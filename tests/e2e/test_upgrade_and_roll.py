@@ -12,7 +12,7 @@ from tests.e2e.availability.hosts import services_on
 from tests.e2e.availability.schedule import AFTER_S, ScheduledBank, loaded_on_schedule
 from tests.e2e.clients.audit import check
 from tests.e2e.clients.costs import Cost
-from tests.e2e.clients.draws import check_draws_work, check_new_requests_fail
+from tests.e2e.clients.draws import check_draws_work
 from tests.e2e.clients.load import LATENCY, STOPPED, UNREACHABLE, Load, connected
 from tests.e2e.cluster import (
     TAG,
@@ -124,16 +124,16 @@ async def upgrade(
     load.bank.count("the previous release, without a fault")
     await end_step(load)
     await roll(cluster, load, WORKING_TREE, "roll")
-    await check_new_requests_fail(cluster.url, "upgrade_not_finalized")
+    await check_draws_work(cluster.url)
     logs = await asyncio.to_thread(cluster.logs_since, 0)
     assert "is not used" not in logs, "services keep their files"
     await replace_readers_with_a_slow_rebuild(cluster, load)
     await roll(cluster, load, previous, "roll back")
-    await check_new_requests_fail(cluster.url, "invalid_request")
+    await check_draws_work(cluster.url)
     cluster.files = (*cluster.files, "deploy/backup.yml")
     cluster.variables = bucket_access | {"EWALLET_BACKUP": str(new_prefix())}
     await roll(cluster, load, WORKING_TREE, "roll again")
-    await check_new_requests_fail(cluster.url, "upgrade_not_finalized")
+    await check_draws_work(cluster.url)
     await finalize(cluster, load)
     await check_draws_work(cluster.url)
 

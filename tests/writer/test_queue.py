@@ -19,11 +19,24 @@ from contracts.messages.commands import (
 from contracts.messages.frames import COMMAND_FRAME, TRANSFER_BATCH, CommandFrame
 from contracts.subjects import command_subject
 from infra.broker.port import StoredMessage
+from tests.support.chained_frames import expiring
 from tests.support.memos import LARGEST_MEMO
 from tests.support.transfer_batches import batch_frame_of
 from writer.service.queue import OncePerSecond, is_buffer_full, queued_frames
 
 ANN = Caller("ann", may_debit_any=False)
+
+
+def queued_message(data: bytes) -> StoredMessage:
+    return StoredMessage(1, 1, command_subject(0), expiring(data, 1))
+
+
+def test_a_clients_command_without_a_deadline_is_dropped() -> None:
+    transfer = Transfer("a", "b", 1, "USD", "t1")
+    frame = CommandFrame("proxy", 1, [transfer])
+    for data in (COMMAND_FRAME.encode(frame), TRANSFER_BATCH.encode(batch_frame_of([transfer]))):
+        assert list(queued_frames(0, [queued_message(data)]))
+        assert not list(queued_frames(0, [StoredMessage(1, 1, command_subject(0), data)]))
 
 
 def test_messages_that_are_not_frames_are_dropped() -> None:
@@ -44,7 +57,7 @@ def test_no_byte_of_a_frame_can_stop_a_writer() -> None:
         for at in range(len(data)):
             for byte in range(256):
                 changed = data[:at] + bytes([byte]) + data[at + 1 :]
-                list(queued_frames(0, [StoredMessage(1, 1, command_subject(0), changed)]))
+                list(queued_frames(0, [queued_message(changed)]))
 
 
 @pytest.mark.parametrize(
@@ -61,7 +74,7 @@ def test_with_authentication_only_clients_commands_with_a_caller_count(
     command: Command, counts: int
 ) -> None:
     frame = CommandFrame("proxy", 1, [command])
-    message = StoredMessage(1, 1, command_subject(0), COMMAND_FRAME.encode(frame))
+    message = queued_message(COMMAND_FRAME.encode(frame))
     assert len(list(queued_frames(0, [message], needs_callers=True))) == counts
     assert len(list(queued_frames(0, [message]))) == 1
 
@@ -69,7 +82,7 @@ def test_with_authentication_only_clients_commands_with_a_caller_count(
 def test_a_batch_counts_like_its_transfers() -> None:
     def counts(*transfers: Transfer, needs_callers: bool = False) -> bool:
         data = TRANSFER_BATCH.encode(batch_frame_of(transfers))
-        message = StoredMessage(1, 1, command_subject(0), data)
+        message = queued_message(data)
         return bool(list(queued_frames(0, [message], needs_callers=needs_callers)))
 
     assert counts(Transfer("a", "b", 1, "USD", "t1"))
@@ -102,7 +115,7 @@ def test_commands_with_ids_that_no_client_can_choose_are_dropped(strange: str) -
     frames += [TRANSFER_BATCH.encode(batch_frame_of([each])) for each in listed]
     frames.append(COMMAND_FRAME.encode(CommandFrame(strange, 1, [CloseTimestamp("a")])))
     for data in frames:
-        assert not list(queued_frames(0, [StoredMessage(1, 1, command_subject(0), data)]))
+        assert not list(queued_frames(0, [queued_message(data)]))
 
 
 @pytest.mark.parametrize(("sender_id", "counts"), [("proxy-1", 1), ("proxy-1.x", 0), ("p.", 0)])
@@ -112,7 +125,7 @@ def test_a_senders_id_is_one_token_of_a_subject(sender_id: str, counts: int) -> 
     batch = structs.replace(batch_frame_of([transfer]), sender_id=sender_id)
     frame = CommandFrame(sender_id, 1, [transfer])
     for data in (COMMAND_FRAME.encode(frame), TRANSFER_BATCH.encode(batch)):
-        message = StoredMessage(1, 1, command_subject(0), data)
+        message = queued_message(data)
         assert len(list(queued_frames(0, [message]))) == counts
 
 
@@ -120,7 +133,7 @@ def test_accounts_in_currencies_that_no_client_can_choose_are_not_opened() -> No
     """A flood of them would slow down every opening, and 65,536 would stop the writer."""
     for currency, counts in (("USD", 1), ("usd", 0), ("XQZ", 0), ("€€€", 0)):
         frame = CommandFrame("proxy", 1, [OpenAccount("a", currency, 0)])
-        message = StoredMessage(1, 1, command_subject(0), COMMAND_FRAME.encode(frame))
+        message = queued_message(COMMAND_FRAME.encode(frame))
         assert len(list(queued_frames(0, [message]))) == counts
 
 
@@ -130,7 +143,7 @@ def test_a_frame_of_transactions_whose_events_may_not_fit_is_dropped(
 ) -> None:
     transaction = Transaction("t", (LinkedTransfer("a", "b", 1, "USD"),) * 3)
     data = COMMAND_FRAME.encode(CommandFrame("proxy", 1, [transaction] * count))
-    assert len(list(queued_frames(0, [StoredMessage(1, 1, command_subject(0), data)]))) == counts
+    assert len(list(queued_frames(0, [queued_message(data)]))) == counts
 
 
 def test_a_flood_of_invalid_messages_is_logged_once_a_second() -> None:
@@ -147,7 +160,5 @@ def test_a_flood_of_invalid_messages_is_logged_once_a_second() -> None:
 @pytest.mark.parametrize("memo", ["", LARGEST_MEMO], ids=["small", "large"])
 def test_a_leader_buffers_fewer_frames_if_they_are_large(memo: str) -> None:
     frame = CommandFrame("proxy", 1, [Transfer("a", "b", 1, "USD", "t1", memo=memo)] * 200)
-    [queued] = queued_frames(
-        0, [StoredMessage(1, 1, command_subject(0), COMMAND_FRAME.encode(frame))]
-    )
+    [queued] = queued_frames(0, [queued_message(COMMAND_FRAME.encode(frame))])
     assert is_buffer_full([queued] * 20) == bool(memo)

@@ -1,7 +1,4 @@
-"""Requests that need journal format 12, to send before and after an upgrade is finalized.
-
-Both checks use the same ids, so the second also shows that the first consumed none.
-"""
+"""A draw and a long transaction, to make and repeat at each step of an upgrade."""
 
 import asyncio
 from typing import Any, Final
@@ -29,16 +26,8 @@ _LONG: Final[_Request] = (
 )
 
 
-async def check_new_requests_fail(url: str, code: str) -> None:
-    """Check that an id with `@`, a draw and a long transaction all get this error."""
-    async with aiohttp.ClientSession() as session:
-        for request in (_OPEN_CREDIT, _DRAW, _LONG):
-            _, body = await _send(session, url, request, final_code=code)
-            assert body.get("code") == code, body
-
-
 async def check_draws_work(url: str) -> None:
-    """Make those requests, or repeat them, and check that each took effect once."""
+    """Make the requests, or repeat them, and check that each took effect once."""
     buyer: _Request = "PUT", "accounts/buyer", {"currency": "USD", "overdraft_limit": "20.00"}
     store: _Request = "PUT", "accounts/store", {"currency": "USD"}
     async with aiohttp.ClientSession() as session:
@@ -51,15 +40,15 @@ async def check_draws_work(url: str) -> None:
 
 
 async def _send(
-    session: aiohttp.ClientSession, url: str, request: _Request, final_code: str = ""
+    session: aiohttp.ClientSession, url: str, request: _Request
 ) -> tuple[int, dict[str, Any]]:
-    """Send a request until its response is neither pending nor retryable, or has `final_code`."""
+    """Send a request until its response is neither pending nor retryable."""
     method, path, sent = request
     async with asyncio.timeout(RECORD_S_MAX):
         while True:
             async with session.request(method, f"{url}/wallet/{path}", json=sent) as response:
                 body = await response.json(content_type=None)
             is_retryable = response.status == 202 or response.status >= 500
-            if not is_retryable or body.get("code") == final_code:
+            if not is_retryable:
                 return response.status, body
             await asyncio.sleep(RETRY_S)
