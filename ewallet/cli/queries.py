@@ -22,8 +22,8 @@ ENTRY_FIELDS: Final = (
     *("kind", "counterparty_id", "transaction_id", "refund_of", "force", "reference", "metadata"),
 )
 REJECTION_FIELDS: Final = (
-    *("at", "kind", "amount", "currency", "code", "to_account_id", "transaction_id", "hold_id"),
-    *("refund_of", "force", "reference", "metadata"),
+    *("at", "kind", "amount", "currency", "code", "other_payer_failed", "to_account_id"),
+    *("transaction_id", "hold_id", "refund_of", "force", "reference", "metadata"),
 )
 
 
@@ -76,10 +76,7 @@ def statement_text(page: Statement) -> str:
 @CONSISTENCY
 @wallet_options
 def rejections(wallet: Wallet, **page: Any) -> None:
-    """Show an account's rejected payments and holds, newest first.
-
-    A line without a code belongs to a transaction in which another transfer failed.
-    """
+    """Show an account's rejected payments and holds, newest first."""
     wallet.show_page(AsyncWalletClient.rejections, "rejections", page, rejections_text)
 
 

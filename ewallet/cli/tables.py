@@ -16,7 +16,7 @@ ACCOUNT_FIELDS: Final = (
 
 _RARE_FIELDS: Final = frozenset(
     {"max_balance", "spending_limit", "spent", "replaces", "replaced_by", "binding"}
-    | {"refund_of", "force", "requested_amount", "metadata"}
+    | {"refund_of", "force", "requested_amount", "metadata", "other_payer_failed"}
 )
 """Fields that get a column only if some row has a value."""
 

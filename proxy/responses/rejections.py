@@ -48,9 +48,7 @@ class Rejection(RefundFields):
     ]
     code: Annotated[
         RejectionCode | None,
-        Meta(
-            description="Why it was rejected; null if another transfer of its transaction failed."
-        ),
+        Meta(description="Why it was rejected; null only while readers of release 2.2 still run."),
     ]
     detail: Annotated[str, Meta(description="The reason in words, which may change.")]
     transaction_id: Annotated[TransactionId | None, Meta(description="null for a hold.")]
@@ -61,6 +59,9 @@ class Rejection(RefundFields):
     reference: Reference
     metadata: Metadata
     force: NotRequired[Annotated[bool, Meta(description="True for a forced debit, or absent.")]]
+    other_payer_failed: NotRequired[
+        Annotated[bool, Meta(description="True if `code` is about another payer's leg, or absent.")]
+    ]
 
 
 class RejectionPage(TypedDict):
@@ -118,6 +119,8 @@ def _rejection(item: RejectedItem) -> Rejection:
         "reference": reference_of(item.memo),
         "metadata": metadata_of(item.memo),
     }
+    if item.other_payer_failed:
+        rejection["other_payer_failed"] = True
     terms = item.terms  # None unless the account is the first payer
     if terms is not None and terms.original_id:
         rejection["refund_of"] = {

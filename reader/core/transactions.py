@@ -53,6 +53,7 @@ from reader.core.rows import (
     PostingsRow,
     State,
     TransactionState,
+    declined_payers,
     hold_key,
     refunded_key,
 )
@@ -122,7 +123,10 @@ class Transactions:
         if event.payer_ids:  # a rejection that consumes no idempotency key has no row
             row = PostingsRow(sequence, context.at_ms, event.transaction_id, outcome=outcome)
             self._add(row, context)
-            self._index_rejection(event.payer_ids, sequence)
+            declined_ids = declined_payers(event.transfers, event.transfer_index)
+            self._index_rejection(
+                [each for each in event.payer_ids if each in declined_ids], sequence
+            )
         return _result(outcome, sequence, context.at_ms, request_number)
 
     def _transaction_begun(
@@ -433,7 +437,7 @@ class Transactions:
             context.changes.extend(line_changes(row, self._accounts.account_ids))
 
     def _index_rejection(self, account_ids: Iterable[str], sequence: int) -> None:
-        """List a row under the accounts whose ids its event has consumed, if they exist."""
+        """List a row under the accounts that its event has declined, if they exist."""
         for account_id in account_ids:
             number = self._accounts.numbers.get(account_id)
             if number is not None:
@@ -449,12 +453,12 @@ def _key_of(transaction: TransactionState) -> IdempotencyKey:
 
 
 def _other_payers(event: ShareReleased) -> list[str]:
-    """Return the payers, except the first, whose ids a released share has consumed.
+    """Return the declined payers, except the first, whose ids a released share has consumed.
 
     The event consumes those that it names. An earlier event has consumed those of the payers with a
     reservation, because debits are reserved before credits. The caller could debit all of them.
     """
-    payer_ids = {transfer.from_account_id for transfer in event.transfers}
+    payer_ids = declined_payers(event.transfers, event.transfer_index)
     payer_ids.remove(event.from_account_id)
     reserved_ids = [reservation.account_id for reservation in event.reservations]
     return [each for each in (*event.payer_ids, *reserved_ids) if each in payer_ids]

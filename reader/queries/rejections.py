@@ -1,12 +1,13 @@
 """Lists an account's rejected payments and holds, from an index that has nothing else.
 
-A rejection is listed under each payer whose id it has consumed. Only a caller who may debit an
-account can consume its ids, so nobody can plant an item in a stranger's list. An account gets only
-the transfers that it was to pay, and a reason only with the transfer that failed. So it learns
-nothing about another payer, even if it is that payer's payee.
+Among the payers whose ids it has consumed, a rejection is listed under the first, and under another
+only if that payer's own transfer failed. Only a caller who may debit an account can consume its
+ids, so nobody can plant an item in a stranger's list. An account gets only the transfers that it
+was to pay. The view `rejections` in `ewallet.export.database` has the same rule in SQL.
 """
 
 from collections.abc import Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -32,6 +33,7 @@ from reader.core.rows import (
     ReturnRow,
     StepRow,
     TransactionState,
+    declined_payers,
 )
 from reader.queries.history import History
 from reader.queries.lookups import FILTERED_ROWS_MAX, Lookup
@@ -58,17 +60,22 @@ def list_rejections(
     before = cursor.sequence
     if cursor.remaining:  # the previous page ended within this event, so read it again
         before += 1
+    search_rows = history.search_rows
 
-    def lookup() -> RejectionsResponse:
-        # Every row has an item, and an item beyond the limit shows that another page follows.
+    def read_page(rows_max: int) -> RejectionsResponse | Lookup:
+        # An item beyond the limit shows that another page follows.
         items: list[RejectedItem] = []
         next_before = None
+        examined_until = cursor
         examined_count = 0
-        for row in history.rejections_between(account.number, unlisted.sequence, before, limit + 1):
+        row_count = 0
+        for row in history.rejections_between(account.number, unlisted.sequence, before, rows_max):
             # A transaction is read whole, even if only one of its transfers is the account's.
             if examined_count >= FILTERED_ROWS_MAX:
-                next_before = EventCursor(items[-1].sequence, items[-1].at_ms)
+                next_before = examined_until
                 break
+            examined_until = EventCursor(row.sequence, row.at_ms)
+            row_count += 1
             examined_count += _transfer_count(row)
             row_items = items_of(row, query.account_id, account.currency)
             if row.sequence == cursor.sequence:
@@ -81,9 +88,13 @@ def list_rejections(
             last = page[-1]
             remaining = sum(item.sequence == last.sequence for item in surplus)
             next_before = EventCursor(last.sequence, last.at_ms, remaining)
+        elif row_count == rows_max:
+            # Some rows were other payers' declines, which 2.2 indexed. Search further.
+            search = partial(read_page, FILTERED_ROWS_MAX + 1)
+            return Lookup(search, FILTERED_ROWS_MAX + search_rows)
         return RejectionsResponse(partition, tip, page, next_before, complete_from_ms)
 
-    return Lookup(lookup, limit + history.search_rows)
+    return Lookup(partial(read_page, limit + 1), limit + search_rows)
 
 
 def _transfer_count(row: RejectedRow) -> int:
@@ -150,6 +161,7 @@ def _outcome_items(
     transfers = outcome.transfers
     if isinstance(outcome.terms, UpTo):  # it may have failed after it was sized
         transfers = (replace(transfers[0], amount_minor=outcome.terms.requested_minor),)
+    assert outcome.rejected_index is not None
     items = _own_transfers(row, transfers, outcome.rejection, outcome.rejected_index, account_id)
     if account_id != transfers[0].from_account_id:
         return items
@@ -163,24 +175,27 @@ def _own_transfers(
     row: PostingsRow,
     transfers: Sequence[LinkedTransfer],
     reason: Rejection | None,
-    rejected_index: int | None,
+    rejected_index: int,
     account_id: str,
 ) -> list[RejectedItem]:
-    """Return the transfers that an account was to pay. If one of them failed, it comes first."""
-    items = [
+    """Return the transfers that a declined account was to pay. The one that failed comes first."""
+    if account_id not in declined_payers(transfers, rejected_index):
+        return []
+    failed_first = sorted(enumerate(transfers), key=lambda each: each[0] != rejected_index)
+    return [
         RejectedItem(
             sequence=row.sequence,
             at_ms=row.at_ms,
             kind=Kind.TRANSFER if len(transfers) == 1 else Kind.TRANSACTION,
-            reason=reason if index == rejected_index else None,
+            reason=reason,
             amount_minor=transfer.amount_minor,
             currency=transfer.currency,
             # As in a statement, each transfer shows the metadata, which only the first one stores.
             memo=with_metadata_of(transfers[0].memo, transfer.memo) if index else transfer.memo,
             transaction_id=row.transaction_id,
             to_account_id=transfer.to_account_id,
+            other_payer_failed=transfers[rejected_index].from_account_id != account_id,
         )
-        for index, transfer in enumerate(transfers)
+        for index, transfer in failed_first
         if transfer.from_account_id == account_id
     ]
-    return sorted(items, key=lambda item: item.reason is None)

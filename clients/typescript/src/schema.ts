@@ -121,10 +121,10 @@ export interface paths {
         };
         /**
          * List an account's rejected payments and holds with their reasons, newest first
-         * @description A rejection is listed under each payer whose id it has consumed, and never under a payee. Of a
-         *     transaction, you get only the transfers that this account was to pay, and a `code` only with the
-         *     one that failed. A request that consumed no id, such as an unauthorised one, is not listed.
-         *     A page with long transactions may be short and still have a `next_page_token`.
+         * @description A rejection is listed under its first payer, and under another only if that payer's own transfer
+         *     failed. You get only the transfers that this account was to pay. A request that consumed none of
+         *     its ids, such as an unauthorised one, is not listed. A page may be short, even empty, and still
+         *     have a `next_page_token`.
          */
         get: operations["list_rejections"];
         put?: never;
@@ -1139,7 +1139,7 @@ export interface components {
              * @example 2031-02-03T04:05:06.789Z
              */
             at: string;
-            /** @description Why it was rejected; null if another transfer of its transaction failed. */
+            /** @description Why it was rejected; null only while readers of release 2.2 still run. */
             code: components["schemas"]["RejectionCode"] | null;
             /**
              * @description That of the request, which may be wrong.
@@ -1166,6 +1166,8 @@ export interface components {
             metadata: {
                 [key: string]: string;
             };
+            /** @description True if `code` is about another payer's leg, or absent. */
+            other_payer_failed?: boolean;
             /**
              * @description Free text shown on both statements: up to 140 Unicode code points, without control characters, line breaks or bidirectional overrides.
              * @example Order 4711

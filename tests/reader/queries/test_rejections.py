@@ -1,6 +1,8 @@
-"""An account's list has the rejections that consumed its ids, and nothing about other payers."""
+"""An account's list has the requests in which it was declined, and so has SQL."""
 
+import re
 from collections.abc import Callable, Sequence
+from itertools import product
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -27,15 +29,20 @@ from contracts.messages.commands import (
     Command,
     CountedForce,
     OpenAccount,
+    PlaceHold,
     Transaction,
 )
 from contracts.messages.queries import RejectedItem, RejectionsQuery, RejectionsResponse
 from contracts.rejections import Rejection
+from ewallet.export.database import catch_up, run_query
 from reader.core.projection import COLUMNS_MIN
+from reader.core.rows import REJECTIONS
 from reader.core.snapshot import dump_state
 from reader.queries.history import store
 from reader.queries.lookups import FILTERED_ROWS_MAX, Lookup
 from reader.queries.rejections import list_rejections
+from tests.ewallet.backup import backup_world
+from tests.ewallet.export.exported import new_broker
 from tests.infra.storage.reads import BLOCK, counted_reads
 from tests.reader.desk import Desk
 from tests.support.strategies import examples
@@ -44,6 +51,7 @@ from tests.writer.transactions.requests import NAMES, random_request, up_to
 from tests.writer.transactions.shop import Shop
 from tests.writer.world import shake
 
+SQL_GUIDE: Final = Path(__file__).parents[3] / "docs/guide/sql.md"
 PLATFORM: Final = Caller("platform", may_debit_any=True)
 
 
@@ -78,6 +86,8 @@ class Readers:
         lookup = list_rejections(query, partition, desk.projection, desk.history)
         assert isinstance(lookup, Lookup)
         page = lookup.run()
+        if isinstance(page, Lookup):
+            page = page.run()
         assert isinstance(page, RejectionsResponse)
         return page
 
@@ -85,11 +95,16 @@ class Readers:
         return [item for page in self.pages(name, limit) for item in page.items]
 
     def lists(self, listed: Sequence[str] = NAMES) -> dict[str, str]:
-        """Return the lists that aren't empty, such as "bob 101 insufficient_funds, cat 5 -"."""
+        """Return the lists that aren't empty, such as "bob 101 insufficient_funds".
+
+        A reason is in brackets if another payer's transfer failed.
+        """
         names = {account_id: name for name, account_id in self.market.ids.items()}
 
         def text(item: RejectedItem) -> str:
             reason = item.reason.name.lower() if item.reason else "-"
+            if item.other_payer_failed:
+                reason = f"({reason})"
             return f"{names.get(item.to_account_id, 'hold')} {item.amount_minor} {reason}"
 
         lists = {name: ", ".join(map(text, self.items(name))) for name in listed}
@@ -143,35 +158,35 @@ STORIES: Final[dict[str, tuple[Story, dict[str, str]]]] = {
     "a stranger plants nothing under a first payer": (transaction("ann bob 1, bob cat 1", BOB), {}),
     "a stranger plants nothing under a later payer": (
         transaction("bob cat 1, ann bob 5, dan bob 6", BOB),
-        {"bob": "cat 1 -"},
+        {"bob": "cat 1 (account_not_owned)"},
     ),
     "nor does a stranger who lacks funds": (
-        transaction("ann cat 101, dan ann 5, amy cat 1", ANN),
-        {"ann": "cat 101 *", "amy": "cat 1 *"},
+        transaction("ann cat 106, dan ann 5, amy cat 1", ANN),
+        {"ann": "cat 106 *"},
     ),
     "payees of a transaction get nothing": (
         transaction("ann bob 60, ann cat 50"),
-        {"ann": "cat 50 insufficient_funds, bob 60 -"},
+        {"ann": "cat 50 insufficient_funds, bob 60 insufficient_funds"},
     ),
-    "a payee that pays too doesn't learn that its payer lacked funds": (
+    "a seller who pays a fee doesn't get the buyer's decline": (
         transaction("ann bob 101, bob cat 3"),
-        {"ann": "bob 101 insufficient_funds", "bob": "cat 3 -"},
+        {"ann": "bob 101 insufficient_funds"},
     ),
-    "nor does the first payer, whose funds were reserved": (
+    "of four payers, only the first and the one that failed are declined": (
         transaction("cat ann 3, ann dan 5, bob cat 101, dan amy 7"),
-        {"cat": "ann 3 -", "ann": "dan 5 -", "bob": "cat 101 insufficient_funds", "dan": "amy 7 -"},
+        {"cat": "ann 3 (insufficient_funds)", "bob": "cat 101 insufficient_funds"},
     ),
-    "nor does a payer in the first payer's partition": (
+    "a payer fails in the first payer's partition": (
         transaction("ann bob 1, amy bob 2"),
-        {"ann": "bob 1 -", "amy": "bob 2 insufficient_funds"},
+        {"ann": "bob 1 (insufficient_funds)", "amy": "bob 2 insufficient_funds"},
     ),
     "a payer that only passes money on is listed": (
         transaction("ann amy 5, amy nobody 5"),
-        {"ann": "amy 5 -", "amy": "nobody 5 to_account_not_found"},
+        {"ann": "amy 5 (to_account_not_found)", "amy": "nobody 5 to_account_not_found"},
     ),
     "a payer whose id was taken is not listed": (
         lambda market: [market.transfer("bob cat 1"), market.transaction("ann cat 2, bob cat 3")],
-        {"ann": "cat 2 -"},
+        {"ann": "cat 2 (idempotency_conflict)"},
     ),
     "an up_to transfer shows what was requested": (
         lambda market: [up_to(market, "ann nobody 500")],
@@ -204,13 +219,32 @@ def test_who_sees_what(name: str, partitions: int, tmp_path: Path) -> None:
         pytest.param(
             "ann bob 131", "a b", PLATFORM, {"ann": "bob 131 insufficient_funds"}, id="too little"
         ),
-        pytest.param("ann bob 15", "a d", PLATFORM, {"ann": "bob 15 -"}, id="a missing source"),
-        pytest.param("ann bob 15", "a b", ANN, {"ann": "bob 15 -"}, id="a stranger's source"),
+        pytest.param(
+            "ann bob 15",
+            "a d",
+            PLATFORM,
+            {"ann": "bob 15 (from_account_not_found)"},
+            id="a missing source",
+        ),
+        pytest.param(
+            "ann bob 15",
+            "jpy",
+            PLATFORM,
+            {"ann": "bob 15 (currency_mismatch)"},
+            id="a source in yen",
+        ),
+        pytest.param(
+            "ann bob 15",
+            "a b",
+            ANN,
+            {"ann": "bob 15 (account_not_owned)"},
+            id="a stranger's source",
+        ),
         pytest.param(
             "ann bob 15, b bob 21",
             "a",
             PLATFORM,
-            {"ann": "bob 15 -", "b": "bob 21 insufficient_funds"},
+            {"ann": "bob 15 (insufficient_funds)", "b": "bob 21 insufficient_funds"},
             id="another payer with her root",
         ),
         pytest.param(
@@ -224,26 +258,26 @@ def test_who_sees_what(name: str, partitions: int, tmp_path: Path) -> None:
             "ann nobody 15",
             "c a b",
             PLATFORM,
-            {"ann": "nobody 15 to_account_not_found", "a": "ann 10 -", "b": "ann 5 -"},
+            {"ann": "nobody 15 to_account_not_found"},
             id="sources that were reserved",
         ),
         pytest.param(
             "ann cat 9, cat nobody 1",
             "a b",
             PLATFORM,
-            {"ann": "cat 9 -", "a": "ann 9 -", "cat": "nobody 1 to_account_not_found"},
+            {"ann": "cat 9 (to_account_not_found)", "cat": "nobody 1 to_account_not_found"},
             id="a seller who reserved after the sources",
         ),
     ],
 )
-def test_a_draw_is_listed_under_a_source_only_if_it_had_reserved_its_money(
+def test_a_draw_is_not_listed_under_its_sources(
     text: str, sources: str, caller: Caller, expected: dict[str, str], tmp_path: Path
 ) -> None:
     shop = Shop(4)
     shop.run(replace(shop.draw(text, sources), caller=caller))
     readers = Readers(shop, tmp_path)
     for _ in ("in memory", "on disk"):
-        assert readers.lists([*NAMES, "a", "b", "c"]) == expected
+        assert readers.lists([*NAMES, "a", "b", "c", "jpy"]) == expected
         readers.flush()
 
 
@@ -291,7 +325,7 @@ def test_only_the_first_payer_gets_its_hold_and_the_terms(partitions: int, tmp_p
 
 @examples(25)
 @given(st.integers(0, 2**32), st.sampled_from([1, 2, 4]))
-def test_lists_agree_with_a_naive_record_of_consumed_ids(seed: int, partitions: int) -> None:
+def test_lists_agree_with_a_naive_record_of_declines(seed: int, partitions: int) -> None:
     rng, market = Random(seed), Market(partitions)
     owners = {market.ids[name]: "ann" if name == "amy" else name for name in NAMES}
     used: set[tuple[str, str]] = set()
@@ -314,8 +348,12 @@ def test_lists_agree_with_a_naive_record_of_consumed_ids(seed: int, partitions: 
         if (request.from_account_id, request.transaction_id) not in keys:
             continue
         used |= keys
-        if market.run(request) is not None:
+        outcome = market.run(request)
+        if isinstance(outcome, tuple):
+            declined = {request.from_account_id, request.transfers[outcome[1]].from_account_id}
             for leg in request.transfers:
+                if leg.from_account_id not in declined:
+                    continue
                 if (leg.from_account_id, request.transaction_id) in keys:
                     item = (request.transaction_id, leg.to_account_id, leg.amount_minor)
                     expected[leg.from_account_id].append(item)
@@ -328,11 +366,81 @@ def test_lists_agree_with_a_naive_record_of_consumed_ids(seed: int, partitions: 
             items = readers.items(name)
             found = [(each.transaction_id, each.to_account_id, each.amount_minor) for each in items]
             assert sorted(found) == sorted(expected[market.ids[name]])
+            assert all(item.reason for item in items)
             sequences = [item.sequence for item in items]
             assert sequences == sorted(sequences, reverse=True)
             limit = rng.randint(1, 3)
             assert readers.items(name, limit) == items
             assert {len(page.items) for page in readers.pages(name, limit)[:-1]} <= {limit}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("partitions", [1, 4])
+async def test_the_guides_sql_shows_the_same_declines(partitions: int, tmp_path: Path) -> None:
+    shop = Shop(partitions)
+    for number, (story, _) in enumerate(STORIES.values()):
+        for command in story(shop):
+            id_field = "hold_id" if isinstance(command, PlaceHold) else "transaction_id"
+            shop.run(replace(command, **{id_field: f"story-{number}"}))
+    draws = product(["ann bob 999", "ann nobody 15"], ["a b", "a jpy", "d"], [ANN, PLATFORM])
+    for number, (text, sources, caller) in enumerate(draws):
+        shop.run(replace(shop.draw(text, sources, f"draw-{number}"), caller=caller))
+    rng = Random(0)
+    for _ in range(150):
+        request = random_request(shop, rng, f"t{rng.randrange(100)}", expires=False)
+        shop.run(replace(request, caller=rng.choice([ANN, BOB, PLATFORM])))
+
+    broker = new_broker(partitions)
+    frames = [(n, data) for n in range(partitions) for data in shop.journals[n]]
+    await backup_world.store(broker, frames)
+    await catch_up(tmp_path / "sql", broker, partitions)
+    (query,) = re.findall(r"(?s)was declined.*?```sql\n(.*?)```", SQL_GUIDE.read_text())
+    readers = Readers(shop, tmp_path)
+    for name in (*NAMES, "a", "b", "jpy"):
+        _, *rows = run_query(tmp_path / "sql", query.replace("alice", shop.ids[name]))
+        found = [
+            (id_, amount * 100, Rejection[code.upper()], other_payer_failed)
+            for _, id_, amount, code, other_payer_failed in rows
+        ]
+        listed = [
+            (
+                each.transaction_id or each.hold_id,
+                each.amount_minor,
+                each.reason,
+                each.other_payer_failed,
+            )
+            for each in readers.items(name)
+        ]
+        assert sorted(found) == sorted(listed), name
+
+
+@pytest.mark.parametrize(
+    ("partitions", "orders", "page_sizes"),
+    [(1, 3, [2, 1]), (4, 3, [2, 1]), (1, 70, [1, 0, 1, 0, 1])],
+)
+def test_what_2_2_listed_under_a_seller_is_hidden_and_ends_no_listing(
+    partitions: int, orders: int, page_sizes: list[int], tmp_path: Path
+) -> None:
+    """Ann has three declines of her own. Between them are orders that fail because of Amy."""
+    market = Market(partitions)
+    order = "bob ann 1, amy ann 1" + ", ann cat 1" * (TRANSACTION_TRANSFERS_MAX - 2)
+    market.run(market.hold(101))
+    for amount in (102, 103):
+        for number in range(orders):
+            market.run(market.transaction(order, f"order-{amount}-{number}"))
+        market.run(market.hold(amount, f"hold-{amount}"))
+    readers = Readers(market, tmp_path)
+    assert len(readers.pages("ann")) == 1, "these orders are no longer in her index"
+
+    desk = readers.desks[market.slots.partition_of(market.ids["ann"])]
+    numbers = desk.projection.accounts.numbers
+    index = desk.memtable.pending.sequences_of
+    ann, amy = (index[REJECTIONS + numbers[market.ids[name]]] for name in ("ann", "amy"))
+    ann[:] = sorted([*ann, *amy])  # 2.2 indexed a row under every payer
+    for _ in ("in memory", "on disk"):
+        assert [item.amount_minor for item in readers.items("ann", 1)] == [103, 102, 101]
+        assert [len(page.items) for page in readers.pages("ann", 2)] == page_sizes
+        readers.flush()
 
 
 def test_a_list_survives_a_split(tmp_path: Path) -> None:
