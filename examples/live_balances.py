@@ -62,7 +62,9 @@ async def print_changes(live: AsyncSubscription) -> None:
         # replaces the changes that it missed. There are too few changes here for that.
         if update["type"] == "change":
             account_id, direction = update["account_id"], update["direction"]
-            print(f"  {account_id}: {direction} {update['amount']}, now {update['balance']}")
+            # Within a transaction, only an account's last change has a balance that it ever had.
+            now = "" if update.get("intermediate") else f", now {update['balance']}"
+            print(f"  {account_id}: {direction} {update['amount']}{now}")
             if update["transaction_id"] == "refund-2" and direction in ("debit", "credit"):
                 open_ends.discard(account_id)
 

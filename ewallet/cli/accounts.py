@@ -192,6 +192,8 @@ def watch_header(width: int) -> str:
 def watch_line(update: AccountUpdate, width: int) -> str:
     """Format an update for an account whose id has at most `width` characters."""
     numbers = (update["balance"], update["held"], _available_text(update))
+    if update.get("intermediate"):  # the event's last change shows the account's state
+        numbers = ("", "", "")
     amounts = "".join(f"{number:>{AMOUNT_WIDTH}}" for number in numbers)
     line = f"{update['at']}  {update['account_id']:<{width}}{amounts}  {change_text(update)}"
     return f"{line} (changes before it were left out)" if update["conflated"] else line.rstrip()

@@ -107,6 +107,17 @@ class ChangeMessage(_AccountUpdate, EntryTermsFields):
     amount: Text
     reference: Reference
     metadata: Metadata
+    intermediate: NotRequired[
+        Annotated[
+            bool,
+            Meta(
+                description=(
+                    "True if another change of this account follows in the same event, or absent."
+                    " The balances are then running totals: don't show them or act on them."
+                )
+            ),
+        ]
+    ]
 
 
 class Unsubscribed(TypedDict):
@@ -194,6 +205,8 @@ def change_message(
         "reference": reference_of(change.memo),
         "metadata": metadata_of(change.memo),
     }
+    if change.remaining:
+        message["intermediate"] = True
     add_entry_terms(message, change.account_id, change, reads_all=reads_all)
     return message
 

@@ -62,6 +62,8 @@ class Changes:
             )
             check(received == line, f"{context}, expected {line}")
             seen.line_count += 1
+            is_followed = seen.line_count < line_count
+            check(message.get("intermediate", False) == is_followed, f"{context}, wrongly marked")
         else:
             sign = 1 if message["direction"] == "hold" else -1
             change_minor = sign * _minor(message["amount"])

@@ -10,6 +10,7 @@ from playwright.sync_api import Locator, Page, Route, expect
 from tests.browser.browsing import WAIT_MS, Visit
 from tests.browser.views import expect_balance, search, send, statement
 from tests.browser.wallet import BrowsedWallet
+from tests.proxy.http.shop import leg
 
 pytestmark = [pytest.mark.browser, pytest.mark.server]
 
@@ -195,6 +196,28 @@ def test_a_return_after_a_rejected_credit_says_why(visit: Visit, wallet: Browsed
     expect(page.get_by_role("region", name="Receipt")).to_contain_text("can't receive money")
     expect(page.locator(".bars")).to_contain_text("Rejected: payee closed")
     expect(page.get_by_role("link", name="Refund", exact=True)).to_have_count(0)
+
+
+def test_the_chart_has_no_balance_from_inside_a_transaction(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    bank, user = wallet.open("inside-bank", "1000"), wallet.open("inside-user")
+    credit = wallet.open(f"{user}@credit")
+    wallet.pay(bank, user, "5.00", "inside-cash")
+    wallet.pay(bank, credit, "13.00", "inside-grant")
+    order = {"transfers": [leg(user, bank, "7.00")], "draw_from": [credit]}
+    wallet.send("POST", "/wallet/transactions", {**order, "transaction_id": "past"})
+    page = visit.go(f"accounts/{user}")
+    slider = page.get_by_role("slider", name="Balance over time")
+    expect(slider).to_have_attribute("max", re.compile("[2-9]"))  # the past has been loaded
+    wallet.send("POST", "/wallet/transactions", {**order, "transaction_id": "live"})
+    expect_balance(page, "4.00 USD")
+    slider.focus()
+    charted = set()
+    for _ in range(int(slider.get_attribute("max") or 0)):
+        page.keyboard.press("ArrowLeft")
+        charted.add(readout(page).inner_text().rpartition("· ")[2])
+    assert charted == {"5.00 USD", "4.00 USD"}
 
 
 def test_arrow_keys_go_back_through_past_balances(visit: Visit, wallet: BrowsedWallet) -> None:

@@ -234,3 +234,7 @@ def test_watched_changes_line_up_with_their_header() -> None:
     assert watch_line(hold, 7) == start + change
     hold.update({"force": True, "refund_of": {"transaction_id": "order"}})
     assert "transfer t1, refund of order, forced" in watch_line(hold, 7)
+    final = watch_line(hold, 7)
+    hold["intermediate"] = True
+    balances = "9.00        2.50        6.50"
+    assert watch_line(hold, 7) == final.replace(balances, " " * len(balances))

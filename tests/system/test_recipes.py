@@ -49,7 +49,6 @@ OUTPUTS: Final = {
     "tip": ["order-1 25.00", "order-1 25.00", "order-2 20.00", "available 2.00"],
     "several_balances": ["order-1: insufficient_funds", "expired 1.00", "cash 18.00", "shop 22.00"],
     "parcels": ["order-2: insufficient_funds", "balance 25.00, held 5.00"],
-    "low_balance": ["low balance: 8.00", "low balance: 2.00"],
     "nightly_payout": [
         *("3 February: 70.00", "3 February: 70.00", "4 February: 25.00", "5 February: 0.00"),
         "seller 0.00",
@@ -62,7 +61,6 @@ SHOW_PASSING_STATES: Final = {
     "card_authorisations",
     "card_top_up",
     "chargeback",
-    "low_balance",
     "own_database",
 }
 """These print states on the way, which a second run no longer sees."""

@@ -2668,6 +2668,8 @@ export interface components {
             held: string;
             /** @description The hold that this change places or closes; otherwise empty. */
             hold_id: string;
+            /** @description True if another change of this account follows in the same event, or absent. The balances are then running totals: don't show them or act on them. */
+            intermediate?: boolean;
             /**
              * @description `transfer`: a single transfer. `return`: your own payment came back, because its payee could not receive it. `transaction`: one of a transaction's transfers. `capture`: a payment from one of your holds. `hold`, `void` and `expiry`: a hold of yours was placed or released. A `transfer` or `transaction` between partitions may also hold its amount briefly.
              * @enum {string}

@@ -75,7 +75,9 @@ export class BalanceHistory {
     const path = `${accountPath(this.#accountId)}/entries?limit=${ENTRIES_MAX}`;
     const { ok: isKnown, body } = await request("GET", path, { signal });
     if (!isKnown) return [];
-    const changes = body.entries.map((each) => [Date.parse(each.at), each.balance]).reverse();
+    // A transaction's entries share a sequence, and only the newest has a balance that the account ever had.
+    const states = body.entries.filter((each, index) => each.sequence !== body.entries[index - 1]?.sequence);
+    const changes = states.map((each) => [Date.parse(each.at), each.balance]).reverse();
     if (body.next_page_token === null) return changes;
     const before = changes.findLastIndex(([at]) => at <= fromMs);
     if (before >= 0) return [[fromMs, changes[before][1]], ...changes.slice(before + 1)];

@@ -105,6 +105,7 @@ export class AccountView {
 
   /** Handle a `state` or `change` message. Missed changes arrive before the state. */
   #apply(message) {
+    if (message.intermediate) return; // the event's last change has the account's state
     if (message.type === "error") {
       this.#problem = message;
       this.close();

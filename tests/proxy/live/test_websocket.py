@@ -16,6 +16,7 @@ from proxy.live.limits import LiveLimits
 from proxy.live.requests import MESSAGE_ACCOUNTS_MAX, MESSAGE_BYTES_MAX
 from proxy.requests.fields import COORDINATIONS
 from proxy.responses.representations import statement
+from tests.proxy.http.shop import leg
 from tests.proxy.live.live_wallet import LiveWallet, limits_of, run_live_wallet, with_limits
 
 pytestmark = pytest.mark.server
@@ -144,6 +145,42 @@ async def test_a_client_that_reconnects_misses_nothing(wallet: LiveWallet) -> No
     async with wallet.socket() as client:
         state = await client.subscribe("ann", heard[-1]["cursor"])
         assert (state["type"], state["conflated"]) == ("state", False), "nothing was missed"
+
+
+async def test_a_balance_inside_a_transaction_is_marked_also_on_resuming(
+    wallet: LiveWallet,
+) -> None:
+    sources = ["ann@trial", "ann@gift"]
+    await wallet.pay("ann", "cash", "5.00")
+    for source in sources:
+        await wallet.open(source)
+        await wallet.pay(source, source.removeprefix("ann@"), "4.00")
+    order = {
+        "transaction_id": "order",
+        "transfers": [leg("ann", "issuer", "7.00")],
+        "draw_from": sources,
+    }
+    async with wallet.socket() as client:
+        state = await client.subscribe("ann")
+        await client.subscribe("ann@trial")
+        async with wallet.client.post("/wallet/transactions", json=order) as response:
+            assert (await response.json())["balance"] == "5.00"
+        heard = [await client.hear() for _ in range(4)]
+    assert {(each["account_id"], each["balance"], each.get("intermediate")) for each in heard} == {
+        ("ann", "9.00", True),
+        ("ann", "12.00", True),
+        ("ann", "5.00", None),
+        ("ann@trial", "0.00", None),
+    }
+
+    changes = [each for each in heard if each["account_id"] == "ann"]
+    for seen_count, last_seen in enumerate([state, *changes[:-1]]):
+        async with wallet.socket() as client:
+            await client.say(
+                op="subscribe", accounts=["ann"], from_cursor={"ann": last_seen["cursor"]}
+            )
+            missed = changes[seen_count:]
+            assert [await client.hear() for _ in missed] == missed
 
 
 @with_limits(LiveLimits(replay_changes_max=3))
