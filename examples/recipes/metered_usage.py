@@ -1,17 +1,22 @@
-"""Metered usage: reserve an estimate, serve the request, and bill its cost exactly once.
+"""Metered usage: bill each request once, from a monthly allowance and then from bought credit.
 
 Start a wallet (`make up`), then run this file. For another one, set EWALLET_URL and EWALLET_KEY.
 """
 
 import os
 from datetime import UTC, datetime, timedelta
+from decimal import Decimal
 from uuid import uuid4
 
-from ewallet_client import Attempts, RejectedError, WalletClient
+from ewallet_client import Attempt, Attempts, RejectedError, WalletClient
+from ewallet_client.types import RefundOf
 
 ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
-BANK, USER, REVENUE = (f"{name}-{RUN}" for name in ("bank", "user", "revenue"))
+ISSUER, USER = (f"{name}-{RUN}" for name in ("issuer", "user"))
+USAGE = f"{USER}@usage"  # in her partition, so that no cost is in transit when a month ends
+ASSET = "CREDITS"
+MILLISECOND = timedelta(milliseconds=1)
 
 
 def reserve(wallet: WalletClient, request_id: str, estimate: str, until: datetime) -> bool:
@@ -35,7 +40,7 @@ def settle(wallet: WalletClient, request_id: str, cost: str) -> None:
         attempt = ATTEMPTS.current(wallet, USER, "usage", request_id)
         hold_id = ATTEMPTS.id("hold", request_id) if closed.isdisjoint(attempt.rejections) else None
         try:
-            wallet.transfer(USER, REVENUE, cost, "USD", attempt.id, hold_id=hold_id, force=True)
+            wallet.transfer(USER, USAGE, cost, ASSET, attempt.id, hold_id=hold_id, force=True)
         except RejectedError as error:
             if error.code not in closed:
                 raise
@@ -43,18 +48,89 @@ def settle(wallet: WalletClient, request_id: str, cost: str) -> None:
             return
 
 
-def main(wallet: WalletClient) -> None:
-    """With 2.00, serve a request below its estimate, a repeat of it, and one that overruns."""
-    wallet.open_account(BANK, "USD", overdraft_limit="unlimited")
-    for account_id in (USER, REVENUE):
-        wallet.open_account(account_id, "USD")
-    wallet.transfer(BANK, USER, "2.00", "USD", "top-up-1")
+@ATTEMPTS.repeat_after_timeout
+def grant(wallet: WalletClient, start: datetime, amount: str) -> None:
+    """Give the allowance of the month that begins at `start`, once."""
+    attempt = ATTEMPTS.current(wallet, ISSUER, "allowance", month_id(start))
+    wallet.transfer(ISSUER, USER, amount, ASSET, attempt.id)
 
-    for request_id, cost in (("request-1", "0.40"), ("request-1", "0.40"), ("request-2", "1.75")):
-        if reserve(wallet, request_id, "1.00", datetime.now(UTC) + timedelta(minutes=10)):
+
+@ATTEMPTS.repeat_after_timeout
+def take_back(wallet: WalletClient, start: datetime, end: datetime) -> Decimal:
+    """Take back what a month has left of its allowance, once. Return that amount."""
+    granted = ATTEMPTS.current(wallet, ISSUER, "allowance", month_id(start))
+    left = unused(granted, usage(wallet, start, end))
+    if left:
+        attempt = ATTEMPTS.current(wallet, USER, "take-back", month_id(start))
+        # As a forced refund, it passes open holds and a freeze, and doesn't count as spending.
+        original = RefundOf(from_account_id=ISSUER, transaction_id=granted.id)
+        wallet.transfer(USER, ISSUER, left, ASSET, attempt.id, refund_of=original, force=True)
+    return left
+
+
+def remaining(wallet: WalletClient, start: datetime) -> tuple[Decimal, Decimal]:
+    """Return what is left of the current month's allowance, and of bought credit."""
+    granted = ATTEMPTS.current(wallet, ISSUER, "allowance", month_id(start))
+    account = wallet.account(USER)
+    total = wallet.account(USAGE, sequence=account["sequence"])  # at the same moment
+    left = unused(granted, Decimal(total["balance"]) - usage_before(wallet, start))
+    return left, Decimal(account["balance"]) - left
+
+
+def usage(wallet: WalletClient, start: datetime, end: datetime) -> Decimal:
+    """Return what was settled from `start` until just before `end`, which must have passed."""
+    return usage_before(wallet, end) - usage_before(wallet, start)
+
+
+def usage_before(wallet: WalletClient, time: datetime) -> Decimal:
+    """Return all that was settled before a time. A past balance never changes."""
+    try:
+        return Decimal(wallet.account(USAGE, at=(time - MILLISECOND).isoformat())["balance"])
+    except RejectedError as error:
+        if error.code != "account_not_yet_open":
+            raise
+        return Decimal(0)
+
+
+def unused(granted: Attempt, used: Decimal) -> Decimal:
+    """Return a month's allowance less its usage: at least zero, and at most the allowance."""
+    if granted.record is None:
+        return Decimal(0)
+    allowance = Decimal(granted.record["amount"])
+    return min(max(allowance - used, Decimal(0)), allowance)
+
+
+def month_id(start: datetime) -> str:
+    """Return the business id of the customer's month, which is the same in every time zone."""
+    return f"{USER} {start.astimezone(UTC).isoformat()}"
+
+
+def open_accounts(wallet: WalletClient) -> None:
+    """Define the asset, and open the accounts. The platform owns all of them."""
+    wallet.define_asset(ASSET, decimals=6)
+    wallet.open_account(ISSUER, ASSET, overdraft_limit="unlimited")
+    for account_id in (USER, USAGE):
+        wallet.open_account(account_id, ASSET)
+
+
+def main(wallet: WalletClient) -> None:
+    """With an allowance of 10 and 5 bought, serve two requests and a repeat, and end the month."""
+    open_accounts(wallet)
+    start = datetime.now(UTC).replace(day=1, hour=0, minute=0, second=0, microsecond=0)
+    grant(wallet, start, "10")
+    wallet.transfer(ISSUER, USER, "5", ASSET, "purchase-1")
+
+    for request_id, cost in (("request-1", "0.40"), ("request-1", "0.40"), ("request-2", "0.0017")):
+        if reserve(wallet, request_id, "1", datetime.now(UTC) + timedelta(minutes=10)):
             settle(wallet, request_id, cost)
-    for name, account_id in (("user", USER), ("revenue", REVENUE)):
-        print(name, wallet.account(account_id)["balance"])
+            allowance, bought = remaining(wallet, start)
+            print(f"{request_id}: allowance {allowance}, bought {bought}")
+
+    # This example can't wait for the month's end, so its month ends after the latest payment.
+    end = datetime.fromisoformat(wallet.totals()["at"]) + MILLISECOND
+    print("used", usage(wallet, start, end))
+    print("taken back", take_back(wallet, start, end))
+    print("balance", wallet.account(USER)["balance"])
 
 
 if __name__ == "__main__":

@@ -72,6 +72,7 @@ def parcel(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
 
 
 def usage(wallet: RecipeWallet, recipe: SimpleNamespace) -> Step:
+    recipe.main.__globals__["ASSET"] = "USD"  # as in the other recipes' accounts
     assert recipe.reserve(wallet.platform, "x", "1", wallet.now() + DAY)
     return partial(recipe.settle, wallet.platform, "x", "40")
 
@@ -244,7 +245,7 @@ CASES: Final[dict[Callable[[RecipeWallet, SimpleNamespace], Step], Case]] = {
     ride: Case("authorise_and_capture", "RIDER", "DRIVER", CAPTURE, AFTER_HOLD),
     tip: Case("tip", "DINER", "COURIER", CAPTURE, AFTER_HOLD),
     parcel: Case("parcels", "BUYER", "SHOP", CAPTURE, AFTER_HOLD),
-    usage: Case("metered_usage", "USER", "REVENUE", FORCED, AFTER_HOLD),
+    usage: Case("metered_usage", "USER", "USAGE", FORCED, AFTER_HOLD),
     clearing: Case("card_authorisations", "CARD", "NETWORK", FORCED, AFTER_HOLD),
     refund: Case("partial_refund", "SELLER", "BUYER", REFUND, AFTER_PAYMENT),
     chargeback: Case("chargeback", "SHOP", "CARDS", ANY_PAYMENT, AFTER_PAYMENT),

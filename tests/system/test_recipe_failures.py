@@ -657,8 +657,8 @@ def test_a_repeated_request_is_not_served_again(wallet: RecipeWallet) -> None:
 @pytest.mark.parametrize("expires", [False, True], ids=["low estimates", "expired holds"])
 def test_metered_usage_stops_at_the_spending_limit(wallet: RecipeWallet, *, expires: bool) -> None:
     recipe = load("metered_usage")
-    wallet.fund(recipe.USER)
-    wallet.fund(recipe.REVENUE, 0)
+    recipe.open_accounts(wallet.platform)
+    recipe.grant(wallet.platform, wallet.now(), "50")
     wallet.office.change_account(recipe.USER, spending_limit={"amount": "1", "per": "month"})
     second = timedelta(seconds=1)
 
@@ -670,7 +670,7 @@ def test_metered_usage_stops_at_the_spending_limit(wallet: RecipeWallet, *, expi
 
     outcomes = [at_once(partial(serve_request, str(number)))[0] for number in range(4)]
     assert outcomes == [None, None, "spending_limit_exceeded", "spending_limit_exceeded"]
-    assert wallet.balance(recipe.REVENUE) == 1
+    assert wallet.balance(recipe.USAGE) == 1
 
 
 # --- top-ups, refunds and disputes ---

@@ -45,7 +45,11 @@ OUTPUTS: Final = {
         "cleared: balance 70.00, held 0.00",
         "cleared late: balance -5.00, held 0.00",
     ],
-    "metered_usage": ["user -0.15", "revenue 2.15"],
+    "metered_usage": [
+        "request-1: allowance 9.600000, bought 5.000000",
+        "request-2: allowance 9.598300, bought 5.000000",
+        *("used 0.401700", "taken back 9.598300", "balance 5.000000"),
+    ],
     "tip": ["order-1 25.00", "order-1 25.00", "order-2 20.00", "available 2.00"],
     "several_balances": ["order-1: insufficient_funds", "expired 1.00", "cash 18.00", "shop 22.00"],
     "parcels": ["order-2: insufficient_funds", "balance 25.00, held 5.00"],
@@ -61,6 +65,7 @@ SHOW_PASSING_STATES: Final = {
     "card_authorisations",
     "card_top_up",
     "chargeback",
+    "metered_usage",
     "own_database",
 }
 """These print states on the way, which a second run no longer sees."""
