@@ -9,13 +9,27 @@ or repeated when daylight saving time begins or ends.
 
 from typing import Final
 
+TIME_ZONE_PATTERN: Final = "(?i)UTC|[a-z]+(/[a-z_-]+)+"
+"""DuckDB accepts more, but reads BST as +06:00, UTC+05:30 as +05:00, and Etc/GMT+5 as -05:00."""
+TIME_ZONE_RULE: Final = (
+    "A time zone must be UTC or the name of a place, such as Europe/London or Asia/Kolkata."
+)
+
+_LOCAL_DAY: Final = f"""
+CREATE OR REPLACE MACRO local_day(moment, time_zone) AS CASE
+    WHEN regexp_full_match(time_zone, '{TIME_ZONE_PATTERN}')
+    THEN timezone(time_zone, moment::TIMESTAMPTZ)::DATE
+    ELSE error('{TIME_ZONE_RULE}')
+END;
+"""
+
 _DATED_ENTRIES: Final = """
 CREATE OR REPLACE MACRO dated_entries(time_zone := 'UTC', date_key := NULL) AS TABLE
 SELECT coalesce(stated_date, booked_on) AS date, *
 FROM (
     SELECT
         *,
-        timezone(time_zone, time)::DATE AS booked_on,
+        local_day(time, time_zone) AS booked_on,
         CASE
             WHEN regexp_full_match(metadata[date_key::VARCHAR], '[1-9][0-9]{3}-[0-9]{2}-[0-9]{2}')
             THEN try_cast(metadata[date_key::VARCHAR] AS DATE)
@@ -46,7 +60,7 @@ cut AS (
     FROM (
         SELECT
             timezone('UTC', epoch_ms(max(at_ms))) AS base_time,
-            timezone(time_zone, base_time)::DATE AS base_day
+            local_day(base_time, time_zone) AS base_day
         FROM stored.base
     )
 ),
@@ -69,8 +83,8 @@ by_account AS MATERIALIZED (
 in_transit AS (
     SELECT
         currency,
-        if(timezone(time_zone, time)::DATE < first_day::DATE, amount, 0) AS opening,
-        if(timezone(time_zone, time)::DATE <= last_day::DATE, amount, 0) AS closing
+        if(local_day(time, time_zone) < first_day::DATE, amount, 0) AS opening,
+        if(local_day(time, time_zone) <= last_day::DATE, amount, 0) AS closing
     FROM clearing WHERE time <= (FROM cut)
     UNION ALL
     SELECT currency, booked_opening - opening, booked_closing - closing FROM by_account
@@ -126,5 +140,5 @@ ORDER BY time, transaction_id, amount, account_id;
 """
 """It takes no first day, because an entry of an earlier period changes the opening balances."""
 
-MACROS: Final = _DATED_ENTRIES + _TRIAL_BALANCE + _LATE_ENTRIES
+MACROS: Final = _LOCAL_DAY + _DATED_ENTRIES + _TRIAL_BALANCE + _LATE_ENTRIES
 """The statements that define the macros. They need the views `entries` and `clearing`."""

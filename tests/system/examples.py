@@ -64,7 +64,7 @@ def blocks_of(page: Path) -> Iterator[list[Example]]:
             case "python":
                 yield [Example(code, is_python=True)]
             case "sql":
-                yield [Example(f'.venv/bin/ewallet sql "{code}"')]
+                yield [Example(f'.venv/bin/ewallet sql --backup "$BACKUP" "{code}"')]
             case _:
                 known = {"typescript", "javascript", "go", "java", "json", "text"}
                 assert language in known, f"{page.name}: name the language of this block:\n{code}"

@@ -7,8 +7,14 @@ from typing import Final
 
 import pytest
 
+from contracts.timestamps import format_timestamp
 from ewallet_client import AsyncWalletClient, WalletClient
+from infra.backup.locations import Folder
+from infra.backup.timeline import timelines_with_cuts
+from tests.ewallet.backup.growing_wallet import stored
 from tests.proxy.conftest import run_wallet
+from tests.support.polling import until
+from tests.system.commands import ewallet
 from tests.system.embedded_stack import Stack
 from tests.system.examples import ROOT, Example, Terminal, blocks_of
 
@@ -38,8 +44,9 @@ IN_PYTHON: Final = {
 }
 """What Alice can spend after a page's Python has run, and the end of what that prints."""
 
-NEED_PROCESSES: Final = ("live-balances", "audit", "sql", "finance")
+NEED_PROCESSES: Final = ("live-balances", "audit")
 """The wallet of `run_wallet` is cheaper, but has no subscriptions and no data folder."""
+READ_THE_BACKUP: Final = ("sql", "finance")
 TESTED_ELSEWHERE: Final = ("recipes", "testing", "go-and-java")
 """See test_recipes.py, tests/client/test_testing_guide.py and tests/go_java."""
 
@@ -91,7 +98,14 @@ async def available(url: str, account_id: str) -> str:
 
 def test_every_guide_with_examples_is_run() -> None:
     with_examples = {name for name in PAGES if examples_of(name)}
-    assert with_examples == {"README", *AVAILABLE, *NEED_PROCESSES, *TESTED_ELSEWHERE, "moving-in"}
+    assert with_examples == {
+        "README",
+        *AVAILABLE,
+        *NEED_PROCESSES,
+        *READ_THE_BACKUP,
+        *TESTED_ELSEWHERE,
+        "moving-in",
+    }
 
 
 @pytest.mark.parametrize("name", AVAILABLE)
@@ -123,16 +137,39 @@ def test_the_pages_work_one_after_the_other_in_one_wallet(stack: Stack, tmp_path
         assert client.account("alice")["balance"] == "93.50"  # once, in however many languages
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        pytest.param(name, marks=pytest.mark.nightly if name == "sql" else ())
-        for name in NEED_PROCESSES
-    ],
-)
+@pytest.mark.parametrize("name", NEED_PROCESSES)
 def test_a_pages_examples_work_after_ewallet_up(name: str, stack: Stack, tmp_path: Path) -> None:
     terminal = Terminal(tmp_path, stack.start().url, EWALLET_DATA_DIR=str(stack.data))
     paste(terminal, examples_of(name))
+
+
+@pytest.mark.parametrize("name", [pytest.param("sql", marks=pytest.mark.nightly), "finance"])
+def test_reports_work_with_authentication_and_without_access_to_nats(
+    name: str, stack: Stack, tmp_path: Path
+) -> None:
+    stack.start("--auth")
+    scopes = [f"--scope={each}" for each in ("read", "open", "issue", "transfer", "every-account")]
+    key = ewallet("keys", "create", "books", *scopes, "--data-dir", stack.data).strip()
+    (tmp_path / ".ewallet").mkdir()
+    for shared in ("backup", "backup-secret"):
+        (tmp_path / ".ewallet" / shared).symlink_to(stack.data / shared)
+    terminal = Terminal(tmp_path, stack.url, EWALLET_KEY=key)
+    is_backed_up = False
+    for example in examples_of(name):
+        reads_backup = "--backup" in example.code
+        if reads_backup and not is_backed_up:
+            await_backup(stack, key)
+        paste(terminal, [example])
+        is_backed_up = reads_backup
+
+
+def await_backup(stack: Stack, key: str) -> None:
+    """Wait until the backup is complete through the present."""
+    with WalletClient(stack.url, key=key) as client:
+        now = client.totals()["at"]
+    location = Folder(stack.data / "backup")
+    until(lambda: timelines_with_cuts(location), bool)
+    until(lambda: format_timestamp(stored(location, None).complete_ms), lambda at: at >= now)
 
 
 async def test_the_guide_moves_in_and_its_proof_finds_a_difference(tmp_path: Path) -> None:

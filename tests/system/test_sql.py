@@ -1,6 +1,7 @@
 """`ewallet sql` returns the same data as the API."""
 
 import json
+import re
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -18,10 +19,12 @@ from contracts.slot_map import SlotMap
 from ewallet.host.data_folder import DataFolder
 from ewallet.nats.configuration import read_urls
 from ewallet.nats.permissions import Role
-from ewallet_client import AsyncWalletClient
+from ewallet_client import AsyncWalletClient, WalletClient
 from tests.system.bank import PROTOCOLS
 from tests.system.commands import COMMAND_S_MAX, environment, ewallet
 from tests.system.embedded_stack import Stack
+from tests.system.examples import ROOT
+from tests.system.recipe_wallet import load
 
 pytestmark = [pytest.mark.server, pytest.mark.xdist_group("running wallet"), pytest.mark.slow]
 
@@ -151,6 +154,27 @@ async def test_sql_and_the_export_agree_with_the_api(wallet: Stack, tmp_path: Pa
         for first, second in permutations([f"FROM {table}", f"FROM '{tmp_path / table}.parquet'"])
     ]
     assert sql_rows(wallet, " UNION ALL BY NAME ".join(differing)) == []
+
+
+def test_the_finance_guides_match_finds_the_top_ups_of_the_recipe(
+    wallet: Stack, tmp_path: Path
+) -> None:
+    recipe = load("card_top_up")
+    slots = SlotMap(2)
+    customers = {slots.partition_of(f"topped-{n}"): f"topped-{n}" for n in range(20)}
+    with WalletClient(wallet.url, timeout_s=COMMAND_S_MAX) as client:
+        client.open_account(recipe.CARDS, "USD", "1000.00")
+        for partition, customer in customers.items():
+            deliver = partial(recipe.top_up, client, f"ch_{partition}", customer, "50.00")
+            assert deliver() == 503  # across partitions, this leaves a debit and its return
+            client.open_account(customer, "USD")
+            assert deliver() == 200
+    statement = tmp_path / "processor.csv"
+    statement.write_text("id,amount\nch_0,50.00\nch_1,50.00\nch_lost,7.00\n")
+    (query,) = re.findall(r'"(with theirs[^"]+)"', (ROOT / "docs/guide/finance.md").read_text())
+    query = query.replace("processor.csv", str(statement)).replace("assets:processor", recipe.CARDS)
+    differences = sql_rows(wallet, query.replace("2025-11-30", "9999-12-31"))
+    assert differences == [{"id": "ch_lost", "statement": "7.00", "wallet": None}]
 
 
 def test_results_can_be_piped_and_errors_are_explained(wallet: Stack) -> None:

@@ -1,5 +1,6 @@
 """`ewallet trial-balance`: a period's trial balance, from the macros of `ewallet sql`."""
 
+import re
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any, Final
@@ -9,6 +10,7 @@ import click
 from contracts.timestamps import format_timestamp, parse_timestamp
 from ewallet.cli.escaping import escape_line
 from ewallet.cli.operator.sql import Tables, current_tables, table_options
+from ewallet.export.trial_balance import TIME_ZONE_PATTERN, TIME_ZONE_RULE
 
 _WITH_TOTALS: Final = """
 WITH lines AS MATERIALIZED (
@@ -35,7 +37,12 @@ _DOUBTFUL_DATES: Final = """
 SELECT
     count(metadata[$date_key]) AS with_key,
     count(metadata[$date_key]) FILTER (stated_date IS NULL AND booked_on >= $first_day) AS invalid,
-    count(*) FILTER (booked_on <= $last_day AND date > $last_day) AS postdated
+    count(*) FILTER (booked_on <= $last_day AND date > $last_day) AS postdated,
+    count(*) FILTER (booked_on >= $first_day AND date < $first_day) AS backdated,
+    min(date) FILTER (booked_on >= $first_day) AS earliest,
+    count(*) FILTER (
+        date BETWEEN $first_day AND $last_day AND booked_on NOT BETWEEN $first_day AND $last_day
+    ) AS moved_in
 FROM dated_entries(time_zone := $time_zone, date_key := $date_key)
 WHERE time <= coalesce($booked_until::TIMESTAMPTZ, 'infinity')
 """
@@ -54,6 +61,12 @@ def _timestamp(_context: click.Context, _option: click.Parameter, text: str | No
     return format_timestamp(at_ms)
 
 
+def _time_zone(_context: click.Context, _option: click.Parameter, name: str) -> str:
+    if not re.fullmatch(TIME_ZONE_PATTERN, name):
+        raise click.BadParameter(TIME_ZONE_RULE)
+    return name
+
+
 @click.command("trial-balance")
 @click.argument("first_day", type=_DAY, metavar="FIRST_DAY")
 @click.argument("last_day", type=_DAY, metavar="LAST_DAY")
@@ -62,6 +75,7 @@ def _timestamp(_context: click.Context, _option: click.Parameter, text: str | No
     default="UTC",
     show_default=True,
     metavar="NAME",
+    callback=_time_zone,
     help="Where the days begin and end, such as Europe/Berlin.",
 )
 @click.option(
@@ -104,7 +118,7 @@ def trial_balance(
 
     It has each account's opening balance, debits, credits and closing balance from FIRST_DAY
     through LAST_DAY, such as 2026-11-01 and 2026-11-30. Credit balances are positive, and debit
-    balances negative. The command uses the same file and password as `ewallet sql`.
+    balances negative. The command reads a backup or a wallet like `ewallet sql`.
     """
     if first_day > last_day:
         raise click.UsageError("FIRST_DAY must not be after LAST_DAY.")
@@ -120,6 +134,7 @@ def trial_balance(
     }
     period = {**common, "first_day": first_day.date()}
     with current_tables(**options) as tables:
+        check_backup_covers(tables, period, booked_until or booked_after)
         if booked_after:
             tables.show(_LATE_ENTRIES, {**common, "booked_after": booked_after})
         else:
@@ -127,6 +142,30 @@ def trial_balance(
         if date_key is not None:
             for warning in date_warnings(tables, period):
                 click.echo(f"warning: {escape_line(warning)}", err=True)
+
+
+def check_backup_covers(tables: Tables, period: Mapping[str, Any], moment: str | None) -> None:
+    """Warn if the tables come from a backup that ends before the period does.
+
+    Raise click.ClickException if it ends before `moment`, a UTC timestamp at which a period was
+    closed. A later run would not reproduce that report.
+    """
+    if tables.complete_ms is None:
+        return
+    complete = format_timestamp(tables.complete_ms)
+    if moment is not None and moment > complete:
+        raise click.ClickException(
+            f"The backup ends at {complete}, before {moment}. If its wallet is running, try again"
+            " in a few seconds. Otherwise use a newer backup."
+        )
+    arguments = {"gap": format_timestamp(tables.complete_ms + 1), "time_zone": period["time_zone"]}
+    _, (first_incomplete_day,) = tables.rows("SELECT local_day($gap, $time_zone)", arguments)
+    if first_incomplete_day <= period["last_day"]:
+        click.echo(
+            f"warning: The backup ends at {complete}, before the period does, so this report may"
+            " be incomplete.",
+            err=True,
+        )
 
 
 def show_trial_balance(tables: Tables, period: Mapping[str, Any], roll_up: tuple[str, ...]) -> None:
@@ -137,9 +176,10 @@ def show_trial_balance(tables: Tables, period: Mapping[str, Any], roll_up: tuple
 def date_warnings(tables: Tables, period: Mapping[str, Any]) -> Iterator[str]:
     """Yield a sentence for each way in which metadata may have put entries in the wrong period.
 
-    Payers choose their metadata, so a date in the far future could hide a payment from the books.
+    Payers choose their metadata, so every date that moves an entry across either end is reported.
     """
-    _, (with_key, invalid, postdated) = tables.rows(_DOUBTFUL_DATES, period)
+    _, found = tables.rows(_DOUBTFUL_DATES, period)
+    with_key, invalid, postdated, backdated, earliest, moved_in = found
     key = period["date_key"]
     if not with_key:
         yield f"No entry has the metadata key `{key}`, so each counts on the day of its booking."
@@ -152,4 +192,15 @@ def date_warnings(tables: Tables, period: Mapping[str, Any]) -> Iterator[str]:
         yield (
             f"Entries whose `{key}` is after the period are left out, although {postdated:,} of"
             f" them were booked before it ended. {_HOW_TO_LIST}"
+        )
+    if backdated:
+        yield (
+            f"Entries whose `{key}` is before the period count in its opening balances, although"
+            f" {backdated:,} of them were booked after it began. The earliest is dated {earliest}."
+            f" {_HOW_TO_LIST}"
+        )
+    if moved_in:
+        yield (
+            f"Entries whose `{key}` is in the period count in it, although {moved_in:,} of them"
+            f" were booked outside it. {_HOW_TO_LIST}"
         )

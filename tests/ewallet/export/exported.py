@@ -19,6 +19,7 @@ def columns(rows: list[dict[str, Any]], names: str) -> list[tuple[Any, ...]]:
 def new_broker(partitions: int = 1) -> MemoryBroker:
     times = count(1)
     server = MemoryServer(lambda: next(times))
+    server.generation = 1  # a backup needs it, to name its timeline
     for partition in range(partitions):
         server.add_stream(journal_stream(partition), journal_subject(partition))
     return server.connect()

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from contracts.chain import Tip, advance_tip, genesis
 from contracts.coordination import Coordination
 from contracts.memos import memo_of
-from contracts.messages.commands import Transaction
+from contracts.messages.commands import CountedForce, Draw, OpenAccount, Transaction
 from contracts.messages.events import (
     AccountOpened,
     Event,
@@ -143,8 +143,54 @@ async def test_the_guides_reports_tell_refunds_from_sales(
     assert json.loads(capsys.readouterr().out) == {"metadata": {"type": "tip"}}
 
 
-async def test_the_guides_report_counts_a_refund_that_came_back_and_was_sent_again_once(
+@pytest.mark.parametrize("partitions", [1, 4])
+@pytest.mark.parametrize(
+    ("order", "refund", "paid_minor", "refunded_minor"),
+    [
+        ("ann bob 7", "bob ann 7, ann promo 4", 7, 7),
+        ("ann bob 7", "bob ann 2, ann promo 2", 7, 2),
+        ("ann bob 7", "bob ann 7", 7, 7),
+        ("ann bob 7, bob cat 1", "bob ann 7, cat bob 1, ann promo 4", 8, 8),
+        ("ann bob 7, promo ann 4", "bob ann 7, ann promo 4", 11, 11),  # no draw
+    ],
+)
+async def test_the_guides_reports_count_credit_once(
+    *,
+    partitions: int,
+    order: str,
+    refund: str,
+    paid_minor: int,
+    refunded_minor: int,
     tmp_path: Path,
+) -> None:
+    market = Market(partitions)
+    promo = market.ids["promo"] = market.ids["ann"] + "@promo"
+    market.command(OpenAccount(promo, "USD", 0))
+    market.run(market.transfer("bank promo 4", "grant"))
+    market.now_ms += 31 * 86_400_000
+    paid = recorded = market.transaction(order, "order")
+    if "promo" not in order:
+        paid = replace(paid, terms=Draw((promo,)))
+        recorded = market.transaction(f"{order}, promo ann 4", "order")
+    assert market.run(paid) is None
+    back = market.transaction(refund, "back")
+    assert market.run(replace(back, terms=refund_of(recorded, back.transfers))) is None
+    broker = new_broker(partitions)
+    await store(broker, [(n, data) for n in range(partitions) for data in market.journals[n]])
+    await catch_up(tmp_path / "copy", broker, partitions)
+
+    monthly, payees, *_ = re.findall(r"```sql\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    *_, (_, _, _, paid_usd, refunded_usd) = run_query(tmp_path / "copy", monthly)
+    assert (100 * paid_usd, 100 * refunded_usd) == (paid_minor, refunded_minor)
+    _, *rows = run_query(tmp_path / "copy", payees.replace("now()", "date '1970-02-28'"))
+    received = {account_id: 100 * amount for account_id, _, amount in rows}
+    assert received.pop(market.ids["bob"]) == paid_minor - refunded_minor
+    assert not any(received.values())
+
+
+@pytest.mark.parametrize(("terms", "usd"), [(CountedForce(), "0.40"), (None, "0.80")])
+async def test_the_guides_report_believes_only_a_forced_payment_that_it_reverses_a_refund(
+    terms: CountedForce | None, usd: str, tmp_path: Path
 ) -> None:
     market, broker = Market(1), new_broker()
     for paid_id, metadata in (("order", {}), ("reversal", {"reverses_refund": "refund-of-order"})):
@@ -152,16 +198,16 @@ async def test_the_guides_report_counts_a_refund_that_came_back_and_was_sent_aga
         memo = memo_of("", metadata)
         paid = replace(paid, transfers=tuple(replace(leg, memo=memo) for leg in paid.transfers))
         back = market.transaction("bob ann 40", f"refund-of-{paid_id}")
-        market.run(paid)
+        market.run(replace(paid, terms=terms))
         market.run(replace(back, terms=refund_of(paid, back.transfers)))
     await store(broker, [(0, data) for data in market.journals[0]])
     await catch_up(tmp_path / "copy", broker, 1)
     monthly, *_ = re.findall(r"```sql\n(.*?)```", GUIDE.read_text(), re.DOTALL)
     of_the_order = monthly.replace(
-        "where", "where transaction_id similar to '.*(order|reversal)' and"
+        "group by", "where transaction_id similar to '.*(order|reversal)' group by"
     )
     _, (*_, paid_usd, refunded_usd) = run_query(tmp_path / "copy", of_the_order)
-    assert (paid_usd, refunded_usd) == (Decimal("0.40"), Decimal("0.40"))
+    assert (paid_usd, refunded_usd) == (Decimal(usd), Decimal(usd))
 
 
 async def test_refunds_shows_what_each_payment_paid_and_got_back(tmp_path: Path) -> None:

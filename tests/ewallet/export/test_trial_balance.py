@@ -7,6 +7,7 @@ from itertools import product
 from pathlib import Path
 from typing import Any, Final
 
+import click
 import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
@@ -20,7 +21,11 @@ from contracts.money import ISO_DECIMALS
 from contracts.timestamps import parse_timestamp
 from ewallet.cli.main import main
 from ewallet.cli.operator.sql import Tables
-from ewallet.cli.operator.trial_balance import date_warnings, show_trial_balance
+from ewallet.cli.operator.trial_balance import (
+    check_backup_covers,
+    date_warnings,
+    show_trial_balance,
+)
 from ewallet.export.database import DatabaseError, catch_up, run_query
 from tests.ewallet.export.staged_market import StagedMarket
 from tests.writer.transactions.requests import PROTOCOLS
@@ -189,6 +194,8 @@ async def test_doubtful_dates_are_reported_and_invalid_ones_count_when_booked(
     for text in invalid:
         office.pay("bank", "invalid", 100, date=text)
     office.pay("bank", "missing", 100)
+    office.pay("bank", "early", 100, date="2019-01-01")
+    office.pay("bank", "honest", 100, date="2025-11-01")
     office.pay("bank", "hidden", 100, date="9999-12-31")
     office.set_clock("2025-12-03T12:00:00Z")
     office.pay("bank", "late", 100, date="2025-11-30")
@@ -197,15 +204,51 @@ async def test_doubtful_dates_are_reported_and_invalid_ones_count_when_booked(
 
     assert report(tables, "EUR", date_key="date")[1:-2] == [
         "earlier 0.01,0.00,0.00,0.01",
+        "early 1.00,0.00,0.00,1.00",
+        "honest 0.00,0.00,1.00,1.00",
         "invalid 0.00,0.00,6.00,6.00",
         "late 0.00,0.00,1.00,1.00",
         "missing 0.00,0.00,1.00,1.00",
     ]
-    not_dates, postdated = date_warnings(tables, NOVEMBER | {"date_key": "date"})
+    not_dates, postdated, backdated, moved_in = date_warnings(
+        tables, NOVEMBER | {"date_key": "date"}
+    )
     assert "12 were booked" in not_dates
     assert "2 of them were booked before it ended" in postdated
+    assert "2 of them were booked after it began. The earliest is dated 2019-01-01" in backdated
+    assert "2 of them were booked outside it" in moved_in
     (misspelt,) = date_warnings(tables, NOVEMBER | {"date_key": "data"})
     assert "No entry has the metadata key `data`" in misspelt
+
+
+@pytest.mark.slow
+async def test_the_macros_reject_a_time_zone_that_may_be_misread(tmp_path: Path) -> None:
+    tables = await Office(1).tables(tmp_path)
+    for query in (
+        "FROM dated_entries(time_zone := $zone)",
+        "FROM late_entries('2025-11-30', '1960-01-01', time_zone := $zone)",
+        "FROM trial_balance('2025-11-01', '2025-11-30', time_zone := $zone)",
+    ):
+        for zone in ("BST", "UTC+05:30", "Etc/GMT+5"):
+            with pytest.raises(DatabaseError, match="such as Europe/London"):
+                list(tables.rows(query, {"zone": zone}))
+        for zone in ("America/Port-au-Prince", "America/Argentina/Buenos_Aires"):
+            assert list(tables.rows(query, {"zone": zone}))[1:]
+
+
+async def test_a_report_says_if_its_backup_ends_a_millisecond_too_early(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    rows = (await Office(1).tables(tmp_path)).rows
+    period = NOVEMBER | {"time_zone": "America/New_York"}
+    end = "2025-12-01T04:59:59.999Z"
+    check_backup_covers(Tables(rows, {}, complete_ms=parse_timestamp(end)), period, end)
+    assert not capsys.readouterr().err
+    short = Tables(rows, {}, complete_ms=parse_timestamp("2025-12-01T04:59:59.998Z"))
+    check_backup_covers(short, period, None)
+    assert "ends at 2025-12-01T04:59:59.998Z, before the period does" in capsys.readouterr().err
+    with pytest.raises(click.ClickException, match=f"before {end}"):
+        check_backup_covers(short, period, end)
 
 
 async def test_an_account_counts_in_the_first_prefix_that_it_matches(tmp_path: Path) -> None:
@@ -242,6 +285,9 @@ async def test_sums_beyond_64_bits_are_exact(tmp_path: Path) -> None:
     ("arguments", "error"),
     [
         ("2025-11-30 2025-11-01", "must not be after LAST_DAY"),
+        ("2025-11-01 2025-11-30 --time-zone BST", "such as Europe/London"),
+        ("2025-11-01 2025-11-30 --time-zone UTC+05:30", "such as Europe/London"),
+        ("2025-11-01 2025-11-30 --timeline 1", "needs a backup's location"),
         ("2025-11-01 2025-11-31", "Invalid value for 'LAST_DAY'"),
         ("2025-11-01 2025-11-30 --booked-after 2025-12-03", "is not a timestamp"),
         ("2025-11-01 2025-11-30 --booked-after=", "is not a timestamp"),
