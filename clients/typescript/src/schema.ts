@@ -291,6 +291,49 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/wallet/accounts/{account_id}/transfers/{transaction_id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Retrieve a transfer's outcome and steps, or a transaction's outcome
+         * @description Available to the current owner of the payer's account, and to its owner at the time of the
+         *     transfer. A transaction is recorded under its first payer. A completed payment shows how much of
+         *     it has been refunded.
+         */
+        get: operations["get_recorded_transfer"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/wallet/accounts/{account_id}/transfers/{transaction_id}/caller": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Retrieve the client that made a transfer or a transaction
+         * @description This searches the journal, so it costs much more than retrieving the record. For many payments,
+         *     read the event feed or use SQL. Like the feed, it requires the `every-account` scope.
+         */
+        get: operations["get_transfer_caller"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/wallet/transfer/coalesced": {
         parameters: {
             query?: never;
@@ -332,49 +375,6 @@ export interface paths {
          *     `POST /wallet/transactions`.
          */
         post: operations["create_coalesced_transactions"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/wallet/accounts/{account_id}/transfers/{transaction_id}": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        /**
-         * Retrieve a transfer's outcome and steps, or a transaction's outcome
-         * @description Available to the current owner of the payer's account, and to its owner at the time of the
-         *     transfer. A transaction is recorded under its first payer. A completed payment shows how much of
-         *     it has been refunded.
-         */
-        get: operations["get_recorded_transfer"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/wallet/accounts/{account_id}/transfers/{transaction_id}/caller": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        /**
-         * Retrieve the client that made a transfer or a transaction
-         * @description This searches the journal, so it costs much more than retrieving the record. For many payments,
-         *     read the event feed or use SQL. Like the feed, it requires the `every-account` scope.
-         */
-        get: operations["get_transfer_caller"];
-        put?: never;
-        post?: never;
         delete?: never;
         options?: never;
         head?: never;
@@ -1794,28 +1794,6 @@ export interface components {
             };
         };
         /**
-         * CoalescedResponse
-         * @description The response that one line of a coalesced request would have got as a request of its own.
-         */
-        CoalescedResponse: {
-            /** @description The payment, or a problem document. */
-            body: Record<string, never>;
-            /** @description Such as `Location`, `Idempotent-Replayed` and `Retry-After`. */
-            headers: {
-                [key: string]: string;
-            };
-            /**
-             * Format: int64
-             * @description The number of the line in the request, from 0.
-             */
-            index: number;
-            /**
-             * Format: int64
-             * @description The HTTP status.
-             */
-            status: number;
-        };
-        /**
          * TransferPage
          * @description A page of transfers.
          */
@@ -2270,6 +2248,28 @@ export interface components {
              * @example shop-app
              */
             caller: string | null;
+        };
+        /**
+         * CoalescedResponse
+         * @description The response that one line of a coalesced request would have got as a request of its own.
+         */
+        CoalescedResponse: {
+            /** @description The payment, or a problem document. */
+            body: Record<string, never>;
+            /** @description Such as `Location`, `Idempotent-Replayed` and `Retry-After`. */
+            headers: {
+                [key: string]: string;
+            };
+            /**
+             * Format: int64
+             * @description The number of the line in the request, from 0.
+             */
+            index: number;
+            /**
+             * Format: int64
+             * @description The HTTP status.
+             */
+            status: number;
         };
         /**
          * Hold
@@ -4496,80 +4496,6 @@ export interface operations {
             };
         };
     };
-    create_coalesced_transfers: {
-        parameters: {
-            query?: never;
-            header?: {
-                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
-                Prefer?: string;
-                /** @description The commit protocol to use if the accounts are in different partitions. The `EWALLET_COORDINATION_CHOICES` setting lists the allowed values: by default, all except `2pc`. */
-                "Wallet-Coordination"?: "choreography" | "orchestration" | "tcc" | "2pc";
-            };
-            path?: never;
-            cookie?: never;
-        };
-        requestBody: {
-            content: {
-                "application/x-ndjson": components["schemas"]["SingleTransferRequest"];
-            };
-        };
-        responses: {
-            /** @description A line for each line of the request. */
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/x-ndjson": components["schemas"]["CoalescedResponse"];
-                };
-            };
-            /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */
-            default: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["ProblemDocument"];
-                };
-            };
-        };
-    };
-    create_coalesced_transactions: {
-        parameters: {
-            query?: never;
-            header?: {
-                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
-                Prefer?: string;
-            };
-            path?: never;
-            cookie?: never;
-        };
-        requestBody: {
-            content: {
-                "application/x-ndjson": components["schemas"]["TransactionRequest"];
-            };
-        };
-        responses: {
-            /** @description A line for each line of the request. */
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/x-ndjson": components["schemas"]["CoalescedResponse"];
-                };
-            };
-            /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */
-            default: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["ProblemDocument"];
-                };
-            };
-        };
-    };
     get_recorded_transfer: {
         parameters: {
             query?: {
@@ -4682,6 +4608,80 @@ export interface operations {
                         /** @example journal_unreadable */
                         code?: string;
                     };
+                };
+            };
+            /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"];
+                };
+            };
+        };
+    };
+    create_coalesced_transfers: {
+        parameters: {
+            query?: never;
+            header?: {
+                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
+                Prefer?: string;
+                /** @description The commit protocol to use if the accounts are in different partitions. The `EWALLET_COORDINATION_CHOICES` setting lists the allowed values: by default, all except `2pc`. */
+                "Wallet-Coordination"?: "choreography" | "orchestration" | "tcc" | "2pc";
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/x-ndjson": components["schemas"]["SingleTransferRequest"];
+            };
+        };
+        responses: {
+            /** @description A line for each line of the request. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/x-ndjson": components["schemas"]["CoalescedResponse"];
+                };
+            };
+            /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"];
+                };
+            };
+        };
+    };
+    create_coalesced_transactions: {
+        parameters: {
+            query?: never;
+            header?: {
+                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
+                Prefer?: string;
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/x-ndjson": components["schemas"]["TransactionRequest"];
+            };
+        };
+        responses: {
+            /** @description A line for each line of the request. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/x-ndjson": components["schemas"]["CoalescedResponse"];
                 };
             };
             /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */

@@ -45,6 +45,16 @@ def test_no_description_is_indented_because_markdown_would_show_it_as_code() -> 
     assert [name for name, each in SCHEMAS.items() if "\n " in each.get("description", "")] == []
 
 
+def test_the_coalesced_paths_follow_the_ordinary_ones_of_their_section() -> None:
+    section = DOCUMENT["paths"]["/wallet/transfer"]["post"]["tags"]
+    paths = [
+        path
+        for path, methods in DOCUMENT["paths"].items()
+        if any(operation["tags"] == section for operation in methods.values())
+    ]
+    assert paths[-2:] == ["/wallet/transfer/coalesced", "/wallet/transactions/coalesced"]
+
+
 def test_every_reference_resolves() -> None:
     schemas = DOCUMENT["components"]["schemas"]
     named = re.findall(r'"#/components/schemas/(\w+)"', orjson.dumps(DOCUMENT).decode())
