@@ -267,3 +267,17 @@ def test_a_busy_account_shows_samples_of_its_balance(visit: Visit, wallet: Brows
         expect(readout(page)).to_contain_text(f"· {balance}")
     with page.expect_request(lambda request: "?at=" in request.url):
         page.get_by_label("Show").select_option("1 hour")
+
+
+def test_a_search_for_an_accounts_metadata_says_that_only_payments_were_searched(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    payer = wallet.open("labelled-payer", "10")
+    wallet.change(payer, metadata={"member": "m-1001"})
+    page = visit.go("accounts")
+    remark = page.get_by_role("main").get_by_role("status")
+    search(page, "member=m-1001")
+    expect(remark).to_contain_text("No results. Only payments were searched")
+    wallet.pay(payer, wallet.open("labelled-payee"), "1.00", "dues", metadata={"member": "m-1001"})
+    search(page, "member=m-1001")
+    expect(remark).to_have_text("Only payments were searched, not the metadata of accounts.")

@@ -148,7 +148,7 @@ def test_one_box_finds_payments_by_id_reference_and_metadata(
     search(page, "sought")
     expect(lists).to_contain_text(["6.00 USD", "1.00 USD", "2.00 USD"])
     search(page, "sought-")
-    expect(page.get_by_role("main")).to_contain_text("Nothing matches.")
+    expect(page.get_by_role("main")).to_contain_text("No results. Only payments and account ids")
     search(page, f"note={markup}")
     expect(lists.locator("tbody .num")).to_have_text(["1.00 USD", "3.00 USD"])
     expect(lists.first).to_contain_text(f"note={markup}")

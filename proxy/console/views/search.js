@@ -47,10 +47,15 @@ export class SearchView {
 
   #remark(hasResults) {
     if (!this.#seesPayments) {
-      return `${hasResults ? "" : "None of your accounts begins with this. "}Payments were not searched: that covers `
-        + "all accounts, and your key lacks the scope every-account. Your own are in your accounts' statements.";
+      return `${hasResults ? "" : "None of your accounts begins with this. "}Accounts are found by id, not by metadata. `
+        + "Payments were not searched: that covers all accounts, and your key lacks the scope every-account. "
+        + "Your own are in your accounts' statements.";
     }
-    return hasResults ? "" : "Nothing matches. A transaction id, a reference or key=value must be complete, and "
+    const scope = isAccountId(this.searchText)
+      ? "Only payments and account ids were searched, not the metadata of accounts."
+      : "Only payments were searched, not the metadata of accounts.";
+    if (hasResults) return scope;
+    return `No results. ${scope} A transaction id, a reference or key=value must be complete, and `
       + "everything is case-sensitive. A pending payment is found once it has its outcome.";
   }
 }
