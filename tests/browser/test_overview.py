@@ -67,6 +67,22 @@ def test_health_is_shown_in_words_with_the_start_of_an_outage(
     expect(health).to_contain_text("Working normally")
 
 
+def test_a_phone_shows_money_first_unless_something_is_wrong(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    wallet.pay(wallet.open("quiet-payer", "10"), wallet.open("quiet-payee"), "1.00", "quiet-1")
+    visit.page.set_viewport_size({"width": 390, "height": 844})
+    page = visit.go()
+    sections = page.get_by_role("main").get_by_role("region")
+    money_first = ["Totals", "Recent transfers", "Transfers per second", "Partition 0"]
+    expect(sections).to_contain_text(money_first)
+    with wallet.no_writer():
+        expect(sections).to_contain_text(["No writer", "Transfers per second", "Totals", "Recent"])
+    expect(sections).to_contain_text(money_first)
+    page.set_viewport_size({"width": 1440, "height": 900})
+    expect(sections).to_contain_text(["Totals", "Transfers per second", "Partition 0", "Recent"])
+
+
 def test_a_stream_without_a_leader_is_shown_as_the_cause(visit: Visit) -> None:
     cause = {"field": "nats", "code": "no_stream_leader", "detail": "NATS has no leader for CMD_0."}
     effect = {"field": "partition.0", "code": "no_writer", "detail": "It has no writer."}

@@ -27,6 +27,8 @@ export function healthLine(status) {
   return html`<h1 class="health ${tone}"><span role="status">${words}</span></h1>`;
 }
 
+export const needsAttention = (status) => ["warn", "bad"].includes(health(status).tone);
+
 /** Return `tone` (good, warn, bad or wait), a title and a detail. */
 function health({ report, state, problems }) {
   if (state === "lost") {

@@ -1,7 +1,7 @@
-// The wallet at a glance: health, metrics, partitions, totals and recent transfers.
+// The wallet at a glance: health, totals, recent transfers, metrics and partitions.
 
 import { clock, count, duration, rate } from "../parts/format.js";
-import { healthLine } from "../parts/health.js";
+import { healthLine, needsAttention } from "../parts/health.js";
 import { PagedList } from "../parts/paged_list.js";
 import { listEnd, totalsTable, transferTable } from "../parts/tables.js";
 import { scaleTop, wholeScale } from "../parts/time_chart.js";
@@ -10,6 +10,7 @@ import { FirstSteps, hasMovedNothing, isCompleted } from "./first_steps.js";
 
 const SHOWN = 8;
 const STEPS = 400; // roughly a chart's width in pixels
+const NARROW = matchMedia("(max-width: 900px)");
 
 export class OverviewView {
   title = "Overview";
@@ -60,13 +61,22 @@ export class OverviewView {
     const { report, isLive } = this.#status;
     const list = this.#recent;
     const isNew = hasNoAccounts(report) || (this.#isNew && !list.items?.some(isCompleted));
+    const recent = list && (!isNew || list.items?.length) ? recentTransfers(list) : nothing;
     return html`<div class="view ${isLive || report === null ? "" : "stale"}">
       ${healthLine(this.#status)}
-      ${isNew ? this.#firstSteps.template() : html`
-        <section class="two" aria-label="Metrics">${this.#metrics()}${this.#latency()}</section>
-        ${report ? partitionTiles(report.partitions) : nothing}
-        ${this.#totals?.items?.length ? totalsCard(this.#totals.items) : nothing}`}
-      ${list && (!isNew || list.items?.length) ? recentTransfers(list) : nothing}</div>`;
+      ${isNew ? [this.#firstSteps.template(), recent] : this.#sections(recent)}</div>`;
+  }
+
+  /** A narrow screen shows money first, unless something is wrong. A wide one has room for the charts
+   * too. They stay above the transfers, whose height varies, and don't move during a failover. */
+  #sections(recent) {
+    const { report } = this.#status;
+    const totals = this.#totals?.items?.length ? totalsCard(this.#totals.items) : nothing;
+    const charts = html`<section class="two" aria-label="Metrics">${this.#metrics()}${this.#latency()}</section>`;
+    const partitions = report ? partitionTiles(report.partitions) : nothing;
+    if (!NARROW.matches) return [totals, charts, partitions, recent];
+    if (needsAttention(this.#status)) return [partitions, charts, totals, recent];
+    return [totals, recent, charts, partitions];
   }
 
   #metrics() {
