@@ -191,6 +191,49 @@ def test_charts_of_an_hour_are_not_drawn_every_second(visit: Visit, wallet: Brow
     assert page.evaluate("window.drawn") <= before + 2  # each of both charts once
 
 
+LINE_HEIGHTS: Final = """(chart, [color, positions]) => {
+  const canvas = chart.querySelector("canvas");
+  const plot = chart.querySelector(".u-over");
+  const wanted = parseInt(getComputedStyle(chart).getPropertyValue(color).slice(1), 16);
+  return positions.map((position) => {
+    const x = plot.offsetLeft + position * plot.offsetWidth;
+    const column = canvas.getContext("2d").getImageData(x, 0, 1, canvas.height);
+    const pixels = new DataView(column.data.buffer);
+    for (let y = 0; y < canvas.height; y += 1) {
+      const isLine = [16, 8, 0].every((shift, channel) =>
+        Math.abs(pixels.getUint8(4 * y + channel) - (wanted >> shift & 255)) < 40);
+      if (isLine) return 1 - (y - plot.offsetTop) / plot.offsetHeight;
+    }
+    return null;
+  });
+}"""
+"""Finds a line's height at some positions, both as shares of the plot. None means no line."""
+
+
+def test_ordinary_payments_stay_visible_beside_a_payroll(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    wallet.pay(wallet.open("wage-payer", "10"), wallet.open("wage-payee"), "1.00", "wage-1")
+    visit.expected = "willReadFrequently"
+    visit.page.add_init_script(
+        """const thirds = (...values) => values.flatMap((each) => Array(500).fill(each));
+        const times = Array.from({ length: 1500 }, (_, i) => Date.now() / 1000 - 1500 + i);
+        const latency = thirds(5, 5, 5);
+        const samples = [times, thirds(15, 55000, 0), thirds(0, 0, 2), latency, latency];
+        sessionStorage.setItem("samples", JSON.stringify(samples));"""
+    )
+    chart = visit.go().locator("time-chart").first
+    expect(chart.locator("canvas")).to_be_visible()
+    ordinary, payroll, outage = chart.evaluate(LINE_HEIGHTS, ["--accent", [0.15, 0.5, 0.8]])
+    assert outage < 0.05
+    assert 0.25 < ordinary < 0.5
+    assert 0.8 < payroll < 1
+    no_rejections, rejections = chart.evaluate(LINE_HEIGHTS, ["--bad", [0.15, 0.8]])
+    assert no_rejections is None
+    assert rejections > 0.05
+    expect(chart).to_contain_text("logarithmic scale")
+
+
 SCALED: Final[list[tuple[Sequence[int | None], float]]] = [
     ([], 10),
     ([0, None, 0], 10),

@@ -14,6 +14,8 @@ const MARK_LABEL_PX = 18; // the height of the row above the plot
 const MARK_GAP_PX = 8; // marks that are closer share a line, or they would hide the data
 const SHORTEST_S = 60;
 const DAY_S = 86_400;
+const LINEAR = 1; // uPlot's number for this kind of scale
+const ARCSINH = 4; // likewise; logarithmic, except that it reaches zero
 const SPIKE = 3; // values this many times above the sustained level are clipped
 const LASTING = 30; // a level is sustained if half of this many consecutive values reach it,
 const NEWEST = 5; // or half of a shorter run at the end, at least this long: it may be more than a spike
@@ -50,10 +52,10 @@ class TimeChart extends HTMLElement {
   #size = new ResizeObserver(() => this.#plot?.setSize(this.#measure()));
   #scheme = matchMedia("(prefers-color-scheme: dark)");
 
-  /** Show `{ name, isTitled, note, data, range, series, describe, marks }`. `range` is the scale's minimum
-   * and maximum. `series` has each line's color (a CSS custom property), and whether it `isFilled` or
-   * `isStepped`. `describe(index)` returns the readout for a point. `marks` is optional: each
-   * `{ atS, label }`, in order of time, is drawn as a vertical line. */
+  /** Show `{ name, isTitled, note, data, range, isLogarithmic, series, describe, marks }`. `range` is the
+   * scale's minimum and maximum. `series` has each line's color (a CSS custom property), and whether it
+   * `isFilled` or `isStepped`. `describe(index)` returns the readout for a point. `marks` is optional:
+   * each `{ atS, label }`, in order of time, is drawn as a vertical line. */
   set content(content) {
     if (content === this.#content) return; // drawing costs more than all else on the page
     this.#content = content;
@@ -74,11 +76,14 @@ class TimeChart extends HTMLElement {
 
   #show() {
     this.#renderReadout();
-    if (!this.#plot) return this.#draw();
-    this.#plot.setData(this.#content.data);
+    if (this.#plot?.scales.y.distr === this.#scaleKind) this.#plot.setData(this.#content.data);
+    else this.#draw();
     const last = this.#content.data[0].length - 1;
     if (this.#index !== null && last >= 0) this.#moveTo(Math.min(this.#index, last)); // it has moved
-    return undefined;
+  }
+
+  get #scaleKind() {
+    return this.#content.isLogarithmic ? ARCSINH : LINEAR;
   }
 
   /** Render the readout for the selected point. */
@@ -128,7 +133,7 @@ class TimeChart extends HTMLElement {
   };
 
   #options() {
-    const { series } = this.#content;
+    const { series, isLogarithmic } = this.#content;
     const style = getComputedStyle(this);
     const color = (name) => style.getPropertyValue(name).trim();
     const axis = { stroke: color("--muted"), ticks: { show: false }, font: `12px ${style.fontFamily}` };
@@ -144,11 +149,12 @@ class TimeChart extends HTMLElement {
         {
           ...axis, size: (plot, labels) => axisWidth(plot, labels, axis.font), gap: AXIS_GAP_PX, space: 40, side: 1, grid: { stroke: color("--line"), width: 1 },
           values: (_, heights) => short(heights),
+          ...(isLogarithmic && { splits: powersOfTen, filter: (_, heights) => heights }),
         },
       ],
       scales: {
         x: { range: ({ data: [times] }) => timeRange(times) },
-        y: { range: () => this.#content.range },
+        y: { distr: this.#scaleKind, range: () => this.#content.range },
       },
       hooks: { draw: [
         (plot) => markCuts(plot, color("--warn")),
@@ -162,6 +168,13 @@ class TimeChart extends HTMLElement {
       }))],
     };
   }
+}
+
+/** Return the ticks of a logarithmic axis. 1 is left out, because its label would touch that of 0. */
+function powersOfTen(plot) {
+  const ticks = [0];
+  for (let tick = 10; tick <= plot.scales.y.max; tick *= 10) ticks.push(tick);
+  return ticks;
 }
 
 /** Return the width of the value axis at which all its labels fit. They are null before the first layout. */

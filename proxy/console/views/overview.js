@@ -10,6 +10,7 @@ import { FirstSteps, hasMovedNothing, isCompleted } from "./first_steps.js";
 
 const SHOWN = 8;
 const STEPS = 400; // roughly a chart's width in pixels
+const FLAT_SHARE = 0.02; // on a linear scale, a rate below this share of the peak looks like zero
 const NARROW = matchMedia("(max-width: 900px)");
 
 export class OverviewView {
@@ -110,11 +111,17 @@ export class OverviewView {
 const hasNoAccounts = (report) => report !== null
   && report.partitions.every((each) => each.writer?.accounts === 0);
 
-/** A burst of payments is what this chart is for, so unlike a spike of latency it is never clipped. */
+/** A burst of payments is never clipped, unlike a spike of latency. If it would flatten the other
+ * payments, the scale is logarithmic. */
 function throughputChart([times, completed, rejected]) {
+  const rates = [...completed, ...rejected];
+  const peak = Math.max(0, ...rates);
+  const isLogarithmic = completed.some((each) => each > 0 && each < FLAT_SHARE * peak);
+  const rejections = rejected.map((each) => each || null); // a red line at zero would look like an outage
   return {
-    name: "Transfers per second", data: [times, completed, rejected], note: seen(times),
-    range: wholeScale([...completed, ...rejected]),
+    name: "Transfers per second", data: [times, completed, rejections], isLogarithmic,
+    note: seen(times) + (isLogarithmic ? ", logarithmic scale" : ""),
+    range: isLogarithmic ? [0, 2 * peak] : wholeScale(rates),
     series: [{ color: "--accent", isFilled: true }, { color: "--bad" }],
     describe: (index) => readout(times[index], completed[index] === null ? "not seen"
       : `${rate(completed[index])} done, ${rate(rejected[index])} rejected`),
