@@ -64,6 +64,47 @@ def test_every_view_is_accessible_and_never_wider_than_the_screen(
     visit.context.close()
 
 
+VISIBLE_TEXT: Final = """(cell) => {
+  let visible = "";
+  const texts = document.createTreeWalker(cell, NodeFilter.SHOW_TEXT);
+  const edge = cell.getBoundingClientRect().right + 1;
+  while (texts.nextNode()) {
+    const text = texts.currentNode;
+    const clip = Math.min(edge, text.parentElement.getBoundingClientRect().right + 1);
+    for (let index = 0; index < text.length; index += 1) {
+      const range = new Range();
+      range.setStart(text, index);
+      range.setEnd(text, index + 1);
+      const { width, right } = range.getBoundingClientRect();
+      if (width > 0) visible += right <= clip ? text.data[index] : "…";
+    }
+  }
+  const id = cell.querySelector(".elided");
+  const showsEnd = id && id.getBoundingClientRect().left + id.scrollWidth <= edge;
+  if (showsEnd) visible += getComputedStyle(id, "::after").content.split('"')[1];
+  return visible.replace(/…+/, "…");
+}"""
+
+
+@pytest.mark.parametrize("width", [1440, 390])
+def test_ids_fit_where_there_is_room_and_long_ones_keep_both_ends(
+    visit: Visit, wallet: BrowsedWallet, width: int
+) -> None:
+    payer = wallet.open("expenses:promo", "100")
+    long_id = wallet.open(f"customer-{'0' * 48}@credit")
+    wallet.pay(payer, long_id, "1.00", "promo-" + "0" * 58, "Promotion")
+    wallet.pay(payer, wallet.open("ida"), "1.00", "promo-1", "Promotion")
+    visit.page.set_viewport_size({"width": width, "height": 900})
+    page = visit.go("find/Promotion")
+    assert page.get_by_role("cell", name=payer).first.evaluate(VISIBLE_TEXT) == payer
+    long_cell = page.get_by_role("cell", name=long_id)
+    assert re.fullmatch("cus.*…credit", long_cell.evaluate(VISIBLE_TEXT))
+    assert long_cell.inner_text().strip() == long_id
+    for address, table in {f"accounts/{payer}": "Statement", "find/customer-0": "Accounts"}.items():
+        cell = visit.go(address).get_by_role("table", name=table).get_by_role("cell", name=long_id)
+        assert re.fullmatch("customer-0.*credit", cell.evaluate(VISIBLE_TEXT))
+
+
 def test_a_transfer_is_made_with_the_keyboard_alone(visit: Visit, wallet: BrowsedWallet) -> None:
     payer, payee = wallet.open("keys-payer", "1000"), wallet.open("keys-payee")
     page = visit.go()

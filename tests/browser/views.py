@@ -17,7 +17,7 @@ def check_view(page: Page, width: int, where: str) -> None:
     assert found.violations_count == 0, f"{where}: {found.generate_report()}"
     wide = page.evaluate(
         """() => [...document.querySelectorAll("main *")].filter(each =>
-            !each.closest(".scroll, td .pair") // these scroll, or are cut off by their cell
+            !each.closest(".scroll, td .pair, .elided .end") // these scroll, or are clipped
             && each.getBoundingClientRect().right > innerWidth).map(each => each.outerHTML)"""
     )
     assert wide == [], where

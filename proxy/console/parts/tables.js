@@ -4,6 +4,17 @@ import { html, nothing } from "../vendor/lit-html/lit-html.js";
 import { amount, funds, money, timestamp } from "./format.js";
 import { KINDS, reason } from "./labels.js";
 
+const ID_END = 6; // characters
+
+/** Return an id that loses its middle if its cell is too narrow. The style sheet draws the end, so the
+ * text stays in one piece for copying, searching and screen readers. */
+export function elidedId(id) {
+  if (id.length <= ID_END) return id;
+  const start = id.slice(0, -ID_END);
+  const end = id.slice(-ID_END);
+  return html`<span class="elided" data-end=${end}><span>${start}<span class="end">${end}</span></span></span>`;
+}
+
 export function outcome({ status, code }) {
   if (status === "completed") return html`<span class="tag good">Completed</span>`;
   if (status === "pending") return html`<span class="tag warn">Pending</span>`;
@@ -50,11 +61,11 @@ function transferRow(record) {
   return html`<tr>
     <td class="when"><a href=${transferAddress(record)}
       aria-label="Receipt of ${record.transaction_id}">${timestamp(record.at)}</a></td>
-    <td class="from">${lines((leg) => leg.from_account_id)}</td>
-    <td class="to">${lines((leg) => leg.to_account_id)}</td>
+    <td class="from">${lines((leg) => elidedId(leg.from_account_id))}</td>
+    <td class="to">${lines((leg) => elidedId(leg.to_account_id))}</td>
     <td class="num">${lines((leg) => money(leg.amount, leg.currency))}</td>
     <td class="wide">${lines((leg, index) => (index === 0 ? html`${tag} ${memo(record)}` : memo(leg)))}</td>
-    <td class="widest id">${record.transaction_id}</td>
+    <td class="widest id">${elidedId(record.transaction_id)}</td>
     <td class="last">${outcome(record)}</td></tr>`;
 }
 
@@ -68,7 +79,7 @@ export function accountTable(accounts) {
     <thead><tr><th>Account<th>Status<th class="wide">Owner<th class="num wide">Available
       <th class="num">Balance</tr></thead>
     <tbody>${accounts.map((each) => html`<tr>
-      <td class="with"><a href="#/accounts/${each.account_id}">${each.account_id}</a></td>
+      <td class="with"><a href="#/accounts/${each.account_id}">${elidedId(each.account_id)}</a></td>
       <td class="when">${accountStatus(each)}</td>
       <td class="wide">${each.owner || "–"}</td>
       <td class="num wide ${each.available.startsWith("-") ? "bad" : ""}">${funds(each, "available")}</td>

@@ -51,7 +51,7 @@ export class AccountChanges {
     const seesWho = this.#session.may("every-account");
     return html`<details class="card list" @toggle=${this.#toggle}><summary>Changes of status, owner and limits</summary>
       ${list.items?.length ? html`<table class="changes lines" aria-label="Account changes">
-        <thead><tr><th>Time<th class="what">Change</th>${seesWho ? html`<th class="num">By</th>` : nothing}</tr></thead>
+        <thead><tr><th>Time<th>Change</th>${seesWho ? html`<th class="num">By</th>` : nothing}</tr></thead>
         <tbody>${list.items.map((change) => html`<tr>
           <td class="when">${timestamp(change.at)}</td>
           <td class="with">${Object.keys(SETTINGS).filter((name) => name in change.previous).map(

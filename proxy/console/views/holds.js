@@ -5,7 +5,7 @@ import { amount, money, timestamp } from "../parts/format.js";
 import { reason } from "../parts/labels.js";
 import { PagedList } from "../parts/paged_list.js";
 import { mayRefund } from "../parts/refunds.js";
-import { holdAddress, holdStatus, listEnd, memo } from "../parts/tables.js";
+import { elidedId, holdAddress, holdStatus, listEnd, memo } from "../parts/tables.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
 const PAGE = 20;
@@ -44,8 +44,8 @@ export class Holds {
           <th class="num">Amount<th class="num">Action</tr></thead>
         <tbody>${list.items.map((hold) => html`<tr>
           <td class="when">${hold.expires_at ? timestamp(hold.expires_at) : "No expiry"}</td>
-          <td class="with"><a href=${holdAddress(hold.account_id, hold.hold_id)}>${hold.hold_id}
-            ${hold.replaces ? html`<small>replaces ${hold.replaces}</small>` : nothing}</a></td>
+          <td class="with"><a href=${holdAddress(hold.account_id, hold.hold_id)}>${elidedId(hold.hold_id)}
+            ${hold.replaces ? html`<small>replaces ${elidedId(hold.replaces)}</small>` : nothing}</a></td>
           <td class="wide">${memo(hold)}</td>
           <td class="widest">${timestamp(hold.placed_at)}</td>
           <td class="num">${amount(hold.amount)}</td>
@@ -108,8 +108,8 @@ export class ClosedHolds {
           <th class="num">Amount<th class="num">Status</tr></thead>
         <tbody>${list.items.map((hold) => html`<tr>
           <td class="when">${timestamp(hold.closed_at)}</td>
-          <td class="with"><a href=${holdAddress(hold.account_id, hold.hold_id)}>${hold.hold_id}
-            ${hold.replaced_by ? html`<small>replaced by ${hold.replaced_by}</small>` : nothing}</a></td>
+          <td class="with"><a href=${holdAddress(hold.account_id, hold.hold_id)}>${elidedId(hold.hold_id)}
+            ${hold.replaced_by ? html`<small>replaced by ${elidedId(hold.replaced_by)}</small>` : nothing}</a></td>
           <td class="wide">${memo(hold)}</td>
           <td class="num widest">${hold.captured_amount ? amount(hold.captured_amount) : "–"}</td>
           <td class="num">${amount(hold.amount)}</td>

@@ -3,7 +3,7 @@
 import { accountPath } from "../api.js";
 import { money, timestamp } from "../parts/format.js";
 import { PagedList } from "../parts/paged_list.js";
-import { holdAddress, kindTag, listEnd, memo, outcome, transferAddress } from "../parts/tables.js";
+import { elidedId, holdAddress, kindTag, listEnd, memo, outcome, transferAddress } from "../parts/tables.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
 const PAGE = 5; // few, because the statement follows below
@@ -63,9 +63,9 @@ export class Rejections {
     const time = timestamp(rejection.at);
     return html`<tr>
       <td class="when">${address ? html`<a href=${address} aria-label="Details of ${id}">${time}</a>` : time}</td>
-      <td class="with">${rejection.to_account_id ?? html`<span class="tag">Hold</span>`}</td>
+      <td class="with">${rejection.to_account_id ? elidedId(rejection.to_account_id) : html`<span class="tag">Hold</span>`}</td>
       <td class="wide">${kindTag(rejection, kind)} ${memo(rejection)}</td>
-      <td class="widest id">${id}</td>
+      <td class="widest id">${elidedId(id)}</td>
       <td class="num">${money(rejection.amount, rejection.currency)}</td>
       <td class="num last">${code && !otherPayerFailed ? outcome(rejection) : html`
         <span class="tag warn" title=${detail}>Another transfer failed</span> ${code ? outcome(rejection) : nothing}`}</td></tr>`;

@@ -7,7 +7,7 @@ import { amount, change, timestamp } from "../parts/format.js";
 import { reason } from "../parts/labels.js";
 import { PagedList } from "../parts/paged_list.js";
 import { Returns } from "../parts/returns.js";
-import { kindTag, listEnd, memo } from "../parts/tables.js";
+import { elidedId, kindTag, listEnd, memo } from "../parts/tables.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
 const PAGE = 20;
@@ -103,9 +103,9 @@ export class Statement {
     return html`<tr>
       <td class="when"><a href="#/transfers/${payer}/${id}${own}" aria-label="Receipt of ${id}">
         ${timestamp(entry.at)}</a></td>
-      <td class="with">${other}</td>
+      <td class="with">${elidedId(other)}</td>
       <td class="memo">${tag} ${rejection ? nothing : memo(entry)}</td>
-      <td class="widest id">${id}</td>
+      <td class="widest id">${elidedId(id)}</td>
       <td class="num ${direction}">${change(entry)}</td>
       <td class="num last">${amount(entry.balance)}</td></tr>`;
   }
