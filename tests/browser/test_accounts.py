@@ -281,3 +281,26 @@ def test_a_search_for_an_accounts_metadata_says_that_only_payments_were_searched
     wallet.pay(payer, wallet.open("labelled-payee"), "1.00", "dues", metadata={"member": "m-1001"})
     search(page, "member=m-1001")
     expect(remark).to_have_text("Only payments were searched, not the metadata of accounts.")
+
+
+def test_an_account_shows_the_balances_of_its_root_and_of_no_similar_id(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    for account_id in ("ann", "ann-1", "ann@credit", "ann@credit@old", "anna", "anna@credit"):
+        wallet.open(account_id)
+    page = visit.go("accounts/ann")
+    others = page.get_by_role("table", name="Other accounts")
+    links = others.get_by_role("link")
+    expect(links).to_have_text(["ann@credit", "ann@credit@old"])
+    wallet.pay(wallet.open("credit-issuer", "100"), "ann@credit", "29.00", "credit-1")
+    expect(others).to_contain_text("29.00 USD")
+    links.first.click()
+    expect(links).to_have_text(["ann", "ann@credit@old"])
+
+
+def test_the_accounts_of_a_large_root_come_in_pages(visit: Visit, wallet: BrowsedWallet) -> None:
+    wallet.open("pots-1")  # the first id that begins with the root, which is no account itself
+    first, *rest = (wallet.open(f"pots@{number:02}") for number in range(12))
+    others = visit.go(f"accounts/{first}").get_by_role("region", name="Other accounts")
+    others.get_by_role("button", name="Show more").click()
+    expect(others.get_by_role("link")).to_have_text(rest)

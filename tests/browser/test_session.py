@@ -328,6 +328,30 @@ def test_an_agent_sees_why_an_account_was_declined_and_who_froze_it(
             visit.context.close()
 
 
+def test_an_account_lists_the_readable_accounts_of_its_root_with_their_owners(
+    browser: Browser, guarded: Stack
+) -> None:
+    agent_key = make_key(guarded, "ravi", "read", "open", "operate", "every-account")
+    with WalletClient(guarded.url, key=agent_key) as agent:
+        for account_id, owner in {"zoe": "zoe", "zoe@credit": "zoe", "zoe@x": "mallory"}.items():
+            agent.open_account(account_id, "USD")
+            agent.change_account(account_id, owner=owner)
+    for key, owners in (
+        (agent_key, ["zoe", "mallory Different owner"]),
+        (make_key(guarded, "zoe", "read"), ["zoe"]),
+    ):
+        visit = Visit(browser, guarded.url, viewport=NARROW)
+        visit.expected = "status of 401"
+        page = visit.page
+        page.goto("/console#/accounts/zoe")
+        sign_in(page, key)
+        others = page.get_by_role("table", name="Other accounts")
+        expect(others.locator(".owner:visible")).to_have_text(owners)
+        check_view(page, NARROW["width"], "accounts of a root")
+        visit.check()
+        visit.context.close()
+
+
 def test_a_page_on_an_allowed_origin_reads_and_watches_accounts_with_a_token(
     browser: Browser, guarded: Stack
 ) -> None:

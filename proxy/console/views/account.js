@@ -16,6 +16,7 @@ import { AccountChanges } from "./account_changes.js";
 import { ClosedHolds, Holds } from "./holds.js";
 import { limitFacts, limitFields, withLimits } from "./limits.js";
 import { Rejections } from "./rejections.js";
+import { RootAccounts } from "./root_accounts.js";
 import { Statement } from "./statement.js";
 import { StatementDownload } from "./statement_download.js";
 
@@ -34,6 +35,7 @@ export class AccountView {
   #holds;
   #closedHolds;
   #rejections;
+  #rootAccounts;
   #changes;
   #details;
   #download;
@@ -50,6 +52,7 @@ export class AccountView {
     this.#holds = new Holds(app, accountId);
     this.#closedHolds = new ClosedHolds(app, accountId);
     this.#rejections = new Rejections(app, accountId);
+    this.#rootAccounts = new RootAccounts(app, accountId);
     this.#changes = new AccountChanges(app, accountId);
     this.#details = new AccountDetails(accountId, app.update);
     this.#download = new StatementDownload(accountId, app.update);
@@ -72,6 +75,7 @@ export class AccountView {
    * however many share it. */
   #refreshParts({ sequence, type }) {
     this.#statement.refresh(sequence);
+    this.#rootAccounts.refresh();
     this.#holds.refresh(sequence);
     this.#closedHolds.refresh(sequence);
     this.#rejections.refresh(sequence);
@@ -92,6 +96,7 @@ export class AccountView {
     this.#holds.close();
     this.#closedHolds.close();
     this.#rejections.close();
+    this.#rootAccounts.close();
     this.#changes.close();
     this.#details.close();
     this.#balances.close();
@@ -138,7 +143,7 @@ export class AccountView {
           ${owner ? `· owner ${owner}` : ""}</small></h1>
         <div class="row">${this.#download.template()}
           ${this.#app.session.may("operate") ? this.#changeForm() : nothing}</div></div>
-      <div class="aside account">${this.#now()}${this.#overTime()}</div>
+      <div class="aside account">${this.#now()}${this.#rootAccounts.template(owner)}${this.#overTime()}</div>
       ${this.#holds.template()}${this.#rejections.template()}${this.#statement.template()}
       ${this.#closedHolds.template()}${this.#changes.template()}`;
   }
