@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import AMOUNT_MINOR_MAX
-from contracts.messages.commands import CountedRefund, LinkedTransfer, Refund
+from contracts.messages.commands import Caller, CountedRefund, LinkedTransfer, Refund
 from contracts.rejections import Rejection
 from simulation.audit.books import Books, check
 from simulation.audit.records import Transaction
@@ -18,6 +18,18 @@ def refundable(books: Books, key: IdempotencyKey) -> tuple[LinkedTransfer, ...]:
     if isinstance(payment, Transaction):
         return () if payment.original else payment.command.transfers
     return (LinkedTransfer(*payment.content[:4]),)
+
+
+def may_refund(books: Books, caller: Caller | None, key: IdempotencyKey) -> bool:
+    """Return False if a payment drew on a source, and the caller may not debit its first payer.
+
+    A proxy checks this before it sends the refund. No payer that draws changes owners in a run.
+    """
+    payment = books.transactions.get(key)
+    if payment is None or not payment.command.source_ids:
+        return True
+    first_payer_id, _ = key
+    return books.may_debit(caller, first_payer_id)
 
 
 def sum_minor(transfers: Iterable[LinkedTransfer], payer_id: str, payee_id: str) -> int:
@@ -47,6 +59,7 @@ def refund_faults(books: Books, refund: Transaction, index: int) -> Iterator[Rej
         yield Rejection.ORIGINAL_NOT_FOUND
         return
     key = terms.from_account_id, terms.transaction_id
+    check(may_refund(books, refund.command.caller, key), "a payee may turn credit into cash")
     pair = transfer.from_account_id, transfer.to_account_id
     paid_minor = min(sum_minor(refundable(books, key), *pair[::-1]), AMOUNT_MINOR_MAX)
     check(terms.paid_minor[index] == paid_minor, f"the original paid {paid_minor}")

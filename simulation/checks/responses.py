@@ -40,7 +40,7 @@ from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import InvariantError, check
 from simulation.audit.journals import Position
-from simulation.audit.refunds import refundable, sum_minor
+from simulation.audit.refunds import may_refund, refundable, sum_minor
 from simulation.audit.transactions import as_sent
 from simulation.clients.commands import ClientResponse
 
@@ -63,12 +63,14 @@ class Responses:
     def __init__(self, auditor: Auditor) -> None:
         self._auditor = auditor
         self._originals: dict[Command, tuple[LinkedTransfer, ...]] = {}
-        """By refund, its original's transfers if it had completed before the first request."""
+        """By refund, its original's transfers if its caller could refund them when first sent."""
 
     def expect(self, command: Command) -> None:
         """Note that a client is about to send a command."""
         if isinstance(command, Transaction) and isinstance(terms := command.terms, Refund):
-            paid = refundable(self._auditor.books, (terms.from_account_id, terms.transaction_id))
+            books = self._auditor.books
+            key = terms.from_account_id, terms.transaction_id
+            paid = refundable(books, key) if may_refund(books, command.caller, key) else ()
             self._originals.setdefault(as_sent(command), paid)
 
     def take(self, response: ClientResponse) -> None:

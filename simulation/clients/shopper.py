@@ -1,7 +1,8 @@
 """A shopper whose orders draw from her credit accounts, while other requests race for those.
 
 Her sources have little money, and are drained by payments that often fail, so draws wait for what
-may come back. Orders are repeated with other lists, and refunded to their sources.
+may come back. Orders are repeated with other lists, and refunded to their sources. The seller
+tries to refund them too, which would turn her credit into cash.
 """
 
 from collections.abc import Callable, Iterator
@@ -31,6 +32,7 @@ from contracts.messages.commands import (
 )
 
 _OWNER: Final = Caller("shopper", may_debit_any=False)
+_SELLER: Final = Caller("vendor", may_debit_any=False)
 _PROTOCOLS: Final = tuple(each for each in Coordination if each is not Coordination.NONE)
 
 
@@ -57,7 +59,7 @@ class Shopper:
             OpenAccount(own, "USD", 5, _OWNER.name),
             OpenAccount(trial, "USD", 0),
             OpenAccount(limited, "USD", 0, limits=allowance),
-            OpenAccount(self._shop, "USD", 0),
+            OpenAccount(self._shop, "USD", 0, _SELLER.name),
             OpenAccount(self._grantor, "USD", 1_000),
         ]
         for _ in range(rng.choice((1, 2))):
@@ -70,7 +72,7 @@ class Shopper:
             rivals = [self._rival() for _ in range(4)]
             together = [*orders, *rivals, self._repeat(orders[0])]
             yield rng.sample(together, len(together))
-            yield [self._repeat(orders[1]), self._refund(orders[2])]
+            yield [self._repeat(orders[1]), self._refund(orders[2]), self._cash_refund(orders[0])]
 
     def _transaction(self, *legs: tuple[str, str, int]) -> Transaction:
         return Transaction(next(self._ids), tuple(LinkedTransfer(*leg, "USD") for leg in legs))
@@ -104,6 +106,10 @@ class Shopper:
         legs = (self._shop, self._cash, 3), (self._cash, order.source_ids[0], 3)
         terms = CountedRefund(self._cash, order.transaction_id, ())
         return replace(self._transaction(*legs), terms=terms)
+
+    def _cash_refund(self, order: Transaction) -> Transaction:
+        terms = CountedRefund(self._cash, order.transaction_id, ())
+        return replace(self._transaction((self._shop, self._cash, 1)), caller=_SELLER, terms=terms)
 
     def _rival(self) -> ClientCommand:
         """Return a request that takes a source's funds, often only for a while, or freezes it."""

@@ -203,7 +203,8 @@ export interface paths {
          *     disregard `Wallet-Coordination`.
          *
          *     `force` combines with `refund_of`, for a chargeback, or with `hold_id`, to capture more than was
-         *     held. Any other combination is invalid.
+         *     held. Any other combination is invalid. A single transfer refunds cash even if credit paid, so
+         *     refund a payment that has `drawn` with a transaction.
          */
         post: operations["create_transfer"];
         delete?: never;
@@ -230,7 +231,8 @@ export interface paths {
          *     With `refund_of` instead, it returns money of that payment: each transfer must reverse one of
          *     the original's, and between two accounts, all refunds together return at most what it paid. It
          *     needs room below a payee's `max_balance` only for what that payee received in the original. The
-         *     `refund` scope allows only such transactions.
+         *     `refund` scope allows only such transactions. To refund a payment that has `drawn`, you must be
+         *     allowed to debit its first payer, who keeps as cash what you don't pass on to the sources.
          *
          *     With `draw_from` instead of either, the first payer's net debit is taken from those accounts in
          *     turn, as `up_to` would take it, and the rest from the first payer. Each that pays is added to
@@ -4182,7 +4184,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `from_account_not_found`: The payer had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_not_found`: The payee had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `hold_not_found`: The account had no hold with this id, so no money moved. This transaction id stays rejected: use a new one to try again. `original_not_found`: `refund_of` named no completed payment from this payee to this payer, or it named a refund, so no money moved. This transaction id stays rejected: use a new one to try again. */
+            /** @description `from_account_not_found`: The payer had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_not_found`: The payee had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `hold_not_found`: The account had no hold with this id, so no money moved. This transaction id stays rejected: use a new one to try again. `original_not_found`: `refund_of` named no completed payment from this payee to this payer, or it named a refund, so no money moved. A payment that drew on a source is found only for a caller who may refund from its first payer's account. This transaction id stays rejected: use a new one to try again. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -4308,7 +4310,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `from_account_not_found`: The payer had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_not_found`: The payee had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `hold_not_found`: The account had no hold with this id, so no money moved. This transaction id stays rejected: use a new one to try again. `original_not_found`: `refund_of` named no completed payment from this payee to this payer, or it named a refund, so no money moved. This transaction id stays rejected: use a new one to try again. */
+            /** @description `from_account_not_found`: The payer had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_not_found`: The payee had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `hold_not_found`: The account had no hold with this id, so no money moved. This transaction id stays rejected: use a new one to try again. `original_not_found`: `refund_of` named no completed payment from this payee to this payer, or it named a refund, so no money moved. A payment that drew on a source is found only for a caller who may refund from its first payer's account. This transaction id stays rejected: use a new one to try again. */
             404: {
                 headers: {
                     [name: string]: unknown;
