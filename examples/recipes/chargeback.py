@@ -24,6 +24,9 @@ def charge_back(wallet: WalletClient, dispute_id: str, order_id: str, usd: Decim
     # In this order: if `refunded` includes this chargeback, then its attempt is found too.
     paid: Any = wallet.recorded_transfer(CARDS, order_id)
     attempt = ATTEMPTS.current(wallet, SHOP, "chargeback", dispute_id)
+    for pair in paid.get("refunds", ()):  # an order with a fee or credit has several
+        if (pair["from_account_id"], pair["to_account_id"]) == (CARDS, SHOP):
+            paid = pair
     if "refunded" not in paid:
         raise UnavailableError(f"What is refunded of {order_id} is unknown. Try again.")
     left = Decimal(paid["amount"]) - Decimal(paid["refunded"])

@@ -8,24 +8,21 @@ from decimal import ROUND_DOWN, Decimal
 from uuid import uuid4
 
 from ewallet_client import Attempts, RejectedError, WalletClient
-from ewallet_client.types import LegRequest
+from ewallet_client.types import LegRequest, RefundOf
 
 ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, BUYER, SELLER, FEES = (f"{name}-{RUN}" for name in ("bank", "buyer", "seller", "fees"))
 
 
-@ATTEMPTS.repeat_after_timeout
 def refund(wallet: WalletClient, order_id: str, claim_id: str, usd: Decimal) -> None:
     """Return an amount to the buyer, and the fee of 3 % on it to the seller."""
     legs = [leg(SELLER, BUYER, usd)]
     # Rounded down, so that the parts never add up to more than the order's fee.
     if fee := (usd * Decimal("0.03")).quantize(Decimal("0.01"), ROUND_DOWN):
         legs.append(leg(FEES, SELLER, fee))
-    attempt = ATTEMPTS.current(wallet, SELLER, "refund", claim_id)
-    wallet.transaction(
-        legs, attempt.id, refund_of={"from_account_id": BUYER, "transaction_id": order_id}
-    )
+    order = RefundOf(from_account_id=BUYER, transaction_id=order_id)
+    ATTEMPTS.refund(wallet, legs, claim_id, refund_of=order)
 
 
 def leg(payer: str, payee: str, usd: Decimal) -> LegRequest:

@@ -8,7 +8,6 @@ from datetime import date, timedelta
 from decimal import Decimal
 from functools import partial
 from itertools import takewhile
-from typing import Any
 from uuid import uuid4
 
 from ewallet_client import Attempts, RejectedError, WalletClient
@@ -47,17 +46,10 @@ def charge(wallet: WalletClient, order_id: str, price: Decimal, today: date) -> 
     return paid["transaction_id"]
 
 
-@ATTEMPTS.repeat_after_timeout
-def refund(wallet: WalletClient, payment_id: str) -> None:
-    """Refund a payment in full, once. Reversing all its legs returns credit as credit."""
-    paid: Any = wallet.recorded_transfer(CASH, payment_id)
-    legs = [
-        leg(each["to_account_id"], each["from_account_id"], Decimal(each["amount"]))
-        for each in paid.get("transfers", [paid])  # without credit, it is a plain transfer
-    ]
+def refund(wallet: WalletClient, payment_id: str, claim_id: str, usd: Decimal) -> None:
+    """Refund an amount once for each claim: first credit, the last to expire first, then cash."""
     original = RefundOf(from_account_id=CASH, transaction_id=payment_id)
-    attempt = ATTEMPTS.current(wallet, SHOP, "refund", payment_id)
-    wallet.transaction(legs, attempt.id, refund_of=original)
+    ATTEMPTS.refund(wallet, [leg(SHOP, CASH, usd)], claim_id, refund_of=original)
 
 
 def leg(payer: str, payee: str, usd: Decimal) -> LegRequest:

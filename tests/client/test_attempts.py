@@ -8,7 +8,9 @@ from uuid import uuid4
 import pytest
 
 from ewallet_client import AsyncAttempts, AsyncWalletClient, Attempts, RejectedError
+from ewallet_client.types import RefundOf
 from tests.proxy.conftest import run_wallet
+from tests.proxy.http.shop import leg
 
 ATTEMPTS: Final = AsyncAttempts(b"example")
 
@@ -43,6 +45,27 @@ async def test_only_a_recorded_rejection_starts_the_next_attempt() -> None:
         attempt = await ATTEMPTS.current(client, "shop", "top-up", "x")
         assert (attempt.record["amount"], attempt.rejections) == ("5.00", ["insufficient_funds"])
         assert (await client.account("ann"))["balance"] == "5.00"
+
+
+@pytest.mark.server
+async def test_concurrent_refunds_with_a_fee_return_credit_and_then_cash() -> None:
+    async def refund(claim_id: str) -> None:
+        legs: Any = [leg("shop", "ann", "4"), leg("fees", "shop", "0.40")]
+        order = RefundOf(from_account_id="ann", transaction_id="order")
+        done = await ATTEMPTS.refund(client, legs, claim_id, refund_of=order, metadata={"a": "b"})
+        assert done["metadata"] == {"a": "b"}
+
+    overdrafts = {"ann": "3", "ann@promo": "7", "shop": "0", "fees": "0"}
+    async with run_wallet() as wallet, AsyncWalletClient(wallet.url) as client:
+        for account_id, overdraft in overdrafts.items():
+            await wallet.open(account_id, overdraft=overdraft)
+        with pytest.raises(RejectedError, match=r"not sent.*original_not_found"):
+            await refund("a")
+        paid: Any = [leg("ann", "shop", "10"), leg("shop", "fees", "1")]
+        await client.transaction(paid, "order", draw_from=["ann@promo"])
+        await asyncio.gather(*map(refund, "abab"))
+        balances = [(await client.account(each))["balance"] for each in overdrafts]
+        assert balances == ["-2.00", "0.00", "1.80", "0.20"]
 
 
 @pytest.mark.parametrize(("code", "count"), [("coordination_timed_out", 3), ("hold_expired", 1)])

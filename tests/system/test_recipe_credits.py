@@ -15,7 +15,8 @@ from typing import Any
 
 import pytest
 
-from ewallet_client import RejectedError
+from ewallet_client import RejectedError, UnavailableError
+from ewallet_client.types import RefundOf
 from tests.support.polling import until
 from tests.system.recipe_cases import DAY, TODAY
 from tests.system.recipe_wallet import (
@@ -86,6 +87,20 @@ class Customer:
         except RejectedError as error:
             return str(error.code)
         return "paid"
+
+    def refund(self, claim_id: str, usd: int, client: object = None) -> str:
+        """Refund part of the order `x`. Return "refunded", or the code of the rejection."""
+        payment_id = self.recipe.ATTEMPTS.id("charge", "x")
+        while True:
+            try:
+                self.recipe.refund(
+                    client or self.wallet.platform, payment_id, claim_id, Decimal(usd)
+                )
+            except RejectedError as error:
+                return str(error.code)
+            except UnavailableError:
+                continue  # on a busy machine, a record may lack its refunds
+            return "refunded"
 
     def books(self) -> Books:
         """Return the balances, while no order is unfinished."""
@@ -239,10 +254,91 @@ def test_a_refund_returns_credit_as_credit_once(wallet: RecipeWallet, grants: in
     customer = Customer(wallet, cash=5)
     customer.grant(1, range(-1, grants))
     before = customer.books()
-    payment_id = customer.recipe.charge(wallet.platform, "x", Decimal(grants + 3), TODAY)
-    refund = partial(customer.recipe.refund, wallet.platform, payment_id)
-    assert at_once(refund, refund) + at_once(refund) == [None] * 3
+    assert customer.charge("x", grants + 3) == "paid"
+    refund = partial(customer.refund, "a", grants + 3)
+    assert at_once(refund, refund) + at_once(refund) == ["refunded"] * 3
     assert customer.books() == before
+
+
+@pytest.fixture
+def buyer(wallet: RecipeWallet) -> Customer:
+    """A customer who has paid the order `x` with two grants of 3, and 4 of her 9 in cash."""
+    customer = Customer(wallet, cash=9)
+    customer.grant(3, range(2))
+    assert customer.charge("x", 10) == "paid"
+    return customer
+
+
+def test_partial_refunds_return_credit_first_and_repeat_after_later_ones(buyer: Customer) -> None:
+    table = [
+        ("a", 2, "refunded", [0, 2], 5),
+        ("b", 9, "refund_exceeded", [0, 2], 5),
+        ("b", 5, "refunded", [3, 3], 6),
+        ("a", 2, "refunded", [3, 3], 6),
+        ("a", 1, "idempotency_conflict", [3, 3], 6),
+        ("a", 3, "idempotency_conflict", [3, 3], 6),
+        ("c", 3, "refunded", [3, 3], 9),
+        ("c", 3, "refunded", [3, 3], 9),
+        ("d", 1, "refund_exceeded", [3, 3], 9),
+    ]
+    for claim_id, usd, *expected in table:
+        assert [buyer.refund(claim_id, usd), buyer.credit(), buyer.books().cash] == expected
+
+
+@pytest.mark.parametrize("rivals", ["b", "ba"], ids=["another claim", "and another worker"])
+def test_a_refund_that_is_overtaken_is_computed_again(buyer: Customer, rivals: str) -> None:
+    waiting = iter(rivals)
+
+    def carry(name: str, call: Callable[[], object]) -> object:
+        if name == "transaction":
+            for claim_id in waiting:
+                assert buyer.refund(claim_id, 4) == "refunded"
+        return call()
+
+    assert buyer.refund("a", 4, TappedClient(buyer.wallet.platform, carry)) == "refunded"
+    assert (buyer.credit(), buyer.books().cash) == ([3, 3], 7)
+
+
+@pytest.mark.parametrize(("claims", "exceeded", "cash"), [("ab", 0, 5), ("abcde", 4, 8)])
+def test_concurrent_refunds_pay_cash_only_after_all_credit(
+    buyer: Customer, claims: str, exceeded: int, cash: int
+) -> None:
+    outcomes = at_once(*(partial(buyer.refund, claim_id, 3) for claim_id in claims * 2))
+    assert Counter(outcomes) == Counter(refunded=len(outcomes) - exceeded, refund_exceeded=exceeded)
+    assert (buyer.credit(), buyer.books().cash) == ([3, 3], cash)
+
+
+def test_a_seller_refunds_a_cash_order_but_only_the_platform_one_that_took_credit(
+    wallet: RecipeWallet, buyer: Customer
+) -> None:
+    recipe = buyer.recipe
+    wallet.office.change_account(recipe.CASH, owner="someone")
+    seller = wallet.ann  # she still owns the shop, and having owned the payer doesn't count
+    order = RefundOf(from_account_id=recipe.CASH, transaction_id=recipe.ATTEMPTS.id("charge", "x"))
+    with pytest.raises(RejectedError, match="original_not_found"):
+        seller.transfer(recipe.SHOP, recipe.CASH, "2", "USD", "own", refund_of=order)
+
+    buyer.grant(1, range(1))
+    drawn_id = recipe.charge(wallet.platform, "y", Decimal(1), TODAY)
+    cash_id = recipe.charge(wallet.platform, "z", Decimal(1), TODAY)
+    details = set()
+    for payment_id in (drawn_id, "missing"):
+        with pytest.raises(RejectedError, match=r"drew on a source.*original_not_found") as raised:
+            recipe.refund(seller, payment_id, "b", Decimal(1))
+        details.add(str(raised.value))
+    assert len(details) == 1
+    recipe.refund(seller, cash_id, "c", Decimal(1))
+    assert buyer.refund("a", 2) == "refunded"
+    assert (buyer.credit(), buyer.books().cash) == ([0, 2], 5)
+
+
+def test_a_chargeback_returns_cash_and_a_later_refund_takes_none_of_it(buyer: Customer) -> None:
+    charge_back = load("chargeback").charge_back
+    charge_back.__wrapped__.__globals__.update(CARDS=buyer.recipe.CASH, SHOP=buyer.recipe.SHOP)
+    payment_id = buyer.recipe.ATTEMPTS.id("charge", "x")
+    assert charge_back(buyer.wallet.platform, "dispute", payment_id, Decimal(8)) == 8
+    assert buyer.refund("a", 2) == "refunded"
+    assert (buyer.credit(), buyer.books().cash) == ([0, 2], 13)
 
 
 def test_a_declined_order_is_not_refunded(wallet: RecipeWallet) -> None:
@@ -251,9 +347,7 @@ def test_a_declined_order_is_not_refunded(wallet: RecipeWallet) -> None:
     assert customer.charge("paid", 6) == "paid"
     before = customer.books()
     assert customer.charge("x", 4) == "insufficient_funds"
-    payment_id = customer.recipe.ATTEMPTS.id("charge", "x")
-    refund = partial(customer.recipe.refund, wallet.platform, payment_id)
-    assert at_once(refund) == ["original_not_found"]
+    assert customer.refund("a", 4) == "original_not_found"
     assert customer.books() == before
 
 

@@ -49,6 +49,10 @@ export type WalletTotals = Schemas["WalletTotals"];
 /** Your own labels: up to 16 pairs and 512 bytes. They are kept for ever, so use no personal data. */
 export type Metadata = Record<string, string>;
 
+/** A refund for `Attempts.refund`, which adds its id and the transfers to the payment's sources. */
+export type RefundRequest = Pick<TransactionRequest, "transfers" | "metadata"> &
+  Required<Pick<TransactionRequest, "refund_of">>;
+
 export type AccountUpdate = StateMessage | ChangeMessage;
 
 /** What is known of an error. Those of subscriptions and of the client itself have no `status`. */
