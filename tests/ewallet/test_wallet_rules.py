@@ -44,6 +44,27 @@ async def test_commands_refund_force_and_pay_what_is_available(wallet: HttpWalle
     assert re.search(r"bob +6\.00 +USD +2\.00", await output(wallet, "transfers show bank two"))
 
 
+async def test_commands_return_credit_first_unless_forced_or_given_a_sources_leg() -> None:
+    table = [
+        ("transfer shop ann 2 USD --transaction-id a", "completed", "-3.00", "-5.00"),
+        ("transfer shop ann 1 USD --force", "forced", "-2.00", "-5.00"),
+        ("transaction --leg shop ann 2 USD --leg ann ann@p 1 USD", "completed", "-1.00", "-4.00"),
+        ("transaction --leg shop ann 4.50 USD", "completed", "-0.50", "0.00"),
+        ("transfer shop ann 2 USD --transaction-id a", "replayed", "-0.50", "0.00"),
+        ("transfer shop ann 0.50 USD --transaction-id a", "idempotency_conflict", "-0.50", "0.00"),
+    ]
+    async with run_wallet() as wallet, AsyncWalletClient(wallet.url) as client:
+        for account_id, overdraft in (("ann", "3"), ("ann@p", "7"), ("shop", "0")):
+            await wallet.open(account_id, overdraft=overdraft)
+        early = await output(wallet, f"{table[0][0]} --refund-of ann x")
+        assert "(original_not_found)" in early
+        await run(wallet, "transaction --leg ann shop 10 USD --draw-from ann@p --transaction-id x")
+        for command, outcome, *expected in table:
+            assert outcome in await output(wallet, f"{command} --refund-of ann x")
+            balances = [(await client.account(each))["balance"] for each in ("ann", "ann@p")]
+            assert balances == expected
+
+
 async def test_a_forced_refund_and_a_forced_capture_show_in_entries_and_the_feed(
     wallet: HttpWallet,
 ) -> None:
