@@ -186,10 +186,90 @@ def test_a_receipt_shows_what_was_drawn_and_its_refund_returns_credit_as_credit(
     )
     expect_paid(page, "7.00 USD")
     refund_link(page).click()
-    expect(page.get_by_text("credit could become cash")).to_be_visible()
     refund(page)
     expect(receipt(page)).to_contain_text("Refund of")
     assert (balance(wallet, credit), balance(wallet, buyer)) == ("4.00", "-4.00")
+
+
+def customer_with(wallet: BrowsedWallet, name: str, *amounts: str) -> list[str]:
+    """Return a customer's cash account and her credit accounts, which have these amounts."""
+    bank = wallet.open(f"{name}-bank", "100")
+    account_ids = [name, *(f"{name}@{number}" for number in range(1, len(amounts)))]
+    for number, account_id in enumerate(account_ids):
+        wallet.pay(bank, wallet.open(account_id), amounts[number], f"grant-{number}")
+    return account_ids
+
+
+def draw(wallet: BrowsedWallet, sources: list[str], *legs: dict[str, Any]) -> None:
+    order = {"transaction_id": "order", "transfers": legs, "draw_from": sources}
+    wallet.send("POST", "/wallet/transactions", order)
+
+
+def expect_effects(page: Page, effects: dict[str, str]) -> None:
+    rows = page.get_by_role("group", name="What this refund changes").locator("dl > div")
+    expect(rows).to_have_text([account_id + text for account_id, text in effects.items()])
+
+
+def test_a_partial_refund_returns_credit_and_takes_no_cash_but_a_forced_one_returns_cash(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    cash, credit = customer_with(wallet, "part", "5.00", "7.00")
+    shop = wallet.open("part-shop")
+    draw(wallet, [credit], leg(cash, shop, "7.00"))
+    page = visit.go(f"refund/{cash}/order")
+    page.get_by_label(f"{shop} → {cash}").fill("2")
+    refund(page)
+    expect(receipt(page)).to_contain_text("Refund of")
+    assert (balance(wallet, cash), balance(wallet, credit)) == ("5.00", "2.00")
+
+    visit.go(f"refund/{cash}/order")
+    expect_effects(page, {shop: "loses 5.00 USD", cash: "no change", credit: "gains 5.00 USD"})
+    page.get_by_label("If the account is short").select_option("force")
+    expect_effects(page, {shop: "loses 5.00 USD", cash: "gains 5.00 USD"})
+    expect(page.get_by_text("A forced refund returns cash")).to_be_visible()
+    refund(page)
+    expect_paid(page, "5.00 USD")
+    assert (balance(wallet, cash), balance(wallet, credit)) == ("10.00", "2.00")
+    expect(visit.go(f"refund/{cash}/order").locator("main")).to_contain_text("refunded in full")
+
+
+def test_the_form_shows_a_refund_with_a_fee_anew_after_another_has_returned_credit(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    cash, first, last = customer_with(wallet, "race", "5.00", "2.00", "3.00")
+    shop, fees = wallet.open("race-shop"), wallet.open("race-fees")
+    draw(wallet, [first, last], leg(cash, shop, "10.00"), leg(shop, fees, "0.30"))
+    visit.expected = "status of 422"
+    page = visit.go(f"refund/{cash}/order")
+    page.get_by_label(f"{shop} → {cash}").fill("4")
+    page.get_by_label(f"{fees} → {shop}").fill("0.12")
+    effects = {shop: "loses 3.88 USD", cash: "no change", fees: "loses 0.12 USD"}
+    expect_effects(page, effects | {last: "gains 3.00 USD", first: "gains 1.00 USD"})
+
+    other = {
+        "transaction_id": "race-other",
+        "transfers": [leg(shop, cash, "3.00"), leg(cash, last, "3.00")],
+        "refund_of": {"from_account_id": cash, "transaction_id": "order"},
+    }
+    wallet.send("POST", "/wallet/transactions", other)
+    refund(page)
+    expect(page.locator("main")).to_contain_text("Another refund came first. No money moved.")
+    expect_effects(page, effects | {cash: "gains 2.00 USD", first: "gains 2.00 USD"})
+    refund(page)
+    expect(receipt(page)).to_contain_text("Refund of")
+    assert [balance(wallet, each) for each in (cash, first, last)] == ["2.00", "2.00", "3.00"]
+
+
+def test_a_partial_refund_takes_back_no_more_cashback_than_it_pays(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    buyer, shop = wallet.open("bonus-buyer", "100"), wallet.open("bonus-shop")
+    transact(wallet, "bonus-1", leg(buyer, shop, "50.00"), leg(shop, buyer, "5.00"))
+    page = visit.go(f"refund/{buyer}/bonus-1")
+    page.get_by_label(f"{shop} → {buyer}").fill("2")
+    refund(page)
+    expect(page.locator("main")).to_contain_text(f"would take more from {buyer} than it returns")
+    assert balance(wallet, buyer) == "-45.00"
 
 
 def test_a_refund_of_money_that_was_paid_out_is_forced_and_carries_the_metadata(

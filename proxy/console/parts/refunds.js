@@ -1,4 +1,4 @@
-// What has been refunded of a payment, and what is left.
+// What has been refunded of a payment, what is left, and what a refund does to each account.
 
 import { request, retryUntilResponse, transferPath } from "../api.js";
 import { isZero, sum } from "./format.js";
@@ -14,8 +14,41 @@ export function refundsOf(record) {
   return pairs.map((each) => ({ ...each, left: sum(each.amount, `-${each.refunded}`) }));
 }
 
+const isSource = (record, accountId) => (record.drawn ?? []).some((each) => each.account_id === accountId);
+
+/** Return the pairs whose amounts a user enters: all but those of the payment's sources. */
+export const requestedPairs = (record) => refundsOf(record).filter((each) => !isSource(record, each.from_account_id));
+
 /** Return the pairs of accounts between which something is left to refund. */
-export const refundable = (record) => refundsOf(record).filter((each) => !isZero(each.left));
+export const refundable = (record) => requestedPairs(record).filter((each) => !isZero(each.left));
+
+export const isNegative = (amount) => amount.startsWith("-");
+
+/** Return what some transfers pay to an account, less what they take from it. */
+export function netCredit(transfers, accountId) {
+  const credits = transfers.filter((each) => each.to_account_id === accountId).map((each) => each.amount);
+  const debits = transfers.filter((each) => each.from_account_id === accountId).map((each) => `-${each.amount}`);
+  return sum("0", ...credits, ...debits);
+}
+
+/** Return the transfers that pass on to a payment's sources what a refund pays its first payer.
+ *
+ * Credit returns first, the last source first, and then cash. In this order a stale record is safe: it can only give a
+ * source too much, which the ledger rejects. Both clients have the same rule. */
+export function sourceLegs(record, transfers) {
+  if (!record?.drawn) return [];
+  const payer = record.transfers[0].from_account_id;
+  const sources = refundsOf(record).filter((each) => isSource(record, each.from_account_id));
+  const legs = [];
+  let rest = netCredit(transfers, payer);
+  for (const { from_account_id: source, left, currency } of sources.reverse()) {
+    const amount = isNegative(sum(rest, `-${left}`)) ? rest : left;
+    if (isZero(amount) || isNegative(amount)) continue;
+    legs.push({ from_account_id: payer, to_account_id: source, amount, currency });
+    rest = sum(rest, `-${amount}`);
+  }
+  return legs;
+}
 
 // The console of release 1.0 refunded in full with a plain transfer, which the ledger doesn't count as a
 // refund. It derived that transfer's id from the payment, and numbered its attempts.
