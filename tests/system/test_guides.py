@@ -37,7 +37,7 @@ AVAILABLE: Final = {
 IN_PYTHON: Final = {
     "transfers": ("23.50", "-10.50\n5.00 of 5.00\nbonus-1 completed\n"),
     "accounts": ("0.00", ""),
-    "transactions": ("5.00", ""),
+    "transactions": ("0.00", "4.00\n"),
     "holds": ("13.50", ""),
     "batches": ("10.50", "may-1 completed\nmay-2 rejected\n" * 2),
     "events": ("10.50", " transfer_completed\n"),
