@@ -124,7 +124,7 @@ async def other_client(base_url: str, key: Headers, seconds: int) -> dict[str, l
         sent = time.perf_counter()
         async with session.request("POST" if body else "GET", path, json=body) as response:
             text = await response.text()
-        if response.status not in {201 if body else 200, 202, 503}:
+        if response.status not in {201 if body else 200, 503, 504}:
             raise BenchError(f"{path} returned {response.status} to the other client: {text}")
         return Sample(response.status, (time.perf_counter() - sent) * 1000)
 

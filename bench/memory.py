@@ -3,7 +3,7 @@
 The client sends 21,000 transactions of 16 transfers with the largest metadata. Then it reads the
 largest pages on 200 connections. Another client pays and reads meanwhile, as in `bench.fairness`.
 Last, the wallet replays its journals from the start. The run fails if a process passes its limit in
-the Helm chart, or if the other client gets 202 or 503.
+the Helm chart, or if the other client gets 503 or 504.
 """
 
 import re
@@ -94,9 +94,9 @@ def _attack(phase: str, load: Callable[[], None], running: Running, key: Headers
             for found in uvloop.run(other_client(running.base_url, key, 4)).values():
                 samples += found
         loading.result()
-    unanswered = sum(each.status in {202, 503} for each in samples)
+    unanswered = sum(each.status in {503, 504} for each in samples)
     slowest_ms = max(each.ms for each in samples)
-    summary = f"{phase}: the other client got 202 or 503 for {unanswered} of {len(samples):,}"
+    summary = f"{phase}: the other client got 503 or 504 for {unanswered} of {len(samples):,}"
     print(f"{summary}, and waited at most {slowest_ms:,.0f} ms")
     failures = [summary] if unanswered else []
     return failures + _check_peaks(phase, running)

@@ -15,7 +15,7 @@ FAIRNESS_HEAD: Final = (
     "p50 ms",
     "p99 ms",
     "max ms",
-    "202 or 503",
+    "503 or 504",
 )
 
 
@@ -39,14 +39,14 @@ class Impact:
     p99_ms: float
     max_ms: float
     unanswered: int
-    """Responses with status 202 or 503."""
+    """Responses with status 503 or 504."""
 
 
 def impact_of(heavy_read: str, heavy: LoadResult, kind: str, samples: Sequence[Sample]) -> Impact:
     """Summarise the other client's samples, with nearest-rank percentiles."""
     times = sorted(each.ms for each in samples)
     p50, p99, most = (times[math.ceil(len(times) * at / 100) - 1] for at in (50, 99, 100))
-    unanswered = sum(each.status in {202, 503} for each in samples)
+    unanswered = sum(each.status in {503, 504} for each in samples)
     served, failed = heavy.successes / heavy.seconds, heavy.failures / heavy.seconds
     return Impact(heavy_read, served, failed, kind, len(times), p50, p99, most, unanswered)
 

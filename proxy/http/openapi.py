@@ -1,6 +1,6 @@
 """The OpenAPI 3.1 document, generated from the endpoint table and the schema types."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from importlib.metadata import version
 from inspect import cleandoc, getdoc
 from itertools import groupby
@@ -14,14 +14,16 @@ from contracts.limits import JSON_BATCH_TRANSFERS_MAX
 from proxy.access.authentication import COOKIE
 from proxy.http.endpoints.endpoint import Endpoint, EndpointSection, OneOf, Reply
 from proxy.http.whole_response import ARROW, JSON, JSON_LINES, PROBLEM_JSON
-from proxy.problems import ALL_KINDS, BY_REJECTION, ProblemDocument, ProblemKind
+from proxy.problems import ALL_KINDS, BY_REJECTION, OUTCOME_UNKNOWN, ProblemDocument, ProblemKind
 from proxy.requests.fields import COORDINATION_HEADER, COORDINATIONS, FIELD_ERRORS
 from proxy.responses.overview import PROBLEM_CODES
 
 _REF: Final = "#/components/schemas/{name}"
 
 _ABOUT: Final = (
-    "Moves money between accounts. Amounts are decimal strings. Timestamps are RFC 3339, in UTC."
+    "Moves money between accounts. **Only `201` means that a transfer or a transaction is paid:**"
+    " after a `504`, retry with the same id."
+    " Amounts are decimal strings. Timestamps are RFC 3339, in UTC."
     " Errors are problem documents (RFC 9457) with a stable [code](/docs/errors). Every"
     " response has an `X-Request-Id`, which identifies it in the logs; send that header to choose"
     " the id. The wallet's [console](/console) shows accounts and transfers in a browser."
@@ -87,7 +89,8 @@ _SECURITY_SCHEMES: Final = {
 _REQUEST_HEADERS: Final = {
     "Prefer": {
         "description": (
-            "`wait=n` waits up to n seconds (at most 60) for the result. `server-timing`"
+            "`wait=n` waits up to n seconds (at most 60) for the result. A single write that has no"
+            " outcome by then gets `202` instead of `504`. `server-timing`"
             " requests the `Server-Timing` header. Other preferences are ignored (RFC 7240)."
         ),
         "schema": {"type": "string"},
@@ -274,7 +277,7 @@ def _problems(kinds: Iterable[ProblemKind]) -> dict[str, Any]:
 
 def _problem_response(kinds: list[ProblemKind]) -> dict[str, Any]:
     codes = {"code": {"type": "string", "examples": [kind.code for kind in kinds]}}
-    return {
+    described: dict[str, Any] = {
         "description": " ".join(f"`{kind.code}`: {kind.detail}" for kind in kinds),
         "content": {
             PROBLEM_JSON: {
@@ -282,13 +285,17 @@ def _problem_response(kinds: list[ProblemKind]) -> dict[str, Any]:
             }
         },
     }
+    if any(kind.code == OUTCOME_UNKNOWN.code for kind in kinds):
+        # Optional, because a load balancer's own 504 has none.
+        described["headers"] = _headers(["Location"], required=())
+    return described
 
 
-def _headers(names: Iterable[str]) -> dict[str, Any]:
+def _headers(names: Iterable[str], required: Container[str] = _ALWAYS) -> dict[str, Any]:
     return {
         name: {
             "description": _HEADERS[name],
-            "required": name in _ALWAYS,
+            "required": name in required,
             "schema": {"type": "string"},
         }
         for name in names

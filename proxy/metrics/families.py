@@ -29,7 +29,7 @@ _TRAFFIC: Final = (
         ("process", "outcome"),
         samples.transfers,
         "Transfers that a proxy has responded to.",
-        "`outcome` is `completed`, `rejected`, `pending` (not known in time: 202) or `failed`"
+        "`outcome` is `completed`, `rejected`, `pending` (not known in time: 202, 504) or `failed`"
         " (not sent to a writer: 503).",
     ),
     Family(

@@ -24,8 +24,8 @@ class Preferences(Struct, frozen=True):
 def parse_preferences(header: str) -> Preferences:
     """Parse a `Prefer` header, ignoring unknown and malformed preferences.
 
-    `wait=n` waits up to n seconds, at most 60, before responding with 202. `server-timing` is this
-    wallet's own extension.
+    `wait=n` waits up to n seconds, at most 60, and accepts a 202 after that. `server-timing` is
+    this wallet's own extension.
     """
     wait = _WAIT.search(header)
     wait_ms = None if wait is None else min(int(wait[1]) * 1_000, WAIT_MS_MAX)

@@ -10,13 +10,12 @@ from contracts.messages.queries import HoldResponse, HoldsResponse, HoldStatus
 from contracts.messages.results import Result
 from contracts.money import currency_code, format_amount
 from contracts.timestamps import format_timestamp
-from proxy.problems import BY_REJECTION, RejectionCode
+from proxy.problems import BY_REJECTION, FinalTimestamp, RejectionCode
 from proxy.requests.fields import Metadata, Reference
 from proxy.requests.page_tokens import CLOSED_HOLDS, PageToken, escaped_id
 from proxy.responses.representations import (
     AccountId,
     Currency,
-    FinalTimestamp,
     HoldId,
     PartitionNumber,
     Text,

@@ -24,12 +24,11 @@ from contracts.messages.queries import Pair, TransferResponse
 from contracts.messages.results import Result
 from contracts.money import currency_code, format_amount
 from contracts.timestamps import format_timestamp
-from proxy.problems import BY_REJECTION, LegIndex, RejectionCode
+from proxy.problems import BY_REJECTION, FinalTimestamp, LegIndex, RejectionCode
 from proxy.requests.fields import Metadata, Reference
 from proxy.responses.representations import (
     AccountId,
     Currency,
-    FinalTimestamp,
     HoldId,
     RefundFields,
     Text,

@@ -87,7 +87,7 @@ class Books:
         self.in_transit_minor: defaultdict[str, int] = defaultdict(int)
         self.outcomes = Counter[str]()
         self.final_at_ms: dict[tuple[str, Command], list[float]] = {}
-        """By proxy and command, the `final_at` of each request; infinite unless it got a `202`."""
+        """By proxy and command, the `final_at` of each request; infinite unless it was pending."""
 
     def partition_of(self, account_id: str) -> int:
         """Return the partition of an account."""

@@ -8,7 +8,7 @@ import aiohttp
 import pytest
 
 from tests.e2e.clients.audit import check, get
-from tests.e2e.clients.load import BROKEN, LATENCY, UNDONE, UNREACHABLE, PacedBank, loaded
+from tests.e2e.clients.load import BROKEN, LATENCY, PENDING, UNDONE, UNREACHABLE, PacedBank, loaded
 from tests.e2e.clients.watcher import check_reported, watched
 from tests.e2e.cluster import NATS, SERVICES, Cluster
 from tests.e2e.faults import away, closed, leading, named
@@ -124,7 +124,7 @@ async def test_without_a_quorum_writes_are_rejected_and_stale_reads_continue(
             for account in ACCOUNTS:
                 await get(session, f"{cluster.url}/wallet/accounts/{account}?consistency=stale")
         await load.settle()
-    assert set(books.errors) <= {"202", "503", "GET 503", *UNDONE}
+    assert set(books.errors) <= {PENDING, "503", "GET 503", *UNDONE}
     cluster.await_ready()
     await check(session, books)
     for payer, transaction_id in zip(ACCOUNTS, rejected, strict=True):

@@ -60,6 +60,8 @@ class Backend:
             await asyncio.Event().wait()
         if request.path in self.failing:
             return web.Response(status=503)
+        if request.path == "/pending":
+            return web.Response(status=504, text=self.name, headers={"Location": "/outcome"})
         if request.path != "/echo":
             return web.Response(text=self.name)
         websocket = web.WebSocketResponse()
@@ -190,6 +192,15 @@ async def test_a_proxy_that_alone_fails_a_check_gets_no_requests_until_it_passes
     balanced.first.failing = ()
     while balanced.first.name not in await balanced.responders():
         await balanced.first.await_checks(check, 1)
+
+
+async def test_a_proxys_own_504_reaches_the_client_and_removes_no_proxy(balanced: Balanced) -> None:
+    for _ in range(100):
+        async with balanced.session.post("/pending") as response:
+            assert (response.status, response.headers["Location"]) == (504, "/outcome")
+            assert await response.text() in balanced.connections
+    assert await balanced.is_connected(balanced.first)
+    assert await balanced.is_connected(balanced.second)
 
 
 async def test_a_cut_off_proxy_loses_its_connections(balanced: Balanced) -> None:

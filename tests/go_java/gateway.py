@@ -19,7 +19,9 @@ class Fault(Enum):
     """What happens to an attempt."""
 
     WRITER_PAUSED = auto()
-    """The wallet responds with 202."""
+    """The wallet responds with 504 to the first transfer. That takes 15 s, so other writes get 202,
+    as they would from a wallet of 2.2.
+    """
     RESPONSE_LOST = auto()
     BAD_GATEWAY = auto()
     RATE_LIMITED = auto()
@@ -27,7 +29,7 @@ class Fault(Enum):
 
 
 TRANSIENT: Final = (Fault.WRITER_PAUSED, Fault.RESPONSE_LOST, Fault.BAD_GATEWAY, Fault.RATE_LIMITED)
-FORWARDED: Final = ("Authorization", "Content-Type")
+FORWARDED: Final = ("Authorization", "Content-Type", "Prefer")
 
 
 class Gateway:
@@ -35,8 +37,8 @@ class Gateway:
 
     def __init__(self, wallet: Stack, session: ClientSession) -> None:
         self.url = ""
-        self.accepted: set[str] = set()
-        """The paths at which the wallet has responded with 202."""
+        self.transfer_statuses: set[int] = set()
+        """The statuses with which the wallet has responded to transfers."""
         self._wallet = wallet
         self._session = session
         self._faults: tuple[Fault, ...] = TRANSIENT
@@ -57,8 +59,10 @@ class Gateway:
         if fault is Fault.KEY_EXPIRED:
             return web.json_response({"code": "unauthenticated"}, status=401)
         headers = {name: request.headers[name] for name in FORWARDED if name in request.headers}
+        is_transfer = request.path == "/wallet/transfer"
         if fault is Fault.WRITER_PAUSED:
-            headers["Prefer"] = "wait=0"
+            if not is_transfer or HTTPStatus.GATEWAY_TIMEOUT in self.transfer_statuses:
+                headers["Prefer"] = "wait=0"
             self._wallet.kill("writer", signal.SIGSTOP)
         try:
             async with self._session.request(
@@ -67,8 +71,8 @@ class Gateway:
                 document = json.loads(await response.read())
         finally:
             self._wallet.kill("writer", signal.SIGCONT)
-        if response.status == HTTPStatus.ACCEPTED:
-            self.accepted.add(request.path)
+        if is_transfer:
+            self.transfer_statuses.add(response.status)
         if fault is Fault.RESPONSE_LOST:
             assert request.transport is not None
             request.transport.abort()

@@ -60,7 +60,7 @@ async def test_a_generated_client_pays_once_however_often_it_retries(
     key = ewallet("keys", "create", language, f"--data-dir={wallet.data}", *scopes).strip()
     async with run_gateway(wallet) as gateway:
         terminal = await asyncio.to_thread(paste, language, tmp_path / "1", gateway.url, key)
-        assert "/wallet/transfer" in gateway.accepted
+        assert gateway.transfer_statuses >= {202, 504}
 
         gateway.start_over(Fault.RESPONSE_LOST, Fault.BAD_GATEWAY, Fault.KEY_EXPIRED)
         ended = await asyncio.to_thread(terminal.shell, COMMANDS[language][-1].code)

@@ -125,6 +125,20 @@ async def test_coalesced_calls_dont_wait_for_a_stalled_one(tmp_path: Path, route
             await asyncio.gather(*stalled, return_exceptions=True)
 
 
+async def test_a_pending_write_is_sent_once_and_its_504_reaches_the_client(tmp_path: Path) -> None:
+    async with run_wallet(wait_ms=1) as wallet, aiohttp.ClientSession() as http:
+        wallet.gateway.pause()
+        with run_nginx(tmp_path, wallet.url) as nginx:
+            url = f"{nginx.url}/wallet/accounts/ann"
+            trust = nginx.pair.trusting()
+            for count in range(1, 4):
+                async with http.put(url, json={"currency": "USD"}, ssl=trust) as response:
+                    assert response.status == 504
+                    assert response.headers["Location"] == "/ledger/wallet/accounts/ann"
+                    assert (await response.json())["code"] == "outcome_unknown"
+                assert wallet.gateway.submitted == count
+
+
 async def test_concurrent_calls_go_alone_if_together_they_are_too_large(
     nginx: Nginx, client: WalletClient, key: str
 ) -> None:

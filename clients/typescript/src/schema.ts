@@ -704,6 +704,12 @@ export interface components {
             /** @description One entry per invalid field. */
             errors?: components["schemas"]["FieldProblem"][];
             /**
+             * Format: date-time
+             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too, except for a change to an account.
+             * @example 2031-02-03T04:07:26.789Z
+             */
+            final_at?: string;
+            /**
              * Format: int64
              * @description Index in a transaction's `transfers`, from 0, of the one that failed. The accounts of `draw_from` are counted after the request's transfers.
              */
@@ -3445,7 +3451,7 @@ export interface components {
          * @description A stable [error code](/docs/errors). Later versions may add codes.
          * @enum {string}
          */
-        ErrorCode: "malformed_http" | "invalid_json" | "invalid_arrow" | "invalid_request" | "not_found" | "host_not_allowed" | "unauthenticated" | "insufficient_scope" | "origin_not_allowed" | "upgrade_required" | "too_many_accounts" | "too_many_subscriptions" | "method_not_allowed" | "body_timeout" | "body_too_large" | "unsupported_media_type" | "unsupported_content_encoding" | "headers_too_large" | "account_not_found" | "asset_not_found" | "transfer_not_found" | "transfer_not_executed" | "transfer_not_visible" | "account_not_yet_open" | "sequence_not_reached" | "history_replaced" | "timestamp_in_future" | "not_a_test_wallet" | "clock_out_of_range" | "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_limit_reached" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "spending_limit_exceeded" | "max_balance_exceeded" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_binding" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds" | "original_not_found" | "refund_exceeded" | "internal_error" | "overloaded" | "unavailable" | "query_timeout" | "journal_unreadable" | "too_many_requests" | "too_many_connections" | "not_ready" | "upgrade_not_finalized" | "bad_gateway" | "gateway_timeout";
+        ErrorCode: "malformed_http" | "invalid_json" | "invalid_arrow" | "invalid_request" | "not_found" | "host_not_allowed" | "unauthenticated" | "insufficient_scope" | "origin_not_allowed" | "upgrade_required" | "too_many_accounts" | "too_many_subscriptions" | "method_not_allowed" | "body_timeout" | "body_too_large" | "unsupported_media_type" | "unsupported_content_encoding" | "headers_too_large" | "account_not_found" | "asset_not_found" | "transfer_not_found" | "transfer_not_executed" | "transfer_not_visible" | "account_not_yet_open" | "sequence_not_reached" | "history_replaced" | "timestamp_in_future" | "not_a_test_wallet" | "clock_out_of_range" | "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_limit_reached" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "spending_limit_exceeded" | "max_balance_exceeded" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_binding" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds" | "original_not_found" | "refund_exceeded" | "internal_error" | "overloaded" | "unavailable" | "query_timeout" | "journal_unreadable" | "too_many_requests" | "too_many_connections" | "not_ready" | "upgrade_not_finalized" | "outcome_unknown" | "bad_gateway" | "gateway_timeout";
         /**
          * @description The [error codes](/docs/errors) with which the ledger rejects a request.
          * @enum {string}
@@ -3540,7 +3546,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
+                /** @description `wait=n` waits up to n seconds (at most 60) for the result. A single write that has no outcome by then gets `202` instead of `504`. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
                 Prefer?: string;
             };
             path: {
@@ -3570,7 +3576,7 @@ export interface operations {
                     "application/json": components["schemas"]["AccountOpened"];
                 };
             };
-            /** @description The outcome is not known yet. Poll the URL in `Location`. */
+            /** @description Only with `Prefer: wait`: the outcome is not known yet. Poll `Location`. */
             202: {
                 headers: {
                     /** @description The URL at which the outcome can be retrieved. */
@@ -3605,6 +3611,20 @@ export interface operations {
                     };
                 };
             };
+            /** @description `outcome_unknown`: The request may still take effect, so money may yet move. Retry with the same id, because a new id can pay twice. */
+            504: {
+                headers: {
+                    /** @description The URL at which the outcome can be retrieved. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example outcome_unknown */
+                        code?: string;
+                    };
+                };
+            };
             /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */
             default: {
                 headers: {
@@ -3620,7 +3640,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
+                /** @description `wait=n` waits up to n seconds (at most 60) for the result. A single write that has no outcome by then gets `202` instead of `504`. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
                 Prefer?: string;
             };
             path: {
@@ -3648,7 +3668,7 @@ export interface operations {
                     "application/json": components["schemas"]["AccountState"];
                 };
             };
-            /** @description The outcome is not known yet. Poll the URL in `Location`. */
+            /** @description Only with `Prefer: wait`: the outcome is not known yet. Poll `Location`. */
             202: {
                 headers: {
                     /** @description The URL at which the outcome can be retrieved. */
@@ -3694,6 +3714,20 @@ export interface operations {
                          * @example account_changed
                          * @example account_in_use
                          */
+                        code?: string;
+                    };
+                };
+            };
+            /** @description `outcome_unknown`: The change may have been applied, or may still be until final_at. Read the account before you send it again, because a retry could undo someone else's later change. */
+            504: {
+                headers: {
+                    /** @description The URL at which the outcome can be retrieved. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example outcome_unknown */
                         code?: string;
                     };
                 };
@@ -3767,7 +3801,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
+                /** @description `wait=n` waits up to n seconds (at most 60) for the result. A single write that has no outcome by then gets `202` instead of `504`. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
                 Prefer?: string;
             };
             path?: never;
@@ -4127,7 +4161,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
+                /** @description `wait=n` waits up to n seconds (at most 60) for the result. A single write that has no outcome by then gets `202` instead of `504`. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
                 Prefer?: string;
                 /** @description The commit protocol to use if the accounts are in different partitions. The `EWALLET_COORDINATION_CHOICES` setting lists the allowed values: by default, all except `2pc`. */
                 "Wallet-Coordination"?: "choreography" | "orchestration" | "tcc" | "2pc";
@@ -4158,7 +4192,7 @@ export interface operations {
                     "application/json": components["schemas"]["TransferCompleted"];
                 };
             };
-            /** @description The outcome is not known yet. Poll the URL in `Location`. */
+            /** @description Only with `Prefer: wait`: the outcome is not known yet. Poll `Location`. */
             202: {
                 headers: {
                     /** @description The URL at which the outcome can be retrieved. */
@@ -4242,6 +4276,20 @@ export interface operations {
                     };
                 };
             };
+            /** @description `outcome_unknown`: The request may still take effect, so money may yet move. Retry with the same id, because a new id can pay twice. */
+            504: {
+                headers: {
+                    /** @description The URL at which the outcome can be retrieved. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example outcome_unknown */
+                        code?: string;
+                    };
+                };
+            };
             /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */
             default: {
                 headers: {
@@ -4257,7 +4305,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
+                /** @description `wait=n` waits up to n seconds (at most 60) for the result. A single write that has no outcome by then gets `202` instead of `504`. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
                 Prefer?: string;
             };
             path?: never;
@@ -4284,7 +4332,7 @@ export interface operations {
                     "application/json": components["schemas"]["TransactionCompleted"];
                 };
             };
-            /** @description The outcome is not known yet. Poll the URL in `Location`. */
+            /** @description Only with `Prefer: wait`: the outcome is not known yet. Poll `Location`. */
             202: {
                 headers: {
                     /** @description The URL at which the outcome can be retrieved. */
@@ -4364,6 +4412,20 @@ export interface operations {
                          * @example hold_exceeded
                          * @example refund_exceeded
                          */
+                        code?: string;
+                    };
+                };
+            };
+            /** @description `outcome_unknown`: The request may still take effect, so money may yet move. Retry with the same id, because a new id can pay twice. */
+            504: {
+                headers: {
+                    /** @description The URL at which the outcome can be retrieved. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example outcome_unknown */
                         code?: string;
                     };
                 };
@@ -4448,7 +4510,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
+                /** @description `wait=n` waits up to n seconds (at most 60) for the result. A single write that has no outcome by then gets `202` instead of `504`. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
                 Prefer?: string;
                 /** @description The commit protocol to use if the accounts are in different partitions. The `EWALLET_COORDINATION_CHOICES` setting lists the allowed values: by default, all except `2pc`. */
                 "Wallet-Coordination"?: "choreography" | "orchestration" | "tcc" | "2pc";
@@ -4501,7 +4563,7 @@ export interface operations {
     get_recorded_transfer: {
         parameters: {
             query?: {
-                /** @description `final_at` of the transfer's `202`. */
+                /** @description `final_at` of the `202` or `504`. */
                 final_at?: string;
                 /** @description A `linearizable` read reflects every write that completed before it. A `stale` read may miss recent writes, but is available while NATS has no quorum. */
                 consistency?: "linearizable" | "stale";
@@ -4526,7 +4588,7 @@ export interface operations {
                     "application/json": components["schemas"]["TransferRecord"] | components["schemas"]["TransactionRecord"];
                 };
             };
-            /** @description `transfer_not_found`: This payer has no transfer with this transaction id. After a 202, it may still execute until its final_at, so keep polling the URL in Location. Retrying the transfer with the same transaction id is always safe. A transaction is found only under its first payer. `transfer_not_executed`: The transfer was not executed, and no earlier request can still execute it. To execute it, retry with the same transaction id. `transfer_not_visible`: The payer's account is not yours or does not exist, and you have made no transfer with this id as its owner. This does not reveal whether someone else has. A payee finds incoming payments in the entries of its own account. */
+            /** @description `transfer_not_found`: This payer has no transfer with this transaction id. A pending one may still execute until its final_at, so keep polling the URL in Location. Retrying the transfer with the same transaction id is always safe. A transaction is found only under its first payer. `transfer_not_executed`: The transfer was not executed, and no earlier request can still execute it. To execute it, retry with the same transaction id. `transfer_not_visible`: The payer's account is not yours or does not exist, and you have made no transfer with this id as its owner. This does not reveal whether someone else has. A payee finds incoming payments in the entries of its own account. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -4588,7 +4650,7 @@ export interface operations {
                     "application/json": components["schemas"]["PaymentCaller"];
                 };
             };
-            /** @description `transfer_not_found`: This payer has no transfer with this transaction id. After a 202, it may still execute until its final_at, so keep polling the URL in Location. Retrying the transfer with the same transaction id is always safe. A transaction is found only under its first payer. */
+            /** @description `transfer_not_found`: This payer has no transfer with this transaction id. A pending one may still execute until its final_at, so keep polling the URL in Location. Retrying the transfer with the same transaction id is always safe. A transaction is found only under its first payer. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -4627,7 +4689,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
+                /** @description `wait=n` waits up to n seconds (at most 60) for the result. A single write that has no outcome by then gets `202` instead of `504`. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
                 Prefer?: string;
                 /** @description The commit protocol to use if the accounts are in different partitions. The `EWALLET_COORDINATION_CHOICES` setting lists the allowed values: by default, all except `2pc`. */
                 "Wallet-Coordination"?: "choreography" | "orchestration" | "tcc" | "2pc";
@@ -4665,7 +4727,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
+                /** @description `wait=n` waits up to n seconds (at most 60) for the result. A single write that has no outcome by then gets `202` instead of `504`. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
                 Prefer?: string;
             };
             path?: never;
@@ -4767,7 +4829,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
+                /** @description `wait=n` waits up to n seconds (at most 60) for the result. A single write that has no outcome by then gets `202` instead of `504`. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
                 Prefer?: string;
             };
             path: {
@@ -4799,7 +4861,7 @@ export interface operations {
                     "application/json": components["schemas"]["Hold"];
                 };
             };
-            /** @description The outcome is not known yet. Poll the URL in `Location`. */
+            /** @description Only with `Prefer: wait`: the outcome is not known yet. Poll `Location`. */
             202: {
                 headers: {
                     /** @description The URL at which the outcome can be retrieved. */
@@ -4877,6 +4939,20 @@ export interface operations {
                     };
                 };
             };
+            /** @description `outcome_unknown`: The request may still take effect, so money may yet move. Retry with the same id, because a new id can pay twice. */
+            504: {
+                headers: {
+                    /** @description The URL at which the outcome can be retrieved. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example outcome_unknown */
+                        code?: string;
+                    };
+                };
+            };
             /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */
             default: {
                 headers: {
@@ -4892,7 +4968,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
+                /** @description `wait=n` waits up to n seconds (at most 60) for the result. A single write that has no outcome by then gets `202` instead of `504`. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
                 Prefer?: string;
             };
             path: {
@@ -4920,7 +4996,7 @@ export interface operations {
                     "application/json": components["schemas"]["Hold"];
                 };
             };
-            /** @description The outcome is not known yet. Poll the URL in `Location`. */
+            /** @description Only with `Prefer: wait`: the outcome is not known yet. Poll `Location`. */
             202: {
                 headers: {
                     /** @description The URL at which the outcome can be retrieved. */
@@ -4969,6 +5045,20 @@ export interface operations {
                          * @example hold_captured
                          * @example hold_expired
                          */
+                        code?: string;
+                    };
+                };
+            };
+            /** @description `outcome_unknown`: The request may still take effect, so money may yet move. Retry with the same id, because a new id can pay twice. */
+            504: {
+                headers: {
+                    /** @description The URL at which the outcome can be retrieved. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example outcome_unknown */
                         code?: string;
                     };
                 };
@@ -5105,7 +5195,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
+                /** @description `wait=n` waits up to n seconds (at most 60) for the result. A single write that has no outcome by then gets `202` instead of `504`. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
                 Prefer?: string;
             };
             path: {
@@ -5135,7 +5225,7 @@ export interface operations {
                     "application/json": components["schemas"]["AssetDefinition"];
                 };
             };
-            /** @description The outcome is not known yet. Poll the URL in `Location`. */
+            /** @description Only with `Prefer: wait`: the outcome is not known yet. Poll `Location`. */
             202: {
                 headers: {
                     /** @description The URL at which the outcome can be retrieved. */
@@ -5166,6 +5256,20 @@ export interface operations {
                 content: {
                     "application/problem+json": components["schemas"]["ProblemDocument"] & {
                         /** @example too_many_assets */
+                        code?: string;
+                    };
+                };
+            };
+            /** @description `outcome_unknown`: The request may still take effect, so money may yet move. Retry with the same id, because a new id can pay twice. */
+            504: {
+                headers: {
+                    /** @description The URL at which the outcome can be retrieved. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example outcome_unknown */
                         code?: string;
                     };
                 };
@@ -5251,7 +5355,7 @@ export interface operations {
                 limit?: number;
             };
             header?: {
-                /** @description `wait=n` waits up to n seconds (at most 60) for the result. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
+                /** @description `wait=n` waits up to n seconds (at most 60) for the result. A single write that has no outcome by then gets `202` instead of `504`. `server-timing` requests the `Server-Timing` header. Other preferences are ignored (RFC 7240). */
                 Prefer?: string;
             };
             path?: never;

@@ -223,7 +223,7 @@ export class AccountView {
     const response = await request("PATCH", accountPath(this.#id), { body }).catch((error) => {
       if (!(error instanceof UnreachableError)) throw error;
     });
-    if (!response || response.status === 202) {
+    if (!response) {
       this.#showChangeFeedback("The outcome is unknown. Check the account before you change it again.");
     } else if (response.ok) event.target.closest("dialog").close();
     else this.#showChangeFeedback(problemText(response.body));

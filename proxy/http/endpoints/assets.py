@@ -76,7 +76,7 @@ ASSETS: Final = EndpointSection(
                 Reply(201, "The asset is defined.", (AssetDefinition,), SUCCESS_HEADERS),
                 Reply(202, PENDING, (AssetPending,), PENDING_HEADERS),
             ),
-            problems=(problems.ASSET_EXISTS, problems.TOO_MANY_ASSETS),
+            problems=(problems.ASSET_EXISTS, problems.TOO_MANY_ASSETS, problems.OUTCOME_UNKNOWN),
         ),
         Endpoint(
             "GET",

@@ -87,5 +87,5 @@ class EndpointSection(Struct, frozen=True):
 
 CHANGED_HEADERS: Final = ("Location", "Server-Timing")
 SUCCESS_HEADERS: Final = (*CHANGED_HEADERS, "Idempotent-Replayed")
-PENDING: Final = "The outcome is not known yet. Poll the URL in `Location`."
+PENDING: Final = "Only with `Prefer: wait`: the outcome is not known yet. Poll `Location`."
 PENDING_HEADERS: Final = ("Location",)

@@ -185,6 +185,7 @@ HOLDS: Final = EndpointSection(
                 problems.HOLD_EXPIRED,
                 problems.EXPIRY_IN_PAST,
                 problems.TOO_MANY_HOLDS,
+                problems.OUTCOME_UNKNOWN,
             ),
         ),
         Endpoint(
@@ -215,6 +216,7 @@ HOLDS: Final = EndpointSection(
                 problems.HOLD_NOT_FOUND,
                 problems.HOLD_CAPTURED,
                 problems.HOLD_EXPIRED,
+                problems.OUTCOME_UNKNOWN,
             ),
         ),
         Endpoint(

@@ -16,7 +16,7 @@ from uuid import uuid4
 from tests.e2e.cluster import COMMAND_S_MAX
 from tests.system.bank import open_accounts
 
-TOLERATED: Final = frozenset({"201", "202", "503"})
+TOLERATED: Final = frozenset({"201", "503", "504"})
 """The outcomes of a wallet that is slow, or that sheds load."""
 
 _CONNECTIONS: Final = 900

@@ -41,7 +41,9 @@ BROKEN: Final = frozenset(
     }
 )
 """How requests end whose connection does, to the entry or from there to a proxy."""
-STOPPED: Final = BROKEN | {"202", "503"}
+PENDING: Final = "pending"
+"""How a request ends that a proxy held in vain. The load balancer's own timeout counts as "504"."""
+STOPPED: Final = BROKEN | {PENDING, "503"}
 """How requests may end at a proxy that is told to stop."""
 UNREACHABLE: Final = BROKEN | {"ClientConnectorError", "503"}
 """How requests end while there is no entry, and until it has found the proxies."""
@@ -196,6 +198,9 @@ class PacedBank(Bank):
             async with session.post(
                 f"{self.url}/wallet/transfer", json=body, headers=headers
             ) as response:
+                # A proxy of 2.2 responds with 202.
+                if response.status in {202, 504} and "Location" in response.headers:
+                    return PENDING
                 if response.status not in OUTCOME_STATUSES:
                     return str(response.status)
                 reply: dict[str, Any] = await response.json(content_type=None)

@@ -61,7 +61,7 @@ async def test_an_update_that_times_out_is_202_and_can_be_retried(wallet: HttpWa
         assert (await change(wallet, "ann", status="frozen"))[0] == 200
 
 
-async def test_a_change_that_no_reader_shows_in_time_is_202(
+async def test_a_change_that_no_reader_shows_in_time_is_504(
     wallet: HttpWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ask = wallet.gateway.query_partition
@@ -72,7 +72,7 @@ async def test_a_change_that_no_reader_shows_in_time_is_202(
         return await ask(partition, query)
 
     monkeypatch.setattr(wallet.gateway, "query_partition", ask_about_the_past)
-    assert (await change(wallet, "ann", status="frozen"))[0] == 202
+    assert (await change(wallet, "ann", status="frozen"))[0] == 504
     assert (await wallet.get("/wallet/accounts/ann"))["body"]["status"] == "frozen"
 
 

@@ -80,14 +80,18 @@ async def test_the_id_of_a_500_finds_the_request_and_its_traceback(
     assert described == ["POST", "/wallet/transfer", 500, "internal_error", "127.0.0.1"]
 
 
-async def test_the_id_of_a_202_finds_where_to_look_up_the_outcome(lines: Lines) -> None:
-    async with run_wallet(2, absent=[0]) as wallet:
+@pytest.mark.parametrize(
+    ("headers", "status", "code"),
+    [({"Prefer": "wait=0"}, 202, "pending"), ({}, 504, "outcome_unknown")],
+)
+async def test_the_id_of_a_pending_request_finds_where_to_look_up_the_outcome(
+    lines: Lines, headers: dict[str, str], status: int, code: str
+) -> None:
+    async with run_wallet(2, absent=[0], wait_ms=100) as wallet:
         payer = next(name for name in "abcdefgh" if wallet.world.slots.partition_of(name) == 0)
-        response = await wallet.transfer(
-            "t1", "1", from_account_id=payer, headers={"Prefer": "wait=0"}
-        )
+        response = await wallet.transfer("t1", "1", from_account_id=payer, headers=headers)
     (line,) = [each for each in lines() if each.get("request_id") == response["headers"][ID]]
-    assert (line["status"], line["code"]) == (202, "pending")
+    assert (line["status"], line["code"]) == (status, code)
     assert line["location"] == response["headers"]["Location"]
 
 

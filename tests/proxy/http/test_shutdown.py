@@ -72,7 +72,7 @@ async def test_connections_that_the_kernel_had_accepted_are_served(wallet: HttpW
             assert client.recv(1_000).startswith(b"HTTP/1.1 200 OK\r\n")
 
 
-async def test_a_transfer_without_a_result_gets_202(wallet: HttpWallet) -> None:
+async def test_a_transfer_without_a_result_gets_504(wallet: HttpWallet) -> None:
     wallet.gateway.pause()
     held = asyncio.create_task(wallet.exchange(transfer()))
     submitted = wallet.gateway.submitted
@@ -81,7 +81,7 @@ async def test_a_transfer_without_a_result_gets_202(wallet: HttpWallet) -> None:
             await asyncio.wait([held], timeout=0.01)
     await wallet.open_port.close()
     response = await held
-    assert response.startswith(b"HTTP/1.1 202 Accepted\r\n")
+    assert response.startswith(b"HTTP/1.1 504 Gateway Timeout\r\n")
     assert b"Location: /wallet/accounts/issuer/transfers/t1?final_at=" in response
 
 
