@@ -1,13 +1,20 @@
 """No unknown outcome passes for a success, and only the ledger's decision for a rejection."""
 
 import json
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any, Final
 
 import pytest
 
+from contracts.partitions import all_partitions
+from proxy.access.authentication import Authenticator
+from proxy.access.identity import Scope
 from proxy.gateway.gateway import WAIT_MS_MIN
+from tests.proxy.access.issuer import key_for
 from tests.proxy.conftest import HttpWallet, run_wallet
-from tests.proxy.http.shop import ANN, SHOP, SLOTS, call, leg
+from tests.proxy.http.shop import ANN, FEES, SHOP, SLOTS, call, leg
 
 pytestmark = pytest.mark.server
 
@@ -75,3 +82,68 @@ async def test_a_pending_line_has_its_own_outcome_and_counts_as_pending() -> Non
 
         batch = await call(wallet, "POST", "/wallet/transfers", [transfer])
         assert (batch.status, batch.body) == (200, [{"transaction_id": "t", "status": "pending"}])
+
+
+@asynccontextmanager
+async def anns_wallet(
+    partition_count: int, absent: Collection[int] = ()
+) -> AsyncIterator[tuple[HttpWallet, str]]:
+    """Yield a wallet whose client has every scope, and the `Authorization` of an ordinary key."""
+    office_key, office = key_for("office", *Scope)
+    ann_key, ann = key_for("ann", Scope.READ, Scope.TRANSFER)
+    authenticator = Authenticator()
+    authenticator.use_keys([office, ann])
+    async with run_wallet(partition_count, absent=absent, authenticator=authenticator) as wallet:
+        wallet.client.headers["Authorization"] = f"Bearer {office_key}"
+        await open_for_ann(wallet, ANN)
+        await wallet.open(FEES)
+        yield wallet, f"Bearer {ann_key}"
+
+
+async def open_for_ann(wallet: HttpWallet, account_id: str) -> None:
+    account = {"currency": "USD", "owner": "ann", "overdraft_limit": "100"}
+    assert (await call(wallet, "PUT", f"/wallet/accounts/{account_id}", account)).status == 201
+
+
+@pytest.mark.parametrize("partition_count", [1, 4])
+async def test_account_not_owned_is_decided_exactly_if_it_consumed_the_id(
+    partition_count: int,
+) -> None:
+    own = leg(ANN, FEES, "1.00")
+    foreign = leg(FEES, ANN, "1.00")
+    cases: list[tuple[str, dict[str, Any], int | None, bool]] = [
+        ("transactions", {"transfers": [own], "draw_from": [f"{ANN}@promo"]}, 1, True),
+        ("transactions", {"transfers": [own, foreign]}, 1, True),
+        ("transactions", {"transfers": [foreign, own]}, 0, False),
+        ("transfer", foreign, None, False),
+        ("transfer", {**foreign, "up_to": True}, None, False),
+    ]
+    async with anns_wallet(partition_count) as (wallet, ann):
+        for number, (path, payment, index, is_decided) in enumerate(cases):
+            body = {"transaction_id": f"t{number}", **payment}
+            for _ in ("the first attempt", "a retry"):
+                rejected = await call(wallet, "POST", f"/wallet/{path}", body, Authorization=ann)
+                assert rejected.error == (403, "account_not_owned", index)
+                assert rejected.body.get("decided", False) is is_decided
+            payer = body.get("transfers", [body])[0]["from_account_id"]
+            record = await call(wallet, "GET", f"/wallet/accounts/{payer}/transfers/t{number}")
+            assert record.status == (200 if is_decided else 404)
+
+
+async def test_a_first_payer_that_changes_its_owner_in_mid_transaction_is_decided_too() -> None:
+    """The shop's partition reserves before Ann's, so her owner is checked again afterwards."""
+    late = SLOTS.partition_of(SHOP)
+    others = set(all_partitions(4)) - {late}
+    body = {"transaction_id": "t", "transfers": [leg(ANN, FEES, "1"), leg(SHOP, FEES, "1")]}
+    async with anns_wallet(4, absent=[late]) as (wallet, ann):
+        send = partial(call, wallet, "POST", "/wallet/transactions", body, Authorization=ann)
+        async with wallet.world.writer(*others, name="first"):
+            await open_for_ann(wallet, SHOP)
+        while (await call(wallet, "GET", f"/wallet/accounts/{ANN}/transfers/t")).status != 200:
+            assert (await send(Prefer="wait=0")).status == 202
+        changed = await call(wallet, "PATCH", f"/wallet/accounts/{ANN}", {"owner": "bob"})
+        assert changed.status == 200
+        async with wallet.world.writer(*others, name="second"):
+            rejected = await send(Prefer="wait=60")
+        assert rejected.error == (403, "account_not_owned", 0)
+        assert rejected.body["decided"]
