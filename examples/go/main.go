@@ -37,7 +37,6 @@ var ErrUnknownOutcome = errors.New("the outcome is unknown")
 // retry sends the same request until it succeeds, is rejected, or ctx ends.
 func retry[T any](ctx context.Context, send func() (T, *http.Response, error)) (T, error) {
 	var none T
-	isInDoubt := false // whether an earlier attempt may have taken effect
 	for backoff := 100 * time.Millisecond; ; backoff = min(2*backoff, 2*time.Second) {
 		result, response, err := send()
 		delay := backoff/2 + rand.N(backoff/2)
@@ -51,7 +50,7 @@ func retry[T any](ctx context.Context, send func() (T, *http.Response, error)) (
 		case isRejection(response.StatusCode):
 			rejection := Rejection{Detail: response.Status}
 			_ = json.NewDecoder(response.Body).Decode(&rejection) // a gateway may send HTML
-			if isInDoubt && !rejection.Decided {
+			if !rejection.Decided { // an earlier attempt, or an earlier run, may have paid
 				// With %v, so that errors.As finds no Rejection in it.
 				return none, fmt.Errorf("%w: %v", ErrUnknownOutcome, rejection)
 			}
@@ -60,9 +59,6 @@ func retry[T any](ctx context.Context, send func() (T, *http.Response, error)) (
 			if seconds, err := strconv.Atoi(response.Header.Get("Retry-After")); err == nil {
 				delay = time.Duration(seconds) * time.Second
 			}
-		}
-		if response == nil || response.StatusCode != http.StatusTooManyRequests {
-			isInDoubt = true
 		}
 		select {
 		case <-time.After(delay):

@@ -25,6 +25,7 @@ DECLINES = {
 HOLD_CLOSED = {"hold_voided", "hold_captured", "hold_expired"}
 
 
+@ATTEMPTS.require_decision
 def authorise(wallet: WalletClient, auth_id: str, usd: Decimal, until: datetime) -> bool:
     """Return whether to approve a purchase: False also for a repeat whose hold was released."""
     try:
@@ -36,6 +37,7 @@ def authorise(wallet: WalletClient, auth_id: str, usd: Decimal, until: datetime)
     return is_open(current_hold(wallet, auth_id))
 
 
+@ATTEMPTS.require_decision
 def adjust(wallet: WalletClient, auth_id: str, message_id: str, change: Decimal) -> bool:
     """Apply an increment, or a reversal if `change` is negative. Return whether to approve it."""
     hold_id = ATTEMPTS.id("card-change", f"{auth_id} {message_id}")

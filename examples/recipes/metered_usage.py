@@ -19,6 +19,7 @@ ASSET = "CREDITS"
 MILLISECOND = timedelta(milliseconds=1)
 
 
+@ATTEMPTS.require_decision
 def reserve(wallet: WalletClient, request_id: str, estimate: str, until: datetime) -> bool:
     """Hold the estimate, and return whether to serve the request: False if its id is a repeat."""
     hold_id = ATTEMPTS.id("hold", request_id)

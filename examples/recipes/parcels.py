@@ -17,6 +17,7 @@ BANK, BUYER, SHOP = (f"{name}-{RUN}" for name in ("bank", "buyer", "shop"))
 ORDERED_AT = datetime.now(UTC)
 
 
+@ATTEMPTS.require_decision
 def reserve(wallet: WalletClient, prices: Mapping[str, str], until: datetime) -> bool:
     """Hold the price of each item, by the item's id. If one is rejected, release the others.
 
@@ -27,7 +28,9 @@ def reserve(wallet: WalletClient, prices: Mapping[str, str], until: datetime) ->
         for item_id, price in prices.items():
             hold_id = ATTEMPTS.id("item", item_id)
             placed.append(wallet.place_hold(BUYER, hold_id, price, expires_at=until.isoformat()))
-    except RejectedError:
+    except RejectedError as error:
+        if not error.is_decided:  # an earlier call may have reserved all items
+            raise
         for hold in placed:
             if hold["status"] == "open":
                 wallet.void_hold(BUYER, hold["hold_id"])

@@ -34,6 +34,7 @@ def give_grant(wallet: WalletClient, grant_id: str, usd: str, last_day: date) ->
     return account_id
 
 
+@ATTEMPTS.require_decision
 def charge(wallet: WalletClient, order_id: str, price: Decimal, today: date) -> str:
     """Pay from credit, the first to expire first, and then from cash. Return the payment's id."""
     listed = wallet.iter_accounts(owner="grants", prefix=f"{CASH}@credit:", limit=100)

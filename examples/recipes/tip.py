@@ -22,8 +22,10 @@ def pay_with_tip(wallet: WalletClient, order_id: str, price: Decimal, tip: Decim
     total = price + tip
     try:
         wallet.place_hold(DINER, hold_id, total, expires_at=expires_at, replaces=order_id)
-    except RejectedError:  # the first hold is as it was
-        hold_id = order_id
+    except RejectedError as error:
+        if not error.is_decided:  # an earlier call may have raised the hold
+            raise
+        hold_id = order_id  # the first hold is as it was
         total = price
     attempt = ATTEMPTS.current(wallet, DINER, "meal", order_id)
     paid = wallet.transfer(DINER, COURIER, total, "USD", attempt.id, hold_id=hold_id)

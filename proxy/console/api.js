@@ -112,15 +112,16 @@ export async function* pagesOf(path, parameters, isWanted) {
 async function bySameCaller(work, isRetry) {
   const response = await work();
   if (response.status === 401) throw new UnreachableError("You are signed out.");
-  if (response.status === 403 && isRetry) throw new UnreachableError("Your key may not pay from this account.");
-  if (response.body.code === NOT_FINALIZED && isRetry) throw new UnreachableError(problemText(response.body));
-  return response;
+  if (!isRetry || response.ok || response.body.decided) return response;
+  if (response.body.code === "invalid_request") return response; // every attempt had the same body
+  if (response.status === 403) throw new UnreachableError("Your key may not pay from this account.");
+  throw new UnreachableError(problemText(response.body));
 }
 
 /** Retry an idempotent write until its outcome is known.
- * `onDelay(sentence)` explains each delay. */
-export function retryUntilSettled(work, onDelay) {
-  let requests = 0;
+ * `onDelay(sentence)` explains each delay. `wasSent` says that an earlier call may have succeeded. */
+export function retryUntilSettled(work, onDelay, wasSent = false) {
+  let requests = wasSent ? 1 : 0;
   return retryUntilResponse(() => bySameCaller(work, requests++ > 0),
     (sentence) => onDelay(`${sentence} The outcome is unknown. Retrying.`));
 }

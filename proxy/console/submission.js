@@ -40,10 +40,11 @@ const warn = (event) => event.preventDefault(); // a closed tab stops retrying
  * each delay. */
 export async function send(transfer, { protocol, onDelay = () => {} } = {}) {
   const headers = { Prefer: "server-timing", ...(protocol && { "Wallet-Coordination": protocol }) };
+  const wasSent = unseen(transfer) !== null;
   localStorage.setItem(storageKey(transfer), JSON.stringify(transfer));
   addEventListener("beforeunload", warn);
   const path = transfer.transfers ? "/wallet/transactions" : "/wallet/transfer";
-  const response = await retryUntilSettled(() => request("POST", path, { body: transfer, headers }), onDelay);
+  const response = await retryUntilSettled(() => request("POST", path, { body: transfer, headers }), onDelay, wasSent);
   removeEventListener("beforeunload", warn);
   responses.set(transferAddress(transfer), response);
   return response;

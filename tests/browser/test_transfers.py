@@ -286,6 +286,29 @@ def test_a_transfer_whose_response_was_lost_is_retried_with_its_id(
     assert len(set(lost)) == 1
 
 
+@pytest.mark.parametrize(
+    ("status", "body"), [(504, {"code": "outcome_unknown"}), (202, {"status": "pending"})]
+)
+def test_a_pending_transfer_is_retried_until_the_ledger_decides(
+    visit: Visit, wallet: BrowsedWallet, status: int, body: dict[str, str]
+) -> None:
+    payer = wallet.open(f"pending-payer-{status}", "1000")
+    payee = wallet.open(f"pending-payee-{status}")
+    visit.expected = "Failed to load resource"
+    page = visit.go()
+
+    def respond(status: int, body: object) -> None:
+        page.route("**/wallet/transfer", lambda route: route.fulfill(status=status, json=body))
+
+    respond(status, body)
+    send(page, payer, payee, "4.00")
+    expect(form(page).get_by_role("status")).to_contain_text("The request is still pending.")
+    respond(404, {"code": "no_route", "detail": "No route."})
+    expect(form(page).get_by_role("status")).to_contain_text("(no_route) The outcome is unknown.")
+    respond(403, {"code": "account_not_owned", "detail": "Not yours.", "decided": True})
+    expect(form(page)).to_contain_text("Not your account. No money moved.")
+
+
 def test_a_transfer_that_takes_long_says_that_the_page_waits(
     visit: Visit, wallet: BrowsedWallet
 ) -> None:
@@ -337,6 +360,8 @@ def test_a_transfer_that_never_reached_the_wallet_can_be_retried_after_a_reload(
     expect(form(page).get_by_role("status")).to_contain_text(UNKNOWN)
     page.reload()
     page.unroute("**/wallet/transfer")
+    # A gateway's error says nothing about the attempts before the reload.
+    page.route("**/wallet/transfer", lambda route: route.fulfill(status=404, json={}), times=1)
     receipt(page).get_by_role("button", name="Send it again").click()
     expect_paid(page, "4.00 USD")
     assert balance(wallet, payee) == "4.00"

@@ -7,7 +7,13 @@ from uuid import uuid4
 
 import pytest
 
-from ewallet_client import AsyncAttempts, AsyncWalletClient, Attempts, RejectedError
+from ewallet_client import (
+    AsyncAttempts,
+    AsyncWalletClient,
+    Attempts,
+    RejectedError,
+    UnknownOutcomeError,
+)
 from ewallet_client.types import RefundOf
 from tests.proxy.conftest import run_wallet
 from tests.proxy.http.shop import leg
@@ -89,3 +95,33 @@ async def test_a_first_id_that_is_no_string_fails_at_once_and_not_only_after_a_t
         Attempts(b"example").pay_or_decline(str, order_id)
     with pytest.raises(TypeError, match="first_id must be a string"):
         await ATTEMPTS.pay_or_decline(partial(asyncio.sleep, 0), order_id)
+
+
+@pytest.mark.server
+async def test_only_the_ledger_declines_an_order_that_an_earlier_call_may_have_paid() -> None:
+    async def checkout(client: AsyncWalletClient, usd: str = "80", order_id: str = "x") -> Any:
+        pay = partial(client.transfer, "ann", "shop", usd, "USD")
+        return await ATTEMPTS.pay_or_decline(pay, order_id)
+
+    async with (
+        run_wallet() as wallet,
+        AsyncWalletClient(wallet.url) as client,
+        AsyncWalletClient(f"{wallet.url}/misrouted") as misrouted,
+    ):
+        await wallet.open("ann", overdraft="200.00")
+        await wallet.open("shop")
+        await checkout(client)
+        unsendable = partial(client.transfer, "ann", "shop", "80", "USD", coordination="\n")
+        for code, call in (
+            ("not_found", partial(checkout, misrouted)),
+            ("not_found", partial(ATTEMPTS.current, misrouted, "ann", "order", "x")),
+            ("not_found", partial(ATTEMPTS.require_decision(misrouted.account), "ann")),
+            ("invalid_request", partial(ATTEMPTS.pay_or_decline, unsendable, "x")),
+        ):
+            with pytest.raises(UnknownOutcomeError) as unknown:
+                await call()
+            assert unknown.value.code == code
+        assert (await checkout(client))["replayed"]
+        with pytest.raises(RejectedError, match="insufficient_funds"):
+            await checkout(client, "500", "y")
+        assert (await client.account("shop"))["balance"] == "80.00"

@@ -62,7 +62,7 @@ async def test_a_generated_client_pays_once_however_often_it_retries(
         terminal = await asyncio.to_thread(paste, language, tmp_path / "1", gateway.url, key)
         assert gateway.transfer_statuses >= {202, 504}
 
-        gateway.start_over(Fault.RESPONSE_LOST, Fault.BAD_GATEWAY, Fault.KEY_EXPIRED)
+        gateway.start_over(Fault.KEY_EXPIRED)  # a new run can't know what the last one did
         ended = await asyncio.to_thread(terminal.shell, COMMANDS[language][-1].code)
         assert "the outcome is unknown" in ended.stdout + ended.stderr
     await asyncio.to_thread(paste, language, tmp_path / "2", wallet.url, key)

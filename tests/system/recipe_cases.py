@@ -229,7 +229,7 @@ CHECKOUT: Final = READABLE_ID | {  # the seller is a payer too
     no_payee: "from_account_not_found",
     closed_payee: "from_account_not_open",
 }
-EXCHANGE: Final = READABLE_ID | {no_payer: "account_not_found"}  # it begins with a hold
+EXCHANGE: Final = READABLE_ID | {no_payer: "unknown: account_not_found"}  # it begins with a hold
 REFUND: Final = ANY_PAYMENT | {frozen: "from_account_not_open", short: "insufficient_funds"}
 PAYOUT: Final = PLAIN | {short: "0.00", limited: "0.00"}
 

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from ewallet_client import RejectedError, UnavailableError
+from ewallet_client import RejectedError, UnavailableError, UnknownOutcomeError
 from ewallet_client.types import RefundOf
 from tests.support.polling import until
 from tests.system.recipe_cases import DAY, TODAY
@@ -358,7 +358,8 @@ def test_a_price_with_a_fraction_of_a_cent_takes_nothing_and_blocks_no_later_ord
     customer.grant(1, range(20))
     before = customer.books()
     charge = partial(customer.recipe.charge, wallet.platform)
-    assert at_once(partial(charge, "taxed", Decimal("15.005"), TODAY)) == ["invalid_request"]
+    with pytest.raises(UnknownOutcomeError, match="invalid_request"):
+        charge("taxed", Decimal("15.005"), TODAY)
     assert customer.books() == before
     charge("next", Decimal("25.000"), TODAY)
     assert customer.books().shop == 25

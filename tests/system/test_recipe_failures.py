@@ -22,7 +22,7 @@ from contracts.messages.frames import STEP_FRAME, StepFrame
 from contracts.messages.steps import ReserveShare, ShareResponse
 from contracts.rejections import Rejection
 from contracts.subjects import step_subject
-from ewallet_client import RejectedError, UnknownOutcomeError
+from ewallet_client import RejectedError, UnavailableError, UnknownOutcomeError, WalletClient
 from ewallet_client.types import LegRequest, RefundOf
 from infra.broker.port import StoredMessage
 from simulation.broker.jetstream import Stream
@@ -105,7 +105,7 @@ def test_a_step_pays_once_or_moves_nothing(
 
     with obstacle(wallet, payer, payee):
         funds = funds_of(wallet, recipe)
-        outcomes = at_once(step, step, step)
+        outcomes = at_once(*[partial(or_unknown, step)] * 3)
         if rejection is not None:
             assert outcomes == [rejection] * 3
             assert funds_of(wallet, recipe) == funds
@@ -114,12 +114,20 @@ def test_a_step_pays_once_or_moves_nothing(
     outcomes = [*at_once(step, step, step), *at_once(step)]
 
     assert len(set(outcomes)) == 1
-    consumes_id = rejection not in {None, "account_not_found"}
+    consumes_id = rejection not in {None, "unknown: account_not_found"}
     if consumes_id and case.is_final:
         assert (outcomes[0], wallet.balance(payee)) == (rejection, before)
     else:
         assert outcomes[0] not in READABLE_ID.values()
         assert wallet.balance(payee) == before + 40
+
+
+def or_unknown(step: Step) -> object:
+    """Return a step's result, or the cause of its unknown outcome."""
+    try:
+        return step()
+    except UnknownOutcomeError as error:
+        return f"unknown: {error.code}"
 
 
 def funds_of(wallet: RecipeWallet, recipe: SimpleNamespace) -> dict[str, tuple[str, str]]:
@@ -182,6 +190,58 @@ def test_a_step_that_crashed_at_any_request_pays_once_when_it_is_repeated(
         else:
             assert requests > 1
             break
+
+
+def repeat_with_a_revoked_key(
+    wallet: RecipeWallet, recipe: SimpleNamespace, tapped: TappedClient, step: Step
+) -> None:
+    """Run a step, and check that its repeats have no outcome if any one request gets a 401."""
+    outcome = step()
+    funds = funds_of(wallet, recipe)
+    names: list[str] = []
+    failing = 0
+
+    def carry(name: str, call: Any) -> object:
+        names.append(name)
+        if len(names) != failing:
+            return call()
+        return getattr(revoked, name)(*call.args, **call.keywords)
+
+    tapped.carry = carry
+    assert step() == outcome
+    assert names
+    with WalletClient(wallet.served.url, key="revoked") as revoked:
+        for failing, name in enumerate([*names], 1):
+            names.clear()
+            with pytest.raises((UnknownOutcomeError, UnavailableError), match="unauthenticated"):
+                step()
+            assert len(names) == failing, f"nothing follows the failed {name}"
+    assert funds_of(wallet, recipe) == funds
+
+
+@pytest.mark.parametrize("prepare", [each for each in CASES if each is not top_up])
+def test_a_revoked_key_at_any_request_does_not_decline_a_step_that_has_paid(
+    wallet: RecipeWallet, prepare: Prepare
+) -> None:
+    recipe, _, _ = funded(wallet, prepare)
+    tapped: Any = TappedClient(wallet.platform, lambda _name, call: call())
+    step = prepare(replace(wallet, platform=tapped), recipe)
+    repeat_with_a_revoked_key(wallet, recipe, tapped, step)
+
+
+def test_a_revoked_key_at_any_request_neither_declines_nor_releases_a_reservation(
+    wallet: RecipeWallet,
+) -> None:
+    until = wallet.now() + DAY
+    rides, parcels, cards = (funded(wallet, each)[0] for each in (ride, parcel, clearing))
+    for recipe, reserve, arguments in (
+        (rides, rides.authorise, ("x", "45", until)),
+        (parcels, parcels.reserve, ({"x": "40", "y": "5"}, until)),
+        (cards, cards.authorise, ("x", FORTY, until)),
+        (cards, cards.adjust, ("x", "more", Decimal(5))),
+    ):
+        tapped = TappedClient(wallet.platform, lambda _name, call: call())
+        repeat_with_a_revoked_key(wallet, recipe, tapped, partial(reserve, tapped, *arguments))
 
 
 def refund_last_payment(wallet: RecipeWallet, payee: str, share: Decimal = Decimal(1)) -> None:

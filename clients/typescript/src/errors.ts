@@ -42,6 +42,11 @@ export class WalletError extends Error {
 /** The wallet rejected the request, or the client did before sending it. Nothing changed. */
 export class RejectedError extends WalletError {
   override readonly name = "RejectedError";
+
+  /** Whether the ledger rejected it. If not, an earlier call with this id may have paid. */
+  get isDecided(): boolean {
+    return this.problem?.decided === true;
+  }
 }
 
 /** The wallet could not be reached, or could not serve the query or subscription. */

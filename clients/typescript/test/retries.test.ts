@@ -7,7 +7,7 @@ import type { AddressInfo } from "node:net";
 import { test } from "node:test";
 import { inspect } from "node:util";
 
-import { Attempts } from "ewallet-client";
+import { Attempts, RejectedError } from "ewallet-client";
 import type { WalletClient } from "ewallet-client";
 
 import { Relay } from "./relay.js";
@@ -288,12 +288,38 @@ test("only a timeout gets a payment a new id, and the third one is final", async
     ["coordination_timed_out", 3],
     ["insufficient_funds", 1],
   ] as const) {
-    const relay = await Relay.start(t, problem(422, code));
+    const relay = await Relay.start(t, { status: 422, body: { code, decided: true } });
     const pay = (id: string) => clientOf(relay.url).transfer(payment(id));
-    await assert.rejects(attempts.payOrDecline(pay, "x"), { code });
+    await assert.rejects(attempts.payOrDecline(pay, "x"), { name: "RejectedError", code });
     const sent = relay.bodies.map((body) => JSON.parse(body).transaction_id);
     assert.deepEqual(sent, ids.slice(0, count));
   }
+});
+
+test("only the ledger declines an order that an earlier call may have paid", async (t) => {
+  const { payer, payee, payment } = await twoAccounts();
+  const checkout = (client: WalletClient) =>
+    attempts.payOrDecline((id) => client.transfer(payment(id, "80.00")), "x");
+  await checkout(wallet);
+  const gateway = await Relay.start(t, { status: 404 });
+  const direct = await Relay.start(t, "pass");
+  for (const [client, message] of [
+    [clientOf(gateway.url), /HTTP status 404/],
+    [clientOf(direct.url, { key: "revoked" }), /unauthenticated/],
+    [clientOf(direct.url, { key: () => "line\nbreak" }), /line break/],
+  ] as const) {
+    const unknown = { name: "UnknownOutcomeError", message };
+    const read = () => client.account(payer);
+    await assert.rejects(checkout(client), { ...unknown, transactionId: "x" });
+    await assert.rejects(attempts.current(client, payer, "order", "x"), unknown);
+    await assert.rejects(attempts.requireDecision(read), unknown);
+    await assert.rejects(attempts.repeatAfterTimeout(read), unknown);
+  }
+  assert.equal((await checkout(wallet)).replayed, true);
+  assert.equal(await balanceOf(payee), "80.00");
+
+  const refunded = () => Promise.reject(new RejectedError("It was paid and refunded."));
+  await assert.rejects(attempts.requireDecision(refunded), RejectedError);
 });
 
 test("the net amount of a payment is what its payer has not got back", async (t) => {

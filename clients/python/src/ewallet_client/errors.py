@@ -49,6 +49,11 @@ class WalletError(Exception):
 class RejectedError(WalletError):
     """The wallet rejected the request, or the client did before sending it. Nothing changed."""
 
+    @property
+    def is_decided(self) -> bool:
+        """Whether the ledger rejected it. If not, an earlier call with this id may have paid."""
+        return self.problem is not None and self.problem.get("decided") is True
+
 
 class UnavailableError(WalletError):
     """The wallet could not be reached, or could not serve the query or subscription."""

@@ -58,7 +58,6 @@ public class Checkout {
   static <T> T retry(Request<T> request) throws Rejection, UnknownOutcome, InterruptedException {
     var deadline = Instant.now().plusSeconds(120);
     ApiException last = null;
-    boolean isInDoubt = false; // whether an earlier attempt may have taken effect
     for (long backoffMs = 100; ; backoffMs = Math.min(2 * backoffMs, 2000)) {
       long delayMs = ThreadLocalRandom.current().nextLong(backoffMs / 2, backoffMs);
       try {
@@ -66,17 +65,13 @@ public class Checkout {
         if (response.getStatusCode() != 202) {
           return response.getData();
         }
-        isInDoubt = true;
       } catch (ApiException error) { // its code is 0 if there is no response that can be decoded
         if (isRejection(error.getCode())) {
-          // Only the ledger's own rejection says anything about earlier attempts. A 401 doesn't.
-          if (isInDoubt && !problemIn(error).path("decided").asBoolean()) {
+          // Only the ledger's own rejection says anything about earlier attempts, or earlier runs.
+          if (!problemIn(error).path("decided").asBoolean()) {
             throw new UnknownOutcome(error);
           }
           throw new Rejection(error);
-        }
-        if (error.getCode() != 429) {
-          isInDoubt = true;
         }
         if (error.getResponseHeaders() != null) {
           long seconds = error.getResponseHeaders().firstValueAsLong("Retry-After").orElse(0);
