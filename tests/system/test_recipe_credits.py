@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
 from functools import partial
+from inspect import unwrap
 from itertools import count
 from random import Random
 from threading import Event
@@ -334,7 +335,7 @@ def test_a_seller_refunds_a_cash_order_but_only_the_platform_one_that_took_credi
 
 def test_a_chargeback_returns_cash_and_a_later_refund_takes_none_of_it(buyer: Customer) -> None:
     charge_back = load("chargeback").charge_back
-    charge_back.__wrapped__.__globals__.update(CARDS=buyer.recipe.CASH, SHOP=buyer.recipe.SHOP)
+    unwrap(charge_back).__globals__.update(CARDS=buyer.recipe.CASH, SHOP=buyer.recipe.SHOP)
     payment_id = buyer.recipe.ATTEMPTS.id("charge", "x")
     assert charge_back(buyer.wallet.platform, "dispute", payment_id, Decimal(8)) == 8
     assert buyer.refund("a", 2) == "refunded"
