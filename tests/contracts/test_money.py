@@ -109,6 +109,14 @@ def test_balances_below_zero_keep_their_decimals(minor: int, currency: str, text
         (["1.00\n2.00"], "USD", None),
         (["92233720368547758.07"], "USD", [AMOUNT_MINOR_MAX]),
         (["92233720368547758.08"], "USD", None),
+        (["1050", "0", "9" * 18], "KRW", [1050, 0, 10**18 - 1]),
+        (["9223372036854775808"], "KRW", None),
+        (["1\n2"], "KRW", None),
+        (["1", ""], "KRW", None),
+        (["01"], "KRW", None),
+        (["1.050", "0.001"], "BHD", [1050, 1]),
+        (["9223372036854775.808"], "BHD", None),
+        (["9223372036.854775808"], "GOLD/9", None),
     ],
 )
 def test_the_amounts_of_a_batch_follow_the_rules_for_single_ones(
