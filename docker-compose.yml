@@ -204,6 +204,7 @@ services:
     healthcheck: *ready
     environment:
       <<: [*settings, *backup]
+      EWALLET_BACKUP_PROCESSES: ${EWALLET_BACKUP_PROCESSES:-1} # raise mem_limit with it
     volumes: ["secrets-writer:/run/secrets:ro", "backup-service:/data", *backup_volume]
 
   proxy-1: *proxy

@@ -1,18 +1,23 @@
 """`ewallet up` runs the backup service."""
 
+import os
 import re
 import shutil
+import signal
 import stat
 from pathlib import Path
 
 import psutil
 import pytest
 
+from ewallet.history.stored_cuts import choose_timeline, read_cut
 from ewallet.host.data_folder import DataFolder
 from ewallet.host.ports import free_loopback_ports
 from ewallet_client import WalletClient
+from infra.backup.locations import Folder
 from tests.monitoring.prometheus import get
 from tests.support.backup_settings import backup_in
+from tests.support.platforms import children_of, is_alive
 from tests.support.polling import until
 from tests.system.commands import COMMAND_S_MAX, ewallet, run
 from tests.system.embedded_stack import Stack
@@ -42,6 +47,7 @@ def test_a_wallet_serves_without_its_backup_folder_and_a_clean_stop_loses_nothin
     location.mkdir()
     stack.start()
     until(folder.log("backup").read_text, lambda log: "published" in log)
+    assert children_of(stack.pids("backup")[0]) == [], "a small wallet needs no snapshot process"
     assert "ewallet_backup_lag_seconds" in get(f"http://127.0.0.1:{port}/metrics")
     verified = stack.verify()
     assert (verified.returncode, "are not checked" in verified.stderr) == (0, False)
@@ -50,6 +56,37 @@ def test_a_wallet_serves_without_its_backup_folder_and_a_clean_stop_loses_nothin
     stack.stop()
     balances = ewallet("replay", "--csv", "--backup", location, EWALLET_BACKUP_SECRET_FILE=secret)
     assert "-7.25" in balances
+
+
+def test_cuts_continue_while_a_snapshot_process_hangs_and_is_killed(
+    stack: Stack, tmp_path: Path
+) -> None:
+    settings = backup_in(tmp_path)
+    location = Folder(Path(settings["EWALLET_BACKUP"]))
+    stack.configure(**settings, EWALLET_PARTITIONS="2", EWALLET_GROUPS="2")
+    stack.configure(EWALLET_SNAPSHOT_EVENTS="1").start()
+    log = DataFolder(stack.data).log("backup")
+    text = until(log.read_text, lambda text: text.count(" published") >= 5)
+    victim, survivor = map(int, re.findall(r"Started snapshot process (\d+)", text))
+
+    def await_a_cut_with(account_id: str) -> None:
+        with WalletClient(stack.url, timeout_s=COMMAND_S_MAX) as client:
+            assert client.open_account(account_id, "USD")["partition"] == 0  # the victim's
+        until(
+            lambda: read_cut(location, choose_timeline(location, None), None).journals[0].messages,
+            lambda messages: any(account_id.encode() in each.data for each in messages),
+        )
+
+    os.kill(victim, signal.SIGSTOP)
+    for number in range(3):  # by the last cut, the victim has been given a job
+        await_a_cut_with(f"ann@during-the-hang-{number}")
+    os.kill(victim, signal.SIGKILL)
+    await_a_cut_with("ann@after-the-kill")
+
+    os.kill(survivor, signal.SIGSTOP)  # so that it can't notice its closed pipe
+    stack.kill("backup")
+    until(lambda: not is_alive(survivor), bool)
+    ewallet("verify", "--backup", location, **settings)
 
 
 @pytest.mark.nightly

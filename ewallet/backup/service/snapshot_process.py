@@ -1,0 +1,117 @@
+"""Runs a `SnapshotBuilder` in a child of the backup service, so that several can use a core each.
+
+    service ── the builder, then a job at a time ──▶ stdin
+            ◀── each job's result or error ───────── stdout
+
+The messages are pickled, which is safe because only the two processes have the pipes. A child stays
+alive between jobs, because it caches the hashes of its files. Like the service, it may be killed at
+any point: the next job starts a new child, which resumes from the files.
+"""
+
+import asyncio
+import logging
+import os
+import pickle
+import signal
+import sys
+from contextlib import ExitStack, suppress
+from subprocess import PIPE, Popen
+from typing import Final
+
+from ewallet.backup.service.copier import STORAGE_ERRORS
+from ewallet.history.snapshots import SnapshotBuilder, SnapshotJob
+from ewallet.host.child import exit_reason
+from ewallet.host.parent_death import die_with, killed_if_orphaned
+from infra.runtime.process import FatalError, run_service
+from infra.storage.daemon_threads import DaemonThreads
+
+_log = logging.getLogger(__name__)
+
+_NICENESS: Final = 5
+"""Added to the service's own, so that cuts go first when cores are scarce."""
+
+
+class SnapshotProcess:
+    """A child that starts with its first job. Call `close` to end it."""
+
+    def __init__(self, builder: SnapshotBuilder) -> None:
+        self._builder = builder
+        self._child: Popen[bytes] | None = None
+        self._orphan_guard = ExitStack()
+        self._in_thread = DaemonThreads(1, "snapshot-pipe").run
+        """A child that hangs must block neither the event loop nor a thread that cuts need."""
+
+    async def publish(self, job: SnapshotJob) -> int:
+        """See `SnapshotBuilder.publish`. Raise FatalError or OSError."""
+        messages: list[object] = [job]
+        if self._child is None or self._child.poll() is not None:
+            self.close()
+            self._child = self._start()
+            messages = [self._builder, job]
+        try:
+            result = await self._in_thread(_exchange, self._child, messages)
+        except BaseException:
+            self.close()  # the caller is about to unlock the folder in which the child works
+            raise
+        if isinstance(result, FatalError):
+            raise result
+        return result
+
+    def close(self) -> None:
+        """Kill the child, if there is one."""
+        if self._child is not None:
+            # Leaving the block closes the pipes, and waits for the exit.
+            with self._orphan_guard, suppress(BrokenPipeError), self._child:
+                self._child.kill()
+            self._child = None
+
+    def _start(self) -> Popen[bytes]:
+        child = Popen(
+            [sys.executable, "-P", "-m", __name__, str(os.getpid())],
+            stdin=PIPE,
+            stdout=PIPE,
+            env=os.environ | {"EWALLET_READY_FILE": ""},  # that file is the service's
+            process_group=0,  # Ctrl-C is for the service
+        )
+        self._orphan_guard.enter_context(killed_if_orphaned(child.pid))
+        _log.info("Started snapshot process %d.", child.pid)
+        return child
+
+
+def _exchange(child: Popen[bytes], messages: list[object]) -> int | FatalError:
+    """Send messages, and return the response. Raise FatalError if the child has exited. Blocks."""
+    assert child.stdin is not None  # noqa: S101 - `_start` makes it a pipe
+    assert child.stdout is not None  # noqa: S101 - likewise
+    try:
+        for message in messages:
+            pickle.dump(message, child.stdin)
+        child.stdin.flush()
+        result: int | FatalError = pickle.load(child.stdout)  # noqa: S301
+    except (BrokenPipeError, EOFError):
+        raise FatalError(
+            f"snapshot process {child.pid} {exit_reason(child.wait())}, and will be replaced. If it"
+            " ran out of memory, add some, or lower EWALLET_BACKUP_PROCESSES."
+        ) from None
+    return result
+
+
+async def _serve_jobs(_stop: asyncio.Event) -> None:
+    """Be the child. Its event loop has no other task, so reading a job may block."""
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # there is nothing to finish first
+    os.nice(_NICENESS)
+    if die_with_service := die_with(int(sys.argv[1])):
+        die_with_service()
+    with suppress(EOFError):
+        builder: SnapshotBuilder = pickle.load(sys.stdin.buffer)  # noqa: S301
+        while True:
+            result: int | FatalError
+            try:
+                result = await builder.publish(pickle.load(sys.stdin.buffer))  # noqa: S301
+            except (FatalError, *STORAGE_ERRORS) as error:
+                result = FatalError(str(error))  # not every exception can be unpickled
+            pickle.dump(result, sys.stdout.buffer)
+            sys.stdout.buffer.flush()
+
+
+if __name__ == "__main__":
+    run_service("backup", _serve_jobs)
