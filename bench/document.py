@@ -23,6 +23,7 @@ from bench.reports.comparison import (
 from bench.reports.fairness import FAIRNESS_HEAD, Impact, fairness_row
 from bench.reports.history import history_cells
 from bench.reports.latency import LATENCY_HEAD, Load, latency_plot, latency_rows
+from bench.reports.million import LAYOUTS_HEAD, Layout, layout_row, verdict
 from bench.reports.recovery import RECOVERY_HEAD, Recovery, recovery_rows
 from bench.reports.scale import (
     CAPACITY_HEAD,
@@ -32,7 +33,7 @@ from bench.reports.scale import (
     scale_plot,
     scale_rows,
 )
-from bench.reports.sharding import COSTS_HEAD, cost_row
+from bench.reports.sharding import COSTS_HEAD, cost_row, paired_cells
 from bench.rig.costs import Cost
 from bench.settings import BenchError, Tuning, read_settings, take_no_arguments
 
@@ -139,6 +140,15 @@ def _sharding(run: str, summaries: Sequence[Cost]) -> dict[str, str]:
     }
 
 
+def _batches(run: str, summaries: Sequence[Cost]) -> dict[str, str]:
+    return {"batches": f"{run}\n\n{markdown(*paired_cells(summaries))}"}
+
+
+def _million(run: str, summaries: Sequence[Layout]) -> dict[str, str]:
+    layouts = markdown(LAYOUTS_HEAD, map(layout_row, summaries))
+    return {"million": f"{run}\n\n{layouts}\n\n{verdict(summaries)}"}
+
+
 def _scale(run: str, summaries: Sequence[Step]) -> dict[str, str]:
     plot = "![Transfers per second by number of groups](images/scale.svg)"
     return {"scale": f"{plot}\n\n{run}\n\n{markdown(SCALE_HEAD, scale_rows(summaries))}"}
@@ -215,6 +225,8 @@ KINDS: Final = {
     "cluster": Kind(PaymentCost, _cluster, {}),
     "fairness": Kind(Impact, _fairness, {}),
     "sharding": Kind(Cost, _sharding, {}),
+    "batches": Kind(Cost, _batches, {}),
+    "million": Kind(Layout, _million, {}),
     "scale": Kind(Step, _scale, {"scale": scale_plot}),
     "coordination": Kind(Summary, _coordination, {"coordination": protocols_plot}),
     "history": Kind(dict, _history, {}),

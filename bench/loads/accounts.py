@@ -78,6 +78,14 @@ def open_accounts(base_url: str, ids: list[str], headers: Headers = NO_HEADERS) 
     write_all(base_url, (Write("PUT", f"/wallet/accounts/{each}", body) for each in ids), headers)
 
 
+def open_in_batches(base_url: str, ids: list[str]) -> None:
+    """Like `open_accounts`, but much faster. The PostgreSQL peer lacks this endpoint."""
+    body = {"currency": CURRENCY, "overdraft_limit": OVERDRAFT_LIMIT}
+    openings = [body | {"account_id": each} for each in ids]
+    batches = (openings[start : start + BATCH_ITEMS] for start in range(0, len(ids), BATCH_ITEMS))
+    write_all(base_url, (Write("POST", "/wallet/accounts", each) for each in batches), in_flight=2)
+
+
 def history(ids: Sequence[str]) -> Iterator[Write]:
     """Yield single transfers and purchases that give every account the same number of entries.
 

@@ -83,10 +83,6 @@ def scale_plot(steps: Sequence[Step]) -> str:
 
 CAPACITY_HEAD: Final = (
     "case",
-    "per second",
-    "CPU µs",
-    "serial µs",
-    "*serial limit*",
     "*cores*",
     "*network MB/s*",
     "*disk MB/s*",
@@ -121,10 +117,6 @@ def capacity_rows(costs: Sequence[Cost]) -> list[tuple[str, ...]]:
     return [
         (
             cost.case,
-            _figure(cost.per_second),
-            _figure(cost.total_us),
-            _figure(cost.serial_us),
-            _figure(float(f"{1e6 / cost.serial_us:.2g}")),
             _figure(_in_cluster(cost.cpu_us, _ROLE_COPIES)),
             _figure(_in_cluster(cost.network_bytes, _LINK_COPIES)),
             _figure(_in_cluster(cost.disk_bytes, _ROLE_COPIES)),

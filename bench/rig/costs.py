@@ -70,8 +70,6 @@ class Cost:
     """"http" for both directions, and each role's traffic with NATS: "writer sent", …"""
     disk_bytes: dict[str, float]
     """By role."""
-    serial_us: float
-    """For the busiest main thread of a writer or reader, which more cores can't speed up."""
 
     @property
     def total_us(self) -> float:
@@ -82,9 +80,16 @@ class Meter:
     """Runs loads against one wallet."""
 
     def __init__(
-        self, running: Running, folder: Path, settings: Settings, generators: int = 1
+        self,
+        running: Running,
+        folder: Path,
+        settings: Settings,
+        generators: int = 1,
+        *,
+        awaits_backup: bool = False,
     ) -> None:
         """Open the accounts. Each of the `generators` is a process that sends the whole load."""
+        self._awaits_backup = awaits_backup
         self._generators = generators
         self._running = running
         self._settings = settings
@@ -92,7 +97,7 @@ class Meter:
         self._path = folder / "accounts.txt"
         self._seeds = count(1)
         accounts.write_accounts(self._path, [self._ids])
-        accounts.open_accounts(running.base_url, self._ids)
+        accounts.open_in_batches(running.base_url, self._ids)
         self._balances = [0] * len(self._ids)
 
     def measure(
@@ -105,12 +110,16 @@ class Meter:
         settings = self._settings
         if settings.warmup_seconds:
             self._check(case, workload, self._load(workload, settings.warmup_seconds, 0))
-        before = usage_when_idle(self._running)
+        before = self.usage()
         with limits or nullcontext():
             result = self._load(workload, settings.seconds, settings.transfers)
-        used = usage_when_idle(self._running) - before
+        used = self.usage() - before
         self._check(case, workload, result)
         return cost_of(case, used, result, workload.items)
+
+    def usage(self) -> Usage:
+        """Wait until the wallet is idle, and return its counters."""
+        return usage_when_idle(self._running, awaits_backup=self._awaits_backup)
 
     def _load(self, workload: Workload, seconds: int, transfers: int) -> LoadResult:
         with ThreadPoolExecutor(self._generators) as threads:
@@ -170,5 +179,4 @@ def cost_of(case: str, used: Usage, result: LoadResult, items: int) -> Cost:
         busiest_us=each({role: max(times) for role, times in by_role.items()}),
         network_bytes=each({"http": result.http_bytes, **used.network_bytes}),
         disk_bytes=each(used.disk_bytes),
-        serial_us=round(max(used.main_thread_us.values()) / (result.requests * items), 3),
     )

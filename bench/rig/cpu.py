@@ -51,11 +51,6 @@ def used_us(pid: int) -> int:
     return parse_stat((PROC / str(pid) / "stat").read_text()).cpu_us
 
 
-def main_thread_us(pid: int) -> int:
-    """Return the CPU time of a process without that of its other threads, in microseconds."""
-    return parse_stat((PROC / str(pid) / "task" / str(pid) / "stat").read_text()).cpu_us
-
-
 def written_bytes(pid: int) -> int:
     """Return the bytes that a process has written to storage, counted in whole pages."""
     counters = dict(line.split(": ") for line in (PROC / str(pid) / "io").read_text().splitlines())

@@ -102,6 +102,15 @@ def _await_ready(
         time.sleep(READY_POLL_SECONDS)
 
 
+def await_output(log: Path, text: str, seconds: float = 300) -> None:
+    """Wait until a program's output has a text. Raise BenchError if that takes too long."""
+    deadline = time.monotonic() + seconds
+    while text not in log.read_text(errors="replace"):
+        if time.monotonic() > deadline:
+            raise BenchError(f"{log.stem} did not log {text!r} in {seconds} s:\n{tail(log)}")
+        time.sleep(READY_POLL_SECONDS)
+
+
 def _exit_message(child: subprocess.Popen[bytes], log: Path) -> str:
     return f"{log.stem} ended with {child.returncode}:\n{tail(log)}"
 

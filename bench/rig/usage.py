@@ -6,14 +6,18 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from bench.rig.cpu import arguments, descendants, main_thread_us, running_processes, written_bytes
+from bench.rig.cpu import arguments, descendants, running_processes, written_bytes
 from bench.rig.monitor import traffic
 from bench.rig.processes import Running
 
 _POLL_SECONDS: Final = 0.25
+_BACKUP_POLL_SECONDS: Final = 1.5
+"""The backup service pauses for a second before a cut or a snapshot."""
 _IDLE_CORES: Final = 0.15
 """A wallet that uses less than this is idle: it only renews leases."""
-_IDLE_SECONDS_MAX: Final = 15
+_IDLE_CORES_PER_PROCESS: Final = 0.01
+"""The same for a wallet with many groups."""
+_POLLS_MAX: Final = 60
 
 
 @dataclass(frozen=True)
@@ -22,8 +26,6 @@ class Usage:
 
     cpu_us: Mapping[tuple[str, int], int]
     """By role and pid."""
-    main_thread_us: Mapping[int, int]
-    """By pid, for writers and readers."""
     network_bytes: Mapping[str, int]
     """Bytes that each role has sent to NATS and received from it: "writer sent", …"""
     disk_bytes: Mapping[str, int]
@@ -33,26 +35,25 @@ class Usage:
         """Return the increase since an earlier reading."""
         return Usage(
             Counter(self.cpu_us) - Counter(earlier.cpu_us),
-            Counter(self.main_thread_us) - Counter(earlier.main_thread_us),
             Counter(self.network_bytes) - Counter(earlier.network_bytes),
             Counter(self.disk_bytes) - Counter(earlier.disk_bytes),
         )
 
 
-def usage_when_idle(running: Running) -> Usage:
+def usage_when_idle(running: Running, *, awaits_backup: bool = False) -> Usage:
     """Read the counters once flushes and compactions have ended, so that a load pays for them."""
-    deadline = time.monotonic() + _IDLE_SECONDS_MAX
+    poll_seconds = _BACKUP_POLL_SECONDS if awaits_backup else _POLL_SECONDS
     cpu_us = _cpu_us(running)
-    while time.monotonic() < deadline:
-        time.sleep(_POLL_SECONDS)
+    idle_cores = max(_IDLE_CORES, _IDLE_CORES_PER_PROCESS * len(cpu_us))
+    for _ in range(_POLLS_MAX):
+        time.sleep(poll_seconds)
         earlier, cpu_us = cpu_us, _cpu_us(running)
-        if sum(cpu_us.values()) - sum(earlier.values()) < _IDLE_CORES * _POLL_SECONDS * 1e6:
+        if sum(cpu_us.values()) - sum(earlier.values()) < idle_cores * poll_seconds * 1e6:
             break
     disk_bytes: Counter[str] = Counter()
     for role, pid in cpu_us:
         disk_bytes[role] += written_bytes(pid)
-    main_us = {pid: main_thread_us(pid) for role, pid in cpu_us if role in {"writer", "reader"}}
-    return Usage(cpu_us, main_us, traffic(running.monitor_url), disk_bytes)
+    return Usage(cpu_us, traffic(running.monitor_url), disk_bytes)
 
 
 def _cpu_us(running: Running) -> dict[tuple[str, int], int]:
