@@ -37,8 +37,16 @@ def check_owner(folder: Path, names: Iterable[str] = SERVICE_FOLDERS) -> None:
         raise FatalError(
             f"{path} belongs to the user {_name(owner)}, {obstacle}. Nothing was changed. Run this"
             f" command as {_name(owner)}. If the wallet is meant to run as {_name(user)}, change"
-            f" the owner instead: chown -R {_name(user)} {shlex.quote(str(folder))}"
+            f" the owner of the folder or volume instead: {chown_command(folder)}"
         )
+
+
+def chown_command(folder: Path) -> str:
+    """Return the command that gives a folder to this process's user.
+
+    It names the user by number, because a container's host doesn't know the name.
+    """
+    return f"chown -R {os.geteuid()} {shlex.quote(str(folder))}"
 
 
 def _owners(paths: Iterable[Path]) -> dict[Path, int]:

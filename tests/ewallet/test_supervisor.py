@@ -30,6 +30,10 @@ def note(what):
     with open(trace, "a") as file:
         file.write(f"{what} {name}\\n")
 
+def idle():
+    while True:  # signal.pause() would miss a signal that arrives just before it
+        time.sleep(0.1)
+
 def stop(*_):
     note("stopped")
     os._exit(0)
@@ -46,15 +50,14 @@ if behaviour == "die":
     sys.exit(3)
 if behaviour == "hang":
     print("the disk is full", file=sys.stderr, flush=True)
-    signal.pause()
+    idle()
 print("ready", flush=True)
 if behaviour == "chatter":
     for _ in range(20_000):
         print("more than a pipe holds " * 10)
     sys.stdout.flush()
     note("said-everything")
-while True:
-    signal.pause()
+idle()
 """
 
 
@@ -110,6 +113,15 @@ async def until(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(60):
         while not condition():  # noqa: ASYNC110 - other processes set it
             await asyncio.sleep(0.01)
+
+
+async def test_a_child_without_a_log_file_says_on_stderr_why_it_cannot_run(
+    stage: Stage, capfd: pytest.CaptureFixture[str]
+) -> None:
+    child = Child(replace(stage.child("a", "reject").program, log=None))
+    with pytest.raises(FatalError, match="see its log above"):
+        await stage.supervise(child)
+    assert "The broker is not fit: repair it." in capfd.readouterr().err
 
 
 async def test_children_start_and_stop_in_order(stage: Stage) -> None:

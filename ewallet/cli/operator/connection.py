@@ -43,7 +43,7 @@ def nats_options(command: Function) -> Function:
     """Add the options that locate the NATS servers."""
     add_data_dir = setting(
         "--data-dir",
-        type=click.Path(path_type=Path),
+        type=click.Path(path_type=Path, readable=False),  # click's error would name no remedy
         default=_DATA_DIR,
         help="The data folder of an embedded wallet.",
     )
