@@ -193,6 +193,11 @@ e2e: $(DEV)           ## a whole cluster under docker compose, its containers ki
 	tests/provide-program weed seaweedfs=4.18
 	$(BIN)/pytest -m e2e -o faulthandler_timeout=1800 --durations 10 tests/e2e
 
+.PHONY: container
+container: $(DEV)     ## the default image and the systemd unit, by the steps of docs/operate/install.md
+	tests/provide-program weed seaweedfs=4.18
+	$(BIN)/pytest -m external tests/container
+
 .PHONY: e2e-kills
 e2e-kills: $(DEV)     ## only the test of `make e2e` that kills each service in turn
 	$(BIN)/pytest -m e2e -o faulthandler_timeout=1800 tests/e2e/test_faults.py -k each_service_dies_in_turn
@@ -283,12 +288,13 @@ requirements: $(DEV)  ## regenerate the lock files, with hashes and without inde
 	$(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --allow-unsafe --extra install --output-file requirements/base.txt pyproject.toml
 	$(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --allow-unsafe --extra install --extra otel --extra dev --constraint requirements/base.txt --output-file requirements/dev.txt pyproject.toml
 	echo pyarrow | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --constraint requirements/dev.txt --output-file requirements/arrow.txt -
+	echo duckdb | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --constraint requirements/dev.txt --output-file requirements/duckdb.txt -
 	echo mkdocs-material | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --output-file requirements/site.txt -
 	echo opentelemetry-exporter-otlp-proto-http | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --constraint requirements/dev.txt --output-file requirements/otel.txt -
 	echo kubernetes-validate | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --constraint requirements/dev.txt --output-file requirements/chart.txt -
 
-wheels:                 ## for `docker compose build` without access to a package index
-	$(PYTHON) -m pip download --quiet --only-binary :all: --require-hashes --dest .wheels --requirement requirements/base.txt --requirement requirements/arrow.txt --requirement requirements/otel.txt
+wheels:                 ## for building the images without access to a package index
+	$(PYTHON) -m pip download --quiet --only-binary :all: --require-hashes --dest .wheels --requirement requirements/base.txt --requirement requirements/arrow.txt --requirement requirements/duckdb.txt --requirement requirements/otel.txt
 
 clean:                  ## remove everything installed or cached, but never the data
 	rm -rf $(VENV) *.egg-info clients/python/src/*.egg-info clients/python/build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .coverage .wheels .tools site dist

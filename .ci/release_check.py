@@ -44,6 +44,7 @@ _PHASES: Final = (
     "monitoring",
     "go-java",
     "packages",
+    "container",
     "cluster",
 )
 CHECKS: Final = {

@@ -24,5 +24,5 @@ def test_a_releases_section_begins_with_the_checks_that_failed_or_did_not_run(
 
     assert done.returncode == 1
     first_line = page.read_text().partition("<!-- results of 9.9.0 -->")[2].strip().splitlines()[0]
-    assert first_line.startswith("**Only 1 of the 22 checks passed.** Not run: `gate`,")
+    assert first_line.startswith("**Only 1 of the 23 checks passed.** Not run: `gate`,")
     assert first_line.endswith(" Failed: `bench`.")

@@ -28,7 +28,7 @@ jobs:
         phase: >-
           ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request')
           && '["quick", "servers", "kills"]'
-          || '["quick", "servers", "kills", "nightly", "browser", "s3", "nginx", "chart", "monitoring", "go-java", "packages", "cluster"]') }}
+          || '["quick", "servers", "kills", "nightly", "browser", "s3", "nginx", "chart", "monitoring", "go-java", "packages", "container", "cluster"]') }}
     steps:
       - uses: actions/checkout@v6
         with:

@@ -29,6 +29,7 @@ jobs:
         run: |
           version=${GITHUB_REF_NAME#v}
           EWALLET_TAG=$version docker compose build
+          docker build --tag "ewallet-embedded:$version" .
           docker run --rm "ewallet:$version" --version
           cd dist
           docker images --format '{{.Repository}}:{{.Tag}}' "ewallet*:$version" |
