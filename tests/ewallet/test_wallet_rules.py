@@ -8,7 +8,10 @@ from typing import Any
 import pytest
 
 from ewallet_client import NO_LIMIT, AsyncWalletClient
+from proxy.access.authentication import Authenticator
+from proxy.access.identity import Scope
 from tests.ewallet.command_line import output, run
+from tests.proxy.access.issuer import key_for
 from tests.proxy.conftest import HttpWallet, run_wallet
 
 pytestmark = pytest.mark.server
@@ -63,6 +66,32 @@ async def test_commands_return_credit_first_unless_forced_or_given_a_sources_leg
             assert outcome in await output(wallet, f"{command} --refund-of ann x")
             balances = [(await client.account(each))["balance"] for each in ("ann", "ann@p")]
             assert balances == expected
+
+
+async def test_only_the_ledger_declines_a_command_that_may_be_a_repeat() -> None:
+    owner, owner_record = key_for("owner", *Scope)
+    stranger, stranger_record = key_for("stranger", Scope.TRANSFER)
+    revoked, _ = key_for("revoked", *Scope)
+    authenticator = Authenticator()
+    authenticator.use_keys([owner_record, stranger_record])
+    table = [
+        (owner, "ann shop 1 USD --transaction-id {}", 0, "completed"),
+        (revoked, "ann shop 1 USD --transaction-id {}", 75, "unauthenticated"),
+        (stranger, "ann shop 1 USD --transaction-id {}", 75, "account_not_owned"),
+        (revoked, "shop ann 1 USD --transaction-id r --refund-of ann {}", 75, "unauthenticated"),
+        (owner, "ann shop 9 USD --transaction-id large-{}", 1, "insufficient_funds"),
+        (owner, "ann shop 1.001 USD --transaction-id invalid-{}", 1, "invalid_request"),
+        (revoked, "ann shop 1 USD", 1, "unauthenticated"),
+    ]
+    async with run_wallet(authenticator=authenticator) as wallet:
+        async with AsyncWalletClient(wallet.url, key=owner) as client:
+            await client.open_account("ann", "USD", "5")
+            await client.open_account("shop", "USD")
+        for number, command in enumerate(["transfer", "transaction --leg"]):
+            for key, arguments, exit_code, cause in table:
+                result = await run(wallet, f"{command} {arguments.format(number)} --key {key}")
+                assert cause in result.output
+                assert result.exit_code == exit_code, result.output
 
 
 async def test_a_forced_refund_and_a_forced_capture_show_in_entries_and_the_feed(
