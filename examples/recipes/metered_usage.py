@@ -6,6 +6,7 @@ Start a wallet (`make up`), then run this file. For another one, set EWALLET_URL
 import os
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from typing import Any
 from uuid import uuid4
 
 from ewallet_client import Attempt, Attempts, RejectedError, WalletClient
@@ -60,7 +61,7 @@ def grant(wallet: WalletClient, start: datetime, amount: str) -> None:
 def take_back(wallet: WalletClient, start: datetime, end: datetime) -> Decimal:
     """Take back what a month has left of its allowance, once. Return that amount."""
     granted = ATTEMPTS.current(wallet, ISSUER, "allowance", month_id(start))
-    left = unused(granted, usage(wallet, start, end))
+    left = unused(granted, usage(wallet, start, end) + unrelated_debits(wallet, start, end))
     if left:
         attempt = ATTEMPTS.current(wallet, USER, "take-back", month_id(start))
         # As a forced refund, it passes open holds and a freeze, and doesn't count as spending.
@@ -91,6 +92,23 @@ def usage_before(wallet: WalletClient, time: datetime) -> Decimal:
         if error.code != "account_not_yet_open":
             raise
         return Decimal(0)
+
+
+def unrelated_debits(wallet: WalletClient, start: datetime, end: datetime) -> Decimal:
+    """Return what left the usage account in a month, except refunds of that month's requests.
+
+    A late refund lowers `usage`, but restores no allowance: it may return credit that she bought.
+    """
+    total = Decimal(0)
+    since = start.isoformat()
+    until = (end - MILLISECOND).isoformat()
+    for entry in wallet.iter_entries(USAGE, since=since, until=until, direction="debit"):
+        if original := entry.get("refund_of"):
+            settled: Any = wallet.recorded_transfer(**original)
+            if datetime.fromisoformat(settled["completed_at"]) >= start:
+                continue
+        total += Decimal(entry["amount"])
+    return total
 
 
 def unused(granted: Attempt, used: Decimal) -> Decimal:

@@ -11,6 +11,7 @@ from uuid import uuid4
 import pytest
 
 from ewallet_client import WalletError
+from ewallet_client.types import RefundOf
 from tests.system.recipe_cases import DAY, Step
 from tests.system.recipe_wallet import CrashError, RecipeWallet, at_once, crashing, load, serve
 
@@ -46,6 +47,14 @@ class Customer:
 
     def settle(self, request_id: str, cost: str) -> None:
         self.recipe.settle(self.wallet.platform, request_id, cost)
+
+    def refund(self, request_id: str, amount: str) -> None:
+        recipe = self.recipe
+        payment_id = recipe.ATTEMPTS.id("usage", request_id)
+        original = RefundOf(from_account_id=recipe.USER, transaction_id=payment_id)
+        self.wallet.office.transfer(
+            recipe.USAGE, recipe.USER, amount, recipe.ASSET, uuid4().hex, refund_of=original
+        )
 
     def end_month(self) -> tuple[datetime, datetime]:
         """Begin the next month, and return the start and end of the old one."""
@@ -145,6 +154,34 @@ def test_no_more_than_the_allowance_is_taken_back_after_a_late_refund(wallet: Re
     wallet.move(ann.recipe.USAGE, ann.recipe.USER, 3, ann.recipe.ASSET)
     assert ann.take_back(ann.end_month()) == 10
     assert ann.remaining() == (0, 5)
+
+
+@pytest.mark.parametrize(
+    ("debit", "unused", "kept"), [("refund", 9, 2), ("late refund", 6, 5), ("sweep", 6, 2)]
+)
+def test_only_a_refund_of_the_months_own_request_restores_its_allowance(
+    wallet: RecipeWallet, debit: str, unused: int, kept: int
+) -> None:
+    ann = Customer(wallet, allowance=0, bought=5)
+    recipe = ann.recipe
+    old_id = ann.reserve()
+    ann.settle(old_id, "3")
+    ann.end_month()
+    ann.grant(10)
+    new_id = ann.reserve()
+    ann.settle(new_id, "4")
+    debits: dict[str, Step] = {
+        "refund": partial(ann.refund, new_id, "3"),
+        "late refund": partial(ann.refund, old_id, "3"),
+        "sweep": partial(wallet.move, recipe.USAGE, recipe.ISSUER, 3, recipe.ASSET),
+    }
+    debits[debit]()
+    month = ann.end_month()
+    assert ann.take_back(month) == unused
+    assert ann.remaining() == (0, kept)
+
+    wallet.move(recipe.USAGE, recipe.ISSUER, 1, recipe.ASSET)
+    assert ann.take_back(month) == unused, "a later debit doesn't change a repeat"
 
 
 @pytest.mark.parametrize("seed", range(3))
