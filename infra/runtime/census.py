@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from contracts.versions import RELEASE, RELEASE_TAG
 from infra.broker.nats.monitoring import fetch
+from infra.broker.nats.nearest import PROBE_PREFIX
 from infra.runtime.process import FatalError
 
 _CONNECTIONS: Final = "connz?state=all&auth=1&limit=1000000"
@@ -106,6 +107,7 @@ def _cluster_size(server: dict[str, Any]) -> int:
 def _processes(connections: Iterable[dict[str, Any]]) -> Iterator[Process]:
     """Yield the processes that are connected, or whose latest connection was dropped as silent."""
     ours = [each for each in connections if each.get("authorized_user") in _USERS]
+    ours = [each for each in ours if not each.get("name", "").startswith(PROBE_PREFIX)]
     # Open connections sort after closed ones, so an open one always counts as a process's latest.
     ours.sort(key=lambda each: (_is_open(each), datetime.fromisoformat(each["start"])))
     latest = {each.get("name"): each for each in ours}

@@ -54,10 +54,14 @@ class NatsCluster:
         scheme = "tls" if "tls" in self._configuration else "nats"
         return [f"{scheme}://{user}:{password}@127.0.0.1:{port}" for port in self._client_ports]
 
-    def start(self, number: int) -> None:
-        """Start a server that is not running."""
+    def start(self, number: int, *, is_isolated: bool = False) -> None:
+        """Start a server that is not running. An isolated one serves clients, but has no routes."""
+        configuration = self._configuration_of(number)
+        if is_isolated:
+            nowhere = ["nats-route://127.0.0.1:1"]
+            configuration["cluster"] |= {"listen": "127.0.0.1:-1", "routes": nowhere}
         path = self._folder / f"{number}.conf"
-        path.write_text(json.dumps(self._configuration_of(number)), encoding="utf-8")
+        path.write_text(json.dumps(configuration), encoding="utf-8")
         command: list[str | Path] = [self._binary, "--config", path, "--log", self._log(number)]
         self._running[number] = subprocess.Popen(command)
 

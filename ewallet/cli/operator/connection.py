@@ -110,6 +110,7 @@ async def connected(
         role=role.value,
         reconnect_timeout_s=_OUTAGE_S_MAX,
         kind=RetryingBroker,
+        distance=None,  # a move to a nearer server would only interrupt a command
         **options,
     )
     try:

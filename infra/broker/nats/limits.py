@@ -31,6 +31,27 @@ class ConsumerLimits(Struct, frozen=True, kw_only=True):
     activity_timeout_s_max: float = 8.0
 
 
+class ProbeLimits(Struct, frozen=True, kw_only=True):
+    """How a service looks for a nearer server."""
+
+    start_s: float = 1.0
+    """How long the search may delay the service's start."""
+    search_s: float = 600.0
+    """Pause after a search that found no nearer server."""
+    connect_s: float = 30.0
+    """How long a probe waits for a paused server, and the longest backoff after a failed probe."""
+    response_s: float = 0.5
+    """Time limit for one check."""
+    check_s: float = 2.0
+    """Pause between two checks."""
+    checks: int = 3
+    """How many checks in a row a server must pass. Losing the connection within `flap_s` of a
+    move doubles the number, up to `checks_max`.
+    """
+    checks_max: int = 16
+    flap_s: float = 60.0
+
+
 class ConnectionLimits(Struct, frozen=True, kw_only=True):
     """How long a connection waits for NATS."""
 
@@ -43,6 +64,7 @@ class ConnectionLimits(Struct, frozen=True, kw_only=True):
     offer_timeout_s: float = 0.5
     """How long `offer` waits for the stream's acknowledgement."""
     consumer: ConsumerLimits = ConsumerLimits()
+    probe: ProbeLimits = ProbeLimits()
 
 
 DEFAULT_LIMITS: Final = ConnectionLimits()

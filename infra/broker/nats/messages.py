@@ -62,7 +62,8 @@ class NatsMessages:
         self._requests: dict[str, asyncio.Future[Message | None]] = {}
         """The requests in flight, by reply subject. Each gets its response, or None on timeout."""
 
-    async def _listen_for_responses(self) -> None:
+    async def listen_for_responses(self) -> None:
+        """Subscribe to the responses to `request`. The client must be connected."""
         self._inbox = self._client.new_inbox()
         await self._client.listen(
             f"{self._inbox}.*", lambda response: self._resolve(response.subject, response)

@@ -57,7 +57,10 @@ def urls(relays: list[Relay]) -> str:
 
 async def test_after_a_loss_another_server_is_tried_first(tmp_path: Path) -> None:
     """A paused server does not respond, and each attempt takes seconds."""
-    async with lines(tmp_path, 2) as relays, connected_with_long_timeouts(urls(relays)):
+    async with (
+        lines(tmp_path, 2) as relays,
+        connected_with_long_timeouts(urls(relays), distance=None),
+    ):
         used, spare = sorted(relays, key=lambda each: -each.accepted)
         for _ in range(LOSSES):
             await lose(used, spare)
