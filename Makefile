@@ -265,12 +265,13 @@ scale: $(DEV)         ## throughput of 1, 2 and 4 groups with the same CPU quota
 
 .PHONY: cluster-cost
 PREVIOUS := .tools/previous
-cluster-cost: $(DEV)  ## what a payment costs with three replicas, beside the previous release; needs root and perf
+cluster-cost: $(DEV)  ## what a payment costs with three replicas and between zones, beside the previous release; needs root and perf
 	rm -rf $(PREVIOUS)
 	mkdir -p $(PREVIOUS)
 	$(BIN)/python -m tests.support.previous_release $(PREVIOUS)
 	$(MAKE) -C $(PREVIOUS) $(RUN) PYTHON=$(abspath $(BIN))/python
 	$(BIN)/python -m bench.cluster --baseline $(PREVIOUS)/$(BIN)/ewallet
+	$(BIN)/python -m bench.zones --baseline $(PREVIOUS)/$(BIN)/ewallet
 	$(BIN)/python -m bench.document
 
 .PHONY: aged

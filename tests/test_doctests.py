@@ -1,4 +1,4 @@
-"""The examples in the server's docstrings are true."""
+"""The examples in the docstrings of the server and the benchmarks are true."""
 
 import doctest
 import importlib
@@ -8,7 +8,7 @@ from typing import Final
 import pytest
 
 ROOT: Final = Path(__file__).parent.parent
-PACKAGES: Final = ("contracts", "ewallet", "infra", "proxy", "reader", "writer")
+PACKAGES: Final = ("bench", "contracts", "ewallet", "infra", "proxy", "reader", "writer")
 MODULES: Final = sorted(
     ".".join(path.relative_to(ROOT).with_suffix("").parts)
     for package in PACKAGES

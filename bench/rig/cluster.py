@@ -1,4 +1,4 @@
-"""A wallet with three replicas: the services of docker-compose.yml, as processes on loopback.
+"""A wallet with three replicas: the services of docker-compose.yml, as processes on this machine.
 
 The watchdogs are left out, because each needs a host's ports to itself. So is the load balancer:
 the proxies share a port, as they do in an embedded wallet.
@@ -14,6 +14,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from bench.rig.hosts import Host
 from bench.rig.processes import READY_POLL_SECONDS, Running, free_port, started
 from bench.rig.wallet import role_of
 from bench.settings import BenchError
@@ -23,6 +24,7 @@ from infra.broker.nats.monitoring import fetch
 
 REPLICAS: Final = 3
 _HOST: Final = "127.0.0.1"
+_LOOPBACK: Final = (Host(_HOST),) * REPLICAS
 _BALANCING_SECONDS: Final = 12
 """Ten seconds after the start, the first writer hands a partition over to the second. That delays
 one request by half a second, which would be the p99 of a short load.
@@ -39,40 +41,50 @@ class _Service(NamedTuple):
     command: str
     role: str
     """Whose secrets it gets."""
+    host: int
+    """The index of its host."""
 
 
 _SERVICES: Final = (
-    _Service("writer-1", "writer", "writer"),
-    _Service("writer-2", "writer", "writer"),
-    _Service("backup-service", "backup run", "writer"),
-    _Service("reader-1", "reader", "reader"),
-    _Service("reader-2", "reader", "reader"),
-    _Service("proxy-1", "proxy", "proxy"),
-    _Service("proxy-2", "proxy", "proxy"),
+    _Service("writer-1", "writer", "writer", 0),
+    _Service("writer-2", "writer", "writer", 1),
+    _Service("backup-service", "backup run", "writer", 2),
+    _Service("reader-1", "reader", "reader", 0),
+    _Service("reader-2", "reader", "reader", 1),
+    _Service("proxy-1", "proxy", "proxy", 0),
+    _Service("proxy-2", "proxy", "proxy", 1),
+)
+_ON_A_THIRD_HOST: Final = tuple(
+    _Service(f"{role}-3", role, role, 2) for role in ("writer", "reader", "proxy")
 )
 
 
 class _Server(NamedTuple):
-    """The ports of a nats-server."""
+    """The address and ports of a nats-server."""
 
+    address: str
     client_port: int
     monitor_port: int
     route_port: int
 
     @property
     def monitor_url(self) -> str:
-        return f"http://{_HOST}:{self.monitor_port}"
+        return f"http://{self.address}:{self.monitor_port}"
 
 
 @contextmanager
-def cluster(folder: Path, program: Path) -> Iterator[Running]:
-    """Run a new cluster with one partition, configured and served by an `ewallet` program.
+def cluster(
+    folder: Path, program: Path, hosts: Sequence[Host] = _LOOPBACK, partitions: int = 1
+) -> Iterator[Running]:
+    """Run a new cluster, configured and served by an `ewallet` program.
 
-    Every release gets the nats-server that this checkout's `ewallet up` would run.
+    Every release gets the nats-server that this checkout's `ewallet up` would run. If the hosts are
+    separate, the third one gets services too.
     """
-    shared = _configure(program, folder / "secrets")
+    shared = _configure(program, folder / "secrets", partitions)
+    services = _SERVICES if hosts == _LOOPBACK else (*_SERVICES, *_ON_A_THIRD_HOST)
     nats_server = find_nats_server(os.environ.get("EWALLET_NATS_SERVER"))
-    servers = [_Server(*free_loopback_ports(3)) for _ in range(REPLICAS)]
+    servers = [_Server(host.address, *free_loopback_ports(3)) for host in hosts]
     http_port = free_port()
     (folder / "backup").mkdir()
     pids = []
@@ -86,29 +98,35 @@ def cluster(folder: Path, program: Path) -> Iterator[Running]:
             )
             pids.append(processes.enter_context(process))
 
-        for number, server in enumerate(servers, 1):
+        for number, (host, server) in enumerate(zip(hosts, servers, strict=True), 1):
             name = f"nats-{number}"
             path = folder / f"{name}.conf"
             path.write_text(json.dumps(_for_server(shared, folder / name, server, servers)))
-            start(name, [nats_server, "--config", path], "Server is ready", GOMEMLIMIT="1280MiB")
+            argv: list[str | Path] = [*host.prefix, nats_server, "--config", path]
+            start(name, argv, "Server is ready", GOMEMLIMIT="1280MiB")
         _await_leader(servers)
-        for service in _SERVICES:
-            settings = _settings(service, folder, servers, http_port)
-            start(service.name, [program, *service.command.split()], r"(?m)^ready\b", **settings)
+        for service in services:
+            settings = _settings(service, folder, servers, http_port, partitions)
+            argv = [*hosts[service.host].prefix, program, *service.command.split()]
+            start(service.name, argv, r"(?m)^ready\b", **settings)
         time.sleep(_BALANCING_SECONDS)
+        base_url, *other_urls = dict.fromkeys(
+            f"http://{each.address}:{http_port}" for each in hosts
+        )
         yield Running(
-            base_url=f"http://{_HOST}:{http_port}",
+            base_url=base_url,
+            other_urls=other_urls,
             root_pids=tuple(pids),
             label=role_of,
             monitor_url=servers[0].monitor_url,
         )
 
 
-def _configure(program: Path, secrets: Path) -> dict[str, Any]:
+def _configure(program: Path, secrets: Path, partitions: int) -> dict[str, Any]:
     """Write the cluster's secrets, and return the configuration that its servers share."""
     hosts = ",".join([_HOST] * REPLICAS)
     argv: list[str | Path] = [program, "cluster-config", secrets, "--servers", hosts]
-    environment = os.environ | _NO_PYTHONPATH | {"EWALLET_PARTITIONS": "1"}
+    environment = os.environ | _NO_PYTHONPATH | {"EWALLET_PARTITIONS": str(partitions)}
     ended = subprocess.run(argv, env=environment, capture_output=True, text=True, check=False)
     if ended.returncode:
         raise BenchError(f"`{program} cluster-config` failed:\n{ended.stderr}")
@@ -121,32 +139,41 @@ def _for_server(
     """Return what `cluster-config` wrote, with a name, a store and ports for one server."""
     user = shared["cluster"]["authorization"]
     credentials = f"{user['user']}:{user['password']}"
-    routes = [f"nats-route://{credentials}@{_HOST}:{each.route_port}" for each in servers]
+    routes = [f"nats-route://{credentials}@{each.address}:{each.route_port}" for each in servers]
     return {
         **shared,
         "server_name": store.name,
-        "listen": f"{_HOST}:{server.client_port}",
-        "http": f"{_HOST}:{server.monitor_port}",
+        "listen": f"{server.address}:{server.client_port}",
+        "http": f"{server.address}:{server.monitor_port}",
         "jetstream": shared["jetstream"] | {"store_dir": str(store)},
-        "cluster": shared["cluster"] | {"listen": f"{_HOST}:{server.route_port}", "routes": routes},
+        "cluster": shared["cluster"]
+        | {"listen": f"{server.address}:{server.route_port}", "routes": routes},
     }
 
 
 def _settings(
-    service: _Service, folder: Path, servers: Sequence[_Server], http_port: int
+    service: _Service, folder: Path, servers: Sequence[_Server], http_port: int, partitions: int
 ) -> dict[str, str]:
     """Return the environment of a service."""
     secrets = folder / "secrets" / service.role
     settings = {
         **_NO_PYTHONPATH,
-        "EWALLET_PARTITIONS": "1",
-        "EWALLET_NATS_URL": ",".join(f"nats://{_HOST}:{each.client_port}" for each in servers),
+        "EWALLET_PARTITIONS": str(partitions),
+        "EWALLET_NATS_URL": ",".join(
+            f"nats://{each.address}:{each.client_port}" for each in servers
+        ),
         "EWALLET_NATS_PASSWORD_FILE": str(secrets / "nats-password"),
         "EWALLET_DATA_DIR": str(folder / service.name),
         "OPENBLAS_NUM_THREADS": "1",
     }
     if service.role == "proxy":
-        return settings | {"EWALLET_HTTP_HOST": _HOST, "EWALLET_HTTP_PORT": str(http_port)}
+        address = servers[service.host].address
+        return settings | {
+            "EWALLET_HTTP_HOST": address,
+            "EWALLET_HTTP_HOSTS": address,
+            "EWALLET_HTTP_PORT": str(http_port),
+            "EWALLET_INSECURE": "1",  # only this machine reaches the hosts
+        }
     return settings | {
         "EWALLET_BACKUP": str(folder / "backup"),
         "EWALLET_BACKUP_SECRET_FILE": str(secrets / "backup-secret"),

@@ -100,7 +100,7 @@ nats:
     repository: nats
     tag: 2.15.4-alpine # the tested release; the image needs a shell
     pullPolicy: IfNotPresent
-  storage: {size: 20Gi, className: ""} # the source of truth; every commit waits for its fsync
+  storage: {size: 20Gi, className: ""} # the source of truth; every commit waits for two fsyncs in turn
   tls:
     # A secret with `tls.crt`, `tls.key` and `ca.crt`, for TLS to and among the servers. The
     # certificate must name <release>-nats-0, -1 and -2, and allow server and client authentication.

@@ -8,6 +8,8 @@ not exact, if a watchdog took out a server without cause, if a writer replayed w
 
 With --stale-reads it provokes stale reads instead, and counts them. That also needs strace.
 With --liveness it leaves one host down after random faults, and expects the others to serve.
+With --delay-ms the hosts are apart, so services prefer their own host's NATS server. A fault then
+lasts until they have returned to it.
 """
 
 import argparse
@@ -24,6 +26,7 @@ from dataclasses import dataclass, field
 from itertools import product
 from pathlib import Path
 from statistics import median, quantiles
+from tempfile import TemporaryDirectory
 from typing import Final
 
 import aiohttp
@@ -45,9 +48,10 @@ from tests.e2e.availability.stale_reads import CASES, count_stale_reads
 from tests.e2e.clients.audit import check_load, check_order
 from tests.e2e.clients.load import UNDONE, connected
 from tests.e2e.clients.watcher import watched
-from tests.e2e.cluster import missing_for_docker
+from tests.e2e.cluster import TAG, Checkout, missing_for_docker
 from tests.e2e.faults import RUN_S_MAX, leading_writer
 from tests.e2e.logs import keep_logs
+from tests.support.previous_release import extract_previous_release
 from tests.system.bank import ACCOUNTS, open_accounts
 from tests.system.market import TRADERS
 from tests.system.watcher import Watcher
@@ -184,6 +188,7 @@ async def run_trial(
         await asyncio.to_thread(FAULTS[fault], hosts, host, lasting_s)
         scraper.cancel()
         await asyncio.to_thread(hosts.await_ready)
+        await hosts.await_nearest()
         await asyncio.sleep(AFTER_S)
         books.is_over = True
         for timer in timers:
@@ -270,6 +275,8 @@ def main() -> None:
     parser.add_argument("--liveness", type=int, metavar="ROUNDS")
     parser.add_argument("--seed", type=int, default=1, help="of the first round of --liveness")
     parser.add_argument("--no-build", action="store_true", help="use the images of EWALLET_TAG")
+    parser.add_argument("--delay-ms", type=float, default=0, help="of a round trip between hosts")
+    parser.add_argument("--previous", action="store_true", help="run the previous release instead")
     arguments = parser.parse_args()
     if lack := missing_for_docker():
         sys.exit(f"This runs on docker compose, and {lack}.")
@@ -279,10 +286,16 @@ def main() -> None:
     with ExitStack() as undo:
         disks = {host: undo.enter_context(new_disk()) for host in HOSTS}
         hosts = Hosts(disks, arguments.partitions)
+        if arguments.previous:
+            folder = Path(undo.enter_context(TemporaryDirectory()))
+            hosts.checkout = Checkout(extract_previous_release(folder), f"{TAG}-previous")
+        if arguments.delay_ms:
+            undo.enter_context(hosts.apart(arguments.delay_ms / 1_000))
         if not arguments.no_build:
             hosts.build()
         undo.callback(hosts.down, forget=True)
         hosts.up()
+        asyncio.run(hosts.await_nearest())
         if arguments.liveness is not None:
             seeds = range(arguments.seed, arguments.seed + arguments.liveness)
             asyncio.run(check_liveness(hosts, seeds, arguments.report))

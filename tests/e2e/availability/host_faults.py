@@ -34,9 +34,9 @@ def _kill(hosts: Hosts, services: list[str], lasting_s: float) -> None:
     hosts.start(*services)
 
 
-def _pause_services(hosts: Hosts, host: int, lasting_s: float) -> None:
+def _pause(hosts: Hosts, services: list[str], lasting_s: float) -> None:
     with ExitStack() as undo:
-        for service in services_on(host)[1:]:
+        for service in services:
             hosts.pause(service)
             undo.callback(hosts.unpause, service)
         time.sleep(lasting_s)
@@ -147,7 +147,7 @@ def _overload(hosts: Hosts, _: int, lasting_s: float) -> None:
 FAULTS: Final[dict[str, Callable[[Hosts, int, float], None]]] = {
     "control": lambda _hosts, _host, s: time.sleep(s),
     "kill-services": lambda hosts, host, s: _kill(hosts, services_on(host)[1:], s),
-    "pause-services": _pause_services,
+    "pause-services": lambda hosts, host, s: _pause(hosts, services_on(host)[1:], s),
     "roll-services": lambda hosts, host, _: hosts.replace(*services_on(host)[1:]),
     "kill-nats": lambda hosts, host, s: _kill(hosts, [f"nats-{host}"], s),
     "power-loss": _lose_power,
@@ -166,6 +166,7 @@ FAULTS: Final[dict[str, Callable[[Hosts, int, float], None]]] = {
     "isolate-long": lambda hosts, host, _: _drop(hosts, host, _others(host), 1, _LONG_ISOLATION_S),
     "cut-between-writers": lambda hosts, _, s: _drop(hosts, 1, [2], 1, s),
     "kill-nats-short-of-cpu": _kill_nats_without_spare_cpu,
+    "pause-nats": lambda hosts, host, s: _pause(hosts, [f"nats-{host}"], s),
     "failing-disk": _fail_disk,
     "saturate": _saturate,
     "overload": _overload,
@@ -177,6 +178,7 @@ ON_REQUEST: Final = frozenset(
         "isolate-long",
         "cut-between-writers",
         "kill-nats-short-of-cpu",
+        "pause-nats",
         "failing-disk",
         "saturate",
         "overload",
@@ -208,6 +210,7 @@ MAY_TAKE_OUT: Final = frozenset(
         "cut-both-routes",
         "packet-loss",
         "starve-nats",
+        "pause-nats",
     }
 )
 """During any other fault, no watchdog may take its server out."""

@@ -1,7 +1,7 @@
 """The compose cluster as three hosts, whose disks and links can fail. Needs root.
 
-Host N runs the services whose names end in N. Firewall rules exist only in the containers' network
-namespaces, and only file systems that this module has created are frozen.
+Host N runs the services whose names end in N. Faults add firewall rules only in the containers'
+network namespaces, and only file systems that this module has created are frozen.
 """
 
 import asyncio
@@ -22,6 +22,7 @@ import nats
 import nats.errors
 from nats.aio.client import Client
 
+from bench.rig.delay import Zones
 from contracts.partitions import all_partitions
 from contracts.subjects import (
     JOURNAL_STREAM_PREFIX,
@@ -31,7 +32,8 @@ from contracts.subjects import (
 )
 from ewallet.nats.configuration import MONITOR_PORT
 from infra.broker.nats.monitoring import fetch
-from tests.e2e.cluster import COMMAND_S_MAX, IMAGE, NATS, SERVICES, START_S_MAX, Cluster
+from infra.broker.nats.nearest import PROBE_PREFIX
+from tests.e2e.cluster import COMMAND_S_MAX, NATS, SERVICES, START_S_MAX, WORKING_TREE, Cluster
 
 HOSTS: Final = (1, 2, 3)
 _USER: Final = 10001
@@ -136,6 +138,33 @@ class Hosts(Cluster):
             **{f"DISK_{host}": disk.device for host, disk in self.disks.items()},
         }
 
+    @contextmanager
+    def apart(self, round_trip_s: float) -> Iterator[None]:
+        """Delay the packets between the hosts. Enter this before the cluster starts."""
+        zones = Zones()
+        self.files += (str(Path(__file__).with_name("zones.yml")),)
+        self.variables["SUBNET"] = zones.subnet
+        for host in HOSTS:
+            for number, service in enumerate(services_on(host), 1):
+                address = zones.address(host, number)
+                self.fixed_addresses[service] = address
+                self.variables[f"ADDRESS_{service.upper().replace('-', '_')}"] = address
+        with zones.apart(round_trip_s):
+            yield
+
+    async def await_nearest(self) -> None:
+        """If the hosts are apart, wait until each service uses its own host's NATS server."""
+        if not self.fixed_addresses or self.checkout != WORKING_TREE:
+            return
+        async with asyncio.timeout(START_S_MAX):
+            for host in HOSTS:
+                server, *services = (self.fixed_addresses[each] for each in services_on(host))
+                while True:
+                    connections = _without_probes(await _monitor(server, "connz"))
+                    if {each["ip"] for each in connections}.issuperset(services):
+                        break
+                    await asyncio.sleep(0.5)
+
     def _inspect(self, services: Iterable[str]) -> list[dict[str, Any]]:
         return list(json.loads(self._docker("inspect", *map(self._name, services))))
 
@@ -221,7 +250,9 @@ class Hosts(Cluster):
         """Delete all files of stopped services."""
         mounts = [f"--volume={self.project}_{each}:/empty/{each}" for each in volumes]
         find = ("/empty", "-mindepth", "2", "-delete")
-        self._docker("run", "--rm", "--network=none", "--entrypoint=find", *mounts, IMAGE, *find)
+        self._docker(
+            "run", "--rm", "--network=none", "--entrypoint=find", *mounts, self.image, *find
+        )
 
     @contextmanager
     def slow_flushes(self, host: int, delay_s: float) -> Iterator[None]:
@@ -358,7 +389,7 @@ class Hosts(Cluster):
                 for server, address in servers.items():
                     report = await _monitor(address, "connz")
                     kick = f"$SYS.REQ.SERVER.{report['server_id']}.KICK"
-                    for connection in report["connections"]:
+                    for connection in _without_probes(report):
                         if targets.get(connection["ip"]) == server:
                             placed.add(connection["ip"])
                         elif connection["ip"] in targets:
@@ -396,6 +427,11 @@ class Hosts(Cluster):
 
 async def _monitor(address: str, path: str) -> dict[str, Any]:
     return await asyncio.to_thread(fetch, f"http://{address}:{MONITOR_PORT}/{path}")
+
+
+def _without_probes(connz: dict[str, Any]) -> list[dict[str, Any]]:
+    connections = connz["connections"]
+    return [each for each in connections if not each.get("name", "").startswith(PROBE_PREFIX)]
 
 
 def _streams(jsz: dict[str, Any]) -> list[dict[str, Any]]:
