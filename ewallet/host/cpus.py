@@ -1,0 +1,43 @@
+"""How many CPUs this process may use, which in a container is often fewer than the machine has."""
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+
+def usable_cpus() -> float:
+    """Return the number of CPUs that the affinity mask and all cgroup quotas allow."""
+    count = os.cpu_count() or 1
+    if sys.platform == "linux":
+        count = len(os.sched_getaffinity(0))
+    return min([count, *cpu_quotas(Path("/"))])
+
+
+def cpu_quotas(root: Path) -> Iterator[float]:
+    """Yield the quotas, in CPUs, of this process's cgroup and its ancestors."""
+    try:
+        memberships = (root / "proc/self/cgroup").read_text().splitlines()
+    except OSError:
+        return
+    for line in memberships:
+        _, controllers, path = line.split(":", 2)
+        own = Path(path.lstrip("/"))
+        for cgroup in (own, *own.parents):
+            # A container may see only its own cgroup, at the root of the hierarchy.
+            with suppress(OSError):
+                if quota := _quota(root / "sys/fs/cgroup" / controllers / cgroup):
+                    yield quota
+
+
+def _quota(cgroup: Path) -> float | None:
+    """Return the quota of a cgroup of v2 or v1, or None if it is unlimited. Raise OSError."""
+    if (cgroup / "cpu.max").exists():
+        quota_us, period_us = (cgroup / "cpu.max").read_text().split()
+    else:
+        quota_us = (cgroup / "cpu.cfs_quota_us").read_text().strip()
+        period_us = (cgroup / "cpu.cfs_period_us").read_text()
+    if not quota_us.isdecimal():  # "max" in v2, and -1 in v1
+        return None
+    return int(quota_us) / int(period_us)

@@ -1,0 +1,47 @@
+"""`ewallet up` sizes its proxies to the CPUs that it may use."""
+
+from pathlib import Path
+
+import pytest
+
+from ewallet.embedded.up import default_proxies
+from ewallet.host.cpus import cpu_quotas
+
+
+@pytest.mark.parametrize(
+    ("cpus", "proxies"), [(0.5, 1), (2, 1), (3.9, 1), (4, 2), (6, 3), (8, 4), (128, 4)]
+)
+def test_a_small_machine_gets_one_proxy_and_a_large_one_more(cpus: float, proxies: int) -> None:
+    assert default_proxies(cpus) == proxies
+
+
+def v1(quota_us: int) -> dict[str, str]:
+    return {
+        "cpu,cpuacct/cpu.cfs_quota_us": f"{quota_us}\n",
+        "cpu,cpuacct/cpu.cfs_period_us": "100000\n",
+    }
+
+
+@pytest.mark.parametrize(
+    ("membership", "files", "quotas"),
+    [
+        ("0::/", {"cpu.max": "150000 100000\n"}, [1.5]),
+        ("0::/", {"cpu.max": "max 100000\n"}, []),
+        ("0::/a/b", {"a/cpu.max": "100000 50000", "a/b/cpu.max": "max 100000"}, [2]),
+        ("3:memory:/docker/1\n2:cpu,cpuacct:/docker/1", v1(200_000), [2]),
+        ("2:cpu,cpuacct:/", v1(-1), []),
+    ],
+    ids=["container", "unlimited", "systemd slice", "v1 container", "v1 unlimited"],
+)
+def test_the_quotas_of_a_cgroup_and_its_ancestors_are_found(
+    tmp_path: Path, membership: str, files: dict[str, str], quotas: list[float]
+) -> None:
+    files = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
+    for name, text in (files | {"proc/self/cgroup": membership}).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert list(cpu_quotas(tmp_path)) == quotas
+
+
+def test_a_system_without_cgroups_has_no_quota(tmp_path: Path) -> None:
+    assert list(cpu_quotas(tmp_path)) == []
