@@ -48,6 +48,7 @@ HEADLINE_WORKLOADS: Final = {
     "json": "transfers in batches of 1,000",
     "mix": "mixed requests, 70 % reads",
     "history-segments": "pages of older history",
+    "mix-8": "mixed requests, 8 connections",
     "mix-alone": "mixed requests, one at a time",
 }
 """The README's rows, with titles that need no glossary."""
@@ -95,6 +96,8 @@ def headline(summaries: Sequence[Summary]) -> str:
     cases = beside_the_peer(summaries)
     rows = []
     for name, title in HEADLINE_WORKLOADS.items():
+        if name not in cases:  # the run is older than the workload
+            continue
         peer, wallet, *_ = cases[name]
         rows.append((title, f"{wallet.per_second:,.0f}", f"{peer.per_second:,.0f}"))
     return markdown(("per second", "this wallet", PEER), rows)

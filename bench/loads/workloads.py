@@ -49,6 +49,7 @@ WORKLOADS: Final = {
         _HISTORY,
         _MIX,
         replace(_MIX, name="mix-keys", title="mix, API keys", has_key=True, peer_runs="mix"),
+        replace(_MIX, name="mix-8", title="mix, 8 connections", connections=8),
         replace(_MIX, name="mix-alone", title="mix, one client", connections=1),
         replace(_HISTORY, name="history-segments", title="history in segments", is_flushed=True),
         replace(_MIX, name="mix-segments", title="mix, history in segments", is_flushed=True),
