@@ -197,12 +197,18 @@ class World:
             *self.readers[::2],
             *self.proxies,
         ]
-        if self._rng.random() < 0.5:
+        self.readers[0].is_alone = self.has_only_reader
+        if self._rng.random() < 0.5 and not self.has_only_reader:
             self._wanted += self.readers[1::2]
         if self._rng.random() < 0.5:
             self._wanted += [standby for _, standby in self._pairs]
         for process in self.processes:
             process.on_end = self._note_end
+
+    @property
+    def has_only_reader(self) -> bool:
+        """Return whether the wallet is embedded and has one partition, and so admits one reader."""
+        return not self._is_replicated and self.slots.partition_count == 1
 
     @property
     def processes(self) -> list[Process]:

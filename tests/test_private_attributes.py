@@ -32,7 +32,7 @@ def attributes_read_by(kind: type) -> set[str]:
     ("ours", "theirs", "names"),
     [
         (wire, Client, {"_transport", "_inbox_prefix", "_process_info", "_current_server"}),
-        (wire, Client, {"_attempt_reconnect", "_status"}),
+        (wire, Client, {"_attempt_reconnect", "_status", "_server_info"}),
         (wire, Client, {"_parse_server_uri", "_server_pool", "_reading_task"}),
         (wire, Client, {"_pending", "_pending_data_size", "_max_payload", "_sid", "_error_cb"}),
         (wire, Subscription, {"_remove_sub"}),

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import secrets
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -13,6 +14,7 @@ from ewallet.host.ports import free_loopback_ports
 from ewallet.nats.binary import record_version
 from ewallet.nats.configuration import HOST, NatsSettings, render
 from ewallet.nats.permissions import Role, permissions_of_roles
+from infra.runtime.only_reader import server_name_suffix
 
 PROBE_PAUSE_S: Final = 0.02
 
@@ -38,6 +40,12 @@ def nats_program(
     """
     record_version(binary, folder)
     settings = new_nats_settings(folder)
+    if partitions == 1:
+        settings = replace(
+            settings,
+            server_name=settings.server_name + server_name_suffix(folder.root),
+            only_reader_password=secrets.token_hex(24),
+        )
     write_private(folder.nats_configuration, render(settings, permissions_of_roles(partitions)))
 
     async def await_ready(_: asyncio.subprocess.Process) -> bool:

@@ -3,11 +3,14 @@
 A query waits until the reader has read the journal up to an end that was requested after the query
 arrived (`infra.broker.committed_end`). All queries that arrived before a request was sent share it.
 A query never joins a request in flight, whose response may predate the query.
+
+A reader through which every response has passed may skip the request (docs/adr/0034).
 """
 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from math import inf
 from typing import Final
 
 from infra.broker.port import BrokerError
@@ -19,6 +22,10 @@ _HEDGE_S: Final = 0.2
 """Delay before a request without a response is hedged.
 
 The first request stays open, because the leader may only be slow.
+"""
+_SKIP_S: Final = 1.0
+"""How long an only reader may skip requests. Without a limit, a reader whose consumer is stuck
+would keep hiding writes whose clients got no response.
 """
 
 
@@ -38,9 +45,18 @@ class ReadIndex:
         """Number of `catch_up` calls that wait for a response."""
         self._is_wanted = asyncio.Event()
         """Set while a new request should be sent."""
+        self.is_alone = False
+        """Set while no other reader, predecessor or successor can apply frames and respond."""
+        self._skip_until_s = -inf
+
+    def can_skip(self) -> bool:
+        """Return whether the reader is known to have applied all that any response has shown."""
+        return self.is_alone and asyncio.get_running_loop().time() < self._skip_until_s
 
     async def catch_up(self) -> None:
         """Wait until the reader has applied all that is committed now. Callers apply a timeout."""
+        was_alone = self.is_alone
+        began_s = asyncio.get_running_loop().time()
         self._waiting += 1
         self._is_wanted.set()
         try:
@@ -48,6 +64,8 @@ class ReadIndex:
         finally:
             self._waiting -= 1
         await self._position.reach(self._end)
+        if was_alone:
+            self._skip_until_s = began_s + _SKIP_S
 
     async def run(self, journal_end: Callable[[], Awaitable[int]]) -> None:
         """Request the journal's end whenever queries wait for it, until cancelled."""

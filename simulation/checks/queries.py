@@ -2,10 +2,12 @@
 
 Every response states the sequence at which it holds. The books know the state at that sequence,
 because every event is audited before a reader sees it. A current balance must be linearizable: it
-reflects every event that was in the journal when the query was sent.
+reflects every event that was in the journal when the query was sent. An only reader may omit the
+events of the last second, unless a client had seen them.
 """
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from random import Random
@@ -58,19 +60,23 @@ from simulation.audit.records import (
     window_of,
 )
 from simulation.audit.refunds import refundable, refunded_minor
-from simulation.cases import PAGE_WITHIN_EVENT
+from simulation.cases import PAGE_WITHIN_EVENT, READ_INDEX_SKIPPED
 from simulation.checks.searches import Searches
 
 _PAGE: Final = 7
 _HOLDS_PAGE: Final = 2
 _TRIES_MAX: Final = 10
 _PAUSE_S: Final = 2.0
+_UNSEEN_S_MAX: Final = 1.0
 
 
 class Queries:
     """Sends queries through a proxy. Raises InvariantError on a wrong response."""
 
-    def __init__(self, auditor: Auditor, rng: Random) -> None:
+    def __init__(self, auditor: Auditor, rng: Random, has_only_reader: Callable[[], bool]) -> None:
+        self._has_only_reader = has_only_reader
+        self._shown_sequence = 0
+        """The latest that a client has seen. It has a meaning only before the first split."""
         self.searches = Searches(auditor, rng)
         self._rng = rng
         self._auditor = auditor
@@ -81,6 +87,10 @@ class Queries:
         self._cuts: list[tuple[int, dict[str, Totals]]] = []
         """Totals that were returned, with their timestamps."""
 
+    def note_shown(self, sequence: int) -> None:
+        """Note that a client has received a result or a response with this sequence."""
+        self._shown_sequence = max(self._shown_sequence, sequence)
+
     async def account(self, gateway: Gateway, query: AccountQuery) -> None:
         """Check one balance, current or historical."""
         committed = self._committed(query)
@@ -89,6 +99,7 @@ class Queries:
     async def try_account(self, gateway: Gateway, query: AccountQuery) -> None:
         """Check one balance if a reader can be reached."""
         committed = self._committed(query)
+        journal_end = self._auditor.journals[0].sequence
         try:
             response = await gateway.query(query)
         except Problem:
@@ -98,6 +109,8 @@ class Queries:
         self.count += 1
         if query.at_ms is None:
             self._check_account(query, response, committed)
+            if self._has_only_reader() and isinstance(response, AccountResponse):
+                self._auditor.cases[READ_INDEX_SKIPPED] += response.sequence < journal_end
         elif isinstance(response, AccountResponse):
             self._check_account(query, response, committed)
             self._past.append((query, response))
@@ -158,7 +171,13 @@ class Queries:
         """Return the sequence that the response must reflect if the query is sent now."""
         if query.at_ms is not None or query.at_sequence is not None:
             return 0
-        return self._auditor.journals[self._books.partition_of(query.account_id)].sequence
+        sequence = self._auditor.journals[self._books.partition_of(query.account_id)].sequence
+        if self._has_only_reader():
+            recent_s = asyncio.get_running_loop().time() - _UNSEEN_S_MAX
+            stored_at_s = self._auditor.stored_at_s
+            while sequence > self._shown_sequence and stored_at_s[0, sequence] > recent_s:
+                sequence -= 1
+        return sequence
 
     def _check_account(self, query: AccountQuery, response: Response, committed: int) -> None:
         account_id = query.account_id
@@ -166,6 +185,7 @@ class Queries:
         context = f"the balance of {account_id} returned {response}"
         assert isinstance(response, AccountResponse | NotFound)
         check(response.sequence >= committed, f"{context}, stale: {committed} was committed before")
+        self.note_shown(response.sequence)
         if isinstance(response, NotFound):
             opened = None if account is None else account.history[0].sequence
             check(opened is None or response.sequence < opened, f"{context}, opened at {opened}")

@@ -58,8 +58,15 @@ class Running:
     """A complete reader on an in-memory server, from readiness to shutdown."""
 
     def __init__(
-        self, journals: Journals, folder: Path, partitions: int = 1, *, snapshot_events: int = 60
+        self,
+        journals: Journals,
+        folder: Path,
+        partitions: int = 1,
+        *,
+        snapshot_events: int = 60,
+        is_alone: bool = False,
     ) -> None:
+        self._is_alone = is_alone
         self.settings = JournalSettings(
             nats_url="memory",
             partition_count=partitions,
@@ -83,7 +90,7 @@ class Running:
         asyncio.get_running_loop().set_default_executor(self._threads)
         ready = asyncio.Event()
         self._task = asyncio.create_task(
-            serve_on(self.connection, self.settings, self._stop, ready.set)
+            serve_on(self.connection, self.settings, self._stop, ready.set, is_alone=self._is_alone)
         )
         readiness = asyncio.create_task(ready.wait())
         await asyncio.wait({self._task, readiness}, return_when=asyncio.FIRST_COMPLETED)

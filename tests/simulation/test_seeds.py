@@ -19,9 +19,11 @@ from contracts.partitions import COORDINATOR, all_partitions
 from contracts.subjects import journal_stream
 from infra.broker.port import Broker
 from simulation.__main__ import run_seeds
+from simulation.cases import READ_INDEX_SKIPPED
+from simulation.processes import ReaderProcess
 from simulation.run import run_seed
 from simulation.splits import UNSPLIT
-from simulation.world import Appended
+from simulation.world import Appended, World
 from tests.ewallet.backup.backup_world import by_partition, chained, check_recovers, restored, until
 from tests.support.chained_frames import decode_event_frame
 
@@ -34,6 +36,8 @@ STREAMS: Final = {
     journal_stream(partition): partition for partition in all_partitions(PARTITION_COUNT)
 }
 BACKUPS: Final = 24
+ONLY_READER_SEEDS: Final = (22, 28, 33, 47, 52, 62, 68, 76, 96, 107, 116, 118)
+"""These begin with one NATS server and one partition."""
 
 _HASH: Final = "from simulation.run import run_seed; print(run_seed({seed}).journals.hex())"
 
@@ -90,6 +94,32 @@ def test_a_reader_that_asks_nats_for_a_replicated_journals_end_is_caught(
 
     monkeypatch.setattr("reader.service.partition.request_end", ask_nats)
     failures = (run_seed(seed).failure for seed in range(100))
+    assert "was committed before" in next(filter(None, failures), "every seed is clean")
+
+
+@pytest.mark.slow
+@pytest.mark.nightly
+def test_an_only_reader_skips_the_read_index_and_no_client_notices() -> None:
+    for seed in ONLY_READER_SEEDS:
+        outcome = run_seed(seed)
+        assert outcome.failure is None, "\n".join(outcome.trace)
+        if outcome.cases.get(READ_INDEX_SKIPPED):
+            return
+    pytest.fail("no read skipped a frame")
+
+
+@pytest.mark.slow
+@pytest.mark.nightly
+def test_two_readers_that_skip_the_read_index_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    start = World.start
+
+    def start_both(world: World) -> None:
+        start(world)
+        world.start_peer(world.readers[0])
+
+    monkeypatch.setattr(World, "start", start_both)
+    monkeypatch.setattr(ReaderProcess, "is_alone", True)
+    failures = (run_seed(seed).failure for seed in ONLY_READER_SEEDS)
     assert "was committed before" in next(filter(None, failures), "every seed is clean")
 
 

@@ -1,16 +1,33 @@
-"""When one reader is paused, the other one serves its queries."""
+"""When one reader is paused, the other one serves its queries. A small wallet admits only one."""
 
 import asyncio
+import json
+import os
 import signal
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
 from contracts.messages.queries import AccountQuery, NotFound, TransferQuery
+from contracts.slot_map import SlotMap
+from contracts.subjects import (
+    change_subject,
+    inbox_prefix,
+    query_all_subject,
+    query_subject,
+    result_subject,
+)
+from ewallet.host.data_folder import DataFolder
+from ewallet.nats.accounts import REQUESTERS
 from ewallet.nats.permissions import Role
 from proxy.gateway.readers import Readers
 from tests.proxy.world import running
 from tests.support.connections import connected
+from tests.support.polling import until
 from tests.system.bank import STALL_S_MAX, some_transfers
+from tests.system.commands import COMMAND_S_MAX
 from tests.system.embedded_stack import Stack
 from tests.system.second_reader import second_reader
 
@@ -25,12 +42,53 @@ MANY_QUERIES = 10 * (
 
 
 async def test_queries_to_a_frozen_reader_are_served_by_the_other_one(stack: Stack) -> None:
-    stack.start()
+    stack.configure(EWALLET_PARTITIONS="2").start()
     await some_transfers(stack.url, 1)
-    with second_reader(stack, stack.data.parent / "other", partitions=1):
+    with second_reader(stack, stack.data.parent / "other", partitions=2):
         async with connected(stack.nats_url(Role.PROXY), "proxy") as broker:
             readers = Readers(broker, "test")
+            partition = SlotMap(2).partition_of("a")
             stack.kill("reader", signal.SIGSTOP)
             async with running(readers.run()), asyncio.timeout(STALL_S_MAX):
-                responses = await asyncio.gather(*(readers.query(0, each) for each in MANY_QUERIES))
+                responses = await asyncio.gather(
+                    *(readers.query(partition, each) for each in MANY_QUERIES)
+                )
     assert not any(isinstance(response, NotFound) for response in responses)
+
+
+def rejection_of_reader(url: str, folder: Path) -> str:
+    settings = {"EWALLET_NATS_URL": url, "EWALLET_PARTITIONS": "1", "EWALLET_DATA_DIR": str(folder)}
+    ended = subprocess.run(
+        [sys.executable, "-m", "reader"],
+        env=os.environ | settings,
+        capture_output=True,
+        text=True,
+        timeout=COMMAND_S_MAX,
+        check=False,
+    )
+    assert ended.returncode == os.EX_CONFIG, ended.stderr
+    return ended.stderr
+
+
+async def test_an_embedded_wallet_with_one_partition_rejects_a_second_reader(stack: Stack) -> None:
+    folder = DataFolder(stack.start().data)
+    configuration = json.loads(folder.nats_configuration.read_text())
+    *_, only = configuration["accounts"][REQUESTERS]["users"]
+    copied_url = f"nats://{only['user']}:{only['password']}@{configuration['listen']}"
+    for url in (stack.nats_url(Role.READER), copied_url):
+        assert "exactly one reader" in rejection_of_reader(url, stack.data.parent / "other")
+    assert "is used by another process" in rejection_of_reader(copied_url, stack.data)
+
+    # A reader of an earlier release would not exit by itself, so NATS keeps it from serving.
+    responses = (result_subject("p"), change_subject(0), f"{inbox_prefix('proxy')}.any")
+    queries = (query_subject(0), query_all_subject(0))
+    async with connected(stack.nats_url(Role.READER), "reader") as broker:
+        for subject in responses:
+            await broker.publish(subject, b"")
+        for subject in queries:
+            await broker.subscribe(subject, print)
+    until(
+        folder.log("nats-server").read_text,
+        lambda log: all(f'Subject "{each}"' in log for each in (*responses, *queries)),
+    )
+    await some_transfers(stack.url, 1)

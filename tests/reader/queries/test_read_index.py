@@ -106,3 +106,20 @@ async def test_a_query_that_gives_up_does_not_affect_the_others(scene: Scene) ->
     await turns()
     request.set_result(READ)
     await patient
+
+
+async def test_only_a_request_since_its_predecessor_ended_lets_a_reader_skip(scene: Scene) -> None:
+    query = scene.query()
+    early = await scene.requests.get()
+    scene.index.is_alone = True
+    early.set_result(READ)
+    await query
+    assert not scene.index.can_skip()
+    query = scene.query()
+    await scene.respond(READ + 1)
+    assert not scene.index.can_skip(), "it has yet to apply that much"
+    scene.position.advance(READ + 1)
+    await query
+    assert scene.index.can_skip()
+    scene.index.is_alone = False
+    assert not scene.index.can_skip()
