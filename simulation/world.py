@@ -76,6 +76,8 @@ _WRITERS_EVENTS: Final = (10, 20)
 _READERS_EVENTS: Final = (20, 100)
 _CLOCK_RATES: Final = (0.98, 1.0, 1.0, 1.02)
 _REPLICATED_SHARE: Final = 0.8
+_STALL_SHARE: Final = 0.25
+_STALLS_S: Final = (0.02, 0.1, 0.3, 2.0)
 
 
 class _WatchedArchive(Archive, frozen=True, kw_only=True):
@@ -129,7 +131,7 @@ class World:
         # Each label seeds a random stream, so changing one changes what every seed does.
         self.network_model = SeededNetworkModel(Random(f"{seed} weather"), self.faults, self.cases)
         self.is_server_down = False
-        self.listeners: list[Callable[[Appended], None]] = []
+        self.listeners: list[Callable[[Appended], None]] = [self._stall_only_reader]
         """Callbacks that receive every stored message."""
         self._rng = Random(f"{seed} world")
         sizes = Random(f"{seed} snapshots")
@@ -414,6 +416,15 @@ class World:
             self.crash(process)
 
     # --- internals ---
+
+    def _stall_only_reader(self, appended: Appended) -> None:
+        """Sometimes let queries overtake frames, which share the reader's ordered connection."""
+        if not self.has_only_reader or appended.stream != journal_stream(0):
+            return
+        connection = self.readers[0].connection
+        if connection is not None and self._rng.random() < _STALL_SHARE:
+            self.faults["only reader's consumer stalled"] += 1
+            connection.stall_consumers(self._rng.choice(_STALLS_S))
 
     def _finalize(self) -> None:
         self.trace.record("the upgrade is finalized")

@@ -39,6 +39,7 @@ class MemoryConsumer:
         self._arrived = asyncio.Event()
         self._error: BrokerError | None = None
         self._is_closed = False
+        self._is_stalled = False
         self._silent_session: TcpConnection | None = None
         """The session on which heartbeats were missed, until the client reacts to that."""
 
@@ -108,8 +109,19 @@ class MemoryConsumer:
             self._stream.consumers.remove(self)
             self._stream = self._session = None
 
+    def stall(self, for_s: float) -> None:
+        """Deliver nothing for `for_s`, while the connection's other messages still arrive."""
+        self._is_stalled = True
+        asyncio.get_running_loop().call_later(for_s, self._end_stall)
+
+    def _end_stall(self) -> None:
+        self._is_stalled = False
+        self.deliver()
+
     def deliver(self) -> None:
         """See `StreamConsumer`."""
+        if self._is_stalled:
+            return
         if self._stream is None or self._session is None or self._stream.is_away:
             return
         messages = self._stream.messages_after(self._sent_sequence)
