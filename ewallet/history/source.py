@@ -1,8 +1,8 @@
 """The one source of journal frames for offline tools, such as backups, audits and exports.
 
-    running wallet    ──▶ `cut.WalletHistory` ────────────┐
-    backup file       ──▶ `file.Backup` ──────────────────┼─▶ `History.frames()`
-    backup's location ──▶ `stored_history.StoredHistory` ─┘
+    running wallet    ──▶ `running.WalletHistory` ─┐
+    backup file       ──▶ `file.Backup` ───────────┼─▶ `History.frames()`
+    backup's location ──▶ `stored.StoredHistory` ──┘
 
 `ewallet.cli.operator.history` has the command-line options that choose between them.
 """

@@ -39,7 +39,7 @@ POINTS: Final = "PTS/0"
 """The custom asset of the accounts of the kind "other"."""
 
 _TRANSFERS_MAX: Final = 16
-"""The most that an upgrade allows before it is finalized. `shopper` makes longer transactions."""
+"""Only `shopper` makes longer transactions."""
 
 _AMOUNTS: Final = (1, 7, 10, 40, 100)
 _BUSY: Final = ("issuer", "a", "a", "b", "c")
