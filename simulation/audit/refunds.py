@@ -98,7 +98,7 @@ def restored_minor(books: Books, transaction: Transaction, payee_id: str) -> int
     return max(credits_minor - received_minor, 0)
 
 
-def check_allowance(books: Books, refund: Transaction, partition: int) -> None:
+def check_bounds(books: Books, refund: Transaction, partition: int) -> None:
     """Check that a share's debits fit even if every refund in flight completes."""
     assert refund.original is not None
     rivals = [

@@ -58,7 +58,7 @@ from simulation.audit.records import (
     Spending,
     Transaction,
 )
-from simulation.audit.refunds import check_allowance, exempted_minor
+from simulation.audit.refunds import check_bounds, exempted_minor
 
 
 class Transactions:
@@ -343,7 +343,7 @@ class Transactions:
         if not sides & Sides.DEBITS:
             return
         if transaction.original:
-            check_allowance(self._books, transaction, position.partition)
+            check_bounds(self._books, transaction, position.partition)
         for account_id in sorted(transaction.shares[position.partition].account_ids):
             if transaction.reserved_debit_minor(account_id):
                 self._accept_debit(transaction, self._books.accounts[account_id], position)

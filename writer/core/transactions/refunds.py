@@ -6,7 +6,7 @@ checks. What has been refunded is a running total in the idempotency store, and 
 carry that total, because a replay looks nothing up.
 
 What the original paid between two accounts is the *bound* of the refunds between them, and a refund
-in flight counts against that bound. A second refund that needs the same allowance waits until the
+in flight counts against that bound. A second refund that needs the same money waits until the
 first has ended, as a debit waits for money that may come back. It also waits if both compete for an
 exempt part: the amount that a payer may refund without using its spending limit. What a refund
 spends thus follows from the completed refunds alone, and never depends on one that fails.
@@ -70,12 +70,12 @@ class Refunds:
             needed_minor = needs.get(bound, 0) + transfers[index].amount_minor
             needs[bound] = needed_minor
             usage = self._usage(bound)
-            allowance_minor = paid_minor - usage.refunded_minor
-            if needed_minor > allowance_minor:
+            refundable_minor = paid_minor - usage.refunded_minor
+            if needed_minor > refundable_minor:
                 return Rejection.REFUND_EXCEEDED, index
 
             # Wait for the refunds in flight, if their outcome affects this one.
-            free_minor = allowance_minor - usage.in_flight_minor
+            free_minor = refundable_minor - usage.in_flight_minor
             if needed_minor > free_minor:
                 must_wait = True
             if usage.in_flight_minor and self._competes_for_exempt(transfers, refund, index, usage):
