@@ -9,7 +9,7 @@ from decimal import Decimal
 from typing import Any
 from uuid import uuid4
 
-from ewallet_client import Attempt, Attempts, RejectedError, WalletClient
+from ewallet_client import Attempt, Attempts, RejectedError, UnavailableError, WalletClient
 from ewallet_client.types import RefundOf
 
 ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
@@ -60,10 +60,12 @@ def grant(wallet: WalletClient, start: datetime, amount: str) -> None:
 @ATTEMPTS.repeat_after_timeout
 def take_back(wallet: WalletClient, start: datetime, end: datetime) -> Decimal:
     """Take back what a month has left of its allowance, once. Return that amount."""
+    used = usage(wallet, start, end) + unrelated_debits(wallet, start, end)
+    # In this order: if the grant's refunds include the take-back, then its attempt is found too.
     granted = ATTEMPTS.current(wallet, ISSUER, "allowance", month_id(start))
-    left = unused(granted, usage(wallet, start, end) + unrelated_debits(wallet, start, end))
+    attempt = ATTEMPTS.current(wallet, USER, "take-back", month_id(start))
+    left = Decimal(attempt.record["amount"]) if attempt.record else unused(granted, used)
     if left:
-        attempt = ATTEMPTS.current(wallet, USER, "take-back", month_id(start))
         # As a forced refund, it passes open holds and a freeze, and doesn't count as spending.
         original = RefundOf(from_account_id=ISSUER, transaction_id=granted.id)
         wallet.transfer(USER, ISSUER, left, ASSET, attempt.id, refund_of=original, force=True)
@@ -113,9 +115,12 @@ def unrelated_debits(wallet: WalletClient, start: datetime, end: datetime) -> De
 
 def unused(granted: Attempt, used: Decimal) -> Decimal:
     """Return a month's allowance less its usage: at least zero, and at most the allowance."""
-    if granted.record is None:
+    record: Any = granted.record
+    if record is None:
         return Decimal(0)
-    allowance = Decimal(granted.record["amount"])
+    if "refunded" not in record:
+        raise UnavailableError(f"What is refunded of {granted.id} is unknown. Try again.")
+    allowance = Decimal(record["amount"]) - Decimal(record["refunded"])
     return min(max(allowance - used, Decimal(0)), allowance)
 
 

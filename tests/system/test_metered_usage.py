@@ -184,6 +184,25 @@ def test_only_a_refund_of_the_months_own_request_restores_its_allowance(
     assert ann.take_back(month) == unused, "a later debit doesn't change a repeat"
 
 
+@pytest.mark.parametrize(("refunded", "unused", "kept"), [(3, 3, 5), (6, 0, 5), (10, 0, 1)])
+def test_what_was_refunded_of_a_grant_is_not_taken_back_again(
+    wallet: RecipeWallet, refunded: int, unused: int, kept: int
+) -> None:
+    ann = Customer(wallet, allowance=10, bought=5)
+    recipe = ann.recipe
+    grant_id = recipe.ATTEMPTS.id("allowance", recipe.month_id(ann.start))
+    original = RefundOf(from_account_id=recipe.ISSUER, transaction_id=grant_id)
+    wallet.office.transfer(
+        recipe.USER, recipe.ISSUER, str(refunded), recipe.ASSET, "by-hand", refund_of=original
+    )
+    ann.settle(ann.reserve(), "4")
+    reported = ann.remaining()
+    month = ann.end_month()
+    assert [ann.take_back(month), ann.take_back(month)] == [unused, unused]
+    assert ann.remaining() == (0, kept)
+    assert reported == (unused, kept)
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_one_account_agrees_with_a_model_of_two_despite_crashes(
     wallet: RecipeWallet, seed: int

@@ -342,6 +342,24 @@ def test_a_chargeback_returns_cash_and_a_later_refund_takes_none_of_it(buyer: Cu
     assert (buyer.credit(), buyer.books().cash) == ([0, 2], 13)
 
 
+def test_refunds_after_a_won_dispute_return_no_more_cash_than_its_chargeback(
+    buyer: Customer,
+) -> None:
+    recipe = buyer.recipe
+    platform = buyer.wallet.platform
+    win_dispute = load("chargeback").win_dispute
+    unwrap(win_dispute).__globals__.update(CARDS=recipe.CASH, SHOP=recipe.SHOP)
+    reversal_id = win_dispute(platform, "dispute", recipe.ATTEMPTS.id("charge", "x"), Decimal(8))
+    assert (buyer.credit(), buyer.books().cash) == ([0, 0], 5)
+
+    reversal = RefundOf(from_account_id=recipe.CASH, transaction_id=reversal_id)
+    refund = partial(platform.transfer, recipe.SHOP, recipe.CASH, refund_of=reversal)
+    refund("8.00", "USD", "all")
+    with pytest.raises(RejectedError, match="refund_exceeded"):
+        refund("0.01", "USD", "more")
+    assert (buyer.credit(), buyer.books().cash) == ([0, 0], 13)
+
+
 def test_a_declined_order_is_not_refunded(wallet: RecipeWallet) -> None:
     customer = Customer(wallet, cash=5)
     customer.grant(1, range(2))
