@@ -233,6 +233,32 @@ def test_a_partial_refund_returns_credit_and_takes_no_cash_but_a_forced_one_retu
     expect(visit.go(f"refund/{cash}/order").locator("main")).to_contain_text("refunded in full")
 
 
+def test_a_typed_refund_is_sent_only_if_its_payment_exists_and_drew_no_credit(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    cash, credit = customer_with(wallet, "bare", "5.00", "7.00")
+    shop = wallet.open("bare-shop")
+    draw(wallet, [credit], leg(cash, shop, "7.00"))
+    wallet.pay(cash, shop, "3.00", "plain")
+    visit.expected = "status of 404"
+    for payment_id, text in (
+        ("plain", f"New balance of {shop}"),
+        ("missing", "The refund was not sent."),
+        ("order", "This payment drew on credit"),
+    ):
+        page = visit.go("refund")
+        typed = {"Payer": cash, "Its transaction id": payment_id, "payee": shop, "Amount": "2"}
+        for label, value in typed.items():
+            page.get_by_label(label).fill(value)
+        refund(page)
+        expect(page.locator("main")).to_contain_text(text)
+    page.get_by_role("link", name="Refund it from its record").click()
+    page.get_by_label(f"{shop} → {cash}").fill("2")
+    refund(page)
+    expect(receipt(page)).to_contain_text("Refund of")
+    assert (balance(wallet, cash), balance(wallet, credit)) == ("4.00", "2.00")
+
+
 def test_the_form_shows_a_refund_with_a_fee_anew_after_another_has_returned_credit(
     visit: Visit, wallet: BrowsedWallet
 ) -> None:
