@@ -2,8 +2,6 @@
 
 from typing import Any
 
-import click
-
 from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError, UnknownOutcomeError
 from ewallet_client._refunds import original_not_found, source_ids_of, source_legs
 from ewallet_client.types import LegRequest, RefundOf
@@ -35,11 +33,9 @@ async def _original(client: AsyncWalletClient, refund_of: RefundOf) -> Any:
     except RejectedError as error:
         if error.code == "transfer_not_found":
             raise original_not_found(refund_of["transaction_id"]) from error
-        if error.code == "insufficient_scope":
-            click.echo("The key lacks the scope `read`, so any credit returns as cash.", err=True)
-        elif error.code != "transfer_not_visible":
+        if error.code not in {"insufficient_scope", "transfer_not_visible"}:
             raise
-        return None
+        return None  # if credit paid, the wallet rejects this key's refund in cash
 
 
 async def _record(client: AsyncWalletClient, payer: str, transaction_id: str) -> Any:

@@ -68,6 +68,40 @@ async def test_commands_return_credit_first_unless_forced_or_given_a_sources_leg
             assert balances == expected
 
 
+async def test_a_key_that_cannot_read_a_draw_returns_cash_only_by_choice() -> None:
+    full, full_record = key_for("platform", *Scope)
+    support, support_record = key_for("support", Scope.REFUND, Scope.EVERY_ACCOUNT)
+    owner, owner_record = key_for("app", Scope.TRANSFER, Scope.FORCE)
+    authenticator = Authenticator()
+    authenticator.use_keys([full_record, support_record, owner_record])
+    single = "transfer shop ann 1 USD"
+    with_source = "transaction --leg shop ann 1 USD --leg ann ann@p 1 USD"
+    table = [
+        (support, single, "drawn", "original_not_found", "-3.00", "-1.00"),
+        (owner, single, "drawn", "original_not_found", "-3.00", "-1.00"),
+        (support, single, "cash", "completed", "-2.00", "-1.00"),
+        (support, with_source, "drawn", "completed", "-2.00", "0.00"),
+        (owner, f"{single} --force", "drawn", "forced", "-1.00", "0.00"),
+        (full, f"{single} --transaction-id r", "drawn", "completed", "0.00", "0.00"),
+        (support, f"{single} --transaction-id r", "drawn", "replayed", "0.00", "0.00"),
+    ]
+    async with (
+        run_wallet(authenticator=authenticator) as wallet,
+        AsyncWalletClient(wallet.url, key=full) as client,
+    ):
+        for account_id, overdraft in (("ann", "3"), ("ann@p", "1"), ("shop", "0")):
+            await client.open_account(account_id, "USD", overdraft, owner="app")
+        for payment_id, usd in (("drawn", 3), ("cash", 1)):
+            order = f"transaction --leg ann shop {usd} USD --draw-from ann@p"
+            await run(wallet, f"{order} --transaction-id {payment_id} --key {full}")
+        for key, command, payment_id, outcome, *expected in table:
+            assert outcome in await output(
+                wallet, f"{command} --refund-of ann {payment_id} --key {key}"
+            )
+            balances = [(await client.account(each))["balance"] for each in ("ann", "ann@p")]
+            assert balances == expected
+
+
 async def test_only_the_ledger_declines_a_command_that_may_be_a_repeat() -> None:
     owner, owner_record = key_for("owner", *Scope)
     stranger, stranger_record = key_for("stranger", Scope.TRANSFER)
