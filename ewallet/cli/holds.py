@@ -5,7 +5,7 @@ from typing import Any, Final
 import click
 
 from ewallet.cli.options import ACCOUNT_ID, CONSISTENCY, IDENTIFIER, METADATA
-from ewallet.cli.requests import Wallet, wallet_options
+from ewallet.cli.requests import Wallet, require_decision, wallet_options
 from ewallet.cli.tables import page_text, render_documents
 from ewallet_client import AsyncWalletClient
 from ewallet_client.types import Hold
@@ -40,8 +40,11 @@ def holds() -> None:
 )
 @wallet_options
 def place_hold(wallet: Wallet, **hold: Any) -> None:
-    """Reserve AMOUNT, such as 10.50, on ACCOUNT. The command is idempotent."""
-    wallet.show(lambda client: client.place_hold(**hold), hold_text)
+    """Reserve AMOUNT, such as 10.50, on ACCOUNT.
+
+    The command is idempotent. Exit code 75 means that the outcome is unknown: run it again.
+    """
+    wallet.show(require_decision(lambda client: client.place_hold(**hold)), hold_text)
 
 
 @holds.command("void")

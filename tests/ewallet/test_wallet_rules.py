@@ -128,6 +128,36 @@ async def test_only_the_ledger_declines_a_command_that_may_be_a_repeat() -> None
                 assert result.exit_code == exit_code, result.output
 
 
+@pytest.mark.parametrize(
+    ("command", "strangers_code"),
+    [
+        ("holds place ann {id} {usd}", "account_not_found"),
+        ("transfer --file -", "account_not_owned"),
+    ],
+)
+async def test_only_the_ledger_declines_a_hold_or_a_file(command: str, strangers_code: str) -> None:
+    owner, owner_record = key_for("owner", *Scope)
+    stranger, stranger_record = key_for("stranger", Scope.TRANSFER)
+    revoked, _ = key_for("revoked", *Scope)
+    authenticator = Authenticator()
+    authenticator.use_keys([owner_record, stranger_record])
+    table = [
+        (owner, "small", 1, 0, ""),
+        (revoked, "small", 1, 75, "unauthenticated"),
+        (stranger, "small", 1, 75, strangers_code),
+        (owner, "large", 9, 1, "insufficient_funds"),
+    ]
+    async with run_wallet(authenticator=authenticator) as wallet:
+        async with AsyncWalletClient(wallet.url, key=owner) as client:
+            await client.open_account("ann", "USD", "5")
+            await client.open_account("shop", "USD")
+        for key, name, usd, exit_code, cause in table:
+            file = f"transaction_id,from,to,amount,currency\n{name},ann,shop,{usd},USD\n"
+            result = await run(wallet, f"{command.format(id=name, usd=usd)} --key {key}", file)
+            assert cause in result.output
+            assert result.exit_code == exit_code, result.output
+
+
 async def test_a_forced_refund_and_a_forced_capture_show_in_entries_and_the_feed(
     wallet: HttpWallet,
 ) -> None:
