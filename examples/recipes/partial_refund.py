@@ -5,24 +5,62 @@ Start a wallet (`make up`), then run this file. For another one, set EWALLET_URL
 
 import os
 from decimal import ROUND_DOWN, Decimal
+from typing import Any
 from uuid import uuid4
 
-from ewallet_client import Attempts, RejectedError, WalletClient
-from ewallet_client.types import LegRequest, RefundOf
+from ewallet_client import Attempts, RejectedError, UnavailableError, WalletClient
+from ewallet_client.types import LegRequest, RefundedPair, RefundOf
 
 ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
 BANK, BUYER, SELLER, FEES = (f"{name}-{RUN}" for name in ("bank", "buyer", "seller", "fees"))
 
 
+@ATTEMPTS.require_decision
 def refund(wallet: WalletClient, order_id: str, claim_id: str, usd: Decimal) -> None:
-    """Return an amount to the buyer, and the fee of 3 % on it to the seller."""
+    """Return an amount to the buyer, and its share of the fee to the seller."""
     legs = [leg(SELLER, BUYER, usd)]
-    # Rounded down, so that the parts never add up to more than the order's fee.
-    if fee := (usd * Decimal("0.03")).quantize(Decimal("0.01"), ROUND_DOWN):
+    if fee := fee_share(wallet, order_id, claim_id, usd):
         legs.append(leg(FEES, SELLER, fee))
     order = RefundOf(from_account_id=BUYER, transaction_id=order_id)
     ATTEMPTS.refund(wallet, legs, claim_id, refund_of=order)
+
+
+def fee_share(wallet: WalletClient, order_id: str, claim_id: str, usd: Decimal) -> Decimal:
+    """Return a claim's share of the fee that the seller paid. The last claim gets all the rest."""
+    # In this order: if the order's refunds include this claim, then its attempt is found too.
+    pairs = paid_pairs(wallet, order_id)
+    attempt = ATTEMPTS.current(wallet, SELLER, "refund", claim_id)
+    if attempt.record:  # a repeat must have the same amounts
+        for each in attempt.record.get("transfers", ()):
+            if each["from_account_id"] == FEES:
+                return Decimal(each["amount"])
+        return Decimal(0)
+
+    sale = pairs.get((BUYER, SELLER))
+    fee = pairs.get((SELLER, FEES))
+    if sale is None or fee is None:
+        return Decimal(0)
+    fee_left = Decimal(fee["amount"]) - Decimal(fee["refunded"])
+    if usd == Decimal(sale["amount"]) - Decimal(sale["refunded"]):
+        return fee_left
+    share = Decimal(fee["amount"]) * usd / Decimal(sale["amount"])
+    return min(share.quantize(Decimal("0.01"), ROUND_DOWN), fee_left)
+
+
+def paid_pairs(wallet: WalletClient, order_id: str) -> dict[tuple[str, str], RefundedPair]:
+    """Return a transaction's sums and refunds by payer and payee. Any other payment has none."""
+    try:
+        order: Any = wallet.recorded_transfer(BUYER, order_id)
+    except RejectedError as error:
+        if error.code != "transfer_not_found":
+            raise
+        return {}  # ATTEMPTS.refund rejects the claim
+    if "transfers" not in order or "refund_of" in order or order["status"] == "rejected":
+        return {}
+    if "refunds" not in order:
+        raise UnavailableError(f"What is refunded of {order_id} is unknown. Try again.")
+    return {(each["from_account_id"], each["to_account_id"]): each for each in order["refunds"]}
 
 
 def leg(payer: str, payee: str, usd: Decimal) -> LegRequest:
