@@ -111,6 +111,13 @@ async def test_a_copy_without_a_newer_table_says_how_to_rebuild(tmp_path: Path) 
         await catch_up(file, broker, 1)
 
 
+def reports_by_type() -> tuple[str, str]:
+    """Return the guide's monthly report and top sellers, for accounts that have no prefix."""
+    monthly, sellers, *_ = re.findall(r"```sql\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    by_type = monthly.replace("split_part(payee_id, ':', 1)", "metadata['type']")
+    return by_type, sellers.replace("sellers:", "")
+
+
 @pytest.mark.parametrize("partitions", [1, 4])
 async def test_the_guides_reports_tell_refunds_from_sales(
     partitions: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
@@ -130,7 +137,7 @@ async def test_the_guides_reports_tell_refunds_from_sales(
     market.settle()
     await store(broker, [(n, data) for n in range(partitions) for data in market.journals[n]])
     await catch_up(file, broker, partitions)
-    monthly, payees, *_ = re.findall(r"```sql\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    monthly, payees = reports_by_type()
     _, sales, tips, unlabelled = run_query(file, monthly)
     assert sales == ("1970-01", "sale", "USD", Decimal("0.40"), Decimal("0.30"))
     assert (tips[1], unlabelled[1]) == ("tip", None)
@@ -179,7 +186,7 @@ async def test_the_guides_reports_count_credit_once(
     await store(broker, [(n, data) for n in range(partitions) for data in market.journals[n]])
     await catch_up(tmp_path / "copy", broker, partitions)
 
-    monthly, payees, *_ = re.findall(r"```sql\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    monthly, payees = reports_by_type()
     *_, (_, _, _, paid_usd, refunded_usd) = run_query(tmp_path / "copy", monthly)
     assert (100 * paid_usd, 100 * refunded_usd) == (paid_minor, refunded_minor)
     _, *rows = run_query(tmp_path / "copy", payees.replace("now()", "date '1970-02-28'"))
@@ -202,7 +209,7 @@ async def test_the_guides_report_believes_only_a_forced_payment_that_it_reverses
         market.run(replace(back, terms=refund_of(paid, back.transfers)))
     await store(broker, [(0, data) for data in market.journals[0]])
     await catch_up(tmp_path / "copy", broker, 1)
-    monthly, *_ = re.findall(r"```sql\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    monthly, _ = reports_by_type()
     of_the_order = monthly.replace(
         "group by", "where transaction_id similar to '.*(order|reversal)' group by"
     )
