@@ -22,6 +22,7 @@ from contracts.subjects import queue_stream
 from ewallet_client import RejectedError, WalletClient
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
+from tests.proxy import world
 from tests.proxy.access.issuer import key_for
 from tests.proxy.conftest import HttpWallet, run_wallet
 
@@ -32,7 +33,7 @@ PLATFORM_SCOPES: Final = ("read", "open", "issue", "transfer", "every-account", 
 
 @dataclass
 class RecipeWallet:
-    """A running wallet, and its three clients."""
+    """A running wallet, and its clients."""
 
     served: HttpWallet
     platform: WalletClient
@@ -41,6 +42,10 @@ class RecipeWallet:
     """Has every scope, and prepares the accounts."""
     ann: WalletClient
     """Owns the payers."""
+    seller: WalletClient
+    """Has an ordinary key too."""
+    loop: asyncio.AbstractEventLoop
+    """Runs the wallet."""
 
     def now(self) -> datetime:
         return datetime.fromtimestamp(self.served.world.now_ms() / 1_000, UTC)
@@ -183,9 +188,10 @@ def serve(partition_count: int = 4) -> Iterator[RecipeWallet]:
         "platform": [Scope(each) for each in PLATFORM_SCOPES],
         "office": [*Scope],
         "ann": [Scope.READ, Scope.OPEN, Scope.TRANSFER],
+        "seller": [Scope.READ, Scope.TRANSFER],
     }
     keys = {name: key_for(name, *each) for name, each in scopes.items()}
-    started: Future[HttpWallet] = Future()
+    started: Future[tuple[HttpWallet, asyncio.AbstractEventLoop]] = Future()
     finished: Future[None] = Future()
 
     async def run() -> None:
@@ -200,19 +206,21 @@ def serve(partition_count: int = 4) -> Iterator[RecipeWallet]:
             for partition in partitions:
                 others = set(all_partitions(partition_count)) - {partition}
                 await stack.enter_async_context(served.world.writer(*others, name=f"w{partition}"))
-            started.set_result(served)
+            await stack.enter_async_context(world.running(served.app.watches.run()))
+            started.set_result((served, asyncio.get_running_loop()))
             await asyncio.wrap_future(finished)
 
     with ThreadPoolExecutor(1) as thread:
         running = thread.submit(asyncio.run, run())
         try:
-            served = started.result(timeout=60)
+            served, loop = started.result(timeout=60)
             with (
                 WalletClient(served.url, key=keys["platform"][0]) as platform,
                 WalletClient(served.url, key=keys["office"][0]) as office,
                 WalletClient(served.url, key=keys["ann"][0]) as ann,
+                WalletClient(served.url, key=keys["seller"][0]) as seller,
             ):
-                yield RecipeWallet(served, platform, office, ann)
+                yield RecipeWallet(served, platform, office, ann, seller, loop)
         finally:
             finished.set_result(None)
             running.result()
