@@ -121,16 +121,13 @@ async def check_retry(
 ) -> None:
     """Check that a retry replays the original response.
 
-    `to_sequence` may be null in either response, if the payee's reader was lagging. A rejection
-    gains `decided` if a proxy of 2.1 gave the first response.
+    `to_sequence` may be null in either response, if the payee's reader was lagging.
     """
     body, protocol = bank.sent[name]
     responses = [bank.reported[name], await bank.retry(session, body, protocol)]
     if None in [each.get("to_sequence") for each in responses]:
         responses = [each | {"to_sequence": None} for each in responses]
     first, again = responses
-    if "decided" not in first:
-        again.pop("decided", None)
     assert again == first, (first, again)
 
 
