@@ -127,7 +127,7 @@ async def test_a_replayed_response_may_lack_only_the_payees_sequence(
 
 
 @pytest.mark.parametrize("is_lost", [False, True], ids=["gained", "lost"])
-async def test_a_replayed_response_may_gain_the_mark_of_a_decision_but_not_lose_it(
+async def test_a_replayed_response_neither_gains_nor_loses_the_mark_of_a_decision(
     session: aiohttp.ClientSession, *, is_lost: bool
 ) -> None:
     unmarked = {"code": "insufficient_funds"}
@@ -139,6 +139,6 @@ async def test_a_replayed_response_may_gain_the_mark_of_a_decision_but_not_lose_
     bank = bank_at(url)
     sent(bank, "t")
     bank.reported["ann", "t"] = first | {"http": 201}
-    with pytest.raises(AssertionError) if is_lost else nullcontext():
+    with pytest.raises(AssertionError):
         await check_retry(session, bank, ("ann", "t"))
     await runner.cleanup()

@@ -326,7 +326,7 @@ async def cost_of(attack: Attack) -> Cost:
             await asyncio.sleep(1)  # in virtual time: whatever goes on after the responses
             new = {at: frames[len(earlier[at]) :] for at, frames in journals_of(world).items()}
             commands = commands_queued(world) - commands_before
-    assert statuses <= {200, 201, 404, 409, 422, 504}
+    assert statuses <= {200, 201, 202, 404, 409, 422}
     request_bytes = attack.repeats * sum(each.size_bytes for each in requests)
     journal_bytes = sum(len(frame) for frames in new.values() for frame in frames)
     return Cost(request_bytes, journal_bytes, commands, waited_s, statuses, earlier, new)
