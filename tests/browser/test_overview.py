@@ -311,7 +311,7 @@ def test_nothing_moves_while_transfers_are_made(
     payer = wallet.open(wallet.id_in(0, f"place-payer-{address}{width}"), "1000000")
     payee = wallet.open(wallet.id_in(0, f"place-payee-{address}{width}"))
     for index in range(8):
-        wallet.pay(payer, payee, "1.00", f"place-{index}")
+        wallet.pay(payer, payee, "1.00", f"p{index}")  # unlike later ids, too short to elide
     rows, number = CHANGING[address]
     visit.page.set_viewport_size({"width": width, "height": 800})
     page = visit.go(address)
