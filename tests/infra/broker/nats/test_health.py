@@ -49,8 +49,10 @@ async def test_a_server_with_jetstream_disabled_is_reported_with_its_error() -> 
     async with listening:
         url = f"http://127.0.0.1:{listening.sockets[0].getsockname()[1]}"
         problems: dict[str, str] = {}
-        watching = asyncio.create_task(watch_health(url, problems, {}))
-        await until(lambda: bool(problems))
+        servers: dict[str, NatsServer] = {}
+        watching = asyncio.create_task(watch_health(url, problems, servers, interval_s=DEADLINE_S))
+        # Await the whole check. A connection that arrives as the test ends would never be closed.
+        await until(lambda: bool(servers))
         watching.cancel()
         await asyncio.gather(watching, return_exceptions=True)
     assert "JetStream has been disabled" in problems[url]
