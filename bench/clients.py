@@ -1,28 +1,28 @@
-"""`python -m bench.clients REVISION`: compare the clients with those of an earlier git revision.
+"""`python -m bench.clients`: measure the clients, with and without `coalesce`.
 
 One application process keeps BENCH_CONNECTIONS calls of `transfer` in progress, with asyncio, with
-threads, or in TypeScript. Both clients have `coalesce` turned on, so the revision must be 2.0 or
-later. They use this checkout's wallet, in slices that alternate in random order. The gain is the
-mean ratio of paired slices, with its standard error.
+threads, or in TypeScript. The two settings alternate in random order, in slices of BENCH_SECONDS.
+The gain is the geometric mean of the paired slices' ratios, with its standard error.
 
 TypeScript needs Node, and the packages that `make typescript` installs.
 """
 
 import argparse
 import os
-import random
 import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from math import sqrt
+from functools import partial
 from pathlib import Path
-from statistics import fmean, stdev
+from statistics import fmean
 from typing import Final, NamedTuple
 
 from bench.loads import accounts
+from bench.paired import alternate
 from bench.reports.comparison import table
+from bench.reports.estimates import ratio_text
 from bench.rig.cpu import group_times
 from bench.rig.processes import Running
 from bench.rig.signals import exit_on_signals
@@ -35,8 +35,16 @@ DEFAULTS: Final = Settings(
 MODES: Final = ("asyncio", "threads", "typescript")
 REPOSITORY: Final = Path(__file__).parents[1]
 PROGRAM: Final = REPOSITORY / "bench" / "loads" / "client_calls"
-NODE_MODULES: Final = REPOSITORY / "clients" / "typescript" / "node_modules"
-HEAD: Final = ("client", "calls", "before /s", "now /s", "gain", "client CPU µs", "wallet CPU µs")
+TYPESCRIPT: Final = REPOSITORY / "clients" / "typescript"
+HEAD: Final = (
+    "client",
+    "calls",
+    "default /s",
+    "coalesced /s",
+    "gain",
+    "client CPU µs",
+    "wallet CPU µs",
+)
 
 Application = subprocess.Popen[str]
 
@@ -53,7 +61,6 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("revision", help="such as a release's tag")
     parser.add_argument("modes", nargs="*", default=MODES, help=f"default: {' '.join(MODES)}")
     given = parser.parse_args()
     if not set(given.modes) <= set(MODES):
@@ -61,41 +68,25 @@ def main() -> int:
     exit_on_signals()
     try:
         settings = read_settings(default=DEFAULTS)
-        with tempfile.TemporaryDirectory(prefix="bench-", dir=settings.folder) as name:
-            folder = Path(name)
-            checkouts = (_extract_clients(given.revision, folder), REPOSITORY)
-            if "typescript" in given.modes:
-                for checkout in checkouts:
-                    _run(NODE_MODULES / ".bin" / "tsc", "-p", checkout / "clients" / "typescript")
-            for partitions in settings.partitions:
-                _compare(folder, partitions, checkouts, given.modes, settings)
+        if "typescript" in given.modes:
+            _compile_typescript()
+        for partitions in settings.partitions:
+            with tempfile.TemporaryDirectory(prefix="bench-", dir=settings.folder) as folder:
+                _compare(Path(folder), partitions, given.modes, settings)
     except BenchError as error:
         print(f"bench: {error}", file=sys.stderr)
         return 1
     return 0
 
 
-def _run(*command: str | Path) -> None:
+def _compile_typescript() -> None:
     try:
-        subprocess.run(command, cwd=REPOSITORY, check=True)
+        subprocess.run([TYPESCRIPT / "node_modules/.bin/tsc", "-p", TYPESCRIPT], check=True)
     except (OSError, subprocess.CalledProcessError) as error:
         raise BenchError(f"{error}\nSee `--help` for what this needs.") from error
 
 
-def _extract_clients(revision: str, folder: Path) -> Path:
-    """Return a checkout that has only the clients of a revision."""
-    archive = folder / "clients.tar"
-    _run("git", "archive", "--output", archive, revision, "clients")
-    _run("tar", "-xf", archive, "-C", folder)
-    (folder / "clients" / "typescript" / "node_modules").symlink_to(NODE_MODULES)
-    return folder
-
-
-def _compare(
-    parent: Path, partitions: int, checkouts: Sequence[Path], modes: list[str], settings: Settings
-) -> None:
-    folder = parent / f"wallet-{partitions}"
-    folder.mkdir()
+def _compare(folder: Path, partitions: int, modes: list[str], settings: Settings) -> None:
     account_ids = accounts.account_ids(settings.accounts)
     accounts_path = folder / "accounts.txt"
     accounts.write_accounts(accounts_path, [account_ids])
@@ -105,41 +96,32 @@ def _compare(
         arguments = (running.base_url, accounts.CURRENCY, str(accounts_path))
         for mode in modes:
             with (
-                _application(checkouts[0], mode, arguments) as before,
-                _application(checkouts[1], mode, arguments) as now,
+                _application(mode, [*arguments, "default"]) as default,
+                _application(mode, [*arguments, "coalesce"]) as coalescing,
             ):
                 for calls in settings.connections:
-                    slices = _alternate([before, now], running, calls, settings)
-                    rows.append([mode, str(calls), *_cells(slices[before], slices[now])])
+                    loads = [
+                        partial(_measure, each, running, calls, settings.seconds)
+                        for each in (default, coalescing)
+                    ]
+                    rows.append([mode, str(calls), *_cells(*alternate(loads, settings.rounds))])
         accounts.check_sum_is_zero(running.base_url, account_ids)
     print(f"\n{wallet_name(partitions)}\n{table(HEAD, rows)}", flush=True)
 
 
 @contextmanager
-def _application(checkout: Path, mode: str, arguments: Sequence[str]) -> Iterator[Application]:
-    clients = checkout / "clients"
+def _application(mode: str, arguments: Sequence[str]) -> Iterator[Application]:
     command = [sys.executable, f"{PROGRAM}.py", mode]
     if mode == "typescript":
-        command = ["node", f"{PROGRAM}.mjs", str(clients / "typescript" / "dist" / "index.js")]
+        command = ["node", f"{PROGRAM}.mjs", str(TYPESCRIPT / "dist" / "index.js")]
     with subprocess.Popen(
         [*command, *arguments],
-        env=os.environ | {"PYTHONPATH": str(clients / "python" / "src"), "PYTHONSAFEPATH": "1"},
+        env=os.environ | {"PYTHONSAFEPATH": "1"},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
     ) as application:
         yield application
-
-
-def _alternate(
-    applications: list[Application], running: Running, calls: int, settings: Settings
-) -> dict[Application, list[Slice]]:
-    slices: dict[Application, list[Slice]] = {each: [] for each in applications}
-    for _ in range(1 + settings.rounds):
-        random.shuffle(applications)
-        for each in applications:
-            slices[each].append(_measure(each, running, calls, settings.seconds))
-    return {each: measured[1:] for each, measured in slices.items()}  # the first one warms up
 
 
 def _measure(application: Application, running: Running, calls: int, seconds: int) -> Slice:
@@ -153,17 +135,15 @@ def _measure(application: Application, running: Running, calls: int, seconds: in
     return Slice(count / elapsed_s, 1e6 * cpu_s / count, wallet_us / count)
 
 
-def _cells(before: list[Slice], now: list[Slice]) -> list[str]:
-    gains = [new.per_s / old.per_s for old, new in zip(before, now, strict=True)]
-    error = f" ± {stdev(gains) / sqrt(len(gains)):.2f}" if len(gains) > 1 else ""
-    old = Slice(*map(fmean, zip(*before, strict=True)))
-    new = Slice(*map(fmean, zip(*now, strict=True)))
+def _cells(default: list[Slice], coalesced: list[Slice]) -> list[str]:
+    off = Slice(*map(fmean, zip(*default, strict=True)))
+    on = Slice(*map(fmean, zip(*coalesced, strict=True)))
     return [
-        f"{old.per_s:,.0f}",
-        f"{new.per_s:,.0f}",
-        f"{fmean(gains):.2f}{error}",
-        f"{old.client_us:,.0f} → {new.client_us:,.0f}",
-        f"{old.wallet_us:,.0f} → {new.wallet_us:,.0f}",
+        f"{off.per_s:,.0f}",
+        f"{on.per_s:,.0f}",
+        ratio_text([each.per_s for each in default], [each.per_s for each in coalesced]),
+        f"{off.client_us:,.0f} → {on.client_us:,.0f}",
+        f"{off.wallet_us:,.0f} → {on.wallet_us:,.0f}",
     ]
 
 

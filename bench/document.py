@@ -20,6 +20,7 @@ from bench.reports.comparison import (
     speed_plot,
     speed_text,
 )
+from bench.reports.estimates import PAIRS_HEAD, Pairs, pairs_row
 from bench.reports.fairness import FAIRNESS_HEAD, Impact, fairness_row
 from bench.reports.history import history_cells
 from bench.reports.latency import LATENCY_HEAD, Load, latency_plot, latency_rows
@@ -33,7 +34,7 @@ from bench.reports.scale import (
     scale_plot,
     scale_rows,
 )
-from bench.reports.sharding import COSTS_HEAD, cost_row, paired_cells
+from bench.reports.sharding import COSTS_HEAD, cost_row
 from bench.rig.costs import Cost
 from bench.settings import BenchError, Tuning, read_settings, take_no_arguments
 
@@ -143,8 +144,8 @@ def _sharding(run: str, summaries: Sequence[Cost]) -> dict[str, str]:
     }
 
 
-def _batches(run: str, summaries: Sequence[Cost]) -> dict[str, str]:
-    return {"batches": f"{run}\n\n{markdown(*paired_cells(summaries))}"}
+def _paired(run: str, summaries: Sequence[Pairs]) -> dict[str, str]:
+    return {"paired": f"{run}\n\n{markdown(PAIRS_HEAD, map(pairs_row, summaries))}"}
 
 
 def _million(run: str, summaries: Sequence[Layout]) -> dict[str, str]:
@@ -228,7 +229,7 @@ KINDS: Final = {
     "cluster": Kind(PaymentCost, _cluster, {}),
     "fairness": Kind(Impact, _fairness, {}),
     "sharding": Kind(Cost, _sharding, {}),
-    "batches": Kind(Cost, _batches, {}),
+    "paired": Kind(Pairs, _paired, {}),
     "million": Kind(Layout, _million, {}),
     "scale": Kind(Step, _scale, {"scale": scale_plot}),
     "coordination": Kind(Summary, _coordination, {"coordination": protocols_plot}),

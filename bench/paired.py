@@ -1,96 +1,132 @@
-"""`python -m bench.paired`: the gain of single requests over another release, with its error.
+"""`python -m bench.paired PROGRAM`: the gain over another release, with its error.
 
-Both embedded wallets run at once, each with its release's defaults and one partition. The load
-alternates between them in slices of BENCH_SECONDS, in random order, so the machine's drift hits
-both sides of a pair. BENCH_ROUNDS is the number of pairs. The gain is the geometric mean of their
-ratios, with its standard error. That error doesn't cover differences between two starts.
+Both embedded wallets run at once, with one partition. The load alternates between them in random
+order, so the machine's drift hits both sides of a pair. BENCH_ROUNDS is the number of pairs. The
+gain is the geometric mean of their ratios, with its standard error. That error doesn't cover
+differences between two starts.
+
+Single requests run for BENCH_SECONDS, against each release's defaults. Arrow batches of
+BENCH_TRANSFERS go to new wallets with two proxies each. Their CPU time runs on until flushes,
+compactions and the backup have finished.
 """
 
 import argparse
 import random
 import sys
 import tempfile
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import asdict
+from functools import partial
 from pathlib import Path
-from statistics import geometric_mean
-from typing import Final
+from typing import Final, TypeVar
 
-from bench.document import markdown
 from bench.loads import accounts
-from bench.loads.workloads import WORKLOADS, Workload
+from bench.loads.workloads import WORKLOADS
 from bench.loads.wrk import require_wrk, run_wrk
-from bench.reports.estimates import ratio_text
+from bench.reports.comparison import table
+from bench.reports.estimates import PAIRS_HEAD, Pairs, pairs_row
+from bench.reports.results import write_document
+from bench.rig import machine
+from bench.rig.costs import Meter, Workload
 from bench.rig.processes import Running
 from bench.rig.signals import exit_on_signals
 from bench.rig.wallet import PROGRAM, wallet
 from bench.settings import BenchError, Settings, read_settings
 
-DEFAULTS: Final = Settings(seconds=1, rounds=20, accounts=2_000)
-NAMES: Final = ("mix-alone", "mix-8", "mix", "balance", "transfer")
+DEFAULTS: Final = Settings(seconds=1, warmup_seconds=0, rounds=12, transfers=500_000)
+REQUESTS: Final = ("mix-alone", "mix-8", "mix", "balance", "transfer")
+
+_Result = TypeVar("_Result")
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("baseline", type=Path, help="another checkout's `ewallet` program")
-    parser.add_argument("--workloads", nargs="+", choices=NAMES, default=NAMES)
-    given = parser.parse_args()
+    parser.add_argument("baseline", type=Path, help="another checkout's `ewallet`, with pyarrow")
+    baseline = parser.parse_args().baseline.absolute()
     exit_on_signals()
     try:
         require_wrk()
-        _run(read_settings(default=DEFAULTS), given.baseline, given.workloads)
+        settings = read_settings(default=DEFAULTS)
+        description = machine.describe(settings.folder or Path(tempfile.gettempdir()))
+        figures = _compare_requests(baseline, settings) + _compare_batches(baseline, settings)
     except BenchError as error:
         print(f"bench: {error}", file=sys.stderr)
         return 1
+    print(table(PAIRS_HEAD, map(pairs_row, figures)))
+    summaries = [asdict(each) for each in figures]
+    path = write_document("paired", "bench.paired", settings, description, summaries=summaries)
+    print(f"\nWritten to {path}")
     return 0
 
 
-def _run(settings: Settings, baseline: Path, names: Sequence[str]) -> None:
+def _compare_requests(baseline: Path, settings: Settings) -> list[Pairs]:
     ids = accounts.account_ids(settings.accounts)
-    with (
-        tempfile.TemporaryDirectory(prefix="bench-", dir=settings.folder) as parent,
-        ExitStack() as stack,
-    ):
-        path = Path(parent, "accounts.txt")
+    figures = []
+    with _wallets(baseline, settings) as (folder, wallets):
+        path = folder / "accounts.txt"
         accounts.write_accounts(path, [ids])
-        wallets = []
-        for name, program in (("before", baseline), ("now", PROGRAM)):
-            folder = Path(parent, name)
-            folder.mkdir()
-            running = stack.enter_context(wallet(folder, 1, program, PYTHONPATH=""))
-            accounts.open_accounts(running.base_url, ids)
+        for running in wallets:
+            accounts.open_in_batches(running.base_url, ids)
             accounts.write_all(running.base_url, accounts.history(ids))
-            wallets.append(running)
-        rows = []
-        for name in names:
+        for name in REQUESTS:
             print(name, flush=True)
-            before, now = _alternate(wallets, path, WORKLOADS[name], settings)
-            rates = [f"{geometric_mean(each):,.0f}" for each in (before, now)]
-            rows.append([name, *rates, ratio_text(before, now)])
+            loads = [partial(_rate, each, path, name, settings.seconds) for each in wallets]
+            figures.append(Pairs(name, *alternate(loads, settings.rounds)))
         for running in wallets:
             accounts.check_sum_is_zero(running.base_url, ids)
-    print(f"\n{markdown(('per second', 'baseline', 'this release', 'ratio'), rows)}")
+    return figures
 
 
-def _alternate(
-    wallets: Sequence[Running], path: Path, workload: Workload, settings: Settings
-) -> list[list[float]]:
-    """Return each wallet's requests per second, slice by slice."""
-    rates: dict[str, list[float]] = {each.base_url: [] for each in wallets}
-    for _ in range(1 + settings.rounds):
-        for url in random.sample(list(rates), len(rates)):
-            result = run_wrk(
-                url,
-                path,
-                workload.requests,
-                connections=workload.connections,
-                seconds=settings.seconds,
-            )
-            result.require_success(workload.name)
-            rates[url].append(result.per_second)
-    return [each[1:] for each in rates.values()]  # the first slice warms up
+def _rate(running: Running, accounts_path: Path, name: str, seconds: int) -> float:
+    workload = WORKLOADS[name]
+    result = run_wrk(
+        running.base_url,
+        accounts_path,
+        workload.requests,
+        connections=workload.connections,
+        seconds=seconds,
+    )
+    result.require_success(name)
+    return result.per_second
+
+
+def _compare_batches(baseline: Path, settings: Settings) -> list[Pairs]:
+    print("batches", flush=True)
+    with _wallets(baseline, settings, EWALLET_PROXIES="2") as (folder, wallets):
+        meters = [Meter(each, folder, settings, awaits_backup=True) for each in wallets]
+        loads = [partial(each.measure, "batches", Workload.BATCHES) for each in meters]
+        sides = alternate(loads, settings.rounds)
+    rates = [[cost.per_second for cost in side] for side in sides]
+    cpu_ns = [[1_000 * cost.total_us for cost in side] for side in sides]
+    return [Pairs("batches", *rates), Pairs("batches, CPU ns per transfer", *cpu_ns)]
+
+
+@contextmanager
+def _wallets(
+    baseline: Path, settings: Settings, **variables: str
+) -> Iterator[tuple[Path, list[Running]]]:
+    """Yield a temporary folder, and the wallets of the baseline and of this checkout."""
+    with (
+        tempfile.TemporaryDirectory(prefix="bench-", dir=settings.folder) as theirs,
+        tempfile.TemporaryDirectory(prefix="bench-", dir=settings.folder) as ours,
+        wallet(Path(theirs), 1, baseline, PYTHONPATH="", **variables) as before,
+        wallet(Path(ours), 1, PROGRAM, PYTHONPATH="", **variables) as after,
+    ):
+        yield Path(ours), [before, after]
+
+
+def alternate(loads: Sequence[Callable[[], _Result]], rounds: int) -> list[list[_Result]]:
+    """Run the loads in random order in each round. Return each load's results, round by round."""
+    for load in loads:
+        load()  # warms up
+    results: list[list[_Result]] = [[] for _ in loads]
+    for _ in range(rounds):
+        for index in random.sample(range(len(loads)), len(loads)):
+            results[index].append(loads[index]())
+    return results
 
 
 if __name__ == "__main__":

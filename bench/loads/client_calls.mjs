@@ -5,10 +5,10 @@ import { randomInt, randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 
-const [clientModule, url, currency, accountsPath] = process.argv.slice(2);
+const [clientModule, url, currency, accountsPath, setting] = process.argv.slice(2);
 const { WalletClient } = await import(clientModule);
 const accountIds = readFileSync(accountsPath, "utf8").trim().split(/\s+/);
-const wallet = new WalletClient(url, { coalesce: true });
+const wallet = new WalletClient(url, { coalesce: setting === "coalesce" });
 
 async function task(untilMs) {
   let count = 0;

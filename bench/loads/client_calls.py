@@ -1,11 +1,8 @@
 """An application that makes transfers through the Python client, for `bench.clients`.
 
-Arguments: `asyncio` or `threads`, the wallet's URL, the currency, and a file of account ids. For
-each input line "CALLS SECONDS" it keeps that many calls in progress for that long, and prints the
-number of transfers, the seconds that they took, and its own CPU seconds.
-
-It imports nothing else of this checkout, so it also runs with the client of any release from 2.0
-on. It turns coalescing on.
+Arguments: `asyncio` or `threads`, the wallet's URL, the currency, a file of account ids, and
+`default` or `coalesce`. For each input line "CALLS SECONDS" it keeps that many calls in progress
+for that long, and prints the number of transfers, the seconds that they took, and its CPU seconds.
 """
 
 import asyncio
@@ -20,10 +17,10 @@ from pathlib import Path
 from ewallet_client import AsyncWalletClient, WalletClient
 
 
-def main(mode: str, url: str, currency: str, accounts_path: str) -> None:
+def main(mode: str, url: str, currency: str, accounts_path: str, setting: str) -> None:
     account_ids = Path(accounts_path).read_text().split()
-    async_wallet = AsyncWalletClient(url, coalesce=True)
-    wallet = WalletClient(url, coalesce=True)
+    async_wallet = AsyncWalletClient(url, coalesce=setting == "coalesce")
+    wallet = WalletClient(url, coalesce=setting == "coalesce")
 
     def payment() -> tuple[str, str, str, str, str]:
         payer, payee = random.sample(account_ids, 2)

@@ -1,8 +1,27 @@
 """Means and paired ratios, with their standard errors."""
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from math import exp, log, sqrt
-from statistics import fmean, stdev
+from statistics import fmean, geometric_mean, stdev
+from typing import Final
+
+PAIRS_HEAD: Final = ("workload", "baseline", "this release", "paired ratio")
+
+
+@dataclass(frozen=True)
+class Pairs:
+    """A figure of two releases, round by round."""
+
+    title: str
+    before: list[float]
+    after: list[float]
+
+
+def pairs_row(pairs: Pairs) -> tuple[str, ...]:
+    """Return the texts under PAIRS_HEAD. The means are geometric, so they agree with the ratio."""
+    means = (f"{geometric_mean(each):,.0f}" for each in (pairs.before, pairs.after))
+    return pairs.title, *means, ratio_text(pairs.before, pairs.after)
 
 
 def mean_text(samples: Sequence[float]) -> str:

@@ -1,10 +1,9 @@
 """Tables of what partitions cost, and of the targets that they must meet."""
 
 from collections.abc import Callable, Iterable, Sequence
-from statistics import fmean, median
+from statistics import median
 from typing import Final, NamedTuple
 
-from bench.reports.estimates import ratio_text
 from bench.rig.costs import Cost
 
 ROLES: Final = ("proxy", "nats-server", "writer", "reader")
@@ -86,22 +85,6 @@ def cost_row(cost: Cost) -> tuple[str, ...]:
     figures = [*(cost.cpu_us.get(role, 0.0) for role in ROLES), cost.total_us]
     decimals = 2 if cost.total_us < 20 else 0
     return (cost.case, f"{cost.per_second:,.0f}", *(f"{each:.{decimals}f}" for each in figures))
-
-
-def paired_cells(costs: Sequence[Cost]) -> tuple[tuple[str, ...], list[tuple[str, ...]]]:
-    """Return a table's head and rows, given each round's cost in the baseline, and then in ours."""
-
-    def row(title: str, figures: Sequence[float], style: str) -> tuple[str, ...]:
-        before = figures[::2]
-        after = figures[1::2]
-        means = (format(fmean(each), style) for each in (before, after))
-        return title, *means, ratio_text(before, after)
-
-    head = ("Arrow batches", costs[0].case, costs[1].case, "paired ratio")
-    return head, [
-        row("CPU µs per transfer", [each.total_us for each in costs], ".2f"),
-        row("transfers per second", [each.per_second for each in costs], ",.0f"),
-    ]
 
 
 def target_rows(costs: Sequence[Cost]) -> list[tuple[str, ...]]:

@@ -1,7 +1,8 @@
-"""The arithmetic of the serial limits, and of the comparison of two releases' batches."""
+"""The arithmetic of the serial limits, and of the comparison of two releases."""
 
+from bench.paired import alternate
+from bench.reports.estimates import Pairs, pairs_row
 from bench.reports.million import Layout, layout_of, layout_row, verdict
-from bench.reports.sharding import paired_cells
 from bench.rig.costs import Cost
 
 
@@ -33,12 +34,8 @@ def test_without_such_a_layout_the_stage_in_the_way_is_named() -> None:
     assert "allows 990,000" in verdict([layout(8, writer=0.9, copier=1.001)])
 
 
-def test_two_releases_are_compared_within_each_round() -> None:
-    rounds = [("old", 5), ("new", 4), ("old", 10), ("new", 8)]
-    costs = [Cost(name, 400 / us, {"writer": us}, {}, {}, {}) for name, us in rounds]
-    head, rows = paired_cells(costs)
-    assert head[1:3] == ("old", "new")
-    assert [row[1:] for row in rows] == [
-        ("7.50", "6.00", "0.80 ± 0.00"),
-        ("60", "75", "1.25 ± 0.00"),
-    ]
+def test_two_releases_are_compared_within_each_round_after_a_warm_up() -> None:
+    before = iter([1.0, 100.0, 400.0])
+    after = iter([9.0, 125.0, 500.0])
+    pairs = Pairs("mix", *alternate([lambda: next(before), lambda: next(after)], rounds=2))
+    assert pairs_row(pairs) == ("mix", "200", "250", "1.25 ± 0.00")
