@@ -43,6 +43,8 @@ class Market:
     """Clients that retry each request until its outcome is known, and the outcomes they got."""
 
     url: str
+    pause_s: float = PAUSE_S
+    """Between a client's trades."""
     completed: dict[str, list[Document]] = field(default_factory=dict)
     """The transfers of each completed transaction or capture, by transaction id."""
     winners: dict[str, list[str]] = field(default_factory=dict)
@@ -68,7 +70,7 @@ class Market:
                 await self._hold(session, f"h-{number}", rng)
             else:
                 await self.purchase(session, f"x-{number}", rng)
-            await asyncio.sleep(PAUSE_S)
+            await asyncio.sleep(self.pause_s)
 
     async def purchase(
         self, session: aiohttp.ClientSession, transaction_id: str, rng: Random

@@ -6,6 +6,8 @@ holds; their responses must fit one order. At the end, the books must be exact, 
 journals identical, a rebuilt read model must agree, and the cluster and its backup must verify.
 Some faults begin while another host is down, and the wallet must recover without that host.
 A failed step is reported at once and fails the run, but the run continues.
+
+`--faults control` adds the same clients, but no fault. It fails if that load stalls the wallet.
 """
 
 import argparse
@@ -56,8 +58,9 @@ from tests.support.polling import until
 from tests.system.bank import ACCOUNTS, open_accounts
 from tests.system.market import TRADERS
 
+CONTROL: Final = "control"
 FAULTS: Final = (
-    *(name for name in HOST_FAULTS if name not in {"control", *ON_REQUEST}),
+    *(name for name in HOST_FAULTS if name not in {CONTROL, *ON_REQUEST}),
     "kill-backup",
     "pause-backup",
     "pause-bucket",
@@ -104,6 +107,7 @@ class Run:
         self._hosts = hosts
         self._session = session
         self._arguments = arguments
+        self._is_control = arguments.faults == [CONTROL]
         self._rng = Random(arguments.seed)
         self._mix = Mix(hosts.url, session, arguments.seed)
         self._books = PacedBank(hosts.url, pause_s=1.0)
@@ -216,7 +220,7 @@ class Run:
         pair = random_pair(self._rng)
         if fault == "random-pair":
             episode.fault = together(pair)
-        elif fault in HOST_FAULTS and fault not in ("roll-nats", "stall-all-disks"):
+        elif fault in HOST_FAULTS and fault not in (CONTROL, "roll-nats", "stall-all-disks"):
             episode.fault = f"{fault} on host {host}"
         with ExitStack() as outage:
             if fault in MAY_OVERLAP and next(self._overlaps):
@@ -308,7 +312,7 @@ class Run:
             "a rebuilt reader agrees": self._check_rebuilt_reader,
             "no quarantine": lambda: asyncio.to_thread(hosts.check_no_quarantine),
         }
-        if not self._arguments.faults:
+        if self._is_control:
             checks["no stall without a fault"] = self._check_control
         await self._keep_logs()
         for name, check in checks.items():
@@ -356,7 +360,7 @@ class Run:
             ),
             f"The logs show at least {dict(self._stored)}.",
             "",
-            *fault_table(self._episodes, mix.bad_seconds, self._samples),
+            *fault_table(self._episodes, mix.bad_seconds, self._samples, self._machine),
             "",
             *memory_table(self._samples),
             "",
@@ -367,7 +371,7 @@ class Run:
             f"Passed: {', '.join(self._verdicts) or 'nothing yet'}.",
             f"Failed: {', '.join(self.failures) or 'nothing'}.\n",
         ]
-        if mix.bad_seconds and not arguments.faults:
+        if mix.bad_seconds and self._is_control:
             lines += [*machine_table(mix.bad_seconds, self._machine), ""]
         text = "\n".join(lines)
         self._arguments.report.write_text(text)
@@ -389,7 +393,7 @@ def _arguments() -> argparse.Namespace:
     add("--rate", type=int, default=50, help="requests of the mix per second")
     add("--every", type=float, default=300, help="seconds from one fault to the next")
     add("--seconds", type=float, default=30, help="how long a fault is held")
-    add("--faults", nargs="*", choices=FAULTS, default=FAULTS, help="name none for a control run")
+    add("--faults", nargs="+", choices=(CONTROL, *FAULTS), default=FAULTS)
     add("--seed", type=int, default=secrets.randbelow(10**6))
     add("--snapshot-events", type=int, default=10_000, help="a tenth of the wallet's default")
     add(

@@ -3,10 +3,11 @@
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
-from statistics import median
+from statistics import fmean, median
 from typing import NamedTuple
 
 from tests.e2e.chaos.backed_up import Process
+from tests.e2e.chaos.machine import MachineState
 
 
 class Sample(NamedTuple):
@@ -30,15 +31,18 @@ class Episode:
 
 
 def fault_table(
-    episodes: list[Episode], bad_seconds: dict[int, float], samples: list[Sample]
+    episodes: list[Episode],
+    bad_seconds: dict[int, float],
+    samples: list[Sample],
+    machine: dict[int, MachineState],
 ) -> Iterator[str]:
     """Yield the lines of a Markdown table of the faults, and of the time outside them."""
 
     def owner(at_s: float) -> Episode | None:
         return next((each for each in reversed(episodes) if each.covers(at_s)), None)
 
-    yield "| fault | at | bad seconds | longest bad wait | backup lag, median | highest |"
-    yield "|---|---:|---:|---:|---:|---:|"
+    yield "| fault | at | bad seconds | longest bad wait | backup lag, median | highest | idle |"
+    yield "|---|---:|---:|---:|---:|---:|---:|"
     for episode in [*episodes, None]:
         waits_s = [wait_s for second, wait_s in bad_seconds.items() if owner(second) is episode]
         lags_s = [
@@ -47,7 +51,9 @@ def fault_table(
         title = f"{episode.fault} | {episode.began_s:.0f} s" if episode else "outside faults |"
         longest = f"{max(waits_s):.1f} s" if waits_s else ""
         lag = f"{median(lags_s):.1f} s | {max(lags_s):.1f} s" if lags_s else "|"
-        yield f"| {title} | {len(waits_s)} | {longest} | {lag} |"
+        states = [state for second, state in machine.items() if owner(second) is episode]
+        idle = f"{fmean(each.idle_percent for each in states):.0f} %" if states else ""
+        yield f"| {title} | {len(waits_s)} | {longest} | {lag} | {idle} |"
 
 
 def memory_table(samples: list[Sample]) -> Iterator[str]:

@@ -91,7 +91,7 @@ class PacedBank(Bank):
     """The highest sequence that any client has seen, per partition."""
 
     def __post_init__(self) -> None:
-        self.market = Market(self.url)
+        self.market = Market(self.url, self.pause_s)
         """Further clients, whose transactions and holds count towards no cost."""
 
     def begin(self, fault: str = "nothing") -> None:
