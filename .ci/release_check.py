@@ -1,13 +1,12 @@
 """Run the long checks of a release, and write their results to docs/release-checks.md.
 
-Without arguments, run every check that has not passed for this version, so that a second run
-resumes the first. Named checks run even if they have passed. A failure doesn't stop the others,
-and its output and the services' logs are kept in a folder that no later run overwrites.
+Without arguments, run every check that the page doesn't list as passed for this version. A second
+run resumes the first, in any clone. Named checks run even if they have passed. A failure doesn't
+stop the others. Its output and the services' logs are kept in a folder of their own.
 Exits with 0 if every selected check has passed.
 """
 
 import argparse
-import json
 import shlex
 import shutil
 import subprocess
@@ -21,7 +20,9 @@ from typing import Final, NamedTuple
 PAGE: Final = Path("docs/release-checks.md")
 VERSION: Final = tomllib.loads(Path("pyproject.toml").read_text())["project"]["version"]
 FOLDER: Final = Path(".release-check", VERSION)
-"""Holds the result and the output of each check."""
+"""Holds the output of each check."""
+_START: Final = f"<!-- results of {VERSION} -->\n"
+_END: Final = f"<!-- end of {VERSION} -->\n"
 
 
 class Result(NamedTuple):
@@ -52,9 +53,9 @@ CHECKS: Final = {
     **{phase: f".ci/run {phase}" for phase in _PHASES},
     "seeds": f"make sim SEEDS=1000 SEED_START={_FIRST_SEED}",
     "availability": 'make availability OPTIONS="--trials 1"',
-    "liveness": "make liveness",
-    "stale-reads": "make stale-reads",
-    "soak-control": 'make chaos OPTIONS="--minutes 15 --faults"',
+    "liveness": 'make liveness OPTIONS="--delay-ms 2"',
+    "stale-reads": 'make stale-reads OPTIONS="--delay-ms 2"',
+    "soak-control": 'make chaos OPTIONS="--minutes 15 --every 100 --seconds 80 --faults control"',
     "soak": "make chaos",
     "kubernetes": "make k8s",
     "cost": "make cost",
@@ -73,11 +74,11 @@ def main() -> int:
     if unknown := set(names) - set(CHECKS):
         parser.error(f"there is no check {min(unknown)}")
     if not names:
-        names = [name for name in CHECKS if _result(name).outcome != "passed"]
+        names = [name for name, result in _results().items() if result.outcome != "passed"]
     FOLDER.mkdir(parents=True, exist_ok=True)
     for name in names:
         _run(name)
-    return 0 if all(_result(name).outcome == "passed" for name in names) else 1
+    return 0 if all(_results()[name].outcome == "passed" for name in names) else 1
 
 
 def _run(name: str) -> None:
@@ -114,36 +115,40 @@ def _commit() -> str:
     return f"{commit}, modified" if changes else commit
 
 
-def _result(name: str) -> Result:
-    path = FOLDER / f"{name}.json"
-    return Result(**json.loads(path.read_text())) if path.exists() else Result()
+def _results() -> dict[str, Result]:
+    """Read every check's result from this version's table."""
+    results = dict.fromkeys(CHECKS, Result())
+    section = PAGE.read_text().partition(_START)[2].partition(_END)[0]
+    for line in section.splitlines():
+        match [cell.strip() for cell in line.strip("|").split("|")]:
+            case [name, _command, *cells] if name in CHECKS:
+                results[name] = Result(*cells)
+    return results
 
 
 def _record(name: str, result: Result) -> None:
-    """Store a result, and rewrite the generated part of this version's section of the page."""
-    (FOLDER / f"{name}.json").write_text(json.dumps(result._asdict()))
-    start = f"<!-- results of {VERSION} -->\n"
-    end = f"<!-- end of {VERSION} -->\n"
+    """Rewrite the generated part of this version's section of the page, with a new result."""
+    report = _report(_results() | {name: result})
     page = PAGE.read_text()
-    if start not in page:
-        page = page.replace("\n## ", f"\n## {VERSION}\n\n{start}{end}\n## ", 1)
-    before = page.partition(start)[0]
-    after = page.partition(end)[2]
-    PAGE.write_text(f"{before}{start}\n{_report()}\n\n{end}{after}")
+    if _START not in page:
+        page = page.replace("\n## ", f"\n## {VERSION}\n\n{_START}{_END}\n## ", 1)
+    before = page.partition(_START)[0]
+    after = page.partition(_END)[2]
+    PAGE.write_text(f"{before}{_START}\n{report}\n\n{_END}{after}")
 
 
-def _report() -> str:
+def _report(results: dict[str, Result]) -> str:
     rows = ["| check | command | outcome | commit | date | minutes |", "|---|---|---|---|---|--:|"]
     for name, command in CHECKS.items():
-        rows.append(f"| {name} | `{command}` | {' | '.join(_result(name))} |")
-    return "\n".join([_verdict(), "", *rows])
+        rows.append(f"| {name} | `{command}` | {' | '.join(results[name])} |")
+    return "\n".join([_verdict(results), "", *rows])
 
 
-def _verdict() -> str:
+def _verdict(results: dict[str, Result]) -> str:
     """Return the section's first line, which names every check that has not passed."""
     others: dict[str, list[str]] = {}
-    for name in CHECKS:
-        outcome = _result(name).outcome.strip("*")
+    for name, result in results.items():
+        outcome = result.outcome.strip("*")
         if outcome != "passed":
             others.setdefault(outcome, []).append(f"`{name}`")
     if not others:

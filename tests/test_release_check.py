@@ -1,5 +1,6 @@
 """The page of release checks says first which checks have not passed."""
 
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -20,7 +21,9 @@ def test_a_releases_section_begins_with_the_checks_that_failed_or_did_not_run(
     for arguments in (["init"], ["commit", "--allow-empty", "--no-gpg-sign", "--message", "first"]):
         subprocess.run([*git, *arguments], cwd=tmp_path, check=True)
 
-    done = subprocess.run([sys.executable, SCRIPT, "cost", "bench"], cwd=tmp_path, check=False)
+    subprocess.run([sys.executable, SCRIPT, "cost"], cwd=tmp_path, check=True)
+    shutil.rmtree(tmp_path / ".release-check")  # another clone has only the page
+    done = subprocess.run([sys.executable, SCRIPT, "bench"], cwd=tmp_path, check=False)
 
     assert done.returncode == 1
     first_line = page.read_text().partition("<!-- results of 9.9.0 -->")[2].strip().splitlines()[0]
