@@ -1,7 +1,7 @@
 """Runs a `SnapshotBuilder` in a child of the backup service, so that several can use a core each.
 
     service ── the builder, then a job at a time ──▶ stdin
-            ◀── each job's result or error ───────── stdout
+            ◀── heartbeats, then a result or error ─ stdout
 
 The messages are pickled, which is safe because only the two processes have the pipes. A child stays
 alive between jobs, because it caches the hashes of its files. Like the service, it may be killed at
@@ -29,13 +29,21 @@ _log = logging.getLogger(__name__)
 
 _NICENESS: Final = 5
 """Added to the service's own, so that cuts go first when cores are scarce."""
+_HEARTBEAT_S: Final = 1.0
+_SILENCE_S_MAX: Final = 300.0
+"""Long, because a busy machine starves a child. A job itself has no limit: it may take hours."""
+
+_Response = int | FatalError | None
+"""None is a heartbeat."""
 
 
 class SnapshotProcess:
     """A child that starts with its first job. Call `close` to end it."""
 
-    def __init__(self, builder: SnapshotBuilder) -> None:
+    def __init__(self, builder: SnapshotBuilder, silence_s_max: float = _SILENCE_S_MAX) -> None:
+        """A child that is silent for `silence_s_max` is killed: all partitions wait for its job."""
         self._builder = builder
+        self._silence_s_max = silence_s_max
         self._child: Popen[bytes] | None = None
         self._orphan_guard = ExitStack()
         self._in_thread = DaemonThreads(1, "snapshot-pipe").run
@@ -49,7 +57,9 @@ class SnapshotProcess:
             self._child = self._start()
             messages = [self._builder, job]
         try:
-            result = await self._in_thread(_exchange, self._child, messages)
+            result = await self._next_response(self._child, messages)
+            while result is None:
+                result = await self._next_response(self._child, [])
         except BaseException:
             self.close()  # the caller is about to unlock the folder in which the child works
             raise
@@ -65,6 +75,17 @@ class SnapshotProcess:
                 self._child.kill()
             self._child = None
 
+    async def _next_response(self, child: Popen[bytes], messages: list[object]) -> _Response:
+        def kill() -> None:
+            _log.warning("Killing snapshot process %d, which has stopped responding.", child.pid)
+            child.kill()
+
+        watchdog = asyncio.get_running_loop().call_later(self._silence_s_max, kill)
+        try:
+            return await self._in_thread(_exchange, child, messages)
+        finally:
+            watchdog.cancel()
+
     def _start(self) -> Popen[bytes]:
         child = Popen(
             [sys.executable, "-P", "-m", __name__, str(os.getpid())],
@@ -78,7 +99,7 @@ class SnapshotProcess:
         return child
 
 
-def _exchange(child: Popen[bytes], messages: list[object]) -> int | FatalError:
+def _exchange(child: Popen[bytes], messages: list[object]) -> _Response:
     """Send messages, and return the response. Raise FatalError if the child has exited. Blocks."""
     assert child.stdin is not None  # noqa: S101 - `_start` makes it a pipe
     assert child.stdout is not None  # noqa: S101 - likewise
@@ -86,7 +107,7 @@ def _exchange(child: Popen[bytes], messages: list[object]) -> int | FatalError:
         for message in messages:
             pickle.dump(message, child.stdin)
         child.stdin.flush()
-        result: int | FatalError = pickle.load(child.stdout)  # noqa: S301
+        result: _Response = pickle.load(child.stdout)  # noqa: S301
     except (BrokenPipeError, EOFError):
         raise FatalError(
             f"snapshot process {child.pid} {exit_reason(child.wait())}, and will be replaced. If it"
@@ -96,7 +117,7 @@ def _exchange(child: Popen[bytes], messages: list[object]) -> int | FatalError:
 
 
 async def _serve_jobs(_stop: asyncio.Event) -> None:
-    """Be the child. Its event loop has no other task, so reading a job may block."""
+    """Be the child. Its event loop is idle between jobs, so reading one may block."""
     signal.signal(signal.SIGTERM, signal.SIG_DFL)  # there is nothing to finish first
     os.nice(_NICENESS)
     if die_with_service := die_with(int(sys.argv[1])):
@@ -104,13 +125,20 @@ async def _serve_jobs(_stop: asyncio.Event) -> None:
     with suppress(EOFError):
         builder: SnapshotBuilder = pickle.load(sys.stdin.buffer)  # noqa: S301
         while True:
-            result: int | FatalError
+            job: SnapshotJob = pickle.load(sys.stdin.buffer)  # noqa: S301
+            publishing = asyncio.create_task(builder.publish(job))
+            while not publishing.done():
+                _respond(None)
+                await asyncio.wait([publishing], timeout=_HEARTBEAT_S)
             try:
-                result = await builder.publish(pickle.load(sys.stdin.buffer))  # noqa: S301
+                _respond(publishing.result())
             except (FatalError, *STORAGE_ERRORS) as error:
-                result = FatalError(str(error))  # not every exception can be unpickled
-            pickle.dump(result, sys.stdout.buffer)
-            sys.stdout.buffer.flush()
+                _respond(FatalError(str(error)))  # not every exception can be unpickled
+
+
+def _respond(response: _Response) -> None:
+    pickle.dump(response, sys.stdout.buffer)
+    sys.stdout.buffer.flush()
 
 
 if __name__ == "__main__":

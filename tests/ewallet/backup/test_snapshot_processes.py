@@ -74,6 +74,21 @@ async def test_a_process_that_is_killed_in_a_job_is_replaced_and_nothing_is_lost
     assert location.names("recent") == expected
 
 
+async def test_a_silent_process_is_killed_and_reported(
+    job: SnapshotJob, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO")
+    with closing(SnapshotProcess(builder_in(tmp_path / "child"), silence_s_max=0.1)) as process:
+        publishing = asyncio.create_task(process.publish(job))
+        await asyncio.sleep(0)
+        (pid,) = started(caplog)
+        os.kill(pid, signal.SIGSTOP)
+        with pytest.raises(FatalError, match="will be replaced"):
+            await publishing
+        assert f"{pid}, which has stopped responding" in caplog.text
+        assert not is_alive(pid)
+
+
 async def test_a_process_reports_a_forged_journal_and_ends_with_a_cancelled_job(
     process: SnapshotProcess, job: SnapshotJob, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
