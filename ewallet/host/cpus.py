@@ -23,16 +23,20 @@ def cpu_quotas(root: Path) -> Iterator[float]:
         return
     for line in memberships:
         _, controllers, path = line.split(":", 2)
+        if controllers and "cpu" not in controllers.split(","):
+            continue
+        # In v1, "cpu" links to the hierarchy, whose own name may order its controllers differently.
+        hierarchy = root / "sys/fs/cgroup" / ("cpu" if controllers else "")
         own = Path(path.lstrip("/"))
         for cgroup in (own, *own.parents):
             # A container may see only its own cgroup, at the root of the hierarchy.
-            with suppress(OSError):
-                if quota := _quota(root / "sys/fs/cgroup" / controllers / cgroup):
+            with suppress(OSError, ValueError, ZeroDivisionError):
+                if quota := _quota(hierarchy / cgroup):
                     yield quota
 
 
 def _quota(cgroup: Path) -> float | None:
-    """Return the quota of a cgroup of v2 or v1, or None if it is unlimited. Raise OSError."""
+    """Return the quota of a cgroup of v2 or v1, or None if it is unlimited. Raise if unreadable."""
     if (cgroup / "cpu.max").exists():
         quota_us, period_us = (cgroup / "cpu.max").read_text().split()
     else:

@@ -17,8 +17,8 @@ def test_a_small_machine_gets_one_proxy_and_a_large_one_more(cpus: float, proxie
 
 def v1(quota_us: int) -> dict[str, str]:
     return {
-        "cpu,cpuacct/cpu.cfs_quota_us": f"{quota_us}\n",
-        "cpu,cpuacct/cpu.cfs_period_us": "100000\n",
+        "cpu/cpu.cfs_quota_us": f"{quota_us}\n",
+        "cpu/cpu.cfs_period_us": "100000\n",
     }
 
 
@@ -30,8 +30,18 @@ def v1(quota_us: int) -> dict[str, str]:
         ("0::/a/b", {"a/cpu.max": "100000 50000", "a/b/cpu.max": "max 100000"}, [2]),
         ("3:memory:/docker/1\n2:cpu,cpuacct:/docker/1", v1(200_000), [2]),
         ("2:cpu,cpuacct:/", v1(-1), []),
+        ("2:cpuacct,cpu:/\n1:cpuset:/\n0::/", v1(200_000), [2]),
+        ("0::/a", {"a/cpu.max": "", "cpu.max": "100000 0"}, []),
     ],
-    ids=["container", "unlimited", "systemd slice", "v1 container", "v1 unlimited"],
+    ids=[
+        "container",
+        "unlimited",
+        "systemd slice",
+        "v1 container",
+        "v1 unlimited",
+        "hybrid",
+        "malformed",
+    ],
 )
 def test_the_quotas_of_a_cgroup_and_its_ancestors_are_found(
     tmp_path: Path, membership: str, files: dict[str, str], quotas: list[float]
