@@ -127,7 +127,8 @@ class NearestServer:
         while True:
             probe = Client()
             try:
-                with suppress(OSError, nats.errors.Error):
+                # nats-py raises ValueError for some malformed greetings.
+                with suppress(OSError, ValueError, nats.errors.Error):
                     await self._connect(probe, server)
                     await self._await_checks(probe, checks)
                     distance_s = self._distance(probe)

@@ -4,6 +4,7 @@ Delaying packets needs root, so most tests state the distances. All share one cl
 """
 
 import asyncio
+import gc
 import os
 import shutil
 import sys
@@ -22,8 +23,8 @@ from contracts.subjects import WALLET_STREAM
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.limits import ProbeLimits
 from infra.broker.nats.monitoring import fetch
-from infra.broker.nats.nearest import PROBE_PREFIX, Distance
-from infra.broker.nats.wire import Client
+from infra.broker.nats.nearest import PROBE_PREFIX, Distance, NearestServer
+from infra.broker.nats.wire import Client, run_with_timeout
 from infra.runtime.census import take_census
 from tests.support.certificates import make_certificate
 from tests.support.connections import DEADLINE_S, LONG_TIMEOUTS, connected
@@ -194,6 +195,25 @@ async def test_a_slow_handshake_is_no_reason_to_move(scene: Scene) -> None:
         assert len(scene.connections(*range(SERVERS), state="all")) == len(ROLES)
 
 
+async def test_a_malformed_greeting_fails_only_the_probe() -> None:
+    greeted = []
+
+    def greet(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(b"INFO\r\n")
+        writer.close()
+        greeted.append(writer)
+
+    async with await asyncio.start_server(greet, "127.0.0.1") as server:
+        url = f"nats://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        nearest = NearestServer(
+            Client(), [url], Client.connect, role="writer", distance=lambda _: 1, limits=QUICK
+        )
+        async with asyncio.TaskGroup() as tasks:
+            search = tasks.create_task(nearest.move_when_possible())
+            await until(lambda: len(greeted) > 1)
+            search.cancel()
+
+
 async def test_servers_in_one_zone_are_never_probed(scene: Scene) -> None:
     async with scene.services(scene.distances(0.000_01, 0.000_15)):
         assert not scene.probes(*range(SERVERS))
@@ -244,3 +264,17 @@ async def test_services_do_not_return_to_an_isolated_server(scene: Scene) -> Non
             scene.cluster.kill(scene.near)
         scene.cluster.start(scene.near)
         await scene.await_services_at(scene.near)
+
+
+async def test_a_connect_that_fails_as_it_is_cancelled_logs_nothing(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def connect() -> None:
+        probes.pop().cancel()
+        raise ConnectionResetError
+
+    probes = [asyncio.create_task(run_with_timeout(None, connect()))]
+    await asyncio.wait(probes)
+    await asyncio.sleep(0)
+    gc.collect()
+    assert "never retrieved" not in caplog.text
