@@ -15,7 +15,7 @@ _BACKUP_POLL_SECONDS: Final = 1.5
 """The backup service pauses for a second before a cut or a snapshot."""
 _IDLE_CORES: Final = 0.15
 """A wallet that uses less than this is idle: it only renews leases."""
-_IDLE_CORES_PER_PROCESS: Final = 0.01
+_IDLE_CORES_PER_PROCESS: Final = 0.02
 """The same for a wallet with many groups."""
 _POLLS_MAX: Final = 60
 
