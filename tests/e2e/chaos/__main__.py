@@ -390,12 +390,12 @@ def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="make chaos", description=__doc__)
     add = parser.add_argument
     add("--minutes", type=float, default=60)
-    add("--rate", type=int, default=50, help="requests of the mix per second")
+    add("--rate", type=int, default=20, help="requests of the mix per second")
     add("--every", type=float, default=300, help="seconds from one fault to the next")
     add("--seconds", type=float, default=30, help="how long a fault is held")
     add("--faults", nargs="+", choices=(CONTROL, *FAULTS), default=FAULTS)
     add("--seed", type=int, default=secrets.randbelow(10**6))
-    add("--snapshot-events", type=int, default=10_000, help="a tenth of the wallet's default")
+    add("--snapshot-events", type=int, default=4_000, help="far below the wallet's default")
     add(
         "--report",
         type=Path,

@@ -26,6 +26,8 @@ _IN_FLIGHT_MAX: Final = 1_000
 """Further requests wait in the client, and that time counts. Docker's proxy for a published port
 exits if it runs out of file descriptors.
 """
+_METADATA: Final = {"note": "n" * 240, "address": "a" * 240}
+"""Nearly the maximum, so that a light load fills a journal's first part, and NATS truncates it."""
 _PROBES: Final = 12
 """Enough random payments to involve each of four partitions."""
 _BECAUSE_OF_FAULT: Final = UNDONE | {"expiry_in_past"}
@@ -139,7 +141,8 @@ class Mix:
     async def _hold(self) -> bool:
         path = f"accounts/{self._rng.choice(self._users)}/holds/{self._uuid()}"
         expires_at = (datetime.now(UTC) + _HOLD_LIFETIME).isoformat(timespec="milliseconds")
-        status, reply = await self._send("PUT", path, {"amount": "8.00", "expires_at": expires_at})
+        body = {"amount": "8.00", "expires_at": expires_at, "metadata": _METADATA}
+        status, reply = await self._send("PUT", path, body)
         if status != 201:
             assert reply["code"] in _BECAUSE_OF_FAULT, reply
             return False
@@ -159,7 +162,8 @@ class Mix:
 
     async def _pay(self, path: str, body: Document, transfers: list[Document]) -> Document | None:
         transaction_id = self._uuid()
-        status, reply = await self._send("POST", path, body | {"transaction_id": transaction_id})
+        payment = body | {"transaction_id": transaction_id, "metadata": _METADATA}
+        status, reply = await self._send("POST", path, payment)
         if status != 201:
             assert reply["code"] in _BECAUSE_OF_FAULT, reply
             return None
