@@ -97,8 +97,6 @@ def headline(summaries: Sequence[Summary]) -> str:
     cases = beside_the_peer(summaries)
     rows = []
     for name, title in HEADLINE_WORKLOADS.items():
-        if name not in cases:  # the run is older than the workload
-            continue
         peer, wallet, *_ = cases[name]
         rows.append((title, f"{wallet.per_second:,.0f}", f"{peer.per_second:,.0f}"))
     return markdown(("per second", "this wallet", PEER), rows)
