@@ -34,7 +34,7 @@ _SILENCE_S_MAX: Final = 300.0
 """Long, because a busy machine starves a child. A job itself has no limit: it may take hours."""
 
 _Response = int | FatalError | None
-"""None is a heartbeat."""
+"""None is a heartbeat. It shows that the child's event loop runs, not that its job progresses."""
 
 
 class SnapshotProcess:
@@ -80,11 +80,11 @@ class SnapshotProcess:
             _log.warning("Killing snapshot process %d, which has stopped responding.", child.pid)
             child.kill()
 
-        watchdog = asyncio.get_running_loop().call_later(self._silence_s_max, kill)
+        kill_timer = asyncio.get_running_loop().call_later(self._silence_s_max, kill)
         try:
             return await self._in_thread(_exchange, child, messages)
         finally:
-            watchdog.cancel()
+            kill_timer.cancel()
 
     def _start(self) -> Popen[bytes]:
         child = Popen(
