@@ -41,7 +41,7 @@ def fault_table(
     def owner(at_s: float) -> Episode | None:
         return next((each for each in reversed(episodes) if each.covers(at_s)), None)
 
-    yield "| fault | at | bad seconds | longest bad wait | backup lag, median | highest | idle CPU |"
+    yield "| fault | at | bad seconds | longest bad wait | backup lag, median | peak | idle CPU |"
     yield "|---|---:|---:|---:|---:|---:|---:|"
     for episode in [*episodes, None]:
         waits_s = [wait_s for second, wait_s in bad_seconds.items() if owner(second) is episode]
