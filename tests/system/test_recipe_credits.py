@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
@@ -298,6 +299,52 @@ def test_a_refund_that_is_overtaken_is_computed_again(buyer: Customer, rivals: s
 
     assert buyer.refund("a", 4, TappedClient(buyer.wallet.platform, carry)) == "refunded"
     assert (buyer.credit(), buyer.books().cash) == ([3, 3], 7)
+
+
+def test_a_refund_is_computed_again_after_another_workers_pending_attempt_fails(
+    wallet: RecipeWallet,
+) -> None:
+    if wallet.served.world.slots.partition_count == 1:
+        pytest.skip("within one partition, nothing is pending")
+    customers = (Customer(wallet, cash=9) for _ in count())
+    buyer = next(
+        each
+        for each in customers
+        if wallet.partition_of(each.recipe.CASH) != wallet.partition_of(each.recipe.SHOP)
+    )
+    recipe = buyer.recipe
+    _, last_source = buyer.grant(3, range(2))
+    payment_id = recipe.charge(wallet.platform, "x", Decimal(10), TODAY)
+
+    # The other worker has read the payment before the claim "b" repays its last source.
+    stale_legs = [
+        recipe.leg(recipe.SHOP, recipe.CASH, Decimal(3)),
+        recipe.leg(recipe.CASH, last_source, Decimal(3)),
+    ]
+    second_id = recipe.ATTEMPTS.id("refund", "a", 2)
+    original = RefundOf(from_account_id=recipe.CASH, transaction_id=payment_id)
+    send_stale = partial(wallet.platform.transaction, stale_legs, second_id, refund_of=original)
+    current = partial(recipe.ATTEMPTS.current, wallet.platform, recipe.SHOP, "refund", "a")
+    writes = count(1)
+
+    def carry(name: str, call: Callable[[], object]) -> object:
+        if name != "transaction":
+            return call()
+        if next(writes) > 1:
+            stall.close()
+            return call()
+        assert buyer.refund("b", 3) == "refunded"
+        with pytest.raises(RejectedError, match="refund_exceeded") as raised:
+            call()
+        stall.enter_context(wallet.stalled(recipe.CASH))
+        threads.submit(send_stale)
+        until(current, lambda attempt: attempt.record is not None)
+        raise raised.value
+
+    with ThreadPoolExecutor(1) as threads, ExitStack() as stall:
+        assert buyer.refund("a", 3, TappedClient(wallet.platform, carry)) == "refunded"
+    assert current().rejections == ["refund_exceeded"] * 2
+    assert (buyer.credit(), buyer.books().cash) == ([3, 3], 5)
 
 
 @pytest.mark.parametrize(("claims", "exceeded", "cash"), [("ab", 0, 5), ("abcde", 4, 8)])

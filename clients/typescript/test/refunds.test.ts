@@ -61,6 +61,28 @@ for (const rivals of [["b"], ["b", "a"]]) {
   });
 }
 
+test("a refund is computed again after another worker's pending attempt fails", async () => {
+  const { refund, books } = await order();
+  const secondId = await attempts.id("refund", "a", 2);
+  let writes = 0;
+  const racing = clientOf(WALLET_URL, {
+    async fetch(url, init) {
+      if (init.method === "POST" && ++writes === 1) {
+        await refund("b", "3");
+        // The other worker has computed the same stale transfers, and takes the second attempt.
+        const stale = { ...JSON.parse(String(init.body)), transaction_id: secondId };
+        await assert.rejects(wallet.transaction(stale), { code: "refund_exceeded" });
+      }
+      const response = await fetch(url, init);
+      if (writes > 1 || !url.includes(secondId)) return response;
+      // Its record as it was just before the rejection.
+      return Response.json({ ...((await response.json()) as object), status: "pending" });
+    },
+  });
+  await refund("a", "3", racing);
+  assert.deepEqual(await books(), ["-1.00", "0.00", "-3.00"]);
+});
+
 test("nothing is computed from a record that lacks its refunds", async () => {
   const { refund, books } = await order();
   const partial = clientOf(WALLET_URL, {
