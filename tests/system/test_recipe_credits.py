@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from datetime import date
@@ -326,6 +326,7 @@ def test_a_refund_is_computed_again_after_another_workers_pending_attempt_fails(
     send_stale = partial(wallet.platform.transaction, stale_legs, second_id, refund_of=original)
     current = partial(recipe.ATTEMPTS.current, wallet.platform, recipe.SHOP, "refund", "a")
     writes = count(1)
+    stale: list[Future[list[object]]] = []
 
     def carry(name: str, call: Callable[[], object]) -> object:
         if name != "transaction":
@@ -337,13 +338,13 @@ def test_a_refund_is_computed_again_after_another_workers_pending_attempt_fails(
         with pytest.raises(RejectedError, match="refund_exceeded") as raised:
             call()
         stall.enter_context(wallet.stalled(recipe.CASH))
-        threads.submit(send_stale)
+        stale.append(threads.submit(at_once, send_stale))
         until(current, lambda attempt: attempt.record is not None)
         raise raised.value
 
     with ThreadPoolExecutor(1) as threads, ExitStack() as stall:
         assert buyer.refund("a", 3, TappedClient(wallet.platform, carry)) == "refunded"
-    assert current().rejections == ["refund_exceeded"] * 2
+    assert [each.result() for each in stale] == [["refund_exceeded"]]
     assert (buyer.credit(), buyer.books().cash) == ([3, 3], 5)
 
 

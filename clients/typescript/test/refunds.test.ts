@@ -65,6 +65,7 @@ test("a refund is computed again after another worker's pending attempt fails", 
   const { refund, books } = await order();
   const secondId = await attempts.id("refund", "a", 2);
   let writes = 0;
+  let pendingRecords = 0;
   const racing = clientOf(WALLET_URL, {
     async fetch(url, init) {
       if (init.method === "POST" && ++writes === 1) {
@@ -75,11 +76,13 @@ test("a refund is computed again after another worker's pending attempt fails", 
       }
       const response = await fetch(url, init);
       if (writes > 1 || !url.includes(secondId)) return response;
-      // Its record as it was just before the rejection.
+      // The second attempt's record, as it was just before its rejection.
+      pendingRecords++;
       return Response.json({ ...((await response.json()) as object), status: "pending" });
     },
   });
   await refund("a", "3", racing);
+  assert.ok(pendingRecords > 0, "the client retries whatever `fetch` throws");
   assert.deepEqual(await books(), ["-1.00", "0.00", "-3.00"]);
 });
 
