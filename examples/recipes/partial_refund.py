@@ -23,7 +23,15 @@ def refund(wallet: WalletClient, order_id: str, claim_id: str, usd: Decimal) -> 
     if fee := fee_share(wallet, order_id, claim_id, usd):
         legs.append(leg(FEES, SELLER, fee))
     order = RefundOf(from_account_id=BUYER, transaction_id=order_id)
-    ATTEMPTS.refund(wallet, legs, claim_id, refund_of=order)
+    try:
+        ATTEMPTS.refund(wallet, legs, claim_id, refund_of=order)
+    except RejectedError as error:
+        if error.code != "idempotency_conflict":
+            raise
+        # Another worker may have sent this claim as the last one, with the rest of the fee.
+        if fee_share(wallet, order_id, claim_id, usd) == fee:
+            raise
+        refund(wallet, order_id, claim_id, usd)
 
 
 def fee_share(wallet: WalletClient, order_id: str, claim_id: str, usd: Decimal) -> Decimal:

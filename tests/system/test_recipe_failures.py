@@ -758,6 +758,32 @@ def test_a_claim_needs_an_order_with_enough_left(wallet: RecipeWallet) -> None:
     assert wallet.balance(recipe.BUYER) == 30
 
 
+def test_a_claim_that_another_worker_refunds_as_the_last_one_is_no_conflict(
+    wallet: RecipeWallet,
+) -> None:
+    recipe = load("partial_refund")
+    wallet.fund(recipe.BUYER, 30)
+    wallet.fund(recipe.SELLER, 0)
+    wallet.fund(recipe.FEES, 0)
+    sale = recipe.leg(recipe.BUYER, recipe.SELLER, Decimal(30))
+    wallet.platform.transaction([sale, recipe.leg(recipe.SELLER, recipe.FEES, Decimal(1))], "order")
+    wallet.move(wallet.new_bank(), recipe.SELLER, 1)
+    rivals = iter([("b", Decimal(20)), ("a", Decimal(10))])
+
+    def carry(name: str, call: Callable[[], object]) -> object:
+        if name == "transaction":
+            for claim_id, usd in rivals:
+                recipe.refund(wallet.platform, "order", claim_id, usd)
+        return call()
+
+    # This worker computes a share of 0.33, and the other one the rest of 0.34.
+    recipe.refund(TappedClient(wallet.platform, carry), "order", "a", Decimal(10))
+    assert wallet.balance(recipe.BUYER) == 30
+    assert wallet.balance(recipe.FEES) == 0
+    with pytest.raises(RejectedError, match="idempotency_conflict"):
+        recipe.refund(wallet.platform, "order", "a", Decimal(9))
+
+
 @pytest.mark.parametrize("is_booked", [True, False], ids=["in order", "the verdict first"])
 @pytest.mark.parametrize("refunded", [0, 25, 40])
 def test_a_chargeback_ends_refunds_and_a_won_dispute_allows_what_was_left(
