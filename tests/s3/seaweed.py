@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
+from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import pytest
@@ -91,8 +92,10 @@ class Seaweed:
         with suppress(OSError):
             for bucket in BUCKETS:
                 filer = f"http://127.0.0.1:{self._ports['filer.port']}"
-                with suppress(OSError):  # it exists after a restart
+                try:
                     urlopen(f"{filer}/buckets/{bucket}/", b"", WAIT_S_MAX).close()  # noqa: S310
+                except HTTPError as response:  # the bucket exists after a restart
+                    response.close()
                 new_prefix(bucket).write_bytes(b"ready", replace=True)
             return True
         return False
