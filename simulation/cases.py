@@ -4,6 +4,7 @@ from typing import Final
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from contracts.messages.commands import Period
+from contracts.messages.events import JOURNAL_FORMAT, PREVIOUS_JOURNAL_FORMAT
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
 
@@ -140,6 +141,9 @@ REQUIRED_PER_RUN: Final = (
 )
 """Cases that each run must reach."""
 
+_OF_NEW_FORMAT: Final = (FORMAT_RAISED,) if JOURNAL_FORMAT > PREVIOUS_JOURNAL_FORMAT else ()
+"""Finalizing an upgrade raises the journal format only if the release has a new one."""
+
 REQUIRED: Final = (
     *REQUIRED_PER_RUN,
     EMPTY_CANCEL,
@@ -199,7 +203,7 @@ REQUIRED: Final = (
     DRAWN_TO_LIMIT,
     DRAWN_OUT_OF_ORDER,
     DRAW_RETRIED,
-    FORMAT_RAISED,
+    *_OF_NEW_FORMAT,
     rejected("draw", Rejection.ACCOUNT_NOT_OWNED),
     rejected("draw", Rejection.FROM_ACCOUNT_NOT_FOUND),
     HOLD_REPLACED,
