@@ -5,8 +5,9 @@ import json
 import os
 import socket
 from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 import pytest
@@ -19,14 +20,21 @@ from contracts.versions import RELEASE, Version
 from ewallet.cli.main import main
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.retrying_broker import RetryingBroker
-from infra.broker.nats.streams import ensure_stream, leases_config, queue_config
+from infra.broker.nats.streams import (
+    ensure_stream,
+    is_missing,
+    leases_config,
+    queue_config,
+    stream_info,
+)
 from infra.broker.port import BrokerError
 from infra.broker.slot_map import encode_slot_map, raise_cluster_version
 from infra.runtime.cluster_version import upgrade_stopped_wallet
-from tests.support.nats_cluster import START_S_MAX, NatsCluster, clustered
+from infra.runtime.process import retry_until_success
+from tests.support.nats_cluster import SERVERS, START_S_MAX, NatsCluster, clustered
 from tests.support.polling import until
 
-pytestmark = [pytest.mark.server, pytest.mark.slow]
+pytestmark = [pytest.mark.server, pytest.mark.slow, pytest.mark.elections]
 
 T = TypeVar("T")
 
@@ -39,20 +47,25 @@ def cluster(tmp_path: Path) -> Iterator[NatsCluster]:
     """Return servers with a wallet of release 1.2, whose streams are those of 2.0 too."""
 
     async def create(broker: NatsBroker) -> None:
+        for config in (leases_config(3), queue_config(0), queue_config(COORDINATOR)):
+            in_memory = config | {"storage": "memory", "num_replicas": 3}
+            ensure = partial(ensure_stream, broker.api, in_memory)
+            await retry_until_success(broker, ensure, config["name"])
         await broker.ensure_streams(1)
         await broker.put(SLOT_MAP_SUBJECT, encode_slot_map(SlotMap(1), Version(1, 2)))
-        for config in (leases_config(3), queue_config(0), queue_config(COORDINATOR)):
-            await broker.api(f"STREAM.DELETE.{config['name']}")
-            await ensure_stream(broker.api, config | {"storage": "memory", "num_replicas": 3})
 
     with clustered(tmp_path, 1) as servers:
         as_writer(servers, create)
         yield servers
 
 
-def as_writer(cluster: NatsCluster, work: Callable[[NatsBroker], Awaitable[T]]) -> T:
+def as_writer(
+    cluster: NatsCluster,
+    work: Callable[[NatsBroker], Awaitable[T]],
+    kind: type[RetryingBroker] = RetryingBroker,
+) -> T:
     async def run() -> T:
-        broker = await RetryingBroker.connect(
+        broker = await kind.connect(
             cluster.nats_urls("writer")[0],
             name=f"new@{RELEASE}",
             role="writer",
@@ -69,8 +82,16 @@ def as_writer(cluster: NatsCluster, work: Callable[[NatsBroker], Awaitable[T]]) 
 
 async def layout(broker: NatsBroker) -> dict[str, tuple[str, int]]:
     """Return the storage and the replica count of the leases and the queues."""
-    configs = [(await broker.api(f"STREAM.INFO.{name}"))["config"] for name in CONVERTED]
-    return {each["name"]: (each["storage"], each["num_replicas"]) for each in configs}
+
+    async def read(name: str) -> tuple[str, int]:
+        response = await broker.api(f"STREAM.INFO.{name}")
+        assert not is_missing(response), f"{name} is missing"
+        config = stream_info(response, name)["config"]
+        return config["storage"], config["num_replicas"]
+
+    return {
+        name: await retry_until_success(broker, partial(read, name), name) for name in CONVERTED
+    }
 
 
 def upgrade(cluster: NatsCluster, *words: str) -> Result:
@@ -135,6 +156,47 @@ def test_a_writer_upgrades_a_wallet_of_1_2_only_once_its_processes_are_gone(
     assert shown.startswith("cluster version 1.2\n")
     as_writer(cluster, start_writer)
     assert upgrade(cluster, "status").stdout.startswith(f"cluster version {RELEASE}\n")
+    assert as_writer(cluster, layout) == CONVERTED
+
+
+async def upgrade_as_a_writer_does(cluster: NatsCluster, broker: NatsBroker) -> None:
+    """A retry skips a stream that was left deleted, so it can't hide that defect."""
+    attempt = partial(upgrade_stopped_wallet, broker, ",".join(cluster.monitor_urls), "new")
+    await retry_until_success(broker, attempt, "the upgrade")
+
+
+def test_the_streams_are_converted_although_a_server_has_just_reconnected(
+    cluster: NatsCluster,
+) -> None:
+    """For up to 10 s after a server reconnects, NATS places no stream on it."""
+    cluster.reconnect_follower()
+    as_writer(cluster, partial(upgrade_as_a_writer_does, cluster))
+    assert as_writer(cluster, layout) == CONVERTED
+
+
+def test_the_streams_are_converted_although_a_deletion_is_not_confirmed(
+    cluster: NatsCluster,
+) -> None:
+    """The servers are paused during both requests to delete the bucket, and execute them later."""
+    deletions = 0
+
+    class Stalled(RetryingBroker):
+        async def api(self, verb: str, *body: Any, **options: Any) -> dict[str, Any]:
+            nonlocal deletions
+            if not verb.startswith("STREAM.DELETE"):
+                return await super().api(verb, *body, **options)
+            deletions += 1
+            if deletions == 1:
+                for number in range(SERVERS):
+                    cluster.pause(number)
+            try:
+                return await super().api(verb, *body, **options)
+            finally:
+                if deletions == 2:
+                    await asyncio.to_thread(cluster.restore)
+
+    as_writer(cluster, partial(upgrade_as_a_writer_does, cluster), Stalled)
+    assert deletions > 2
     assert as_writer(cluster, layout) == CONVERTED
 
 

@@ -19,6 +19,7 @@ from ewallet.nats.binary import find_nats_server
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.monitoring import fetch
 from infra.broker.port import NoResponseError
+from tests.support.polling import until
 
 SERVERS: Final = 3
 START_S_MAX: Final = 120.0
@@ -98,6 +99,14 @@ class NatsCluster:
     def resume(self, number: int) -> None:
         self._running[number].send_signal(signal.SIGCONT)
 
+    def reconnect_follower(self) -> None:
+        """Pause a follower until the metadata leader closes its routes to it. Then `restore`."""
+        leader, *_ = until(self._healthy_leaders, bool)
+        follower = (leader + 1) % SERVERS
+        self.pause(follower)
+        until(lambda: self._has_no_route(leader, follower), bool)
+        self.restore()
+
     def restore(self) -> None:
         """Start or resume all servers, and return when they are healthy."""
         for number in range(SERVERS):
@@ -112,21 +121,32 @@ class NatsCluster:
             self.kill(number)
 
     def await_healthy(self) -> None:
-        """Return when all servers run and have caught up, and streams may be placed on each."""
+        """Return when all servers run and have caught up.
+
+        NATS may still be unable to place a stream, so retry creating it, as the services do.
+        """
         deadline_s = time.monotonic() + START_S_MAX
-        while not self._are_healthy():
+        while not self._healthy_leaders():
             if time.monotonic() > deadline_s:
                 raise TimeoutError(f"the servers are not healthy; see their logs in {self._folder}")
             time.sleep(RETRY_S)
 
-    def _are_healthy(self) -> bool:
-        """Return whether all servers are healthy and respond in time."""
+    def _healthy_leaders(self) -> list[int]:
+        """Return the metadata leader if all servers are healthy and respond in time, or nothing."""
         numbers = range(SERVERS)
         try:
             healths = [self._get(number, "/healthz")["status"] for number in numbers]
-            return healths == ["ok"] * SERVERS and any(map(self._hears_all, numbers))
+            return list(filter(self._hears_all, numbers)) if healths == ["ok"] * SERVERS else []
+        except OSError:
+            return []
+
+    def _has_no_route(self, number: int, other: int) -> bool:
+        """Return whether a server responds in time, and has no route to the other."""
+        try:
+            routes = self._get(number, "/routez")["routes"]
         except OSError:
             return False
+        return all(route["remote_name"] != f"nats-{other}" for route in routes)
 
     def _hears_all(self, number: int) -> bool:
         """Return whether a server leads the meta group and sees all others current and online."""

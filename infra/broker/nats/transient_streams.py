@@ -27,7 +27,7 @@ from infra.broker.nats.streams import (
     queue_config,
     stream_info,
 )
-from infra.broker.port import NoResponseError
+from infra.broker.port import BrokerError, FatalBrokerError, NoResponseError
 
 _log = logging.getLogger(__name__)
 
@@ -42,6 +42,8 @@ _DELETION_S: Final = 0.1
 """How long the first request to delete a stream waits. A server that is gone never confirms it."""
 _ATTEMPTS_MAX: Final = 16
 """Attempts to reach or replace a queue. At `_REQUEST_S` each, they outlast an election."""
+_CONVERSION_S_MAX: Final = 30.0
+"""How long the conversion of one stream is retried. Servers report their statistics every 10 s."""
 
 
 class TransientStreams:
@@ -135,8 +137,7 @@ async def unconverted_streams(connection: NatsMessages, partition_count: int) ->
         response = await connection.api(f"STREAM.INFO.{stream}")
         if is_missing(response):
             continue  # a writer creates it
-        config = stream_info(response, stream)["config"]
-        if config["storage"] == "memory" and config["num_replicas"] > 1:
+        if _is_replicated_in_memory(stream_info(response, stream)["config"]):
             unconverted.append(stream)
     return unconverted
 
@@ -149,14 +150,39 @@ async def convert_streams(connection: NatsMessages, partition_count: int) -> Non
     """
     wallet = stream_info(await connection.api(f"STREAM.INFO.{WALLET_STREAM}"), WALLET_STREAM)
     replicas = wallet["config"]["num_replicas"]
-    for _ in range(_ATTEMPTS_MAX):
-        streams = await unconverted_streams(connection, partition_count)
-        if not streams:
+    for stream in await unconverted_streams(connection, partition_count):
+        _log.info("%s: replacing the stream, which is replicated in memory", stream)
+        await _convert(connection, _config_of(stream, replicas))
+
+
+async def _convert(connection: NatsMessages, config: dict[str, Any]) -> None:
+    """Replace one stream, retrying until NATS reports the new one. Raise BrokerError.
+
+    Each attempt reads the stream first: a deletion may have worked without a response, or another
+    process may have converted the stream. The creation may fail too, because NATS places no stream
+    on a server that has reconnected until that server reports its statistics again (STATSZ).
+    """
+    stream = config["name"]
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + _CONVERSION_S_MAX
+    cause = "it is still replicated in memory"
+    while loop.time() < deadline_s:
+        try:
+            info = await ensure_stream(connection.api, config)
+        except FatalBrokerError:
+            raise
+        except BrokerError as error:
+            cause = str(error)
+            await asyncio.sleep(_REQUEST_S)
+            continue
+        if not _is_replicated_in_memory(info["config"]):
             return
-        for stream in streams:
-            if await _delete(connection, stream):
-                await ensure_stream(connection.api, _config_of(stream, replicas))
-    raise NoResponseError(f"NATS did not replace {', '.join(streams)}. Check it, and try again.")
+        await _delete(connection, stream)
+    raise BrokerError(f"NATS did not replace {stream} ({cause}). Check it, and try again.")
+
+
+def _is_replicated_in_memory(config: dict[str, Any]) -> bool:
+    return bool(config["storage"] == "memory" and config["num_replicas"] > 1)
 
 
 def _config_of(stream: str, replicas: int) -> dict[str, Any]:
