@@ -160,7 +160,7 @@ def test_a_writer_upgrades_a_wallet_of_1_2_only_once_its_processes_are_gone(
 
 
 async def upgrade_as_a_writer_does(cluster: NatsCluster, broker: NatsBroker) -> None:
-    """A retry skips a stream that was left deleted, so it can't hide that defect."""
+    """Upgrade with retries. They skip a stream that was left deleted, so they can't hide that."""
     attempt = partial(upgrade_stopped_wallet, broker, ",".join(cluster.monitor_urls), "new")
     await retry_until_success(broker, attempt, "the upgrade")
 
@@ -168,7 +168,10 @@ async def upgrade_as_a_writer_does(cluster: NatsCluster, broker: NatsBroker) -> 
 def test_the_streams_are_converted_although_a_server_has_just_reconnected(
     cluster: NatsCluster,
 ) -> None:
-    """For up to 10 s after a server reconnects, NATS places no stream on it."""
+    """For up to 10 s after a server reconnects, NATS places no stream on it.
+
+    The delay depends on the server's own timer, so only some runs meet it.
+    """
     cluster.reconnect_follower()
     as_writer(cluster, partial(upgrade_as_a_writer_does, cluster))
     assert as_writer(cluster, layout) == CONVERTED
