@@ -17,9 +17,7 @@ from tests.contracts.wire_format import RECORDING, type_facts, wire_format
 
 RECORDED_RELEASE, *RELEASED = RECORDING.read_text().splitlines()
 
-ADDED: Final[dict[str, str]] = {
-    "RejectedItem.11.other_payer_failed": "a proxy ignores the fields at the end of a response",
-}
+ADDED: Final[dict[str, str]] = {}
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""
 
 GATED: Final[tuple[str, ...]] = ()

@@ -11,8 +11,8 @@ from typing import Final
 
 import pytest
 
-PREVIOUS_COMMIT: Final = "d77c1c7512540d3b526f2999a5b8184f5c2d1b21"
-"""Release 2.2.0."""
+PREVIOUS_COMMIT: Final = "1968fa5933ec91399fdbf471d78c0410b2ad1deb"
+"""Release 2.3.0."""
 
 REPOSITORY: Final = Path(__file__).parents[2]
 
