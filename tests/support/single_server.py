@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from ewallet.host.ports import free_loopback_ports
 from ewallet.nats.binary import find_nats_server
+from tests.support.certificates import Pair
 from tests.support.polling import until
 
 
@@ -21,7 +22,11 @@ class Server(NamedTuple):
 
 @contextmanager
 def single_server(
-    store: Path, *, syncs_always: bool = True, monitor_port: int = 0
+    store: Path,
+    *,
+    syncs_always: bool = True,
+    monitor_port: int = 0,
+    certificate: Pair | None = None,
 ) -> Iterator[Server]:
     """Run a server without authentication. Enter when it has recovered, and stop it cleanly."""
     port, free_port = free_loopback_ports(2)
@@ -29,9 +34,12 @@ def single_server(
     sync_interval = "always" if syncs_always else "2m"
     store.mkdir(parents=True, exist_ok=True)
     settings = store.parent / f"{store.name}.conf"
+    tls = ""
+    if certificate is not None:
+        tls = f'tls {{ cert_file: "{certificate.certificate}", key_file: "{certificate.key}" }}\n'
     settings.write_text(
         f'listen: "127.0.0.1:{port}"\nhttp: "127.0.0.1:{monitor_port}"\n'
-        f'jetstream {{ store_dir: "{store}", sync_interval: {sync_interval} }}\n'
+        f'jetstream {{ store_dir: "{store}", sync_interval: {sync_interval} }}\n{tls}'
     )
     command = (find_nats_server(None), "-c", settings)
     with subprocess.Popen(command, stderr=subprocess.DEVNULL) as process:

@@ -127,8 +127,7 @@ class NearestServer:
         while True:
             probe = Client()
             try:
-                # nats-py raises ValueError for some malformed greetings.
-                with suppress(OSError, ValueError, nats.errors.Error):
+                with suppress(OSError, nats.errors.Error):
                     await self._connect(probe, server)
                     await self._await_checks(probe, checks)
                     distance_s = self._distance(probe)
