@@ -31,12 +31,13 @@ def attributes_read_by(kind: type) -> set[str]:
 @pytest.mark.parametrize(
     ("ours", "theirs", "names"),
     [
-        (wire, Client, {"_transport", "_inbox_prefix", "_process_info", "_current_server"}),
+        (wire, Client, {"_transport", "_inbox_prefix", "_process_info"}),
+        (wire, Client, {"_tls_required", "_transport_encrypted"}),
         (wire, Client, {"_attempt_reconnect", "_status", "_server_info", "_process_connect_init"}),
         (wire, Client, {"_parse_server_uri", "_server_pool", "_reading_task"}),
         (wire, Client, {"_pending", "_pending_data_size", "_max_payload", "_sid", "_error_cb"}),
         (wire, Subscription, {"_remove_sub"}),
-        (wire, Parser, {"_process_pong", "_process_msg"}),
+        (wire, Parser, {"_process_msg"}),
         (wire, TcpTransport, {"_io_reader", "_io_writer"}),
         (connection, web.RequestHandler, {"_request_count", "_data_received_cb"}),
         (connection, web.WebSocketResponse, {"_reader"}),
@@ -44,6 +45,7 @@ def attributes_read_by(kind: type) -> set[str]:
     ],
     ids=[
         "client",
+        "tls",
         "reconnect",
         "move",
         "messages",

@@ -101,6 +101,7 @@ def test_a_wallet_runs_in_a_shell_that_was_set_up_for_other_programs(
     stack.configure(
         PATH=f"{tmp_path}:{os.environ['PATH']}",
         GOMEMLIMIT="1GiB",
+        EWALLET_NATS_CA_FILE=str(make_certificate(tmp_path).certificate),
         EWALLET_PARTITIONS="7",
         no_proxy="",
         NO_PROXY="",

@@ -80,6 +80,7 @@ def environment_of(role: Role, options: Mapping[str, Any]) -> dict[str, str]:
     return folder.with_backup(environment) | {
         "EWALLET_NATS_URL": nats_url,
         "EWALLET_NATS_PASSWORD_FILE": "",
+        "EWALLET_NATS_CA_FILE": "",
         "EWALLET_NATS_MONITOR_URL": monitor_url,
         "EWALLET_PARTITIONS": str(folder.partitions),
     }

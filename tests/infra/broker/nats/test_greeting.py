@@ -43,6 +43,7 @@ class Attacker:
         """Follows the next greeting, after `iterations` of the event loop."""
         self.iterations = 0
         self.accepted = 0
+        self.overheard = b""
         self._port = urlsplit(server_url).port
         self._writers: list[asyncio.StreamWriter] = []
 
@@ -90,14 +91,16 @@ class Attacker:
             await asyncio.sleep(0)
         to_client.write(self.injected)
         self.injected = b""
-        await asyncio.gather(_forward(from_client, to_server), _forward(from_server, to_client))
+        await asyncio.gather(
+            self._forward(from_client, to_server), self._forward(from_server, to_client)
+        )
 
-
-async def _forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    with suppress(ConnectionError):
-        while (data := await reader.read(65_536)) and not writer.is_closing():
-            writer.write(data)
-    writer.transport.abort()
+    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with suppress(ConnectionError):
+            while (data := await reader.read(65_536)) and not writer.is_closing():
+                self.overheard += data
+                writer.write(data)
+        writer.transport.abort()
 
 
 @pytest.fixture(scope="module")
@@ -171,7 +174,14 @@ async def test_a_forged_server_name_does_not_let_a_reader_skip_the_read_index(
 
 
 @pytest.mark.parametrize(
-    "fields", [{"version": "1.0.0"}, {"max_payload": 1}, {"headers": False}], ids=str
+    "fields",
+    [
+        {"version": "1.0.0"},
+        {"tls_required": False, "tls_available": True, "version": "1.0.0"},
+        {"max_payload": 1},
+        {"headers": False},
+    ],
+    ids=str,
 )
 async def test_a_greeting_cannot_disable_a_connection(
     attacker: Attacker, fields: dict[str, Any]
@@ -197,3 +207,11 @@ async def test_a_client_keeps_reconnecting_after_a_malformed_greeting(
         attacker.greeting = greeting
         await attacker.force_reconnect(broker)
         assert broker.is_connected
+
+
+async def test_a_reconnect_is_not_downgraded_to_plain_text(attacker: Attacker) -> None:
+    async with attacker.victim() as broker:
+        attacker.greeting = b'INFO {"auth_required": true}\r\n'
+        await attacker.force_reconnect(broker)
+    assert attacker.overheard
+    assert b"secret" not in attacker.overheard

@@ -56,7 +56,7 @@ async def test_a_server_without_tls_gets_no_password() -> None:
 
     async with await asyncio.start_server(pretend, "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
-        with pytest.raises(BrokerError, match="offers no TLS"):
+        with pytest.raises(BrokerError, match="SecureConnWantedError"):
             await NatsBroker.connect(
                 f"tls://writer:secret@127.0.0.1:{port}", name="test", role="writer", limits=limits
             )

@@ -6,6 +6,7 @@ The tests run on both event loops, because uvloop raises other errors than async
 import asyncio
 import socket
 import struct
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
@@ -19,7 +20,7 @@ from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.streams import check_version
 from infra.broker.nats.wire import Wire, run_with_timeout
 from infra.broker.port import DisconnectedError, FatalBrokerError, NoResponseError
-from tests.support.connections import DEADLINE_S
+from tests.support.connections import DEADLINE_S, connected
 
 RESET = struct.pack("ii", 1, 0)
 """SO_LINGER of a socket that is reset when it is closed, as by a process that is killed."""
@@ -66,6 +67,8 @@ class Peer:
         self.dropped = asyncio.Semaphore(0)
         self.lines: list[bytes] = []
         """All lines that clients have sent."""
+        self.greetings: list[bytes] = []
+        """What the next connections get instead of INFO."""
         self._writers: list[asyncio.StreamWriter] = []
 
     async def start(self) -> asyncio.Server:
@@ -77,9 +80,21 @@ class Peer:
         for writer in self._writers:
             _reset(writer)
 
+    @property
+    def open_connections(self) -> int:
+        return sum(not writer.is_closing() for writer in self._writers)
+
+    async def force_reconnect(self, broker: NatsBroker) -> None:
+        """Reset a client's connection, and wait until it has another."""
+        accepted = len(self._writers)
+        self.reset()
+        while len(self._writers) == accepted:  # noqa: ASYNC110  # no event to await
+            await asyncio.sleep(0.01)
+        await broker.connected()
+
     async def _talk(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._writers.append(writer)
-        writer.write(INFO)
+        writer.write(self.greetings.pop() if self.greetings else INFO)
         is_greeted = False
         try:
             while line := await reader.readline():
@@ -122,17 +137,17 @@ def test_writing_to_a_broken_connection_raises_nothing(run: Loop) -> None:
 @pytest.mark.server
 @pytest.mark.parametrize("run", [on_asyncio, on_uvloop])
 def test_an_abandoned_connection_is_closed(run: Loop) -> None:
-    """nats-py connects again when a server accepts a connection and then stays silent."""
+    """nats-py connects again when a server accepts a connection, but the login fails."""
 
     async def work() -> None:
         peer = Peer()
-        wire: Any = Wire()
         async with await peer.start():
-            for _ in range(2):
-                await wire.connect(urlparse(peer.url), 1_024, int(DEADLINE_S))
-                assert await wire.readline() == INFO
-            await peer.ended.wait()
-            wire.close()
+            broker = await NatsBroker.connect(peer.url, name="test", role="test")
+            peer.greetings.append(b"nonsense\r\n")
+            await peer.force_reconnect(broker)
+            while peer.open_connections > 1:  # noqa: ASYNC110  # no event to await
+                await asyncio.sleep(0.01)
+            await broker.close()
 
     run(work)
 
@@ -199,13 +214,19 @@ def test_a_connection_that_broke_with_unsent_data_can_be_closed(run: Loop) -> No
 
 @pytest.mark.server
 @pytest.mark.parametrize("run", [on_asyncio, on_uvloop])
-def test_publishing_during_a_loss_raises_only_disconnected(run: Loop) -> None:
+@pytest.mark.parametrize("has_reconnected", [False, True])
+@pytest.mark.usefixtures("_no_logged_errors")
+def test_publishing_during_a_loss_raises_only_disconnected(
+    run: Loop, *, has_reconnected: bool
+) -> None:
     """A failed write closes the transport, which nats-py notices by reading."""
 
     async def work() -> None:
         peer = Peer()
         async with await peer.start():
             broker = await NatsBroker.connect(peer.url, name="test", role="test")
+            if has_reconnected:
+                await peer.force_reconnect(broker)
             wire: Any = broker._client._transport  # noqa: SLF001  # no other way breaks it unnoticed
             wire._io_writer.transport.abort()  # noqa: SLF001
             for _ in range(5):
@@ -215,6 +236,17 @@ def test_publishing_during_a_loss_raises_only_disconnected(run: Loop) -> None:
             await broker.close()
 
     run(work)
+
+
+@pytest.mark.server
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells the round-trip time")
+async def test_the_round_trip_time_is_known_after_a_reconnect_too() -> None:
+    peer = Peer()
+    async with await peer.start(), connected(peer.url) as broker:
+        client = broker._client  # noqa: SLF001  # as the search for a nearer server does
+        assert client.round_trip_s() is not None
+        await peer.force_reconnect(broker)
+        assert client.round_trip_s() is not None
 
 
 @pytest.mark.server
