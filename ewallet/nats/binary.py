@@ -33,6 +33,8 @@ class ServerVersion(NamedTuple):
 _UNNAMED_VERSION_MIN: Final = ServerVersion(2, 15)
 """An older server runs only if the user names it. Releases 1.0 and 1.1 came with this version, and
 didn't record it in their data folders."""
+_DURABLE_VERSION_MIN: Final = ServerVersion(2, 15, 4)
+"""The first release that syncs the folder of a stream's new file before it acknowledges a write."""
 _VERSION_TIMEOUT_S: Final = 10.0
 
 
@@ -76,6 +78,17 @@ def version_of(binary: Path) -> ServerVersion:
     if found is None:
         raise FatalError(f"{binary} does not report a nats-server version")
     return ServerVersion(*map(int, found.groups()))
+
+
+def durability_warning(version: ServerVersion) -> str | None:
+    """Return why a server should not hold real money, or None if it may."""
+    if version >= _DURABLE_VERSION_MIN:
+        return None
+    return (
+        f"nats-server {version} acknowledges writes to a new file without syncing its folder, so a"
+        " power cut can lose the latest payments. Install nats-server"
+        f" {_DURABLE_VERSION_MIN} or newer, and name it with EWALLET_NATS_SERVER."
+    )
 
 
 def record_version(binary: Path, folder: DataFolder) -> None:
