@@ -9,7 +9,7 @@ from ewallet.host.cpus import cpu_quotas
 
 
 @pytest.mark.parametrize(
-    ("cpus", "proxies"), [(0.5, 1), (2, 1), (3.9, 1), (4, 2), (6, 3), (8, 4), (128, 4)]
+    ("cpus", "proxies"), [(0.5, 1), (1.9, 1), (2, 2), (5.9, 2), (6, 3), (8, 4), (128, 4)]
 )
 def test_a_small_machine_gets_one_proxy_and_a_large_one_more(cpus: float, proxies: int) -> None:
     assert default_proxies(cpus) == proxies
