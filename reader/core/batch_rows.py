@@ -58,6 +58,7 @@ from reader.core.fingerprints import (
 )
 from reader.core.row_sizes import BATCH_TRANSFER_BYTES, TERM_BYTES
 from reader.core.rows import (
+    HOLDS,
     OUTCOMES,
     REJECTIONS,
     SEARCH_TERMS,
@@ -70,6 +71,9 @@ from reader.core.search_terms import id_terms, memo_terms
 
 _HAS_ROW: Final = ~np.isin(np.arange(CODE_COUNT), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUMED])
 """Outcome code → whether that outcome consumes its idempotency key, and so produces a row."""
+_FILTER_BYTES_PER_ENTRY: Final = 8
+"""At most one in this many other accounts is a false positive of a batch's `account_filter`."""
+
 _SLICE_ROWS: Final = 32
 """A batch is stored in slices of this many transfers. Those that all moved money become tables."""
 
@@ -197,6 +201,19 @@ class ColumnarRows(ABC):
     @abstractmethod
     def find_keys(self, wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
         """Return the sequences of the idempotency keys found here. `wanted` is by fingerprint."""
+
+    @cached_property
+    def account_filter(self) -> bytes:
+        """A Bloom filter with one hash, of the accounts that have entries here.
+
+        It is nonzero at each such account's number, modulo its length. Built by the first lookup.
+        """
+        check_may_block()
+        index_keys, _ = self.index()
+        accounts = index_keys[index_keys < HOLDS]  # see `is_statement_key`
+        is_set = np.zeros(_FILTER_BYTES_PER_ENTRY * len(accounts) + 1, np.bool_)
+        is_set[accounts % len(is_set)] = True
+        return is_set.tobytes()
 
     @cached_property
     def _sorted_index(self) -> memoryview:

@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
-from typing import Final, NamedTuple, TypeVar, cast
+from typing import Final, NamedTuple, TypeVar, cast, final
 
 import numpy as np
 
@@ -43,6 +43,7 @@ class _TermIndex(NamedTuple):
     """Their index entries, packed and sorted as in a segment."""
 
 
+@final
 class EventRows:
     """Rows of single events, with the lookup interface of `infra.storage.segments.Segment`."""
 
@@ -210,6 +211,20 @@ class Memtable:
         if pending.rows:
             yield pending
         yield from reversed(self._closed)
+
+    def parts_with_entries(self, account: int, after: int) -> Iterator[AnyRows]:
+        """Yield the parts that may have entries of an account, newest first.
+
+        The part that reaches back to `after` is never skipped, because a search ends there.
+        """
+        for part in self.parts:
+            if type(part) is EventRows:
+                may_have_entries = account in part.sequences_of
+            else:
+                account_filter = part.account_filter
+                may_have_entries = account_filter[account % len(account_filter)] != 0
+            if may_have_entries or part.first_sequence <= after + 1:
+                yield part
 
     @property
     def part_count(self) -> int:

@@ -91,10 +91,7 @@ class AccountQueryHandler:
         if account is None:
             return NotFound(self._partition, tip, Missing.ACCOUNT)
         if isinstance(query, EntriesQuery):
-            # In ascending order, `History.entries_after` searches windows that double in size.
-            searches = tip.bit_length() if query.order == "asc" else 1
-            page_rows = FILTERED_ROWS_MAX if query.is_filtered else query.limit
-            cost_rows = page_rows + searches * self._history.search_rows
+            cost_rows = self._page_cost_rows(query, tip)
             return Lookup(lambda: self._entries_as_of(account, query, tip), cost_rows)
         if query.as_opened:
             opening = AccountQuery(query.account_id, at_sequence=account.opened_sequence)
@@ -104,6 +101,15 @@ class AccountQueryHandler:
             return self._at_tip(account, query)
         cost_rows = _REWIND_SEARCHES * self._history.search_rows
         return Lookup(lambda: self._account_as_of(account, query, tip), cost_rows)
+
+    def _page_cost_rows(self, query: EntriesQuery, tip: int) -> int:
+        """Estimate the cost of a page of entries, as a number of rows read."""
+        page_rows = FILTERED_ROWS_MAX if query.is_filtered else query.limit
+        if query.order == "asc":  # `History.entries_after` searches windows that double in size
+            return page_rows + tip.bit_length() * self._history.search_rows
+        if query.at_ms is not None:  # a search by time visits every part
+            return page_rows + self._history.search_rows
+        return page_rows + self._history.entry_search_rows
 
     def _statement(self, query: StatementQuery) -> Response | Lookup:
         """Return as many of the first entries in a range as fit in a page, in whole events."""

@@ -50,6 +50,7 @@ from reader.core.rows import (
     credit_key,
     entry_row_of,
     hold_key,
+    is_statement_key,
     refunded_key,
     rejected_row_of,
     row_of,
@@ -57,6 +58,9 @@ from reader.core.rows import (
 
 _SEARCH_ROWS_MIN: Final = 8
 """The fixed part of a search's cost, as a number of rows read."""
+
+_SKIPPED_PARTS_PER_ROW: Final = 32
+"""Skipping this many parts of the memtable costs about as much as reading a row."""
 
 _FIRST_STRIDE: Final = 256
 """Events after a debit among which its settlement is looked for first."""
@@ -84,7 +88,15 @@ class History:
 
         A search may visit every part, and small batches can leave over a thousand in the memtable.
         """
-        rows = _SEARCH_ROWS_MIN + self._memtable.part_count
+        return self._search_rows(self._memtable.part_count)
+
+    @property
+    def entry_search_rows(self) -> int:
+        """The same for a search of an account's entries, which skips the parts that have none."""
+        return self._search_rows(self._memtable.part_count // _SKIPPED_PARTS_PER_ROW)
+
+    def _search_rows(self, memtable_rows: int) -> int:
+        rows = _SEARCH_ROWS_MIN + memtable_rows
         with suppress(CorruptFileError):  # the search itself will report the damage
             rows += len(self._files.segments)
         return rows
@@ -381,7 +393,8 @@ class History:
         self, key: int, before: int, count: int, after: int = 0
     ) -> Iterator[tuple[Part, list[int]]]:
         """Yield the same as `_sequences` part by part, each part with its sequences."""
-        for part in self.parts():
+        parts = self._parts_with_entries(key, after) if is_statement_key(key) else self.parts()
+        for part in parts:
             first_sequence = part.first_sequence
             if first_sequence >= before:
                 continue
@@ -393,6 +406,10 @@ class History:
                 before = sequences[-1]
             if not count or first_sequence <= after + 1:  # enough, or older parts are out of range
                 break
+
+    def _parts_with_entries(self, account: int, after: int) -> Iterator[Part]:
+        yield from self._memtable.parts_with_entries(account, after)
+        yield from self._files.newest_segments_first()
 
     def _rows(self, sequences: list[int], decode: Callable[[StoredRow], _R]) -> Iterator[_R]:
         """Yield the rows with these ascending sequences, which come from an index."""

@@ -5,12 +5,13 @@ from pathlib import Path
 import pytest
 
 from contracts.limits import ACCOUNT_HOLDS_MAX
-from contracts.messages.commands import LinkedTransfer, Transaction
+from contracts.messages.commands import LinkedTransfer, OpenAccount, Transaction
 from contracts.messages.queries import EntriesQuery
 from infra.storage.checked_file import NotCachedError, page_cache_only
 from reader.core.holds import OpenHolds
 from reader.core.projection import COLUMNS_MIN
 from reader.core.rows import Hold
+from reader.queries.lookups import SMALL_ROWS
 from tests.infra.storage.reads import BLOCK, counted_reads
 from tests.reader.desk import Desk
 from tests.reader.histories import issuer_and_anna, opened_writer, transfer
@@ -44,6 +45,25 @@ def test_the_event_loop_reads_a_batch_only_once_a_thread_has_indexed_it(tmp_path
     rows = list(desk.history.entries_before(*page))
     with page_cache_only():
         assert list(desk.history.entries_before(*page)) == rows != []
+
+
+def test_a_page_skips_the_batches_of_other_accounts(tmp_path: Path) -> None:
+    desk = Desk(tmp_path)
+    writer = issuer_and_anna()
+    writer.write([("p1", 3, [OpenAccount("a", "USD", 10**9), OpenAccount("b", "USD", 0)])])
+    for number in range(SMALL_ROWS):
+        batch = [transfer("a", "b", 1, f"t{number}-{n}") for n in range(COLUMNS_MIN)]
+        if number == 5:
+            batch[0] = transfer("issuer", "anna", 1, "hers")
+        writer.write_batch("p2", 1 + number * COLUMNS_MIN, batch)
+    desk.take_all(writer.frames)
+    anna = desk.projection.accounts.numbers["anna"]
+    assert len([*desk.history.entries_before(anna, writer.tip.sequence + 1, 20)]) == 1
+    searched = [
+        part for part in desk.memtable.parts if "_sorted_index" in getattr(part, "__dict__", ())
+    ]
+    assert len(searched) == 1
+    assert 20 + desk.history.entry_search_rows <= SMALL_ROWS, "it stays on the event loop"
 
 
 def test_a_page_of_holds_visits_few_of_the_others() -> None:
