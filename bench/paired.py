@@ -5,9 +5,12 @@ order, so the machine's drift hits both sides of a pair. BENCH_ROUNDS is the num
 gain is the geometric mean of their ratios, with its standard error. That error doesn't cover
 differences between two starts.
 
-Single requests run for BENCH_SECONDS, against each release's defaults. Arrow batches of
-BENCH_TRANSFERS go to new wallets with two proxies each. Their CPU time runs on until flushes,
-compactions and the backup have finished.
+Single requests run for BENCH_SECONDS, against each release's defaults. The mix also runs on a fixed
+schedule, for its p99. Pages of history are read after a flush, and again after small batches
+between two other accounts.
+
+Arrow batches of BENCH_TRANSFERS go to new wallets with two proxies each.
+Their CPU time runs on until flushes, compactions and the backup have finished.
 """
 
 import argparse
@@ -20,8 +23,10 @@ from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
+from uuid import uuid4
 
 from bench.loads import accounts
+from bench.loads.schedule import Schedule, run_schedule
 from bench.loads.workloads import WORKLOADS
 from bench.loads.wrk import require_wrk, run_wrk
 from bench.reports.comparison import table
@@ -30,12 +35,17 @@ from bench.reports.results import write_document
 from bench.rig import machine
 from bench.rig.costs import Meter, Workload
 from bench.rig.processes import Running
+from bench.rig.segments import FILLER_IDS, Segments
 from bench.rig.signals import exit_on_signals
 from bench.rig.wallet import PROGRAM, wallet
 from bench.settings import BenchError, Settings, read_settings
 
 DEFAULTS: Final = Settings(seconds=1, warmup_seconds=0, rounds=12, transfers=500_000)
-REQUESTS: Final = ("mix-alone", "mix-8", "mix", "balance", "transfer")
+REQUESTS: Final = ("mix-alone", "mix-8", "mix", "balance", "transfer", "purchase")
+OTHER_BATCHES: Final = 200
+OTHER_BATCH_ITEMS: Final = 300
+SCHEDULED_PER_SECOND: Final = 1_000
+SCHEDULED_REQUESTS: Final = 3_000
 
 _Result = TypeVar("_Result")
 
@@ -71,10 +81,21 @@ def _compare_requests(baseline: Path, settings: Settings) -> list[Pairs]:
         for running in wallets:
             accounts.open_in_batches(running.base_url, ids)
             accounts.write_all(running.base_url, accounts.history(ids))
+
+        def compare(title: str, load: Callable[..., float], *arguments: object) -> None:
+            print(title, flush=True)
+            loads = [partial(load, each, *arguments) for each in wallets]
+            figures.append(Pairs(title, *alternate(loads, settings.rounds)))
+
         for name in REQUESTS:
-            print(name, flush=True)
-            loads = [partial(_rate, each, path, name, settings.seconds) for each in wallets]
-            figures.append(Pairs(name, *alternate(loads, settings.rounds)))
+            compare(name, _rate, path, name, settings.seconds)
+        compare(f"mix at {SCHEDULED_PER_SECOND:,} a second, p99 ms", _p99_ms, ids)
+        for running in wallets:
+            Segments(running).flush()
+        compare("history-segments", _rate, path, "history", settings.seconds)
+        for running in wallets:
+            _pay_between_others(running)
+        compare("the same after others' batches", _rate, path, "history", settings.seconds)
         for running in wallets:
             accounts.check_sum_is_zero(running.base_url, ids)
     return figures
@@ -91,6 +112,28 @@ def _rate(running: Running, accounts_path: Path, name: str, seconds: int) -> flo
     )
     result.require_success(name)
     return result.per_second
+
+
+def _p99_ms(running: Running, ids: list[str]) -> float:
+    schedule = Schedule(SCHEDULED_PER_SECOND, SCHEDULED_REQUESTS, may_give_up=False)
+    return run_schedule(running.base_url, ids, schedule).p99_ms
+
+
+def _pay_between_others(running: Running) -> None:
+    """Leave many small batches in the reader's memtable, which no measured account is part of."""
+    payer, payee, *_ = FILLER_IDS
+    transfer = {
+        "from_account_id": payer,
+        "to_account_id": payee,
+        "amount": "1.00",
+        "currency": accounts.CURRENCY,
+    }
+    batches = (
+        [transfer | {"transaction_id": str(uuid4())} for _ in range(OTHER_BATCH_ITEMS)]
+        for _ in range(OTHER_BATCHES)
+    )
+    writes = (accounts.Write("POST", "/wallet/transfers", batch) for batch in batches)
+    accounts.write_all(running.base_url, writes, in_flight=1)
 
 
 def _compare_batches(baseline: Path, settings: Settings) -> list[Pairs]:
