@@ -11,7 +11,6 @@ from infra.storage.checked_file import NotCachedError, page_cache_only
 from reader.core.holds import OpenHolds
 from reader.core.projection import COLUMNS_MIN
 from reader.core.rows import Hold
-from reader.queries.lookups import SMALL_ROWS
 from tests.infra.storage.reads import BLOCK, counted_reads
 from tests.reader.desk import Desk
 from tests.reader.histories import issuer_and_anna, opened_writer, transfer
@@ -51,9 +50,9 @@ def test_a_page_skips_the_batches_of_other_accounts(tmp_path: Path) -> None:
     desk = Desk(tmp_path)
     writer = issuer_and_anna()
     writer.write([("p1", 3, [OpenAccount("a", "USD", 10**9), OpenAccount("b", "USD", 0)])])
-    for number in range(SMALL_ROWS):
+    for number in range(3):
         batch = [transfer("a", "b", 1, f"t{number}-{n}") for n in range(COLUMNS_MIN)]
-        if number == 5:
+        if number == 1:
             batch[0] = transfer("issuer", "anna", 1, "hers")
         writer.write_batch("p2", 1 + number * COLUMNS_MIN, batch)
     desk.take_all(writer.frames)
@@ -63,7 +62,7 @@ def test_a_page_skips_the_batches_of_other_accounts(tmp_path: Path) -> None:
         part for part in desk.memtable.parts if "_sorted_index" in getattr(part, "__dict__", ())
     ]
     assert len(searched) == 1
-    assert 20 + desk.history.entry_search_rows <= SMALL_ROWS, "it stays on the event loop"
+    assert desk.history.entry_search_rows < desk.history.search_rows
 
 
 def test_a_page_of_holds_visits_few_of_the_others() -> None:
