@@ -5,7 +5,7 @@ Start a wallet (`make up`), then run this file. For another one, set EWALLET_URL
 
 import os
 from datetime import UTC, datetime, timedelta
-from decimal import Decimal
+from decimal import ROUND_UP, Decimal
 from typing import Any
 from uuid import uuid4
 
@@ -17,16 +17,18 @@ RUN = uuid4().hex[:8]  # every run opens accounts of its own
 ISSUER, USER = (f"{name}-{RUN}" for name in ("issuer", "user"))
 USAGE = f"{USER}@usage"  # in her partition, so that no cost is in transit when a month ends
 ASSET = "CREDITS"
+DECIMALS = 6
 MILLISECOND = timedelta(milliseconds=1)
 
 
 @ATTEMPTS.require_decision
 def reserve(wallet: WalletClient, request_id: str, estimate: str, until: datetime) -> bool:
     """Hold the estimate, and return whether to serve the request: False if its id is a repeat."""
+    amount = round_up(estimate)
     hold_id = ATTEMPTS.id("hold", request_id)
     call = {"call": uuid4().hex}  # so that any other call with this request id conflicts
     try:
-        wallet.place_hold(USER, hold_id, estimate, expires_at=until.isoformat(), metadata=call)
+        wallet.place_hold(USER, hold_id, amount, expires_at=until.isoformat(), metadata=call)
     except RejectedError as error:
         if error.code != "idempotency_conflict":
             raise
@@ -37,12 +39,13 @@ def reserve(wallet: WalletClient, request_id: str, estimate: str, until: datetim
 @ATTEMPTS.repeat_after_timeout
 def settle(wallet: WalletClient, request_id: str, cost: str) -> None:
     """Bill a request that was served, whatever it cost and whatever became of its hold."""
+    amount = round_up(cost)
     closed = {"hold_expired", "hold_voided", "hold_captured"}
     while True:
         attempt = ATTEMPTS.current(wallet, USER, "usage", request_id)
         hold_id = ATTEMPTS.id("hold", request_id) if closed.isdisjoint(attempt.rejections) else None
         try:
-            wallet.transfer(USER, USAGE, cost, ASSET, attempt.id, hold_id=hold_id, force=True)
+            wallet.transfer(USER, USAGE, amount, ASSET, attempt.id, hold_id=hold_id, force=True)
         except RejectedError as error:
             if error.code not in closed:
                 raise
@@ -124,6 +127,11 @@ def unused(granted: Attempt, used: Decimal) -> Decimal:
     return min(max(allowance - used, Decimal(0)), allowance)
 
 
+def round_up(cost: str) -> Decimal:
+    """Round a cost up to the asset's decimals, because the wallet rejects a finer amount."""
+    return Decimal(cost).quantize(Decimal(10) ** -DECIMALS, ROUND_UP)
+
+
 def month_id(start: datetime) -> str:
     """Return the business id of the customer's month, which is the same in every time zone."""
     return f"{USER} {start.astimezone(UTC).isoformat()}"
@@ -131,7 +139,7 @@ def month_id(start: datetime) -> str:
 
 def open_accounts(wallet: WalletClient) -> None:
     """Define the asset, and open the accounts. The platform owns all of them."""
-    wallet.define_asset(ASSET, decimals=6)
+    wallet.define_asset(ASSET, decimals=DECIMALS)
     wallet.open_account(ISSUER, ASSET, overdraft_limit="unlimited")
     for account_id in (USER, USAGE):
         wallet.open_account(account_id, ASSET)

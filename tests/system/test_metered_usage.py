@@ -96,6 +96,27 @@ def test_the_unused_allowance_is_taken_back_once_and_bought_credit_stays(
     assert ann.remaining() == (0, Decimal(kept))
 
 
+@pytest.mark.parametrize(
+    ("cost", "billed"), [("0.0001851", "0.000186"), ("0.0001850", "0.000185"), ("1E-9", "0.000001")]
+)
+def test_the_recipe_rounds_an_estimate_and_a_cost_up(
+    wallet: RecipeWallet, cost: str, billed: str
+) -> None:
+    ann = Customer(wallet)
+    request_id = ann.reserve(cost)
+    assert wallet.office.account(ann.recipe.USER)["held"] == billed
+    ann.settle(request_id, cost)
+    ann.settle(request_id, cost)
+    assert wallet.balance(ann.recipe.USAGE) == Decimal(billed)
+
+
+def test_neither_the_wallet_nor_the_client_rounds(wallet: RecipeWallet) -> None:
+    recipe = Customer(wallet).recipe
+    with pytest.raises(WalletError, match="amount"):
+        wallet.move(recipe.USER, recipe.USAGE, Decimal("0.0001851"), recipe.ASSET)
+    assert wallet.balance(recipe.USAGE) == 0
+
+
 @pytest.mark.parametrize("bought", [0, 5])
 @pytest.mark.parametrize(
     "order",
