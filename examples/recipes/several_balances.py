@@ -21,7 +21,7 @@ SOURCES_MAX = 63  # the order itself is the 64th leg
 
 def credit_account(last_day: date) -> str:
     """Return an id that counts down, so that a listing has the expired accounts at its end."""
-    return f"{CASH}@credit:{(date.max - last_day).days:07}:{last_day}"
+    return f"{CASH}@credit:{(date.max - last_day).days:07}"
 
 
 @ATTEMPTS.repeat_after_timeout
@@ -38,7 +38,8 @@ def give_grant(wallet: WalletClient, grant_id: str, usd: str, last_day: date) ->
 def charge(wallet: WalletClient, order_id: str, price: Decimal, today: date) -> str:
     """Pay from credit, the first to expire first, and then from cash. Return the payment's id."""
     listed = wallet.iter_accounts(owner="grants", prefix=f"{CASH}@credit:", limit=100)
-    valid = takewhile(lambda each: each["account_id"] <= credit_account(today), listed)
+    first_expired = credit_account(today - timedelta(days=1))
+    valid = takewhile(lambda each: each["account_id"] < first_expired, listed)
     sources = [each["account_id"] for each in valid if Decimal(each["balance"]) > 0][::-1]
     pay = partial(wallet.transaction, [leg(CASH, SHOP, price)], draw_from=sources[:SOURCES_MAX])
     paid = ATTEMPTS.pay_or_decline(pay, ATTEMPTS.id("charge", order_id))

@@ -110,7 +110,7 @@ class Customer:
         books = Books(int(self.wallet.balance(recipe.CASH)))
         books.shop = int(self.wallet.balance(recipe.SHOP))
         for account in self.wallet.office.iter_accounts(owner="grants", prefix=f"{recipe.CASH}@"):
-            last_day = date.fromisoformat(account["account_id"][-10:])
+            last_day = date.max - int(account["account_id"][-7:]) * DAY
             books.credit[last_day] = int(Decimal(account["balance"]))
         return books
 
@@ -217,6 +217,16 @@ def test_an_order_takes_two_requests_after_a_year_of_daily_grants(wallet: Recipe
 
     assert customer.charge("x", 2, client=TappedClient(wallet.platform, note)) == "paid"
     assert requests == ["accounts", "transaction"]
+
+
+def test_credit_accounts_of_the_2_3_recipe_keep_their_last_day(wallet: RecipeWallet) -> None:
+    customer = Customer(wallet, cash=0)
+    for last_day in (TODAY - DAY, TODAY):
+        account_id = f"{customer.recipe.CASH}@credit:{(date.max - last_day).days}:{last_day}"
+        wallet.office.open_account(account_id, "USD", owner="grants")
+        wallet.move(customer.recipe.BANK, account_id, 5)
+    assert customer.charge("too much", 6) == "insufficient_funds"
+    assert customer.charge("x", 5) == "paid"
 
 
 def test_a_grant_is_valid_through_its_last_day(wallet: RecipeWallet) -> None:

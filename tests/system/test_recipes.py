@@ -87,6 +87,22 @@ def test_a_recipe_moves_the_money_that_it_promises_once(
         assert capsys.readouterr().out.splitlines() == OUTPUTS[name]
 
 
+@pytest.mark.server
+@pytest.mark.slow
+@pytest.mark.xdist_group("running wallet")
+@pytest.mark.parametrize("name", OUTPUTS)
+def test_a_recipe_works_with_account_ids_of_a_prefix_and_a_uuid(
+    wallet: Stack, name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    source = (RECIPES / f"{name}.py").read_text()
+    assert "{name}-{RUN}" in source
+    copy = tmp_path / "recipe.py"
+    copy.write_text(source.replace("{name}-{RUN}", "customers:{uuid4()}"))
+    with WalletClient(wallet.url) as client:
+        runpy.run_path(str(copy))["main"](client)
+    assert capsys.readouterr().out.splitlines() == OUTPUTS[name]
+
+
 @pytest.mark.parametrize("name", OUTPUTS)
 def test_a_recipe_sends_the_key_from_the_environment(name: str) -> None:
     assert 'key=os.environ.get("EWALLET_KEY")' in (RECIPES / f"{name}.py").read_text()
