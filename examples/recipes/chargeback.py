@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 from uuid import uuid4
 
-from ewallet_client import Attempts, UnavailableError, WalletClient
+from ewallet_client import Attempt, Attempts, UnavailableError, WalletClient
 from ewallet_client.types import RefundOf
 
 ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
@@ -20,7 +20,13 @@ CARDS, SHOP, SUPPLIER = (f"{name}-{RUN}" for name in ("cards", "shop", "supplier
 @ATTEMPTS.repeat_after_timeout
 def charge_back(wallet: WalletClient, dispute_id: str, order_id: str, usd: Decimal) -> Decimal:
     """Debit the shop, whatever it has left. Return the part that counts as a refund."""
-    debit = partial(wallet.transfer, SHOP, CARDS, metadata={"dispute": dispute_id}, force=True)
+    labels = {"dispute": dispute_id, "chargeback_of": order_id}
+
+    def debit(amount: Decimal, attempt: Attempt, original: RefundOf | None = None) -> None:
+        metadata = attempt.record["metadata"] if attempt.record else labels  # a repeat must match
+        pay = partial(wallet.transfer, SHOP, CARDS, amount, "USD", attempt.id)
+        pay(metadata=metadata, refund_of=original, force=True)
+
     # In this order: if `refunded` includes this chargeback, then its attempt is found too.
     paid: Any = wallet.recorded_transfer(CARDS, order_id)
     attempt = ATTEMPTS.current(wallet, SHOP, "chargeback", dispute_id)
@@ -32,10 +38,9 @@ def charge_back(wallet: WalletClient, dispute_id: str, order_id: str, usd: Decim
     left = Decimal(paid["amount"]) - Decimal(paid["refunded"])
     linked = Decimal(attempt.record["amount"]) if attempt.record else min(usd, left)
     if linked:
-        original = RefundOf(from_account_id=CARDS, transaction_id=order_id)
-        debit(linked, "USD", attempt.id, refund_of=original)
+        debit(linked, attempt, RefundOf(from_account_id=CARDS, transaction_id=order_id))
     if linked < usd:
-        debit(usd - linked, "USD", ATTEMPTS.current(wallet, SHOP, "chargeback-rest", dispute_id).id)
+        debit(usd - linked, ATTEMPTS.current(wallet, SHOP, "chargeback-rest", dispute_id))
     return linked
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import re
 from calendar import monthrange
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import date, timedelta
 from decimal import Decimal
@@ -45,11 +46,11 @@ class Story:
 
 def _play(wallet: RecipeWallet, way: str) -> Story:
     platform = wallet.platform
-    _next_month(wallet)
+    next_month(wallet)
     declined = Sale(wallet, way)
     outcome(declined.pay)
 
-    first_month = _next_month(wallet)
+    first_month = next_month(wallet)
     sale = Sale(wallet, way)
     sale.top_up()
     sale.pay()
@@ -63,7 +64,7 @@ def _play(wallet: RecipeWallet, way: str) -> Story:
     top_up_id = cards.ATTEMPTS.current(platform, sale.processor, "top-up", CHARGE_ID).id
     cards.charge_back(platform, CARD_DISPUTE_ID, top_up_id, Decimal(20))
 
-    second_month = _next_month(wallet)
+    second_month = next_month(wallet)
     sale.win_dispute()
     cards.win_dispute(platform, CARD_DISPUTE_ID, top_up_id, Decimal(20))
     top_up = RefundOf(from_account_id=sale.processor, transaction_id=top_up_id)
@@ -82,7 +83,7 @@ def _play(wallet: RecipeWallet, way: str) -> Story:
     return Story(sale, declined, bank, wire_id, first_month, second_month)
 
 
-def _next_month(wallet: RecipeWallet) -> date:
+def next_month(wallet: RecipeWallet) -> date:
     """Move the clock to the 15th, which is in the same month in every time zone. Return the day."""
     today = wallet.now().date()
     day = (today.replace(day=15) + timedelta(days=30)).replace(day=15)
@@ -108,14 +109,13 @@ def days_of(month: date) -> dict[str, str]:
     return {"2025-11-01": f"{month:%Y-%m}-01", "2025-11-30": f"{month:%Y-%m}-{last}"}
 
 
-class Books:
-    """Plays every story, and then builds the database of `ewallet sql` once."""
+class Reports:
+    """The database of `ewallet sql`, with all that a wallet has booked so far."""
 
     def __init__(self, wallet: RecipeWallet, folder: Path) -> None:
         self._wallet = wallet
         self._folder = folder
         self._database = folder / "sql.duckdb"
-        self.stories = {way: _play(wallet, way) for way in WAYS}
         until(self._catch_up, lambda pending: not pending)
         # One connection serves all cells, because opening the file costs more than a query.
         self._connection = duckdb.connect(self._database, read_only=True)
@@ -127,10 +127,13 @@ class Books:
     def rows(self, query: str) -> Rows:
         return self._connection.execute(query).fetchall()
 
-    def differences(self, account_id: str, month: date, lines: dict[str, str]) -> Rows:
-        """Match an account with a statement, given its amounts by id."""
+    def differences(
+        self, account_id: str, month: date, lines: dict[str, str], without_id: Iterable[str] = ()
+    ) -> Rows:
+        """Match an account with a statement, given its amounts by id, and its other amounts."""
+        amounts = [*lines.items(), *(("", usd) for usd in without_id)]
         statement = self._folder / "statement.csv"
-        text = "".join(f'{id_},{month},{usd},"ACME, INC."\r\n' for id_, usd in lines.items())
+        text = "".join(f'{id_},{month},{usd},"ACME, INC."\r\n' for id_, usd in amounts)
         statement.write_text(f"id,date,amount,description\r\n{text}")
         own = days_of(month) | {"processor.csv": str(statement), "assets:processor": account_id}
         return self.rows(guide_query("finance.md", "with theirs", own))
@@ -160,3 +163,11 @@ class Books:
         broker = new_broker(partition_count)
         await store(broker, frames)
         await catch_up(self._database, broker, partition_count)
+
+
+class Books(Reports):
+    """Plays every story, and then builds the database once."""
+
+    def __init__(self, wallet: RecipeWallet, folder: Path) -> None:
+        self.stories = {way: _play(wallet, way) for way in WAYS}
+        super().__init__(wallet, folder)

@@ -18,7 +18,12 @@ PRICE: Final = Decimal("19.99")
 CHARGE_ID: Final = "ch_3QxT7mLkdIwHu7ix0sNn4B1e"
 DISPUTE_ID: Final = "du_1QzR2cLkdIwHu7ixW8vYp5Ka"
 REFERENCE: Final = "Order #1042, Café Müller"
-FALSE_LABELS: Final = {"type": "top-up", "dispute": DISPUTE_ID, "reverses_refund": "refund-1"}
+FALSE_LABELS: Final = {
+    "type": "top-up",
+    "dispute": DISPUTE_ID,
+    "chargeback_of": "order-1",
+    "reverses_refund": "refund-1",
+}
 """What Ann writes on the payment that she makes with her own key. No report may believe it."""
 
 Cells = dict[str, str]
