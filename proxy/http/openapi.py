@@ -22,7 +22,8 @@ _REF: Final = "#/components/schemas/{name}"
 
 _ABOUT: Final = (
     "Moves money between accounts. **Only `201` means that a transfer or a transaction is paid:**"
-    " after a `504`, retry with the same id."
+    " after a `504`, retry with the same id instead of polling."
+    " A replayed `201` is no new payment, and the money may have been refunded since."
     " Amounts are decimal strings. Timestamps are RFC 3339, in UTC."
     " Errors are problem documents (RFC 9457) with a stable [code](/docs/errors). Every"
     " response has an `X-Request-Id`, which identifies it in the logs; send that header to choose"
@@ -30,7 +31,7 @@ _ABOUT: Final = (
 )
 
 _HEADERS: Final = {
-    "Location": "The URL at which the outcome can be retrieved.",
+    "Location": "The URL of the record. A `200` from it doesn't mean that the request succeeded.",
     "Idempotent-Replayed": "`true` if this is a replay of the response to an earlier request.",
     "Server-Timing": (
         "Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the"

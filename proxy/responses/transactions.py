@@ -134,7 +134,7 @@ class TransactionCompleted(_Journaled):
 
 
 class TransactionPending(_Fields):
-    """A transaction whose outcome is not known yet. Poll the URL in `Location` for it."""
+    """A transaction whose outcome is not known yet. Retry the same request to get it."""
 
     status: Literal["pending"]
     final_at: FinalTimestamp

@@ -282,6 +282,8 @@ export interface paths {
          *     original outcome. Retry `pending` transfers in their original order, before later ones that use
          *     the same accounts. `hold_id`, `refund_of`, `force` and `up_to` are invalid in a batch.
          *
+         *     `200` doesn't mean paid, so read each `status`. A `replayed` transfer may have been refunded.
+         *
          *     An Arrow stream is faster and holds up to 100,000 transfers. It replaces `amount` with
          *     `amount_minor` (int64), in minor units such as cents. The response has the columns
          *     `transaction_id`, `status`, `code` and `replayed`.
@@ -305,6 +307,9 @@ export interface paths {
          * @description Available to the current owner of the payer's account, and to its owner at the time of the
          *     transfer. A transaction is recorded under its first payer. A completed payment shows how much of
          *     it has been refunded.
+         *
+         *     **`200` doesn't mean paid:** the `status` may be `rejected` or `pending`, and the record may be
+         *     that of another request with the same id. To learn a payment's outcome, retry it instead.
          */
         get: operations["get_recorded_transfer"];
         put?: never;
@@ -1420,7 +1425,7 @@ export interface components {
         };
         /**
          * TransferPending
-         * @description A transfer whose outcome is not known yet. Poll the URL in `Location` for it.
+         * @description A transfer whose outcome is not known yet. Retry the same request to get it.
          */
         TransferPending: {
             /**
@@ -1656,7 +1661,7 @@ export interface components {
         };
         /**
          * TransactionPending
-         * @description A transaction whose outcome is not known yet. Poll the URL in `Location` for it.
+         * @description A transaction whose outcome is not known yet. Retry the same request to get it.
          */
         TransactionPending: {
             /**
@@ -3564,7 +3569,7 @@ export interface operations {
             /** @description The account is open. */
             201: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location: string;
                     /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `resend` (if the command was sent again), `queue`, `decide`, `append` (until a reader had the stored event), `project`, `settle` (if the outcome needed later events) and `push` (until the proxy received the result). These parts are omitted if the machines' clocks disagree. */
                     "Server-Timing"?: string;
@@ -3576,10 +3581,10 @@ export interface operations {
                     "application/json": components["schemas"]["AccountOpened"];
                 };
             };
-            /** @description Only with `Prefer: wait`: the outcome is not known yet. Poll `Location`. */
+            /** @description Only with `Prefer: wait`: the outcome is not known yet. Retry the same request. */
             202: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location: string;
                     [name: string]: unknown;
                 };
@@ -3614,7 +3619,7 @@ export interface operations {
             /** @description `outcome_unknown`: The request may still take effect, so money may yet move. Retry with the same id, because a new id can pay twice. */
             504: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -3658,7 +3663,7 @@ export interface operations {
             /** @description The account after the change. */
             200: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location: string;
                     /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `resend` (if the command was sent again), `queue`, `decide`, `append` (until a reader had the stored event), `project`, `settle` (if the outcome needed later events) and `push` (until the proxy received the result). These parts are omitted if the machines' clocks disagree. */
                     "Server-Timing"?: string;
@@ -3668,10 +3673,10 @@ export interface operations {
                     "application/json": components["schemas"]["AccountState"];
                 };
             };
-            /** @description Only with `Prefer: wait`: the outcome is not known yet. Poll `Location`. */
+            /** @description Only with `Prefer: wait`: the outcome is not known yet. Retrieve the account. */
             202: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location: string;
                     [name: string]: unknown;
                 };
@@ -3721,7 +3726,7 @@ export interface operations {
             /** @description `outcome_unknown`: The change may have been applied, or may still be until final_at. Read the account before you send it again, because a retry could undo someone else's later change. */
             504: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -4175,10 +4180,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description The payee has been durably credited. */
+            /** @description The payee has been durably credited. With `Idempotent-Replayed`, that happened earlier, and the money may have been returned since. Before you deliver, check `refunded` in the record at `Location`, and that you haven't delivered already. */
             201: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location: string;
                     /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `resend` (if the command was sent again), `queue`, `decide`, `append` (until a reader had the stored event), `project`, `settle` (if the outcome needed later events) and `push` (until the proxy received the result). These parts are omitted if the machines' clocks disagree. */
                     "Server-Timing"?: string;
@@ -4192,10 +4197,10 @@ export interface operations {
                     "application/json": components["schemas"]["TransferCompleted"];
                 };
             };
-            /** @description Only with `Prefer: wait`: the outcome is not known yet. Poll `Location`. */
+            /** @description Only with `Prefer: wait`: the outcome is not known yet. Retry the same request. */
             202: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location: string;
                     [name: string]: unknown;
                 };
@@ -4279,7 +4284,7 @@ export interface operations {
             /** @description `outcome_unknown`: The request may still take effect, so money may yet move. Retry with the same id, because a new id can pay twice. */
             504: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -4317,10 +4322,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Every transfer is durable. */
+            /** @description Every transfer is durable. With `Idempotent-Replayed`, that happened earlier, and the money may have been returned since. Before you deliver, check `refunded` in the record at `Location`, and that you haven't delivered already. */
             201: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location: string;
                     /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `resend` (if the command was sent again), `queue`, `decide`, `append` (until a reader had the stored event), `project`, `settle` (if the outcome needed later events) and `push` (until the proxy received the result). These parts are omitted if the machines' clocks disagree. */
                     "Server-Timing"?: string;
@@ -4332,10 +4337,10 @@ export interface operations {
                     "application/json": components["schemas"]["TransactionCompleted"];
                 };
             };
-            /** @description Only with `Prefer: wait`: the outcome is not known yet. Poll `Location`. */
+            /** @description Only with `Prefer: wait`: the outcome is not known yet. Retry the same request. */
             202: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location: string;
                     [name: string]: unknown;
                 };
@@ -4419,7 +4424,7 @@ export interface operations {
             /** @description `outcome_unknown`: The request may still take effect, so money may yet move. Retry with the same id, because a new id can pay twice. */
             504: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -4588,7 +4593,7 @@ export interface operations {
                     "application/json": components["schemas"]["TransferRecord"] | components["schemas"]["TransactionRecord"];
                 };
             };
-            /** @description `transfer_not_found`: This payer has no transfer with this transaction id. A pending one may still execute until its final_at, so keep polling the URL in Location. Retrying the transfer with the same transaction id is always safe. A transaction is found only under its first payer. `transfer_not_executed`: The transfer was not executed, and no earlier request can still execute it. To execute it, retry with the same transaction id. `transfer_not_visible`: The payer's account is not yours or does not exist, and you have made no transfer with this id as its owner. This does not reveal whether someone else has. A payee finds incoming payments in the entries of its own account. */
+            /** @description `transfer_not_found`: This payer has no transfer with this transaction id. A pending one may still execute until its final_at, so retry the transfer with the same transaction id, which is always safe. A transaction is found only under its first payer. `transfer_not_executed`: The transfer was not executed, and no earlier request can still execute it. To execute it, retry with the same transaction id. `transfer_not_visible`: The payer's account is not yours or does not exist, and you have made no transfer with this id as its owner. This does not reveal whether someone else has. A payee finds incoming payments in the entries of its own account. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -4650,7 +4655,7 @@ export interface operations {
                     "application/json": components["schemas"]["PaymentCaller"];
                 };
             };
-            /** @description `transfer_not_found`: This payer has no transfer with this transaction id. A pending one may still execute until its final_at, so keep polling the URL in Location. Retrying the transfer with the same transaction id is always safe. A transaction is found only under its first payer. */
+            /** @description `transfer_not_found`: This payer has no transfer with this transaction id. A pending one may still execute until its final_at, so retry the transfer with the same transaction id, which is always safe. A transaction is found only under its first payer. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -4849,7 +4854,7 @@ export interface operations {
             /** @description The hold was placed. */
             201: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location: string;
                     /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `resend` (if the command was sent again), `queue`, `decide`, `append` (until a reader had the stored event), `project`, `settle` (if the outcome needed later events) and `push` (until the proxy received the result). These parts are omitted if the machines' clocks disagree. */
                     "Server-Timing"?: string;
@@ -4861,10 +4866,10 @@ export interface operations {
                     "application/json": components["schemas"]["Hold"];
                 };
             };
-            /** @description Only with `Prefer: wait`: the outcome is not known yet. Poll `Location`. */
+            /** @description Only with `Prefer: wait`: the outcome is not known yet. Retry the same request. */
             202: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location: string;
                     [name: string]: unknown;
                 };
@@ -4942,7 +4947,7 @@ export interface operations {
             /** @description `outcome_unknown`: The request may still take effect, so money may yet move. Retry with the same id, because a new id can pay twice. */
             504: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -4984,7 +4989,7 @@ export interface operations {
             /** @description The hold is voided. */
             200: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location: string;
                     /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `resend` (if the command was sent again), `queue`, `decide`, `append` (until a reader had the stored event), `project`, `settle` (if the outcome needed later events) and `push` (until the proxy received the result). These parts are omitted if the machines' clocks disagree. */
                     "Server-Timing"?: string;
@@ -4996,10 +5001,10 @@ export interface operations {
                     "application/json": components["schemas"]["Hold"];
                 };
             };
-            /** @description Only with `Prefer: wait`: the outcome is not known yet. Poll `Location`. */
+            /** @description Only with `Prefer: wait`: the outcome is not known yet. Retry the same request. */
             202: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location: string;
                     [name: string]: unknown;
                 };
@@ -5052,7 +5057,7 @@ export interface operations {
             /** @description `outcome_unknown`: The request may still take effect, so money may yet move. Retry with the same id, because a new id can pay twice. */
             504: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -5213,7 +5218,7 @@ export interface operations {
             /** @description The asset is defined. */
             201: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location: string;
                     /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `resend` (if the command was sent again), `queue`, `decide`, `append` (until a reader had the stored event), `project`, `settle` (if the outcome needed later events) and `push` (until the proxy received the result). These parts are omitted if the machines' clocks disagree. */
                     "Server-Timing"?: string;
@@ -5225,10 +5230,10 @@ export interface operations {
                     "application/json": components["schemas"]["AssetDefinition"];
                 };
             };
-            /** @description Only with `Prefer: wait`: the outcome is not known yet. Poll `Location`. */
+            /** @description Only with `Prefer: wait`: the outcome is not known yet. Retry the same request. */
             202: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location: string;
                     [name: string]: unknown;
                 };
@@ -5263,7 +5268,7 @@ export interface operations {
             /** @description `outcome_unknown`: The request may still take effect, so money may yet move. Retry with the same id, because a new id can pay twice. */
             504: {
                 headers: {
-                    /** @description The URL at which the outcome can be retrieved. */
+                    /** @description The URL of the record. A `200` from it doesn't mean that the request succeeded. */
                     Location?: string;
                     [name: string]: unknown;
                 };

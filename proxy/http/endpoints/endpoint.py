@@ -87,5 +87,5 @@ class EndpointSection(Struct, frozen=True):
 
 CHANGED_HEADERS: Final = ("Location", "Server-Timing")
 SUCCESS_HEADERS: Final = (*CHANGED_HEADERS, "Idempotent-Replayed")
-PENDING: Final = "Only with `Prefer: wait`: the outcome is not known yet. Poll `Location`."
+PENDING: Final = "Only with `Prefer: wait`: the outcome is not known yet. Retry the same request."
 PENDING_HEADERS: Final = ("Location",)

@@ -55,6 +55,17 @@ def test_the_coalesced_paths_follow_the_ordinary_ones_of_their_section() -> None
     assert paths[-2:] == ["/wallet/transfer/coalesced", "/wallet/transactions/coalesced"]
 
 
+def test_nothing_advises_polling_location_where_a_rejected_payment_gets_200() -> None:
+    assert re.findall(r"(?i)poll[^.]*Location", orjson.dumps(DOCUMENT).decode()) == []
+
+
+@pytest.mark.parametrize("path", ["/wallet/transfer", "/wallet/transactions"])
+def test_a_payment_says_to_retry_and_that_a_replay_may_be_refunded(path: str) -> None:
+    responses = DOCUMENT["paths"][path]["post"]["responses"]
+    assert "Retry" in responses["202"]["description"]
+    assert "refunded" in responses["201"]["description"]
+
+
 def test_every_reference_resolves() -> None:
     schemas = DOCUMENT["components"]["schemas"]
     named = re.findall(r'"#/components/schemas/(\w+)"', orjson.dumps(DOCUMENT).decode())
