@@ -30,8 +30,7 @@ TIMEOUT_MS: Final = 10_000
 _TICK_S: Final = 0.001
 _SILENCE_S_MAX: Final = 60
 _CONTENT_LENGTH: Final = re.compile(rb"\r\nContent-Length: (\d+)")
-_NOT_SERVED: Final = (b"HTTP/1.1 202", b"HTTP/1.1 503", b"HTTP/1.1 504")
-"""Releases before 2.3 respond to a pending request with 202."""
+_NOT_SERVED: Final = (b"HTTP/1.1 503", b"HTTP/1.1 504")
 _HEADERS: Final = "HTTP/1.1\r\nHost: 127.0.0.1\r\n"
 
 

@@ -61,7 +61,7 @@ class CommandFrame(StrictStruct, frozen=True):
 
 
 class ExpiringFrame(StrictStruct, frozen=True):
-    """Commands or a batch, with their deadline. Proxies send it from cluster version 2.2 on."""
+    """Commands or a batch, with their deadline."""
 
     deadline_ms: Timestamp
     """The latest timestamp that the commands' events may have, by the journal's clock, Unix ms."""

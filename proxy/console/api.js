@@ -12,9 +12,6 @@ const UNSETTLED = new Set([408, 429]);
 /** The one server error that retrying won't cure: nothing was sent, and an operator has to act. */
 const NOT_FINALIZED = "upgrade_not_finalized";
 
-/** Return whether the wallet has a write, but no outcome yet. A proxy of 2.2 says so with 202. */
-const isPending = (response, body) => body.code === "outcome_unknown" || response.status === 202;
-
 /** Paths of the reads that take a `consistency`. */
 const LEDGER_READ = /^\/wallet\/(accounts|assets|transfers(\?|$))/;
 
@@ -56,7 +53,7 @@ export async function request(method, path, { body, headers = {}, signal } = {})
     throw new UnreachableError("The wallet is not responding.", { cause: error });
   }
   if (response.status === 401) dispatchEvent(new Event("unauthenticated")); // session.js prompts for a key
-  if (isPending(response, read)) throw new UnreachableError("The request is still pending.");
+  if (read.code === "outcome_unknown") throw new UnreachableError("The request is still pending.");
   if (UNSETTLED.has(response.status) || (response.status >= 500 && read.code !== NOT_FINALIZED)) {
     throw new UnreachableError(problemText(read));
   }

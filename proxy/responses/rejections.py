@@ -1,6 +1,6 @@
 """The response that lists an account's rejected payments and holds."""
 
-from typing import Annotated, Final, NotRequired, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 from msgspec import Meta
 
@@ -28,8 +28,6 @@ from proxy.responses.representations import (
     TransactionId,
 )
 
-_OTHER_TRANSFER_FAILED: Final = "Another transfer of this transaction failed."
-
 
 class Rejection(RefundFields):
     """A rejected transfer or hold. A transaction has one for each of the account's debits."""
@@ -46,10 +44,7 @@ class Rejection(RefundFields):
             extra_json_schema={"enum": ["transfer", "transaction", "capture", "hold"]},
         ),
     ]
-    code: Annotated[
-        RejectionCode | None,
-        Meta(description="Why it was rejected; null only while readers of release 2.2 still run."),
-    ]
+    code: Annotated[RejectionCode, Meta(description="Why it was rejected.")]
     detail: Annotated[str, Meta(description="The reason in words, which may change.")]
     transaction_id: Annotated[TransactionId | None, Meta(description="null for a hold.")]
     to_account_id: Annotated[AccountId | None, Meta(description="null for a hold.")]
@@ -97,19 +92,16 @@ def rejection_list(account_id: str, found: RejectionsResponse) -> RejectionPage:
 
 
 def _rejection(item: RejectedItem) -> Rejection:
-    code = None
-    detail = _OTHER_TRANSFER_FAILED
-    if item.reason is not None:
-        problem = BY_REJECTION[item.reason]
-        code = problem.code
-        detail = problem.detail
-        if item.kind is Kind.HOLD:
-            detail = HOLD_DETAILS.get(problem, detail)
+    assert item.reason is not None
+    problem = BY_REJECTION[item.reason]
+    detail = problem.detail
+    if item.kind is Kind.HOLD:
+        detail = HOLD_DETAILS.get(problem, detail)
     rejection: Rejection = {
         "sequence": item.sequence,
         "at": format_timestamp(item.at_ms),
         "kind": KIND_NAMES[item.kind],
-        "code": code,
+        "code": problem.code,
         "detail": detail,
         "transaction_id": item.transaction_id or None,
         "to_account_id": item.to_account_id or None,

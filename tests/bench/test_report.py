@@ -99,7 +99,7 @@ def test_the_plots_show_wins_and_losses_beside_the_peers_workload_of_that_kind()
         speed_plot(summarise(wallet, None), of_batches=False)
 
 
-def test_fairness_shows_the_slowest_requests_and_counts_202_and_503() -> None:
+def test_fairness_shows_the_slowest_requests_and_counts_503_and_504() -> None:
     samples = [Sample(503, 9_000), Sample(504, 5_000), *(Sample(201, ms) for ms in range(1, 99))]
     heavy = LoadResult(600, 2.0, 0, 0, 200, 400, "", 0, 0, None)
     row = fairness_row(impact_of("holds", heavy, "transfers", samples))

@@ -286,21 +286,18 @@ def test_a_transfer_whose_response_was_lost_is_retried_with_its_id(
     assert len(set(lost)) == 1
 
 
-@pytest.mark.parametrize(
-    ("status", "body"), [(504, {"code": "outcome_unknown"}), (202, {"status": "pending"})]
-)
 def test_a_pending_transfer_is_retried_until_the_ledger_decides(
-    visit: Visit, wallet: BrowsedWallet, status: int, body: dict[str, str]
+    visit: Visit, wallet: BrowsedWallet
 ) -> None:
-    payer = wallet.open(f"pending-payer-{status}", "1000")
-    payee = wallet.open(f"pending-payee-{status}")
+    payer = wallet.open("pending-payer", "1000")
+    payee = wallet.open("pending-payee")
     visit.expected = "Failed to load resource"
     page = visit.go()
 
     def respond(status: int, body: object) -> None:
         page.route("**/wallet/transfer", lambda route: route.fulfill(status=status, json=body))
 
-    respond(status, body)
+    respond(504, {"code": "outcome_unknown"})
     send(page, payer, payee, "4.00")
     expect(form(page).get_by_role("status")).to_contain_text("The request is still pending.")
     respond(404, {"code": "no_route", "detail": "No route."})

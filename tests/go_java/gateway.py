@@ -20,7 +20,7 @@ class Fault(Enum):
 
     WRITER_PAUSED = auto()
     """The wallet responds with 504 to the first transfer. That takes 15 s, so other writes get 202,
-    as they would from a wallet of 2.2.
+    for which the gateway adds `Prefer: wait=0`.
     """
     RESPONSE_LOST = auto()
     BAD_GATEWAY = auto()

@@ -1152,8 +1152,8 @@ export interface components {
              * @example 2031-02-03T04:05:06.789Z
              */
             at: string;
-            /** @description Why it was rejected; null only while readers of release 2.2 still run. */
-            code: components["schemas"]["RejectionCode"] | null;
+            /** @description Why it was rejected. */
+            code: components["schemas"]["RejectionCode"];
             /**
              * @description That of the request, which may be wrong.
              * @example USD

@@ -57,7 +57,7 @@ export class Rejections {
   }
 
   #row(rejection) {
-    const { kind, code, detail, other_payer_failed: otherPayerFailed } = rejection;
+    const { kind, detail, other_payer_failed: otherPayerFailed } = rejection;
     const id = rejection.transaction_id ?? rejection.hold_id;
     const address = this.#addressOf(rejection);
     const time = timestamp(rejection.at);
@@ -67,8 +67,8 @@ export class Rejections {
       <td class="wide">${kindTag(rejection, kind)} ${memo(rejection)}</td>
       <td class="widest id">${elidedId(id)}</td>
       <td class="num">${money(rejection.amount, rejection.currency)}</td>
-      <td class="num last">${code && !otherPayerFailed ? outcome(rejection) : html`
-        <span class="tag warn" title=${detail}>Another transfer failed</span> ${code ? outcome(rejection) : nothing}`}</td></tr>`;
+      <td class="num last">${otherPayerFailed ? html`
+        <span class="tag warn" title=${detail}>Another transfer failed</span> ` : nothing}${outcome(rejection)}</td></tr>`;
   }
 
   /** A transaction's record is under its first payer, which the listing doesn't reveal. So it takes a search. */

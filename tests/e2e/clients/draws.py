@@ -48,7 +48,7 @@ async def _send(
         while True:
             async with session.request(method, f"{url}/wallet/{path}", json=sent) as response:
                 body = await response.json(content_type=None)
-            is_retryable = response.status == 202 or response.status >= 500
+            is_retryable = response.status >= 500
             if not is_retryable:
                 return response.status, body
             await asyncio.sleep(RETRY_S)

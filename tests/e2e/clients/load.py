@@ -198,8 +198,7 @@ class PacedBank(Bank):
             async with session.post(
                 f"{self.url}/wallet/transfer", json=body, headers=headers
             ) as response:
-                # A proxy of 2.2 responds with 202.
-                if response.status in {202, 504} and "Location" in response.headers:
+                if response.status == 504 and "Location" in response.headers:
                     return PENDING
                 if response.status not in OUTCOME_STATUSES:
                     return str(response.status)
