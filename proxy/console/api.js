@@ -104,12 +104,16 @@ export async function* pagesOf(path, parameters, isWanted) {
   }
 }
 
+/** Return whether a problem or a record says that a different request has used the id, and may have paid. */
+export const isConflict = (body) => body?.code === "idempotency_conflict";
+
 /** Return the response. Throw UnreachableError if it depends on the caller or the proxy, because an earlier
  * attempt may have succeeded. */
 async function bySameCaller(work, isRetry) {
   const response = await work();
   if (response.status === 401) throw new UnreachableError("You are signed out.");
   if (!isRetry || response.ok || response.body.decided) return response;
+  if (isConflict(response.body)) return response; // no retry can resolve it
   if (response.body.code === "invalid_request") return response; // every attempt had the same body
   if (response.status === 403) throw new UnreachableError("Your key may not pay from this account.");
   throw new UnreachableError(problemText(response.body));

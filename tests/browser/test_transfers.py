@@ -306,6 +306,28 @@ def test_a_pending_transfer_is_retried_until_the_ledger_decides(
     expect(form(page)).to_contain_text("Not your account. No money moved.")
 
 
+def test_a_conflict_ends_the_retries_and_is_shown_as_neither_paid_nor_declined(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    payer = wallet.open("conflict-payer", "1000")
+    payee = wallet.open("conflict-payee")
+    visit.expected = "Failed to load resource"
+    page = visit.go()
+
+    def use_the_id_for_a_cent(route: Route) -> None:
+        body = route.request.post_data_json
+        assert body is not None
+        route.fetch(post_data={**body, "amount": "0.01"})
+        route.abort()
+
+    page.route("**/wallet/transfer", use_the_id_for_a_cent, times=1)
+    send(page, payer, payee, "4.00")
+    expect(receipt(page)).to_contain_text("Id already used. A different request")
+    expect(receipt(page)).to_contain_text(re.compile(r"Recorded under this id\s*0.01 USD"))
+    expect(receipt(page)).not_to_contain_text("No money moved")
+    assert balance(wallet, payee) == "0.01"
+
+
 def test_a_transfer_that_takes_long_says_that_the_page_waits(
     visit: Visit, wallet: BrowsedWallet
 ) -> None:

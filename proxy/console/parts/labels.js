@@ -42,8 +42,9 @@ const REJECTIONS = {
   hold_not_found: ["Hold unknown", ({ from_account_id: payer }) => `${payer} has no such hold. Check its id.`],
   expiry_in_past: ["Expiry in the past", () => "The hold would have expired already. Choose a later time."],
   too_many_holds: ["Too many open holds", () => "Capture or void some of the open holds first."],
-  idempotency_conflict: ["Id already used", ({ from_account_id: payer }) =>
-    `${payer} has used this transaction id for something else. Check its statement before you pay again.`],
+  idempotency_conflict: ["Id already used", () =>
+    "A different request has used this transaction id, and may have paid. Deliver nothing, and don't pay again "
+    + "until you have checked the statement of each payer."],
   coordination_timed_out: ["Timed out", () => "The payment waited too long and was rolled back. Try again."],
   transfer_not_found: ["No such transfer", ({ from_account_id: payer }) =>
     `${payer} has made no transfer with this id so far. Check the payer and the id. A transaction is found `

@@ -1,6 +1,6 @@
 // The transfer form. One click sends one transfer, and its receipt replaces the form.
 
-import { accountPath, request, retryUntilResponse } from "../api.js";
+import { accountPath, isConflict, request, retryUntilResponse } from "../api.js";
 import { amountField, currencyField, idField, ignoreHeldEnter } from "../parts/fields.js";
 import { funds } from "../parts/format.js";
 import { rejection } from "../parts/receipts.js";
@@ -104,7 +104,7 @@ export class NewTransferView {
     clearTimeout(late);
     if (!this.#isOpen) return; // the user has opened another view meanwhile
     forget(transfer);
-    if (response.ok) location.replace(transferAddress(transfer));
+    if (response.ok || isConflict(response.body)) location.replace(transferAddress(transfer));
     else this.#reject(response.body, transfer);
   };
 

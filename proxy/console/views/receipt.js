@@ -1,11 +1,11 @@
 // The receipt of a transfer or a transaction. How the wallet carried it out is in a folded section.
 
-import { request, problemText, transferPath, retryUntilResponse, UnreachableError } from "../api.js";
+import { isConflict, request, problemText, transferPath, retryUntilResponse, UnreachableError } from "../api.js";
 import { count, exactTimestamp, isZero, money } from "../parts/format.js";
 import { entriesOf, facts, holdLink, metadataFacts, summary, transferLink } from "../parts/receipts.js";
 import { isLegacyRefund, mayRefund, refundable, refundsOf } from "../parts/refunds.js";
 import { outcome, paymentKey } from "../parts/tables.js";
-import { advice, PROTOCOLS } from "../parts/labels.js";
+import { advice, PROTOCOLS, reason } from "../parts/labels.js";
 import { responseTo, forget, isReplayed, send, unseen } from "../submission.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 import { branches, stageBars, stepBars } from "./timeline.js";
@@ -110,6 +110,8 @@ export class ReceiptView {
   }
 
   template() {
+    const problem = responseTo(this.#named)?.body;
+    if (isConflict(problem)) return html`<h1>Receipt</h1>${conflict(problem, this.#transfer)}`;
     if (this.#entries.length > 0) {
       return html`<h1>Receipt</h1><div class="two">${fromEntries(this.#entries, this.#session)}</div>`;
     }
@@ -140,7 +142,7 @@ export class ReceiptView {
     };
     return html`<section class="card" aria-label="Receipt">${summary(transfer)}
       ${facts(rows)}
-      ${status === "rejected" ? html`<p class="feedback">No money moved.
+      ${status === "rejected" ? html`<p class="feedback">${isConflict(transfer) ? nothing : "No money moved."}
         ${advice(transfer.code, { ...transfer, ...transfers[transfer.leg ?? 0] })}</p>` : nothing}
       ${metadataFacts(transfer)}
       <p class="actions">
@@ -206,7 +208,7 @@ const action = (text, address) => html`<a class="button quiet" href=${address}>$
 
 function nextAction(record, session) {
   if (refundable(record).length > 0) return mayRefund(session) ? action("Refund", `#/refund/${paymentKey(record)}`) : nothing;
-  if (record.status !== "rejected") return nothing;
+  if (record.status !== "rejected" || isConflict(record)) return nothing;
   if (record.refund_of) return mayRefund(session) ? action("Try again", `#/refund/${paymentKey(record.refund_of)}`) : nothing;
   // The address of the transfer form describes only a plain transfer.
   const { from_account_id: payer, to_account_id: payee, amount, currency } = record;
@@ -236,6 +238,14 @@ function fromEntries(entries, session) {
     ${isRefundable && mayRefund(session) ? html`<p class="actions">${action(
       "Refund", `#/refund/${paymentKey(last)}/${credit}`)}</p>` : nothing}
     </section>`;
+}
+
+/** Show that this tab's request met a conflict. The id's record may be another request's, so it is no receipt. */
+function conflict({ code }, record) {
+  return html`<section class="card" aria-label="Receipt">
+    <p class="feedback" role="status"><b>${reason(code)}.</b> ${advice(code)}</p>
+    ${record ? html`<h2>Recorded under this id</h2>${summary(record)}
+      ${facts({ "Its outcome": outcome(record), "Its reference": record.reference || null })}` : nothing}</section>`;
 }
 
 /** Show a transfer that this browser has sent but the wallet has no record of yet. */
