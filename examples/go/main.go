@@ -24,8 +24,8 @@ type Rejection struct {
 	// Code is a string, because the generated enum fails on codes that a later release adds.
 	Code   string `json:"code"`
 	Detail string `json:"detail"`
-	// Decided marks the ledger's own rejection. Any other, such as a 401, says nothing about
-	// earlier attempts.
+	// Decided means that this id has paid nothing, and never will. Any other error, such as a
+	// 401, says nothing about earlier attempts.
 	Decided bool `json:"decided"`
 }
 
@@ -34,7 +34,11 @@ func (r Rejection) Error() string { return r.Code + ": " + r.Detail }
 // ErrUnknownOutcome means that the money may have moved. Send the same request again later.
 var ErrUnknownOutcome = errors.New("the outcome is unknown")
 
-// retry sends the same request until it succeeds, is rejected, or ctx ends.
+// ErrConflict means that a different request has used the id, and may have paid. Don't retry,
+// deliver nothing, take no new id, and report it to a person.
+var ErrConflict = errors.New("a different request has used this id")
+
+// retry sends the same request until it succeeds, is rejected, meets a conflict, or ctx ends.
 func retry[T any](ctx context.Context, send func() (T, *http.Response, error)) (T, error) {
 	var none T
 	for backoff := 100 * time.Millisecond; ; backoff = min(2*backoff, 2*time.Second) {
@@ -50,6 +54,9 @@ func retry[T any](ctx context.Context, send func() (T, *http.Response, error)) (
 		case isRejection(response.StatusCode):
 			rejection := Rejection{Detail: response.Status}
 			_ = json.NewDecoder(response.Body).Decode(&rejection) // a gateway may send HTML
+			if rejection.Code == "idempotency_conflict" {
+				return none, ErrConflict
+			}
 			if !rejection.Decided { // an earlier attempt, or an earlier run, may have paid
 				// With %v, so that errors.As finds no Rejection in it.
 				return none, fmt.Errorf("%w: %v", ErrUnknownOutcome, rejection)
@@ -117,6 +124,12 @@ func main() {
 	lookup := client.TransfersAPI.GetRecordedTransfer(ctx, alice, "order-1")
 	record := *must(retry(ctx, lookup.Execute))
 	fmt.Println("recorded as", record["status"])
+
+	_, err = pay(wallet.NewSingleTransferRequest(bank, alice, "21.00", "USD", "top-up-1"))
+	if !errors.Is(err, ErrConflict) {
+		log.Fatal("expected a conflict, but got: ", err)
+	}
+	fmt.Println("needs a person:", err)
 
 	hold := wallet.HoldRequest{Amount: "8.00"}
 	placement := client.HoldsAPI.PlaceHold(ctx, alice, "ride-1").HoldRequest(hold)

@@ -50,12 +50,23 @@ public class Checkout {
     }
   }
 
+  /**
+   * A different request has used the id, and may have paid. Don't retry, deliver nothing, take no
+   * new id, and report it to a person.
+   */
+  static class Conflict extends Exception {
+    Conflict(ApiException response) {
+      super("a different request has used this id", response);
+    }
+  }
+
   interface Request<T> {
     ApiResponse<T> send() throws ApiException;
   }
 
   /** Sends the same request until it succeeds or is rejected, for up to two minutes. */
-  static <T> T retry(Request<T> request) throws Rejection, UnknownOutcome, InterruptedException {
+  static <T> T retry(Request<T> request)
+      throws Rejection, Conflict, UnknownOutcome, InterruptedException {
     var deadline = Instant.now().plusSeconds(120);
     ApiException last = null;
     for (long backoffMs = 100; ; backoffMs = Math.min(2 * backoffMs, 2000)) {
@@ -67,6 +78,9 @@ public class Checkout {
         }
       } catch (ApiException error) { // its code is 0 if there is no response that can be decoded
         if (isRejection(error.getCode())) {
+          if (problemIn(error).path("code").asText().equals("idempotency_conflict")) {
+            throw new Conflict(error);
+          }
           // Only the ledger's own rejection says anything about earlier attempts, or earlier runs.
           if (!problemIn(error).path("decided").asBoolean()) {
             throw new UnknownOutcome(error);
@@ -137,6 +151,12 @@ public class Checkout {
     var record =
         retry(() -> transfers.getRecordedTransferWithHttpInfo(ALICE, "order-1", null, null));
     System.out.println("recorded as " + record.path("status").asText());
+
+    try {
+      pay(transfer(BANK, ALICE, "21.00", "top-up-1"));
+    } catch (Conflict conflict) {
+      System.out.println("needs a person: " + conflict.getMessage());
+    }
 
     var hold = new HoldRequest().amount("8.00");
     var placed = retry(() -> holds.placeHoldWithHttpInfo(ALICE, "ride-1", hold, null));
