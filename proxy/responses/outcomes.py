@@ -48,7 +48,12 @@ class _Outcome(TypedDict):
 
     status: Annotated[
         Literal["completed", "rejected", "pending"],
-        Meta(description="`pending` if the outcome was not known in time. Retry to get it."),
+        Meta(
+            description=(
+                "`pending` if the outcome was not known in time. Retry to get it. `rejected` with"
+                " the code `idempotency_conflict` is no decline: an earlier request may have paid."
+            )
+        ),
     ]
     replayed: NotRequired[
         Annotated[

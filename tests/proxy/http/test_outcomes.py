@@ -147,3 +147,34 @@ async def test_a_first_payer_that_changes_its_owner_in_mid_transaction_is_decide
             rejected = await send(Prefer="wait=60")
         assert rejected.error == (403, "account_not_owned", 0)
         assert rejected.body["decided"]
+
+
+@pytest.mark.parametrize("partition_count", [1, 4])
+async def test_no_conflict_is_decided_or_advises_a_new_id(partition_count: int) -> None:
+    promo = f"{ANN}@promo"
+    paid = leg(promo, FEES, "1.00")
+    other = leg(promo, FEES, "2.00")
+    hold = f"/wallet/accounts/{ANN}/holds/h"
+    cases: list[tuple[str, dict[str, Any], int | None]] = [
+        ("transfer", other, None),
+        ("transfer", {**other, "up_to": True}, None),
+        ("transactions", {"transfers": [other]}, 0),
+        ("transactions", {"transfers": [leg(SHOP, FEES, "1.00"), paid]}, 1),
+        ("transactions", {"transfers": [leg(ANN, FEES, "1.00")], "draw_from": [promo]}, 1),
+    ]
+    async with run_wallet(partition_count) as wallet:
+        for account_id in (ANN, promo, SHOP, FEES):
+            await wallet.open(account_id, overdraft="100.00")
+        await call(wallet, "POST", "/wallet/transfer", {"transaction_id": "t", **paid})
+        await call(wallet, "PUT", hold, {"amount": "1.00"})
+
+        async def check(method: str, path: str, body: Any, index: int | None) -> None:
+            for _ in ("the first attempt", "a retry"):
+                conflict = await call(wallet, method, path, body)
+                assert conflict.error == (422, "idempotency_conflict", index)
+                assert "decided" not in conflict.body
+                assert "take no new id" in conflict.body["detail"]
+
+        await check("PUT", hold, {"amount": "2.00"}, None)
+        for path, payment, index in cases:
+            await check("POST", f"/wallet/{path}", {"transaction_id": "t", **payment}, index)
