@@ -43,6 +43,7 @@ def place_hold(wallet: Wallet, **hold: Any) -> None:
     """Reserve AMOUNT, such as 10.50, on ACCOUNT.
 
     The command is idempotent. Exit code 75 means that the outcome is unknown: run it again.
+    Exit code 65 means that a different hold has this id: check that one before you place another.
     """
     wallet.show(require_decision(lambda client: client.place_hold(**hold)), hold_text)
 

@@ -9,7 +9,7 @@ from decimal import Decimal
 from functools import partial
 from uuid import uuid4
 
-from ewallet_client import Attempts, RejectedError, WalletClient
+from ewallet_client import Attempts, ConflictError, RejectedError, WalletClient
 from ewallet_client.types import Hold
 
 ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
@@ -53,10 +53,12 @@ def adjust(wallet: WalletClient, auth_id: str, message_id: str, change: Decimal)
         try:
             if resize(wallet, old, hold_id, Decimal(old["amount"]) + change):
                 return True
+        except ConflictError:
+            continue  # another worker has placed this message's hold, which the next round finds
         except RejectedError as error:
             if error.code in DECLINES:
                 return False
-            if error.code not in {*HOLD_CLOSED, "idempotency_conflict"}:
+            if error.code not in HOLD_CLOSED:
                 raise
 
 
@@ -84,9 +86,12 @@ def clear(
             hold_id = hold["hold_id"] if is_final and hold and is_open(hold) else None
         try:
             debit(usd, "USD", attempt.id, hold_id=hold_id)
+        except ConflictError:
+            # Go on only if another worker has sent this attempt since, perhaps with another hold.
+            if attempt.record or ATTEMPTS.current(wallet, CARD, "clearing", clearing_id) == attempt:
+                raise
         except RejectedError as error:
-            is_overtaken = error.code == "idempotency_conflict" and not attempt.record
-            if error.code not in HOLD_CLOSED and not is_overtaken:
+            if error.code not in HOLD_CLOSED:
                 raise
         else:
             break

@@ -6,7 +6,7 @@ Start a wallet (`make up`), then run this file. For another one, set EWALLET_URL
 import os
 from uuid import uuid4
 
-from ewallet_client import Attempts, WalletClient, WalletError
+from ewallet_client import Attempts, ConflictError, WalletClient, WalletError
 
 ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
@@ -19,6 +19,9 @@ def top_up(wallet: WalletClient, charge_id: str, account_id: str, amount: str) -
         attempt = ATTEMPTS.current(wallet, CARDS, "top-up", charge_id)
         metadata = {"charge": charge_id}
         wallet.transfer(CARDS, account_id, amount, "USD", attempt.id, metadata=metadata)
+    except ConflictError as error:
+        print(f"{charge_id} needs a person: {error}")
+        return 202  # another delivery would only conflict again
     except WalletError as error:
         print(f"{charge_id} is not confirmed: {error.code}")
         return 503

@@ -10,7 +10,7 @@ from decimal import ROUND_DOWN, Decimal
 from functools import partial
 from uuid import uuid4
 
-from ewallet_client import Attempts, RejectedError, WalletClient
+from ewallet_client import Attempts, ConflictError, RejectedError, WalletClient
 from ewallet_client.types import LegRequest
 
 ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
@@ -35,8 +35,8 @@ def exchange(
     wallet.place_hold(ANN_USD, hold_id, usd, expires_at=until.isoformat())
     try:
         paid = ATTEMPTS.pay_or_decline(partial(wallet.transaction, legs, hold_id=hold_id), quote_id)
-    except RejectedError:
-        with suppress(RejectedError):  # the hold may have expired
+    except (RejectedError, ConflictError):
+        with suppress(RejectedError):  # the hold may have expired, or been captured
             ATTEMPTS.require_decision(wallet.void_hold)(ANN_USD, hold_id)
         raise
     if paid.get("replayed") and not wallet.net_amount(ANN_USD, paid["transaction_id"]):

@@ -9,7 +9,14 @@ from decimal import ROUND_UP, Decimal
 from typing import Any
 from uuid import uuid4
 
-from ewallet_client import Attempt, Attempts, RejectedError, UnavailableError, WalletClient
+from ewallet_client import (
+    Attempt,
+    Attempts,
+    ConflictError,
+    RejectedError,
+    UnavailableError,
+    WalletClient,
+)
 from ewallet_client.types import RefundOf
 
 ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
@@ -29,9 +36,7 @@ def reserve(wallet: WalletClient, request_id: str, estimate: str, until: datetim
     call = {"call": uuid4().hex}  # so that any other call with this request id conflicts
     try:
         wallet.place_hold(USER, hold_id, amount, expires_at=until.isoformat(), metadata=call)
-    except RejectedError as error:
-        if error.code != "idempotency_conflict":
-            raise
+    except ConflictError:
         return False
     return True
 

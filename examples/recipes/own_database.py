@@ -11,7 +11,7 @@ from functools import partial
 from sqlite3 import Connection
 from uuid import uuid4
 
-from ewallet_client import Attempts, RejectedError, WalletClient, WalletError
+from ewallet_client import Attempts, ConflictError, RejectedError, WalletClient, WalletError
 
 ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
 RUN = uuid4().hex[:8]  # every run opens accounts of its own
@@ -24,7 +24,7 @@ SCHEMA = """CREATE TABLE IF NOT EXISTS orders (
     order_id TEXT UNIQUE,
     buyer    TEXT,
     price    TEXT,
-    state    TEXT NOT NULL  -- due, and then paid, refunded or cancelled; or abandoned
+    state    TEXT NOT NULL  -- due, and then paid, refunded, cancelled or conflict; or abandoned
 )"""
 
 
@@ -55,6 +55,13 @@ def capture(wallet: WalletClient, db: Connection, order_id: str) -> str:
     pay = partial(wallet.transfer, buyer, SHOP, price, "USD", hold_id=hold_id)
     try:
         paid = ATTEMPTS.pay_or_decline(pay, ATTEMPTS.id("order", hold_id))
+    except ConflictError:
+        with db:  # it needs a person, so `recover` must not try it again
+            db.execute(
+                "UPDATE orders SET state = 'conflict' WHERE hold_id = ? AND state = 'due'",
+                (hold_id,),
+            )
+        raise
     except RejectedError:
         # This stops every later capture, and raises if an earlier one has succeeded.
         wallet.void_hold(buyer, hold_id)
@@ -64,7 +71,8 @@ def capture(wallet: WalletClient, db: Connection, order_id: str) -> str:
         state = "refunded" if is_refunded else "paid"
     with db:
         db.execute(
-            "UPDATE orders SET state = ? WHERE hold_id = ? AND state IN ('due', 'paid')",
+            "UPDATE orders SET state = ? WHERE hold_id = ?"
+            " AND state IN ('due', 'paid', 'conflict')",
             (state, hold_id),
         )
     return state
@@ -82,6 +90,8 @@ def recover(wallet: WalletClient, db: Connection, buyers: Iterable[str]) -> None
     for (order_id,) in db.execute("SELECT order_id FROM orders WHERE state = 'due'").fetchall():
         try:
             capture(wallet, db, order_id)
+        except ConflictError as error:
+            print(f"{order_id} needs a person: {error}")
         except WalletError as error:  # nor must one order
             print(f"{order_id} is still due: {error}")
 

@@ -8,7 +8,7 @@ from decimal import ROUND_DOWN, Decimal
 from typing import Any
 from uuid import uuid4
 
-from ewallet_client import Attempts, RejectedError, UnavailableError, WalletClient
+from ewallet_client import Attempts, ConflictError, RejectedError, UnavailableError, WalletClient
 from ewallet_client.types import LegRequest, RefundedPair, RefundOf
 
 ATTEMPTS = Attempts(b"example")  # load 32 random bytes from your secret store instead
@@ -25,9 +25,7 @@ def refund(wallet: WalletClient, order_id: str, claim_id: str, usd: Decimal) -> 
     order = RefundOf(from_account_id=BUYER, transaction_id=order_id)
     try:
         ATTEMPTS.refund(wallet, legs, claim_id, refund_of=order)
-    except RejectedError as error:
-        if error.code != "idempotency_conflict":
-            raise
+    except ConflictError:
         # Another worker may have sent this claim as the last one, with the rest of the fee.
         if fee_share(wallet, order_id, claim_id, usd) == fee:
             raise

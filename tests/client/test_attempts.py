@@ -11,8 +11,10 @@ from ewallet_client import (
     AsyncAttempts,
     AsyncWalletClient,
     Attempts,
+    ConflictError,
     RejectedError,
     UnknownOutcomeError,
+    WalletClient,
 )
 from ewallet_client.types import RefundOf
 from tests.proxy.conftest import run_wallet
@@ -45,7 +47,7 @@ async def test_only_a_recorded_rejection_starts_the_next_attempt() -> None:
         with pytest.raises(RejectedError, match="insufficient_funds"):
             await pay("500")
         await asyncio.gather(pay("5"), pay("5"))
-        with pytest.raises(RejectedError, match="idempotency_conflict"):
+        with pytest.raises(ConflictError):
             await pay("6")
         await pay("5")
         attempt = await ATTEMPTS.current(client, "shop", "top-up", "x")
@@ -125,3 +127,21 @@ async def test_only_the_ledger_declines_an_order_that_an_earlier_call_may_have_p
         with pytest.raises(RejectedError, match="insufficient_funds"):
             await checkout(client, "500", "y")
         assert (await client.account("shop"))["balance"] == "80.00"
+
+
+@pytest.mark.server
+async def test_a_recorded_conflict_of_a_later_payer_starts_no_new_attempt() -> None:
+    attempt_id = ATTEMPTS.id("order", "x")
+    legs: Any = [leg("voucher", "shop", "5"), leg("ann", "shop", "75")]
+    async with run_wallet() as wallet, AsyncWalletClient(wallet.url) as client:
+        for account_id in ("voucher", "ann", "shop"):
+            await wallet.open(account_id, overdraft="200.00")
+        await client.transfer("ann", "shop", "80", "USD", attempt_id)
+        with pytest.raises(ConflictError):
+            await ATTEMPTS.pay_or_decline(partial(client.transaction, legs), attempt_id)
+
+        with pytest.raises(ConflictError, match=attempt_id) as conflict:
+            await ATTEMPTS.current(client, "voucher", "order", "x")
+        assert (conflict.value.code, conflict.value.leg) == ("idempotency_conflict", 1)
+        with WalletClient(wallet.url) as blocking, pytest.raises(ConflictError):
+            await asyncio.to_thread(Attempts(b"example").current, blocking, "voucher", "order", "x")

@@ -14,7 +14,13 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError, UnknownOutcomeError
+from ewallet_client import (
+    AsyncWalletClient,
+    ConflictError,
+    RejectedError,
+    UnavailableError,
+    UnknownOutcomeError,
+)
 from ewallet_client._retries import Backoff, is_retryable
 from ewallet_client._transport import wait_s
 from ewallet_client.types import LegRequest
@@ -199,6 +205,16 @@ async def test_after_a_lost_response_a_decision_with_a_new_code_is_a_rejection(
     wallet.script = [(502, {}), (422, {"code": "of_a_later_release", "decided": True})]
     with pytest.raises(RejectedError, match="of_a_later_release"):
         await transfer(wallet)
+
+
+async def test_a_conflict_is_no_rejection_even_if_a_proxy_of_2_3_calls_it_decided(
+    wallet: ScriptedApi,
+) -> None:
+    conflict = {"code": "idempotency_conflict", "detail": "Use a new id.", "decided": True}
+    wallet.script = [(422, conflict)]
+    with pytest.raises(ConflictError, match="take no new id") as raised:
+        await transfer(wallet)
+    assert not isinstance(raised.value, RejectedError | UnknownOutcomeError | UnavailableError)
 
 
 async def test_an_account_that_changes_owner_between_attempts_leaves_a_hold_unknown(

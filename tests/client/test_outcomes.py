@@ -6,9 +6,16 @@ from decimal import Decimal
 from functools import partial
 from uuid import uuid4
 
+import pyarrow as pa
 import pytest
 
-from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError, UnknownOutcomeError
+from ewallet_client import (
+    AsyncWalletClient,
+    ConflictError,
+    RejectedError,
+    UnavailableError,
+    UnknownOutcomeError,
+)
 from ewallet_client.types import LegRequest, RefundOf
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
@@ -47,6 +54,38 @@ async def test_every_kind_of_write_learns_its_rejection_after_a_lost_response(
             with pytest.raises(RejectedError, match=code):
                 await write()
             assert relay.cut_in == -1, "the first response was lost"
+
+
+async def test_every_kind_of_write_learns_of_its_conflict_after_a_lost_response(
+    wallet: HttpWallet,
+) -> None:
+    async with run_relay(wallet.url) as relay, AsyncWalletClient(relay.url) as client:
+        await client.transfer("shop", "ann", "1", "USD", "a")
+        await client.place_hold("shop", "a", "1")
+        for write in (
+            partial(client.transfer, "shop", "ann", "2", "USD", "a"),
+            partial(client.transaction, [leg("shop", "ann", "2")], "a"),
+            partial(client.place_hold, "shop", "a", "2"),
+        ):
+            relay.cut_in = 0
+            with pytest.raises(ConflictError):
+                await write()
+            assert relay.cut_in == -1, "the first response was lost"
+
+
+async def test_a_conflict_in_a_batch_has_its_own_status_and_holds_up_no_other_transfer(
+    wallet: HttpWallet,
+) -> None:
+    route = {"from_account_id": "shop", "to_account_id": "ann", "currency": "USD"}
+    rows = [{**route, "transaction_id": each, "amount": "2"} for each in "ab"]
+    table = pa.Table.from_pylist(
+        [{**route, "transaction_id": each, "amount_minor": 200} for each in "ac"]
+    )
+    async with AsyncWalletClient(wallet.url) as client:
+        await client.transfer("shop", "ann", "1", "USD", "a")
+        for batch in (rows, table):
+            statuses = [each["status"] async for each in client.transfer_batch(batch)]
+            assert statuses == ["conflict", "completed"]
 
 
 async def test_a_rejection_that_no_writer_has_decided_lacks_the_mark(wallet: HttpWallet) -> None:

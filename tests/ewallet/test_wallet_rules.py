@@ -220,3 +220,36 @@ async def test_the_client_neither_drops_a_limit_nor_invents_a_flag(wallet: HttpW
         for name, value in wrong.items():
             with pytest.raises(TypeError, match=f"^{name} must be"):
                 await client.transfer("bank", "0", "1", "USD", "t", **{name: value})
+
+
+async def test_a_paid_payroll_that_is_exported_with_another_date_is_not_reported_as_rejected(
+    wallet: HttpWallet,
+) -> None:
+    await wallet.open("firm", overdraft="9000.00")
+    await wallet.open("ann")
+    payroll = "transaction_id,from,to,amount,currency,reference\nsalary-1,firm,ann,2500,USD,{}\n"
+    assert (await run(wallet, "transfer --file -", payroll.format("30 June"))).exit_code == 0
+
+    again = await run(wallet, "transfer --file -", payroll.format("1 July"))
+    assert again.stdout.endswith("0 completed, 0 rejected, 0 pending, 1 in conflict\n")
+    assert "take no new id" in again.stdout
+    assert again.exit_code == 65
+    assert "2500.00" in await output(wallet, "balance ann")
+
+    longer = payroll.format("1 July") + "salary-2,firm,bank,1,USD,\nsalary-3,firm,nobody,1,USD,\n"
+    mixed = await run(wallet, "transfer --file -", longer)
+    assert mixed.stdout.endswith("1 completed, 1 rejected, 0 pending, 1 in conflict\n")
+    assert mixed.exit_code == 65
+    assert "need new transaction ids" not in await output(wallet, "transfer --file -", longer)
+
+
+async def test_a_conflict_has_an_exit_code_of_its_own(wallet: HttpWallet) -> None:
+    await wallet.open("ann")
+    for command in (
+        "transfer bank ann {} USD --transaction-id a",
+        "transaction --leg bank ann {} USD --transaction-id b",
+        "transfer ann bank {} USD --transaction-id c --refund-of bank a",
+        "holds place bank d {}",
+    ):
+        assert (await run(wallet, command.format(2))).exit_code == 0
+        assert (await run(wallet, command.format(1))).exit_code == 65

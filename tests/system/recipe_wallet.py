@@ -19,7 +19,7 @@ from uuid import uuid4
 
 from contracts.partitions import all_partitions
 from contracts.subjects import queue_stream
-from ewallet_client import RejectedError, WalletClient
+from ewallet_client import ConflictError, RejectedError, WalletClient
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
 from tests.proxy import world
@@ -232,12 +232,12 @@ def load(name: str) -> SimpleNamespace:
 
 
 def at_once(*calls: Callable[[], object]) -> list[object]:
-    """Make calls concurrently, and return each one's result, or the code of its rejection."""
+    """Make calls concurrently, and return each one's result or error code."""
 
     def outcome(call: Callable[[], object]) -> object:
         try:
             return call()
-        except RejectedError as error:
+        except (RejectedError, ConflictError) as error:
             return error.code
 
     with ThreadPoolExecutor(len(calls)) as threads:

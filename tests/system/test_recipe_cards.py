@@ -180,11 +180,29 @@ def test_a_repeat_is_not_approved_once_its_hold_has_expired(wallet: RecipeWallet
     assert [each(wallet.platform) for each in messages] == [False] * 2
 
 
-def test_a_clearing_with_another_amount_is_rejected(wallet: RecipeWallet) -> None:
+def test_a_clearing_with_another_amount_is_a_conflict(wallet: RecipeWallet) -> None:
     card = Card(wallet)
     card.message("1", "clear 5")(wallet.platform)
     other = partial(card.message("1", "clear 6"), wallet.platform)
     assert at_once(other) == ["idempotency_conflict"]
+
+
+def test_a_clearing_whose_id_is_used_up_without_a_record_is_sent_once(wallet: RecipeWallet) -> None:
+    """A transaction consumes the id of every payer, but only the first one has its record."""
+    card = Card(wallet)
+    cent = {"to_account_id": card.recipe.NETWORK, "amount": "0.01", "currency": "USD"}
+    payers = (wallet.new_bank(), card.recipe.CARD)
+    legs: Any = [{**cent, "from_account_id": payer} for payer in payers]
+    wallet.office.transaction(legs, card.recipe.ATTEMPTS.id("clearing", "1"))
+    requests: list[str] = []
+
+    def carry(name: str, call: Callable[[], object]) -> object:
+        requests.append(name)
+        assert requests.count("transfer") <= 1
+        return call()
+
+    clear = partial(card.message("1", "clear 5"), TappedClient(wallet.platform, carry))
+    assert at_once(clear) == ["idempotency_conflict"]
 
 
 def test_a_clearing_with_the_id_of_another_authorisations_is_not_taken_for_a_repeat(

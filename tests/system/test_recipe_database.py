@@ -94,6 +94,24 @@ def test_an_order_that_rolls_back_costs_nothing_and_blocks_no_later_one(shop: Sh
     assert shop.books()[1:] == (40, 0)
 
 
+def test_the_job_reports_a_conflict_once_and_pays_the_other_orders(
+    shop: Shop, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(CrashError):  # after the capture
+        shop.buy(client=crashing(shop.wallet.platform, 2))
+    shop.place("y", "5")
+    settings = shop.recipe.main.__globals__
+    settings["SHOP"] = shop.wallet.new_bank()
+    shop.recover()
+    shop.recover()
+    assert shop.books() == ({"x": "conflict", "y": "paid"}, 30, 0)
+    assert capsys.readouterr().out.count("idempotency_conflict") == 1
+
+    settings["SHOP"] = shop.recipe.SHOP
+    assert at_once(shop.capture, partial(shop.capture, "y")) == ["paid", "idempotency_conflict"]
+    assert shop.books() == ({"x": "paid", "y": "paid"}, 30, 0)
+
+
 def test_an_order_that_the_buyer_cannot_afford_is_not_stored(shop: Shop) -> None:
     with pytest.raises(RejectedError, match="insufficient_funds"):
         shop.buy(price="51")

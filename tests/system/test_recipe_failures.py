@@ -22,7 +22,13 @@ from contracts.messages.frames import STEP_FRAME, StepFrame
 from contracts.messages.steps import ReserveShare, ShareResponse
 from contracts.rejections import Rejection
 from contracts.subjects import step_subject
-from ewallet_client import RejectedError, UnavailableError, UnknownOutcomeError, WalletClient
+from ewallet_client import (
+    ConflictError,
+    RejectedError,
+    UnavailableError,
+    UnknownOutcomeError,
+    WalletClient,
+)
 from ewallet_client.types import LegRequest, RefundOf
 from infra.broker.port import StoredMessage
 from simulation.broker.jetstream import Stream
@@ -733,6 +739,45 @@ def test_metered_usage_stops_at_the_spending_limit(wallet: RecipeWallet, *, expi
     assert wallet.balance(recipe.USAGE) == 1
 
 
+# --- conflicts ---
+
+
+def test_a_paid_checkout_is_not_declined_after_the_account_for_fees_has_changed(
+    wallet: RecipeWallet,
+) -> None:
+    recipe, buyer, _ = funded(wallet, checkout)
+    wallet.move(wallet.new_bank(), buyer, 150)
+    wallet.fund(recipe.FEES, 0)
+    price = Decimal(80)
+    with pytest.raises(CrashError):
+        recipe.checkout(crashing(wallet.platform, 1), "x", price)
+    recipe.main.__globals__["FEES"] = wallet.new_bank()
+
+    with suppress(ConflictError):
+        try:
+            recipe.checkout(wallet.platform, "x", price)
+        except RejectedError:  # she is told that it was declined, and orders again
+            recipe.checkout(wallet.platform, "y", price)
+    assert wallet.balance(buyer) == 200 - 80
+
+
+def test_a_repeat_with_another_price_releases_no_parcel(wallet: RecipeWallet) -> None:
+    recipe, buyer, _ = funded(wallet, parcel)
+    reserve = partial(recipe.reserve, wallet.platform, until=wallet.now() + DAY)
+    assert reserve({"a": "20", "b": "20"})
+    assert at_once(partial(reserve, {"a": "20", "b": "21"})) == ["idempotency_conflict"]
+    assert wallet.office.account(buyer)["held"] == "40.00"
+
+
+def test_a_repeat_with_another_tip_is_not_taken_for_a_declined_tip(wallet: RecipeWallet) -> None:
+    recipe, _, _ = funded(wallet, tip)
+    tip(wallet, recipe)
+    with pytest.raises(CrashError):  # after the hold is raised
+        recipe.pay_with_tip(crashing(wallet.platform, 2), "x", FORTY, Decimal(5))
+    repeat = partial(recipe.pay_with_tip, wallet.platform, "x", FORTY, Decimal(6))
+    assert at_once(repeat) == ["idempotency_conflict"]
+
+
 # --- top-ups, refunds and disputes ---
 
 
@@ -741,7 +786,7 @@ def test_a_top_up_with_another_amount_starts_no_new_attempt(wallet: RecipeWallet
     wallet.fund(recipe.CARDS)
     wallet.fund(recipe.ANN, 0)
     statuses = [recipe.top_up(wallet.platform, "x", recipe.ANN, usd) for usd in ("5", "6", "6")]
-    assert statuses == [200, 503, 503]
+    assert statuses == [200, 202, 202], "another delivery would only conflict again"
     assert wallet.balance(recipe.ANN) == 5
 
 
@@ -780,7 +825,7 @@ def test_a_claim_that_another_worker_refunds_as_the_last_one_is_no_conflict(
     recipe.refund(TappedClient(wallet.platform, carry), "order", "a", Decimal(10))
     assert wallet.balance(recipe.BUYER) == 30
     assert wallet.balance(recipe.FEES) == 0
-    with pytest.raises(RejectedError, match="idempotency_conflict"):
+    with pytest.raises(ConflictError):
         recipe.refund(wallet.platform, "order", "a", Decimal(9))
 
 

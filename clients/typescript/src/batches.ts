@@ -1,6 +1,12 @@
 /** Sending any number of transfers or openings in batches, each until its items have outcomes. */
 
-import { UnknownOutcomeError, WalletError, invalidRequest } from "./errors.js";
+import {
+  CONFLICT,
+  CONFLICT_DETAIL,
+  UnknownOutcomeError,
+  WalletError,
+  invalidRequest,
+} from "./errors.js";
 import { withCheckedMetadata } from "./metadata.js";
 import { Backoff } from "./retries.js";
 import { parseJson } from "./transport.js";
@@ -50,7 +56,7 @@ export async function sendBatches<Item extends { metadata?: unknown }, Result ex
       const body = open.map((row) => row.item);
       const outcomes = await transport.write({ ...write, body }, listOf<Result>(body), backoff);
       isFirst = false;
-      open.forEach((row, index) => (row.outcome = outcomes[index]!));
+      open.forEach((row, index) => (row.outcome = withConflictStatus(outcomes[index]!)));
       open = open.filter(isPending);
     } while (open.length > 0 && (await backoff.wait(write.options.signal)));
     return open.length === 0;
@@ -79,6 +85,12 @@ export async function sendBatches<Item extends { metadata?: unknown }, Result ex
     for (const { outcome } of rows) if (outcome.status === "pending") Object.assign(outcome, why);
   }
   return rows.map((row) => row.outcome);
+}
+
+/** The API gives a conflict the status `rejected`, which passes for a decline. */
+function withConflictStatus<Result extends Outcome>(outcome: Result): Result {
+  if (outcome.code !== CONFLICT) return outcome;
+  return { ...outcome, status: "conflict", detail: CONFLICT_DETAIL };
 }
 
 function isPending(row: { outcome: Outcome }): boolean {

@@ -3,11 +3,19 @@
  *
  *     WalletError
  *     ├── RejectedError        the request had no effect, and retrying it unchanged won't help
+ *     ├── ConflictError        a different request has used the id, and may have paid; tell a person
  *     ├── UnavailableError     a query or subscription got no usable response; try again later
  *     └── UnknownOutcomeError  a write may or may not have taken effect; retry it with the same id
  */
 
 import type { ErrorCode, Problem } from "./types.js";
+
+export const CONFLICT = "idempotency_conflict";
+
+/** Replaces the wallet's own text, because a proxy of 2.3 advises a new id. */
+export const CONFLICT_DETAIL =
+  "A different request has already used this id, and may have moved or reserved money. Don't" +
+  " retry, deliver nothing, and take no new id until a person has compared the two.";
 
 interface Details {
   status?: number | undefined;
@@ -43,10 +51,19 @@ export class WalletError extends Error {
 export class RejectedError extends WalletError {
   override readonly name = "RejectedError";
 
-  /** Whether the ledger rejected it. If not, an earlier call with this id may have paid. */
+  /** Whether this id has paid nothing, and never will. If not, an earlier call may have. */
   get isDecided(): boolean {
     return this.problem?.decided === true;
   }
+}
+
+/**
+ * A different request has used this id. It may have paid for this order, or for anything else.
+ *
+ * A retry can't help, and a new id can pay twice. Deliver nothing, and report it to a person.
+ */
+export class ConflictError extends WalletError {
+  override readonly name = "ConflictError";
 }
 
 /** The wallet could not be reached, or could not serve the query or subscription. */
@@ -102,4 +119,11 @@ export function checkNoOthers(options: object): void {
 /** Return the error for input that the client rejects without sending it. */
 export function invalidRequest(detail: string): RejectedError {
   return new RejectedError(detail, { problem: { code: "invalid_request", detail } });
+}
+
+/** Return the error for a conflict's problem document. `origin` describes its response. */
+export function conflict(received: Problem, origin: Details): ConflictError {
+  const problem = { ...received, detail: CONFLICT_DETAIL };
+  delete problem.decided; // a proxy of 2.3 sets it
+  return new ConflictError(describeProblem(problem), { ...origin, problem });
 }

@@ -39,7 +39,10 @@ export type TransactionCompleted = Schemas["TransactionCompleted"] & Replayable;
 export type TransactionRecord = Schemas["TransactionRecord"];
 export type TransactionRequest = Schemas["TransactionRequest"];
 export type TransferCompleted = Schemas["TransferCompleted"] & Replayable;
-export type TransferOutcome = Schemas["TransferOutcome"];
+export type TransferOutcome = Omit<Schemas["TransferOutcome"], "status"> & {
+  /** Send a `pending` transfer again. `conflict` means what a ConflictError does. */
+  status: Schemas["TransferOutcome"]["status"] | "conflict";
+};
 export type TransferRecord = Schemas["TransferRecord"];
 export type TransferRequest = Schemas["TransferRequest"];
 export type TransferSummary = Schemas["TransferSummary"];

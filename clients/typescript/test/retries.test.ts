@@ -281,6 +281,35 @@ test("only a recorded rejection starts the next attempt", async () => {
   assert.equal(await balanceOf(payee), "5.00");
 });
 
+test("a conflict is neither declined nor retried, even if a proxy of 2.3 calls it decided", async (t) => {
+  const { payment } = await twoAccounts();
+  await wallet.transfer(payment("x", "80.00"));
+  const body = { code: "idempotency_conflict", detail: "Use a new id.", decided: true };
+  const old = await Relay.start(t, { status: 422, body });
+  const lossy = await Relay.start(t, "lose", "pass");
+  for (const relay of [old, lossy]) {
+    const pay = (id: string) => clientOf(relay.url).transfer(payment(id, "81.00"));
+    const conflict = { name: "ConflictError", message: /take no new id/ };
+    await assert.rejects(attempts.payOrDecline(pay, "x"), conflict);
+  }
+  assert.deepEqual([old.bodies.length, lossy.bodies.length], [1, 2]);
+
+  const outcomes = await wallet.transferBatch([payment("x", "81.00"), payment("y")]);
+  const statuses = outcomes.map((each) => each.status);
+  assert.deepEqual(statuses, ["conflict", "completed"]);
+});
+
+test("a recorded conflict of a later payer starts no new attempt", async () => {
+  const first = await twoAccounts();
+  const later = await twoAccounts();
+  const id = await attempts.id("order", "x");
+  await wallet.transfer(later.payment(id));
+  const transfers = [first, later].map(({ route }) => ({ ...route, amount: "1.00" }));
+  const conflict = { name: "ConflictError", code: "idempotency_conflict", leg: 1 };
+  await assert.rejects(wallet.transaction({ transaction_id: id, transfers }), conflict);
+  await assert.rejects(attempts.current(wallet, first.payer, "order", "x"), conflict);
+});
+
 test("only a timeout gets a payment a new id, and the third one is final", async (t) => {
   const { payment } = await twoAccounts();
   const ids = ["x", await attempts.id("retry", "x", 2), await attempts.id("retry", "x", 3)];

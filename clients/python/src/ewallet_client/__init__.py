@@ -14,6 +14,7 @@ from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._sync_client import Subscription, WalletClient
 from ewallet_client._values import NO_LIMIT, NoLimit
 from ewallet_client.errors import (
+    ConflictError,
     RejectedError,
     UnavailableError,
     UnknownOutcomeError,
@@ -28,6 +29,7 @@ __all__ = [
     "AsyncWalletClient",
     "Attempt",
     "Attempts",
+    "ConflictError",
     "NoLimit",
     "RejectedError",
     "Subscription",

@@ -2,14 +2,23 @@
 
 WalletError
 ├── RejectedError        the request had no effect, and retrying it unchanged won't help
+├── ConflictError        a different request has used the id, and may have paid; tell a person
 ├── UnavailableError     a query or subscription got no usable response; try again later
 └── UnknownOutcomeError  a write may or may not have taken effect; retry it with the same id
 """
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
 from ewallet_client.types import Problem
+
+CONFLICT: Final = "idempotency_conflict"
+
+CONFLICT_DETAIL: Final = (
+    "A different request has already used this id, and may have moved or reserved money. Don't"
+    " retry, deliver nothing, and take no new id until a person has compared the two."
+)
+"""Replaces the wallet's own text, because a proxy of 2.3 advises a new id."""
 
 
 class WalletError(Exception):
@@ -51,8 +60,15 @@ class RejectedError(WalletError):
 
     @property
     def is_decided(self) -> bool:
-        """Whether the ledger rejected it. If not, an earlier call with this id may have paid."""
+        """Whether this id has paid nothing, and never will. If not, an earlier call may have."""
         return self.problem is not None and self.problem.get("decided") is True
+
+
+class ConflictError(WalletError):
+    """A different request has used this id. It may have paid for this order, or for anything else.
+
+    A retry can't help, and a new id can pay twice. Deliver nothing, and report it to a person.
+    """
 
 
 class UnavailableError(WalletError):
@@ -67,6 +83,13 @@ def invalid_request(detail: str) -> RejectedError:
     """Return the error for input that the client rejects without sending it."""
     problem: Problem = {"code": "invalid_request", "title": "Invalid request", "detail": detail}
     return RejectedError(detail, problem=problem)
+
+
+def conflict(problem: Problem, **origin: Any) -> ConflictError:
+    """Return the error for a conflict's problem document. `origin` describes its response."""
+    problem = {**problem, "detail": CONFLICT_DETAIL}
+    problem.pop("decided", None)  # a proxy of 2.3 sets it
+    return ConflictError(describe_problem(problem), problem=problem, **origin)
 
 
 def describe_problem(problem: Mapping[str, Any]) -> str:
