@@ -73,7 +73,6 @@ def shape(kind: Any) -> Any:
         (types.RejectionPage, rejections.RejectionPage),
         (types.AccountChangePage, account_changes.AccountChangePage),
         (types.TransferCompleted, representations.TransferCompleted),
-        (types.TransferOutcome, outcomes.TransferOutcome),
         (types.RecordedCompleted, recorded.RecordedCompleted),
         (types.RecordedRejected, recorded.RecordedRejected),
         (types.RecordedPending, recorded.RecordedPending),
@@ -90,6 +89,13 @@ def shape(kind: Any) -> Any:
 )
 def test_the_clients_types_describe_what_the_server_sends(declared: type, sent: type) -> None:
     assert shape(declared) == shape(sent), "update ewallet_client/types.py"
+
+
+def test_the_clients_outcomes_add_only_the_status_of_a_conflict() -> None:
+    sent = shape(outcomes.TransferOutcome)
+    _, (_, statuses) = sent["status"]
+    statuses.insert(statuses.index("pending"), "conflict")
+    assert shape(types.TransferOutcome) == sent, "update ewallet_client/types.py"
 
 
 def test_the_clients_status_lacks_only_the_cluster_version_and_the_metrics() -> None:

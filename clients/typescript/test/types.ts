@@ -27,7 +27,7 @@ error.code === "insufficient_funds";
 // @ts-expect-error misspelt
 error.code === "insufficient_fund";
 for (const outcome of await wallet.transferBatch([transfer])) {
-  outcome.status satisfies "completed" | "rejected" | "pending";
+  outcome.status satisfies "completed" | "rejected" | "conflict" | "pending";
   // @ts-expect-error misspelt
   outcome.code === "insufficient_fund";
 }
