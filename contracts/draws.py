@@ -7,6 +7,8 @@ Here `ann@b` had nothing, and `ann` pays the remaining 3. `writer.core.transacti
 the amounts. After that, the sources' transfers are like any others.
 """
 
+from collections.abc import Mapping
+
 from contracts.identifiers import root_of
 from contracts.limits import TRANSACTION_TRANSFERS_MAX
 from contracts.messages.commands import Draw, LinkedTransfer, Terms, net_debit_minor
@@ -52,3 +54,32 @@ def requested_and_drawn(
     drawn_count = len(terms.source_ids) if type(terms) is Draw else 0
     requested_count = len(transfers) - drawn_count
     return transfers[:requested_count], transfers[requested_count:]
+
+
+def legs_to_sources(
+    refund: _Transfers, drawn: _Transfers, refunded_minor: Mapping[tuple[str, str], int]
+) -> _Transfers:
+    """Return the transfers that pass on to a draw's sources what a refund pays its first payer.
+
+        payment       ann ─10▶ shop,  ann@a ─4▶ ann,  ann@b ─3▶ ann
+        refund of 5   shop ─5▶ ann,   ann ─3▶ ann@b,  ann ─2▶ ann@a
+
+    `drawn` are the sources' transfers in the payment, and `refunded_minor` has what earlier refunds
+    returned of each, by its payer and payee.
+
+    Credit returns first, the last source first, and then cash. In this order stale totals are safe:
+    they can only give a source too much, which the writer rejects. With cash first, two concurrent
+    refunds would both pay the same cash.
+    """
+    payer_id = drawn[0].to_account_id
+    rest_minor = sum(each.amount_minor for each in refund if each.to_account_id == payer_id)
+    rest_minor -= sum(each.amount_minor for each in refund if each.from_account_id == payer_id)
+    legs = []
+    for paid in reversed(drawn):
+        source_id = paid.from_account_id
+        owed_minor = paid.amount_minor - refunded_minor[source_id, payer_id]
+        amount_minor = min(rest_minor, owed_minor)
+        if amount_minor > 0:
+            legs.append(LinkedTransfer(payer_id, source_id, amount_minor, paid.currency))
+            rest_minor -= amount_minor
+    return tuple(legs)

@@ -533,6 +533,7 @@ JSON_RULES: Final[dict[str, Callable[[object], object]]] = {
     "draw_from": _sources,
     "metadata": _metadata,
     "refund_of": _original,
+    "return_credit": _boolean,
     "force": _boolean,
     "up_to": _boolean,
     "decimals": _decimals,

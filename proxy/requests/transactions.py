@@ -16,6 +16,7 @@ from contracts.messages.commands import (
     ForcedRefund,
     LinkedTransfer,
     PlaceHold,
+    Refund,
     Terms,
     Transaction,
     Transfer,
@@ -57,11 +58,34 @@ class OriginalRequest(Struct, frozen=True, forbid_unknown_fields=True):
     transaction_id: Identifier
 
 
+ReturnCredit = Annotated[
+    bool,
+    Meta(
+        description=(
+            "Whether a refund first returns to the original's sources what they paid. With `false`,"
+            " it returns cash, which takes the scope `read` if a source paid. The default is `true`"
+            " once the upgrade to 2.4 is finalized. `true` needs `refund_of`, and excludes `force`."
+            " A retry may have another value."
+        )
+    ),
+]
+
+
+class RefundChoice(Refund, frozen=True, kw_only=True):
+    """The terms of an unforced refund whose request has `return_credit`.
+
+    They never leave the proxy: the gateway sends a `CountedRefund` instead.
+    """
+
+    return_credit: bool
+
+
 class SingleTransferRequest(TransferRequest, frozen=True, forbid_unknown_fields=True):
     """A transfer. The payer and the transaction id form its permanent idempotency key."""
 
     hold_id: Annotated[Identifier, Meta(description="The payer's hold to capture.")] = optional()
     refund_of: OriginalRequest = optional()
+    return_credit: ReturnCredit = optional()
     force: Annotated[
         bool,
         Meta(
@@ -106,6 +130,7 @@ class TransactionRequest(Struct, frozen=True, forbid_unknown_fields=True):
         optional()
     )
     refund_of: OriginalRequest = optional()
+    return_credit: ReturnCredit = optional()
     metadata: Metadata = optional()
     draw_from: Annotated[
         list[AccountIdentifier],
@@ -179,6 +204,11 @@ def _pop_terms(values: dict[str, Any], problems: list[FieldProblem]) -> Terms | 
     original = values.pop("refund_of", None)
     is_forced = values.pop("force", None)
     is_up_to = values.pop("up_to", None)
+    return_credit = values.pop("return_credit", None)
+    if return_credit and is_forced:
+        problems.append(conflict("return_credit", "force"))
+    if return_credit and original is None:
+        problems.append(invalid("missing_field").of("refund_of"))
     key: dict[str, Any] = {}
     if isinstance(original, Members):
         key, its_problems = validate(OriginalRequest, original)
@@ -188,11 +218,18 @@ def _pop_terms(values: dict[str, Any], problems: list[FieldProblem]) -> Terms | 
     if problems:
         return None
     if key:
-        kind = ForcedRefund if is_forced else CountedRefund
-        return kind(**key, paid_minor=())
+        return _refund_terms(key, is_forced=is_forced, return_credit=return_credit)
     if is_forced:
         return CountedForce()
     return UpTo(values["amount"]) if is_up_to else None
+
+
+def _refund_terms(key: dict[str, Any], *, is_forced: bool, return_credit: bool | None) -> Refund:
+    if is_forced:
+        return ForcedRefund(**key, paid_minor=())
+    if return_credit is None:
+        return CountedRefund(**key, paid_minor=())
+    return RefundChoice(**key, paid_minor=(), return_credit=return_credit)
 
 
 class UnsuitableSourcesError(Problem):

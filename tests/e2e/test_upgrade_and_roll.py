@@ -12,7 +12,7 @@ from tests.e2e.availability.hosts import services_on
 from tests.e2e.availability.schedule import AFTER_S, ScheduledBank, loaded_on_schedule
 from tests.e2e.clients.audit import check
 from tests.e2e.clients.costs import Cost
-from tests.e2e.clients.draws import check_draws_work
+from tests.e2e.clients.draws import check_draws_work, refund_draw
 from tests.e2e.clients.load import LATENCY, STOPPED, UNREACHABLE, Load, connected
 from tests.e2e.cluster import (
     TAG,
@@ -125,17 +125,26 @@ async def upgrade(
     await end_step(load)
     await roll(cluster, load, WORKING_TREE, "roll")
     await check_draws_work(cluster.url)
+    assert await refund_draw(cluster.url, "unfinalized") == "cash"
+    assert await refund_draw(cluster.url, "chosen", return_credit=True) == "credit"
     logs = await asyncio.to_thread(cluster.logs_since, 0)
     assert "is not used" not in logs, "services keep their files"
     await replace_readers_with_a_slow_rebuild(cluster, load)
     await roll(cluster, load, previous, "roll back")
     await check_draws_work(cluster.url)
+    assert await refund_draw(cluster.url, "unfinalized") == "cash"
+    assert await refund_draw(cluster.url, "old") == "cash"
+    assert await refund_draw(cluster.url, "postponed", return_credit=True) == "invalid_request"
     cluster.files = (*cluster.files, "deploy/backup.yml")
     cluster.variables = bucket_access | {"EWALLET_BACKUP": str(new_prefix())}
     await roll(cluster, load, WORKING_TREE, "roll again")
     await check_draws_work(cluster.url)
+    assert await refund_draw(cluster.url, "postponed", return_credit=True) == "credit"
     await finalize(cluster, load)
     await check_draws_work(cluster.url)
+    assert await refund_draw(cluster.url, "finalized") == "credit"
+    assert await refund_draw(cluster.url, "old") == "cash"
+    assert await refund_draw(cluster.url, "chosen", return_credit=False) == "credit"
 
 
 async def test_a_cluster_rolls_forward_and_back_and_survives_a_lost_host_once_finalized(

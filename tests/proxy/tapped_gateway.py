@@ -36,7 +36,7 @@ class TappedGateway(Gateway):
         self._flowing.set()
 
     async def submit(
-        self, command: Command, *, wait_ms: int, timing: Timing | None = None, may_read: bool = True
+        self, command: Command, *, wait_ms: int, timing: Timing | None = None
     ) -> Result | Pending:
         """Send a command, unless the test holds it back."""
         if self.raises is not None:
@@ -51,7 +51,7 @@ class TappedGateway(Gateway):
                 return Pending(self.final_at_ms(command))
             finally:
                 self._waits.discard(limit)
-        return await super().submit(command, wait_ms=wait_ms, timing=timing, may_read=may_read)
+        return await super().submit(command, wait_ms=wait_ms, timing=timing)
 
     async def submit_all(
         self, transfers: Transfers, *, wait_ms: int, timing: Timing | None = None

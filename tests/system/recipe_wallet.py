@@ -25,6 +25,7 @@ from proxy.access.identity import Scope
 from tests.proxy import world
 from tests.proxy.access.issuer import key_for
 from tests.proxy.conftest import HttpWallet, run_wallet
+from tests.proxy.http import shop
 
 RECIPES: Final = Path(__file__).parents[2] / "examples" / "recipes"
 PLATFORM_SCOPES: Final = ("read", "open", "issue", "transfer", "every-account", "force")
@@ -46,6 +47,14 @@ class RecipeWallet:
     """Has an ordinary key too."""
     loop: asyncio.AbstractEventLoop
     """Runs the wallet."""
+    platform_key: str
+
+    def post(self, path: str, body: object) -> Any:
+        """Send the platform's request in plain HTTP, and return the response's body."""
+        sent = shop.call(
+            self.served, "POST", path, body, Authorization=f"Bearer {self.platform_key}"
+        )
+        return asyncio.run_coroutine_threadsafe(sent, self.loop).result(timeout=60).body
 
     def now(self) -> datetime:
         return datetime.fromtimestamp(self.served.world.now_ms() / 1_000, UTC)
@@ -220,7 +229,7 @@ def serve(partition_count: int = 4) -> Iterator[RecipeWallet]:
                 WalletClient(served.url, key=keys["ann"][0]) as ann,
                 WalletClient(served.url, key=keys["seller"][0]) as seller,
             ):
-                yield RecipeWallet(served, platform, office, ann, seller, loop)
+                yield RecipeWallet(served, platform, office, ann, seller, loop, keys["platform"][0])
         finally:
             finished.set_result(None)
             running.result()

@@ -203,8 +203,10 @@ export interface paths {
          *     disregard `Wallet-Coordination`.
          *
          *     `force` combines with `refund_of`, for a chargeback, or with `hold_id`, to capture more than was
-         *     held. Any other combination is invalid. A single transfer refunds cash even if credit paid, so
-         *     refund a payment that has `drawn` with a transaction.
+         *     held. Any other combination is invalid.
+         *
+         *     An unforced refund of a payment that has `drawn` returns credit first, as a transaction does.
+         *     The response still describes your transfer, and the record at `Location` has all the legs.
          */
         post: operations["create_transfer"];
         delete?: never;
@@ -231,8 +233,12 @@ export interface paths {
          *     With `refund_of` instead, it returns money of that payment: each transfer must reverse one of
          *     the original's, and between two accounts, all refunds together return at most what it paid. It
          *     needs room below a payee's `max_balance` only for what that payee received in the original. The
-         *     `refund` scope allows only such transactions. To refund a payment that has `drawn`, you must be
-         *     allowed to debit its first payer, who keeps as cash what you don't pass on to the sources.
+         *     `refund` scope allows only such transactions.
+         *
+         *     To refund a payment that has `drawn`, you must be allowed to debit its first payer. Legs are
+         *     added that pass the refund on to the sources, the last one first, and the payer keeps the rest
+         *     as cash. They are in the response if you may read the original. None are added if one of your
+         *     transfers pays a source, or if `return_credit` is false.
          *
          *     With `draw_from` instead of either, the first payer's net debit is taken from those accounts in
          *     turn, as `up_to` would take it, and the rest from the first payer. Each that pays is added to
@@ -716,7 +722,7 @@ export interface components {
             final_at?: string;
             /**
              * Format: int64
-             * @description Index in a transaction's `transfers`, from 0, of the one that failed. The accounts of `draw_from` are counted after the request's transfers.
+             * @description Index in a transaction's `transfers`, from 0, of the one that failed. The accounts of `draw_from`, and the legs that a refund gets to return credit, are counted after the request's transfers.
              */
             leg?: number;
             /** Format: int64 */
@@ -1524,6 +1530,8 @@ export interface components {
             /** @description The payer's hold to capture. */
             hold_id?: string;
             refund_of?: components["schemas"]["OriginalRequest"];
+            /** @description Whether a refund first returns to the original's sources what they paid. With `false`, it returns cash, which takes the scope `read` if a source paid. The default is `true` once the upgrade to 2.4 is finalized. `true` needs `refund_of`, and excludes `force`. A retry may have another value. */
+            return_credit?: boolean;
             /** @description Debit the payer even if it lacks the funds, is frozen or has reached its spending limit. With `hold_id`, the amount may exceed the hold. It counts against the spending limit or, with `refund_of`, against that payment instead. Requires the `force` scope. */
             force?: boolean;
             /** @description Pay the least of `amount`, the payer's `available` and what is left of its spending limit. The transfer is rejected if that is nothing. */
@@ -1699,6 +1707,8 @@ export interface components {
             /** @description The first payer's hold to capture. */
             hold_id?: string;
             refund_of?: components["schemas"]["OriginalRequest"];
+            /** @description Whether a refund first returns to the original's sources what they paid. With `false`, it returns cash, which takes the scope `read` if a source paid. The default is `true` once the upgrade to 2.4 is finalized. `true` needs `refund_of`, and excludes `force`. A retry may have another value. */
+            return_credit?: boolean;
             /**
              * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
              * @example {
@@ -4223,7 +4233,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `from_account_not_found`: The payer had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_not_found`: The payee had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `hold_not_found`: The account had no hold with this id, so no money moved. This transaction id stays rejected: use a new one to try again. `original_not_found`: `refund_of` named no completed payment from this payee to this payer, or it named a refund, so no money moved. Only a caller who may refund from the first payer's account can refund a payment that drew on a source. That caller also needs the scope `read`, except for a forced refund or one that pays a source. This transaction id stays rejected: use a new one to try again. */
+            /** @description `from_account_not_found`: The payer had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_not_found`: The payee had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `hold_not_found`: The account had no hold with this id, so no money moved. This transaction id stays rejected: use a new one to try again. `original_not_found`: `refund_of` named no completed payment from this payee to this payer, or it named a refund, so no money moved. Only a caller who may refund from the first payer's account can refund a payment that drew on a source. If `return_credit` is false, that caller also needs the scope `read`, except for a forced refund or one that pays a source. This transaction id stays rejected: use a new one to try again. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -4256,7 +4266,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different request. This one moved no money, but the earlier one may have. Don't retry, deliver nothing, and take no new id until a person has compared the two. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `max_balance_exceeded`: The amount did not fit within the payee's maximum balance, so no money moved. The payee's unfinished payments, incoming and outgoing, count towards that maximum. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds or the spending of either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `coordination_timed_out`: The payment waited too long for funds that other payments had reserved, for its turn or for a partition. It was rolled back, so no money moved and no hold was captured. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, so no money moved. This transaction id stays rejected: use a new one to try again. */
+            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different request. This one moved no money, but the earlier one may have. Don't retry, deliver nothing, and take no new id until a person has compared the two. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `max_balance_exceeded`: The amount did not fit within the payee's maximum balance, so no money moved. The payee's unfinished payments, incoming and outgoing, count towards that maximum. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds or the spending of either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `coordination_timed_out`: The payment waited too long for funds that other payments had reserved, for its turn or for a partition. It was rolled back, so no money moved and no hold was captured. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, or a concurrent refund returned the same credit first, so no money moved. This transaction id stays rejected: use a new one to try again. */
             422: {
                 headers: {
                     [name: string]: unknown;
@@ -4363,7 +4373,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `from_account_not_found`: The payer had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_not_found`: The payee had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `hold_not_found`: The account had no hold with this id, so no money moved. This transaction id stays rejected: use a new one to try again. `original_not_found`: `refund_of` named no completed payment from this payee to this payer, or it named a refund, so no money moved. Only a caller who may refund from the first payer's account can refund a payment that drew on a source. That caller also needs the scope `read`, except for a forced refund or one that pays a source. This transaction id stays rejected: use a new one to try again. */
+            /** @description `from_account_not_found`: The payer had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_not_found`: The payee had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `hold_not_found`: The account had no hold with this id, so no money moved. This transaction id stays rejected: use a new one to try again. `original_not_found`: `refund_of` named no completed payment from this payee to this payer, or it named a refund, so no money moved. Only a caller who may refund from the first payer's account can refund a payment that drew on a source. If `return_credit` is false, that caller also needs the scope `read`, except for a forced refund or one that pays a source. This transaction id stays rejected: use a new one to try again. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -4396,7 +4406,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different request. This one moved no money, but the earlier one may have. Don't retry, deliver nothing, and take no new id until a person has compared the two. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `max_balance_exceeded`: The amount did not fit within the payee's maximum balance, so no money moved. The payee's unfinished payments, incoming and outgoing, count towards that maximum. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds or the spending of either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `coordination_timed_out`: The payment waited too long for funds that other payments had reserved, for its turn or for a partition. It was rolled back, so no money moved and no hold was captured. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, so no money moved. This transaction id stays rejected: use a new one to try again. */
+            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different request. This one moved no money, but the earlier one may have. Don't retry, deliver nothing, and take no new id until a person has compared the two. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `max_balance_exceeded`: The amount did not fit within the payee's maximum balance, so no money moved. The payee's unfinished payments, incoming and outgoing, count towards that maximum. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds or the spending of either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `coordination_timed_out`: The payment waited too long for funds that other payments had reserved, for its turn or for a partition. It was rolled back, so no money moved and no hold was captured. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, or a concurrent refund returned the same credit first, so no money moved. This transaction id stays rejected: use a new one to try again. */
             422: {
                 headers: {
                     [name: string]: unknown;

@@ -1,5 +1,6 @@
-"""Only a caller who may debit its first payer can refund a payment that drew on a source."""
+"""Who can refund a payment that drew on a source, and what happens when such refunds race."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -16,8 +17,16 @@ from contracts.messages.commands import (
     Refund,
     Transaction,
 )
-from contracts.messages.queries import AccountQuery, Query, Response
+from contracts.messages.queries import (
+    AccountQuery,
+    Query,
+    Response,
+    TransferQuery,
+    TransferResponse,
+)
 from contracts.rejections import Rejection
+from contracts.versions import OLDEST_COMPATIBLE
+from infra.runtime.cluster_version import ClusterVersion
 from proxy.gateway.gateway import Gateway
 from proxy.gateway.refunds import Refunds
 from proxy.problems import UNAVAILABLE, Problem
@@ -33,9 +42,13 @@ PLATFORM = Caller("platform", may_debit_any=True)
 
 
 @pytest.fixture(params=[1, 4], ids=["one partition", "four partitions"])
-async def gateway(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Gateway]:
+async def world(request: pytest.FixtureRequest, tmp_path: Path) -> Services:
+    return Services(tmp_path, request.param)
+
+
+@pytest.fixture
+async def gateway(world: Services) -> AsyncIterator[Gateway]:
     """Credit has paid the order `drawn`. It was used up before the order `cash`."""
-    world = Services(tmp_path, request.param)
     async with world.gateway() as gateway, world.reader(), world.writer():
         owners = {ANN: APP.name, FEES: APP.name, SHOP: SELLER.name, PROMO: "grants"}
         for account_id, owner in owners.items():
@@ -87,11 +100,63 @@ async def test_a_failed_lookup_of_the_owner_rejects_nothing(gateway: Gateway) ->
     refunds = Refunds(losing_account_queries, gateway.slots)
     drawn = CountedRefund(ANN, "drawn", ())
     with pytest.raises(Problem, match="not sent") as raised:
-        await refunds.cite(refund(APP, FEES, drawn), drawn, until_s=0)
+        await cited_minor(refunds, refund(APP, FEES, drawn))
     assert raised.value.kind is UNAVAILABLE
 
     # These refunds don't need the lookup.
-    for caller, terms in ((PLATFORM, drawn), (SELLER, CountedRefund(ANN, "cash", ()))):
-        cited = await refunds.cite(refund(caller, SHOP, terms), terms, until_s=0)
-        assert isinstance(cited.terms, Refund)
-        assert cited.terms.paid_minor == (50,)
+    cash = CountedRefund(ANN, "cash", ())
+    assert await cited_minor(refunds, refund(PLATFORM, SHOP, drawn)) == (50, 100)
+    assert await cited_minor(refunds, refund(SELLER, SHOP, cash)) == (50,)
+
+
+async def cited_minor(refunds: Refunds, request: Transaction) -> tuple[int, ...]:
+    async with refunds.prepare(request, 0, return_credit=True, may_read=True) as prepared:
+        assert isinstance(prepared.command.terms, Refund)
+        return prepared.command.terms.paid_minor
+
+
+async def test_an_owners_unfinished_refund_holds_up_only_her_own(gateway: Gateway) -> None:
+    refunds = gateway.refunds
+    drawn = CountedRefund(ANN, "drawn", ())
+    async with refunds.prepare(refund(APP, FEES, drawn), 0, return_credit=True, may_read=True):
+        assert await cited_minor(refunds, refund(PLATFORM, SHOP, drawn)) == (50, 100)
+        with pytest.raises(Problem, match="earlier refund") as raised:
+            await cited_minor(refunds, refund(APP, FEES, drawn, "second"))
+        assert raised.value.kind is UNAVAILABLE
+
+
+async def test_refunds_that_race_through_two_proxies_never_pay_too_much_cash(
+    world: Services, gateway: Gateway
+) -> None:
+    async def claim(proxy: Gateway, name: str) -> Rejection | None:
+        legs = (LinkedTransfer(SHOP, FEES, 30, "USD"),)
+        request = Transaction(name, legs, terms=CountedRefund(FEES, "mixed", ()))
+        result = await result_of(proxy, request, wait_ms=5_000)
+        assert result is not None
+        return result.rejection
+
+    credit = f"{FEES}@promo"
+    await submit(gateway, OpenAccount(credit, "USD", 50))
+    price = (LinkedTransfer(FEES, SHOP, 80, "USD"),)
+    await submit(gateway, Transaction("mixed", price, terms=Draw((credit,))))
+    other = Gateway(world.connect(), "other", world.slots, wall_ms=world.now_ms)
+    async with world.serving(other):
+        outcomes = await asyncio.gather(claim(gateway, "a"), claim(other, "b"))
+        assert set(outcomes) == {None, Rejection.REFUND_EXCEEDED}
+        assert await claim(other, "c") is None
+    record = await gateway.query(TransferQuery(FEES, "mixed", with_refunded=True))
+    assert isinstance(record, TransferResponse)
+    assert dict(record.refunded)[credit, FEES] == 50
+
+
+async def test_copies_that_race_through_proxies_with_different_defaults_get_one_outcome(
+    world: Services, gateway: Gateway
+) -> None:
+    lagging = ClusterVersion(OLDEST_COMPATIBLE)
+    other = Gateway(world.connect(), "other", world.slots, lagging, wall_ms=world.now_ms)
+    request = refund(PLATFORM, SHOP, CountedRefund(ANN, "drawn", ()))
+    async with world.serving(other):
+        copies = (result_of(proxy, request, wait_ms=5_000) for proxy in (gateway, other))
+        results = await asyncio.gather(*copies)
+    outcomes = {(each.rejection, each.duplicate) for each in results if each}
+    assert outcomes == {(None, False), (None, True)}

@@ -173,7 +173,8 @@ def draws(attack: Attack) -> list[Request]:
 def refunds(attack: Attack) -> list[Request]:
     """Pay once, and refund it in small parts."""
     original = attack.leg() | {"transaction_id": "paid", "amount": "9"}
-    terms = {"refund_of": {"from_account_id": attack.payer, "transaction_id": "paid"}}
+    paid = {"from_account_id": attack.payer, "transaction_id": "paid"}
+    terms = {"refund_of": paid, "return_credit": False}
     back = attack.leg(attack.payee, attack.payer)
     requests = [attack.request("POST", "transfer", original)]
     for key in attack.keys[:5]:

@@ -57,6 +57,7 @@ async def test_concurrent_transfers_each_get_an_outcome_with_their_id(
         (payment("t1", amount=1), "t1", "invalid_request"),
         (payment("t1", x="1"), "t1", "invalid_request"),
         (payment("t1", force=True), "t1", "invalid_request"),
+        (payment("t1", return_credit=True), "t1", "invalid_request"),
         (payment("t1", up_to=True), "t1", "invalid_request"),
         (
             payment("t1", refund_of={"from_account_id": "ann", "transaction_id": "t0"}),

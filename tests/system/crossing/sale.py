@@ -1,7 +1,7 @@
 """One sale between accounts of its own, and each way to pay for it."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 from decimal import Decimal
 from itertools import count
@@ -12,6 +12,7 @@ from uuid import uuid4
 from ewallet_client import RejectedError
 from ewallet_client.types import RefundOf
 from reader.core.projection import COLUMNS_MIN
+from tests.proxy.http.shop import leg
 from tests.system.recipe_wallet import RecipeWallet, load
 
 PRICE: Final = Decimal("19.99")
@@ -76,6 +77,18 @@ class Sale:
         """Refund a claim. Each amount is a claim of its own, so the same amount is a repeat."""
         refunds = recipe("partial_refund", BUYER=self.cash, SELLER=self.seller, FEES=self.fees)
         refunds.refund(self.wallet.platform, self.payment_id, f"Ticket #88213/{usd}", Decimal(usd))
+
+    def refund_in_plain_http(self, usd: str) -> None:
+        """Refund a claim as `refund` does, but with one request and none of our clients."""
+        body: dict[str, object] = {"transaction_id": f"RMA-{usd}", "refund_of": self.payment}
+        back = leg(self.seller, self.cash, usd)
+        if fee := self.way.fee_shares.get(usd):
+            transfers = [back, leg(self.fees, self.seller, fee)]
+            response = self.wallet.post("/wallet/transactions", body | {"transfers": transfers})
+        else:
+            response = self.wallet.post("/wallet/transfer", body | back)
+        if response["status"] != "completed":
+            raise RejectedError(response["detail"], problem=response)
 
     def refund_booking_fee(self) -> None:
         """Return the fee that Ann paid on top of the price, if any."""
@@ -202,12 +215,16 @@ class Way:
     pay: Callable[[Sale], str]
     prepare: Callable[[Sale], None] = lambda _sale: None
     booking_fee: str = ""
+    fee_shares: dict[str, str] = field(default_factory=dict)
+    """What the seller gets back of its fee, by the amount of the refund."""
 
 
 WAYS: Final = {
     "transfer": Way(_transfer),
     "batch line": Way(_batch_line),
-    "with a fee": Way(_with_fee),
+    "with a fee": Way(
+        _with_fee, fee_shares={"5.00": "0.15", "5.25": "0.15", "14.74": "0.45", "19.99": "0.60"}
+    ),
     "capture": Way(_capture, booking_fee="1.00"),
     "draw": Way(_draw, prepare=_grant_credit),
     "up_to": Way(_up_to, prepare=_limit_spending),

@@ -17,7 +17,7 @@ seller and the fees in different ones.
 A new way to pay goes into `WAYS`, and then every table demands a row for it.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import date
 from decimal import Decimal
 from functools import partial
@@ -67,6 +67,14 @@ def sale(unpaid: Sale) -> Sale:
     return unpaid
 
 
+Refund = Callable[[str], None]
+
+
+@pytest.fixture(params=[Sale.refund, Sale.refund_in_plain_http], ids=["recipe", "plain HTTP"])
+def refund(request: pytest.FixtureRequest, unpaid: Sale) -> Refund:
+    return partial(request.param, unpaid)
+
+
 # Refunds and chargebacks
 
 
@@ -95,9 +103,11 @@ def test_a_payment_that_is_sent_twice_pays_once(sale: Sale, expected: Cells) -> 
     up_to      | 35.01 |        |  14.99 | 0.00
     forced     | 35.01 |        |  14.99 | 0.00
 """)
-def test_a_partial_refund_of_5_pays_once_and_credit_first(sale: Sale, expected: Cells) -> None:
-    sale.refund("5.00")
-    sale.refund("5.00")
+def test_a_partial_refund_of_5_pays_once_and_credit_first(
+    sale: Sale, refund: Refund, expected: Cells
+) -> None:
+    refund("5.00")
+    refund("5.00")
     assert sale.balances() == expected
 
 
@@ -130,12 +140,12 @@ def test_the_sellers_own_key_refunds_5_unless_credit_paid(sale: Sale, expected: 
 """)
 @pytest.mark.parametrize("parts", [["19.99"], ["5.25", "14.74"]], ids=["at once", "in parts"])
 def test_a_full_refund_restores_every_balance(
-    sale: Sale, parts: list[str], expected: Cells
+    sale: Sale, refund: Refund, parts: list[str], expected: Cells
 ) -> None:
     for usd in parts * 2:  # the second round repeats each claim
-        sale.refund(usd)
+        refund(usd)
     sale.refund_booking_fee()
-    more = outcome(lambda: sale.refund("0.01"))
+    more = outcome(lambda: refund("0.01"))
     assert sale.balances() | {"a cent more": more} == expected
     assert sale.wallet.ann.net_amount(**sale.payment) == 0
 
@@ -151,13 +161,13 @@ def test_a_full_refund_restores_every_balance(
     forced     | 55.00 |        |  -5.00 | 0.00 | refund_exceeded
 """)
 def test_a_chargeback_after_a_refund_of_5_takes_the_whole_price(
-    sale: Sale, expected: Cells
+    sale: Sale, refund: Refund, expected: Cells
 ) -> None:
     """It returns cash even if credit paid: see "Force a debit" in the guide to transfers."""
-    sale.refund("5.00")
+    refund("5.00")
     sale.charge_back()
     sale.charge_back()
-    later = outcome(lambda: sale.refund("0.01"))
+    later = outcome(lambda: refund("0.01"))
     assert sale.balances() | {"a later refund": later} == expected
 
 
@@ -249,15 +259,18 @@ def test_live_balances_of_a_payment_and_a_refund_of_5_are_real(
     up_to      | cash 19.99 seller                   | seller 5.00 cash
     forced     | cash 19.99 seller                   | seller 5.00 cash
 """)
-def test_the_feed_reports_a_payment_and_its_refund_once_each(unpaid: Sale, expected: Cells) -> None:
+def test_the_feed_reports_a_payment_and_its_refund_once_each(
+    unpaid: Sale, refund: Refund, expected: Cells
+) -> None:
     """Each transfer reads: from, amount, to."""
     cursor = unpaid.wallet.platform.events("now")["cursor"]
     unpaid.pay()
     unpaid.pay()
-    unpaid.refund("5.00")
-    payment, refund = completed_events(unpaid, cursor)
-    assert {"payment": movements(unpaid, payment), "refund": movements(unpaid, refund)} == expected
-    assert refund["refund_of"] == unpaid.payment
+    refund("5.00")
+    payment, refunded = completed_events(unpaid, cursor)
+    seen = {"payment": movements(unpaid, payment), "refund": movements(unpaid, refunded)}
+    assert seen == expected
+    assert refunded["refund_of"] == unpaid.payment
 
 
 # The guides' reports and the trial balance
