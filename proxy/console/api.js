@@ -114,7 +114,9 @@ async function bySameCaller(work, isRetry) {
   if (response.status === 401) throw new UnreachableError("You are signed out.");
   if (!isRetry || response.ok || response.body.decided) return response;
   if (isConflict(response.body)) return response; // no retry can resolve it
-  if (response.body.code === "invalid_request") return response; // every attempt had the same body
+  // Every attempt had the same body. But during an upgrade, a newer proxy may have known all its fields.
+  const hasUnknownField = response.body.errors?.some((each) => each.code === "unknown_field");
+  if (response.body.code === "invalid_request" && !hasUnknownField) return response;
   if (response.status === 403) throw new UnreachableError("Your key may not pay from this account.");
   throw new UnreachableError(problemText(response.body));
 }

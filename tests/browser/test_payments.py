@@ -7,7 +7,7 @@ from urllib.error import HTTPError
 from zoneinfo import ZoneInfo
 
 import pytest
-from playwright.sync_api import Browser, Locator, Page, expect
+from playwright.sync_api import Browser, Locator, Page, Route, expect
 
 from tests.browser.browsing import WAIT_MS, Visit
 from tests.browser.views import balance, expect_paid, form, receipt, search, send, statement
@@ -233,33 +233,37 @@ def test_a_partial_refund_returns_credit_and_takes_no_cash_but_a_forced_one_retu
     expect(visit.go(f"refund/{cash}/order").locator("main")).to_contain_text("refunded in full")
 
 
-def test_a_typed_refund_is_sent_only_if_its_payment_exists_and_drew_no_credit(
+def test_a_typed_refund_returns_credit_once_even_if_its_retry_meets_an_old_proxy(
     visit: Visit, wallet: BrowsedWallet
 ) -> None:
     cash, credit = customer_with(wallet, "bare", "5.00", "7.00")
     shop = wallet.open("bare-shop")
     draw(wallet, [credit], leg(cash, shop, "7.00"))
-    wallet.pay(cash, shop, "3.00", "plain")
-    visit.expected = "status of 404"
-    for payment_id, text in (
-        ("plain", f"New balance of {shop}"),
-        ("missing", "The refund was not sent."),
-        ("order", "This payment drew on credit"),
-    ):
-        page = visit.go("refund")
-        typed = {"Payer": cash, "Its transaction id": payment_id, "payee": shop, "Amount": "2"}
-        for label, value in typed.items():
-            page.get_by_label(label).fill(value)
-        refund(page)
-        expect(page.locator("main")).to_contain_text(text)
-    page.get_by_role("link", name="Refund it from its record").click()
-    page.get_by_label(f"{shop} → {cash}").fill("2")
+    bodies: list[Any] = []
+
+    def carry(route: Route) -> None:
+        bodies.append(route.request.post_data_json)
+        if len(bodies) == 1:
+            route.fetch()
+            route.fulfill(status=504, json={"code": "outcome_unknown"})
+        elif len(bodies) == 2:
+            route.continue_(post_data=bodies[0] | {"unknown": True})
+        else:
+            route.continue_()
+
+    visit.expected = "status of"
+    page = visit.go("refund")
+    page.route("**/wallet/transfer", carry)
+    typed = {"Payer": cash, "Its transaction id": "order", "payee": shop, "Amount": "2"}
+    for label, value in typed.items():
+        page.get_by_label(label).fill(value)
     refund(page)
-    expect(receipt(page)).to_contain_text("Refund of")
-    assert (balance(wallet, cash), balance(wallet, credit)) == ("4.00", "2.00")
+    expect(receipt(page)).to_contain_text(f"{cash} → {credit}")
+    assert [each["return_credit"] for each in bodies] == [True] * 3
+    assert (balance(wallet, cash), balance(wallet, credit)) == ("5.00", "2.00")
 
 
-def test_the_form_shows_a_refund_with_a_fee_anew_after_another_has_returned_credit(
+def test_a_refund_with_a_fee_returns_the_credit_that_is_left_after_its_preview(
     visit: Visit, wallet: BrowsedWallet
 ) -> None:
     cash, first, last = customer_with(wallet, "race", "5.00", "2.00", "3.00")
@@ -278,9 +282,10 @@ def test_the_form_shows_a_refund_with_a_fee_anew_after_another_has_returned_cred
         "refund_of": {"from_account_id": cash, "transaction_id": "order"},
     }
     wallet.send("POST", "/wallet/transactions", other)
+    wallet.send("PATCH", f"/wallet/accounts/{cash}", {"status": "frozen"})
     refund(page)
-    expect(page.locator("main")).to_contain_text("Another refund came first. No money moved.")
-    expect_effects(page, effects | {cash: "gains 2.00 USD", first: "gains 2.00 USD"})
+    expect(page.locator("main")).to_contain_text("The original's payer was frozen")
+    wallet.send("PATCH", f"/wallet/accounts/{cash}", {"status": "open"})
     refund(page)
     expect(receipt(page)).to_contain_text("Refund of")
     assert [balance(wallet, each) for each in (cash, first, last)] == ["2.00", "2.00", "3.00"]

@@ -2,11 +2,15 @@
 
 import re
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from decimal import Decimal
 from typing import Any
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
 
+from contracts.versions import OLDEST_COMPATIBLE
 from ewallet_client import NO_LIMIT, AsyncWalletClient
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
@@ -59,7 +63,8 @@ async def test_commands_return_credit_first_unless_forced_or_given_a_sources_leg
     async with run_wallet() as wallet, AsyncWalletClient(wallet.url) as client:
         for account_id, overdraft in (("ann", "3"), ("ann@p", "7"), ("shop", "0")):
             await wallet.open(account_id, overdraft=overdraft)
-        early = await output(wallet, f"{table[0][0]} --refund-of ann x")
+        wallet.gateway.cluster_version.active = OLDEST_COMPATIBLE  # whose default is cash
+        early = await output(wallet, "transfer shop ann 2 USD --refund-of ann x")
         assert "(original_not_found)" in early
         await run(wallet, "transaction --leg ann shop 10 USD --draw-from ann@p --transaction-id x")
         for command, outcome, *expected in table:
@@ -68,38 +73,26 @@ async def test_commands_return_credit_first_unless_forced_or_given_a_sources_leg
             assert balances == expected
 
 
-async def test_a_key_that_cannot_read_a_draw_returns_cash_only_by_choice() -> None:
-    full, full_record = key_for("platform", *Scope)
-    support, support_record = key_for("support", Scope.REFUND, Scope.EVERY_ACCOUNT)
-    owner, owner_record = key_for("app", Scope.TRANSFER, Scope.FORCE)
-    authenticator = Authenticator()
-    authenticator.use_keys([full_record, support_record, owner_record])
-    single = "transfer shop ann 1 USD"
-    with_source = "transaction --leg shop ann 1 USD --leg ann ann@p 1 USD"
-    table = [
-        (support, single, "drawn", "original_not_found", "-3.00", "-1.00"),
-        (owner, single, "drawn", "original_not_found", "-3.00", "-1.00"),
-        (support, single, "cash", "completed", "-2.00", "-1.00"),
-        (support, with_source, "drawn", "completed", "-2.00", "0.00"),
-        (owner, f"{single} --force", "drawn", "forced", "-1.00", "0.00"),
-        (full, f"{single} --transaction-id r", "drawn", "completed", "0.00", "0.00"),
-        (support, f"{single} --transaction-id r", "drawn", "replayed", "0.00", "0.00"),
-    ]
-    async with (
-        run_wallet(authenticator=authenticator) as wallet,
-        AsyncWalletClient(wallet.url, key=full) as client,
-    ):
-        for account_id, overdraft in (("ann", "3"), ("ann@p", "1"), ("shop", "0")):
-            await client.open_account(account_id, "USD", overdraft, owner="app")
-        for payment_id, usd in (("drawn", 3), ("cash", 1)):
-            order = f"transaction --leg ann shop {usd} USD --draw-from ann@p"
-            await run(wallet, f"{order} --transaction-id {payment_id} --key {full}")
-        for key, command, payment_id, outcome, *expected in table:
-            assert outcome in await output(
-                wallet, f"{command} --refund-of ann {payment_id} --key {key}"
-            )
-            balances = [(await client.account(each))["balance"] for each in ("ann", "ann@p")]
-            assert balances == expected
+@pytest.mark.parametrize("command", ["transfer", "transaction --leg"])
+async def test_an_old_proxys_400_neither_declines_a_refund_nor_makes_it_cash(
+    wallet: HttpWallet, command: str
+) -> None:
+    bodies = []
+
+    async def reject(request: web.Request) -> web.Response:
+        bodies.append(await request.json())
+        errors = [{"field": "return_credit", "code": "unknown_field", "detail": "is unknown"}]
+        problem = {"code": "invalid_request", "title": "", "detail": "", "errors": errors}
+        return web.json_response(problem, status=400, content_type="application/problem+json")
+
+    application = web.Application()
+    application.router.add_post("/wallet/{path}", reject)
+    async with TestServer(application, host="127.0.0.1") as old:
+        assert old.port
+        refund = f"{command} shop ann 1 USD --refund-of ann x --transaction-id r"
+        result = await run(replace(wallet, port=old.port), refund)
+    assert result.exit_code == 75
+    assert [each["return_credit"] for each in bodies] == [True]
 
 
 async def test_only_the_ledger_declines_a_command_that_may_be_a_repeat() -> None:

@@ -2,8 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
@@ -17,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from ewallet_client import RejectedError, UnavailableError, UnknownOutcomeError
+from ewallet_client import ConflictError, RejectedError, UnknownOutcomeError
 from ewallet_client.types import RefundOf
 from tests.support.polling import until
 from tests.system.recipe_cases import DAY, TODAY
@@ -93,16 +92,11 @@ class Customer:
     def refund(self, claim_id: str, usd: int, client: object = None) -> str:
         """Refund part of the order `x`. Return "refunded", or the code of the rejection."""
         payment_id = self.recipe.ATTEMPTS.id("charge", "x")
-        while True:
-            try:
-                self.recipe.refund(
-                    client or self.wallet.platform, payment_id, claim_id, Decimal(usd)
-                )
-            except RejectedError as error:
-                return str(error.code)
-            except UnavailableError:
-                continue  # on a busy machine, a record may lack its refunds
-            return "refunded"
+        try:
+            self.recipe.refund(client or self.wallet.platform, payment_id, claim_id, Decimal(usd))
+        except (RejectedError, ConflictError) as error:
+            return str(error.code)
+        return "refunded"
 
     def books(self) -> Books:
         """Return the balances, while no order is unfinished."""
@@ -297,65 +291,49 @@ def test_partial_refunds_return_credit_first_and_repeat_after_later_ones(buyer: 
         assert [buyer.refund(claim_id, usd), buyer.credit(), buyer.books().cash] == expected
 
 
-@pytest.mark.parametrize("rivals", ["b", "ba"], ids=["another claim", "and another worker"])
-def test_a_refund_that_is_overtaken_is_computed_again(buyer: Customer, rivals: str) -> None:
-    waiting = iter(rivals)
+@pytest.mark.parametrize(
+    ("rival_usd", "races", "outcome", "credit"),
+    [
+        pytest.param(3, 2, "refunded", [3, 3], id="with stale legs"),
+        pytest.param(4, 2, "refunded", [3, 3], id="with another amount"),
+        pytest.param(3, 99, "refund_exceeded", [0, 3], id="again and again"),
+    ],
+)
+def test_a_claim_moves_past_a_bounded_number_of_attempts_that_another_worker_lost(
+    buyer: Customer, rival_usd: int, races: int, outcome: str, credit: list[int]
+) -> None:
+    recipe = buyer.recipe
+    platform = buyer.wallet.platform
+    order = RefundOf(from_account_id=recipe.CASH, transaction_id=recipe.ATTEMPTS.id("charge", "x"))
+    record: Any = platform.recorded_transfer(**order)
+    stale_legs = [
+        recipe.leg(recipe.SHOP, recipe.CASH, Decimal(rival_usd)),
+        recipe.leg(recipe.CASH, record["drawn"][-1]["account_id"], Decimal(3)),
+    ]
+    assert buyer.refund("b", 3) == "refunded"  # repays the last source
+    writes = count(1)
 
     def carry(name: str, call: Callable[[], object]) -> object:
-        if name == "transaction":
-            for claim_id in waiting:
-                assert buyer.refund(claim_id, 4) == "refunded"
+        if name == "transaction" and (number := next(writes)) <= races:
+            attempt_id = recipe.ATTEMPTS.id("refund", "a", number)
+            with pytest.raises(RejectedError, match="refund_exceeded"):
+                platform.transaction(stale_legs, attempt_id, refund_of=order)
         return call()
 
-    assert buyer.refund("a", 4, TappedClient(buyer.wallet.platform, carry)) == "refunded"
-    assert (buyer.credit(), buyer.books().cash) == ([3, 3], 7)
+    assert buyer.refund("a", 3, TappedClient(platform, carry)) == outcome
+    assert (buyer.credit(), buyer.books().cash) == (credit, 5)
 
 
-def test_a_refund_is_computed_again_after_another_workers_pending_attempt_fails(
-    wallet: RecipeWallet,
+def test_a_claim_on_a_seller_who_was_paid_out_pays_once_when_the_seller_has_money_again(
+    buyer: Customer,
 ) -> None:
-    if wallet.served.world.slots.partition_count == 1:
-        pytest.skip("within one partition, nothing is pending")
-    customers = (Customer(wallet, cash=9) for _ in count())
-    buyer = next(
-        each
-        for each in customers
-        if wallet.partition_of(each.recipe.CASH) != wallet.partition_of(each.recipe.SHOP)
-    )
-    recipe = buyer.recipe
-    _, last_source = buyer.grant(3, range(2))
-    payment_id = recipe.charge(wallet.platform, "x", Decimal(10), TODAY)
-
-    # The other worker has read the payment before the claim "b" repays its last source.
-    stale_legs = [
-        recipe.leg(recipe.SHOP, recipe.CASH, Decimal(3)),
-        recipe.leg(recipe.CASH, last_source, Decimal(3)),
-    ]
-    second_id = recipe.ATTEMPTS.id("refund", "a", 2)
-    original = RefundOf(from_account_id=recipe.CASH, transaction_id=payment_id)
-    send_stale = partial(wallet.platform.transaction, stale_legs, second_id, refund_of=original)
-    current = partial(recipe.ATTEMPTS.current, wallet.platform, recipe.SHOP, "refund", "a")
-    writes = count(1)
-    stale: list[Future[list[object]]] = []
-
-    def carry(name: str, call: Callable[[], object]) -> object:
-        if name != "transaction":
-            return call()
-        if next(writes) > 1:
-            stall.close()
-            return call()
-        assert buyer.refund("b", 3) == "refunded"
-        with pytest.raises(RejectedError, match="refund_exceeded") as raised:
-            call()
-        stall.enter_context(wallet.stalled(recipe.CASH))
-        stale.append(threads.submit(at_once, send_stale))
-        until(current, lambda attempt: attempt.record is not None)
-        raise raised.value
-
-    with ThreadPoolExecutor(1) as threads, ExitStack() as stall:
-        assert buyer.refund("a", 3, TappedClient(wallet.platform, carry)) == "refunded"
-    assert [each.result() for each in stale] == [["refund_exceeded"]]
-    assert (buyer.credit(), buyer.books().cash) == ([3, 3], 5)
+    wallet = buyer.wallet
+    bank = wallet.new_bank()
+    wallet.move(buyer.recipe.SHOP, bank, 10)
+    assert buyer.refund("a", 3) == "insufficient_funds"
+    wallet.move(bank, buyer.recipe.SHOP, 10)
+    assert [buyer.refund("a", 3), buyer.refund("a", 3)] == ["refunded"] * 2
+    assert (buyer.credit(), buyer.books().cash) == ([0, 3], 5)
 
 
 @pytest.mark.parametrize(("claims", "exceeded", "cash"), [("ab", 0, 5), ("abcde", 4, 8)])

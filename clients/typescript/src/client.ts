@@ -130,8 +130,9 @@ export class WalletClient {
    * Give at most one of these, or `force` with either `hold_id` or `refund_of`:
    *
    * - `hold_id` captures that hold of the payer.
-   * - `refund_of` names a payment. All its refunds together return at most what it paid. This
-   *   returns cash even if credit paid, which `Attempts.refund` avoids.
+   * - `refund_of` names a payment. All its refunds together return at most what it paid. Credit
+   *   returns first, unless the refund is forced or `return_credit` is false. That is its default
+   *   until the upgrade to 2.4 is finalized.
    * - `force` debits the payer despite its funds, a freeze or its spending limit. It counts as
    *   spent unless it is a refund. A forced capture may exceed its hold.
    * - `up_to` pays as much of the amount as the payer can. The result has the `amount` paid.

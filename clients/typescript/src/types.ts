@@ -52,7 +52,7 @@ export type WalletTotals = Schemas["WalletTotals"];
 /** Your own labels: up to 16 pairs and 512 bytes. They are kept for ever, so use no personal data. */
 export type Metadata = Record<string, string>;
 
-/** A refund for `Attempts.refund`, which adds its id and the transfers to the payment's sources. */
+/** A refund for `Attempts.refund`, which adds its id and `return_credit`. */
 export type RefundRequest = Pick<TransactionRequest, "transfers" | "metadata"> &
   Required<Pick<TransactionRequest, "refund_of">>;
 

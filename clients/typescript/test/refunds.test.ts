@@ -23,18 +23,7 @@ async function order() {
     const refund_of = { from_account_id: payer, transaction_id };
     return attempts.refund(client, { transfers: [leg], refund_of }, claimId);
   }
-  return { refund, books: () => Promise.all([...sources, payer].map(balanceOf)) };
-}
-
-/** Return a client whose first write is sent only after `rival` has run. */
-function overtakenBy(rival: () => Promise<unknown>) {
-  let overtaken: Promise<unknown> | undefined;
-  return clientOf(WALLET_URL, {
-    async fetch(url, init) {
-      if (init.method === "POST") await (overtaken ??= rival());
-      return fetch(url, init);
-    },
-  });
+  return { payer, refund, books: () => Promise.all([...sources, payer].map(balanceOf)) };
 }
 
 test("the last source is refunded first, and a repeat replays after later refunds", async () => {
@@ -50,51 +39,38 @@ test("the last source is refunded first, and a repeat replays after later refund
   assert.deepEqual(await books(), ["0.00", "0.00", "-2.50"]);
 });
 
-for (const rivals of [["b"], ["b", "a"]]) {
-  test(`claim a is refunded once if ${rivals.join(" and ")} came first`, async () => {
-    const { refund, books } = await order();
-    const slow = overtakenBy(async () => {
-      for (const claimId of rivals) await refund(claimId, "4");
+for (const rivalAmount of ["3", "4"]) {
+  test(`a claim of 3 moves past an attempt of ${rivalAmount} that another worker lost`, async () => {
+    const { payer, refund, books } = await order();
+    await refund("b", "3"); // repays the last source
+    let writes = 0;
+    const racing = clientOf(WALLET_URL, {
+      async fetch(url, init) {
+        if (init.method === "POST" && ++writes === 1) {
+          const body = JSON.parse(String(init.body));
+          const [leg] = body.transfers;
+          const stale = { ...leg, from_account_id: payer, to_account_id: `${payer}@last` };
+          const transfers = [{ ...leg, amount: rivalAmount }, stale];
+          await wallet.transaction({ ...body, transfers }).catch(() => {});
+        }
+        return fetch(url, init);
+      },
     });
-    await refund("a", "4", slow);
-    assert.deepEqual(await books(), ["0.00", "0.00", "-2.00"]);
+    const paid = await refund("a", "3", racing);
+    assert.equal(paid.transaction_id, await attempts.id("refund", "a", 2));
+    assert.deepEqual(await books(), ["-1.00", "0.00", "-3.00"]);
   });
 }
 
-test("a refund is computed again after another worker's pending attempt fails", async () => {
+test("a refund is not resent without return_credit after an old proxy's 400", async () => {
   const { refund, books } = await order();
-  const secondId = await attempts.id("refund", "a", 2);
-  let writes = 0;
-  let pendingRecords = 0;
-  const racing = clientOf(WALLET_URL, {
-    async fetch(url, init) {
-      if (init.method === "POST" && ++writes === 1) {
-        await refund("b", "3");
-        // The other worker has computed the same stale transfers, and takes the second attempt.
-        const stale = { ...JSON.parse(String(init.body)), transaction_id: secondId };
-        await assert.rejects(wallet.transaction(stale), { code: "refund_exceeded" });
-      }
-      const response = await fetch(url, init);
-      if (writes > 1 || !url.includes(secondId)) return response;
-      // The second attempt's record, as it was just before its rejection.
-      pendingRecords++;
-      return Response.json({ ...((await response.json()) as object), status: "pending" });
+  const old = clientOf(WALLET_URL, {
+    fetch(url, init) {
+      if (init.method !== "POST") return fetch(url, init);
+      const body = String(init.body).replace('"return_credit":true', '"unknown":true');
+      return fetch(url, { ...init, body });
     },
   });
-  await refund("a", "3", racing);
-  assert.ok(pendingRecords > 0, "the client retries whatever `fetch` throws");
-  assert.deepEqual(await books(), ["-1.00", "0.00", "-3.00"]);
-});
-
-test("nothing is computed from a record that lacks its refunds", async () => {
-  const { refund, books } = await order();
-  const partial = clientOf(WALLET_URL, {
-    async fetch(url, init) {
-      const response = await fetch(url, init);
-      if (!url.includes("/transfers/order")) return response;
-      return Response.json({ ...((await response.json()) as object), refunds: undefined });
-    },
-  });
-  await assert.rejects(refund("a", "1", partial), { name: "UnavailableError", message: /known/ });
+  await assert.rejects(refund("a", "1", old), { name: "UnknownOutcomeError", status: 400 });
   assert.deepEqual(await books(), ["-4.00", "-3.00", "-3.00"]);
 });

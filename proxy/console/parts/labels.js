@@ -17,8 +17,7 @@ const REJECTIONS = {
     + "with “Change account”."],
   original_not_found: ["Payment unknown", ({ from_account_id: payee, to_account_id: payer }) =>
     `The refund names no completed payment from ${payer} to ${payee}. Check the payment's payer and id. A refund `
-    + "can't be refunded. If the payment drew on credit, your key must also be allowed to read it, and to refund "
-    + "from its payer."],
+    + "can't be refunded. If the payment drew on credit, your key must also be allowed to refund from its payer."],
   refund_exceeded: ["Exceeds the payment", () =>
     "Together with the earlier refunds, this would return more than was paid. Refund at most what is left."],
   from_account_not_found: ["Payer unknown", ({ from_account_id: payer }) => unknown(payer)],

@@ -33,8 +33,8 @@ export function netCredit(transfers, accountId) {
 
 /** Return the transfers that pass on to a payment's sources what a refund pays its first payer.
  *
- * Credit returns first, the last source first, and then cash. In this order a stale record is safe: it can only give a
- * source too much, which the ledger rejects. Both clients have the same rule. */
+ * Credit returns first, the last source first, and then cash. This is only a preview of what the proxy adds
+ * (`legs_to_sources`). */
 export function sourceLegs(record, transfers) {
   if (!record?.drawn) return [];
   const payer = record.transfers[0].from_account_id;
