@@ -33,6 +33,9 @@ FORGED: Final = b"PONG\r\n" + b"".join(b"MSG pay %d 6\r\nforged\r\n" % sid for s
 class Attacker:
     """A relay that can change greetings, and send bytes between a greeting and the handshake."""
 
+    relaying: asyncio.Future[Any]
+    """Done when the latest connection has ended."""
+
     def __init__(self, server_url: str, certificate: Pair) -> None:
         self.certificate = certificate
         self.fields: dict[str, Any] = {}
@@ -67,12 +70,16 @@ class Attacker:
 
     async def force_reconnect(self, broker: NatsBroker) -> None:
         """Cut the connection, and wait until a request passes through a new one."""
-        accepted = self.accepted
-        self._cut()
-        while self.accepted == accepted:  # noqa: ASYNC110  # no event to await
-            await asyncio.sleep(0.01)
+        await self.cut_and_greet()
         await broker.connected()
         await broker.api("INFO")
+
+    async def cut_and_greet(self) -> None:
+        """Cut the connection, and wait until a new one has been greeted."""
+        previous = self.relaying
+        self._cut()
+        while self.relaying is previous:  # noqa: ASYNC110  # no event to await
+            await asyncio.sleep(0.01)
 
     def _cut(self) -> None:
         while self._writers:
@@ -91,9 +98,10 @@ class Attacker:
             await asyncio.sleep(0)
         to_client.write(self.injected)
         self.injected = b""
-        await asyncio.gather(
+        self.relaying = asyncio.gather(
             self._forward(from_client, to_server), self._forward(from_server, to_client)
         )
+        await self.relaying
 
     async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(ConnectionError):
@@ -214,4 +222,15 @@ async def test_a_reconnect_is_not_downgraded_to_plain_text(attacker: Attacker) -
         attacker.greeting = b'INFO {"auth_required": true}\r\n'
         await attacker.force_reconnect(broker)
     assert attacker.overheard
+    assert b"secret" not in attacker.overheard
+
+
+async def test_a_client_that_closes_before_the_handshake_sends_nothing(attacker: Attacker) -> None:
+    """A subscription waits for the next connection, and its subject may be a secret inbox."""
+    async with attacker.victim() as broker:
+        attacker.greeting = b"INFO, of which the client awaits the rest"
+        await attacker.cut_and_greet()
+        await broker.subscribe("secret", print)
+        await broker.close()
+        await attacker.relaying
     assert b"secret" not in attacker.overheard
