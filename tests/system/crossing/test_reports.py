@@ -19,7 +19,10 @@ pytestmark = [pytest.mark.server, pytest.mark.slow, pytest.mark.xdist_group("rep
 
 
 class Dispute(NamedTuple):
-    """A chargeback of a whole order of 40, for which the shop also pays a fee of 15."""
+    """A chargeback of a whole order of 40, for which the shop also pays a fee of 15.
+
+    The shop has refunded another order of 1 before.
+    """
 
     release: str
     """That of the recipe which booked it."""
@@ -64,6 +67,9 @@ def book_dispute(wallet: RecipeWallet, dispute: Dispute) -> None:
     cards, shop, fees = (f"{dispute}:{name}" for name in ("cards", "shop", "fees"))
     for account_id in (cards, shop, fees):
         platform.open_account(account_id, "USD", "unlimited")
+    platform.transfer(cards, shop, "1", "USD", "other-order")
+    other_order = RefundOf(from_account_id=cards, transaction_id="other-order")
+    platform.transfer(shop, cards, "1", "USD", "other-refund", refund_of=other_order)
     platform.transfer(cards, shop, "40", "USD", "order")
     order = RefundOf(from_account_id=cards, transaction_id="order")
     if refunded := Decimal(dispute.refunded_before):
@@ -125,7 +131,7 @@ def test_the_monthly_report_separates_usage_from_top_ups(reports: Reports) -> No
 @pytest.mark.parametrize("dispute", DISPUTES, ids=str)
 def test_a_disputes_fee_is_no_refund(reports: Reports, dispute: Dispute) -> None:
     rows = reports.rows("select payee_id, sum(paid), sum(refunded) from turnover group by all")
-    assert (f"{dispute}:shop", 40, dispute.refunded_before + 40) in rows
+    assert (f"{dispute}:shop", 1 + 40, 1 + dispute.refunded_before + 40) in rows
     assert (f"{dispute}:{dispute.fee_payee}", 15, 0) in rows
 
 
