@@ -88,6 +88,15 @@ def book_dispute(wallet: RecipeWallet, dispute: Dispute) -> None:
     debit(f"{dispute}:{dispute.fee_payee}", "15", "USD", "fee")
 
 
+def book_dispute_by_hand(wallet: RecipeWallet) -> None:
+    """Book a chargeback of 40 without `refund_of` or `chargeback_of`, and then its fee of 15."""
+    for account_id in ("hand:cards", "hand:shop"):
+        wallet.platform.open_account(account_id, "USD")
+    debit = partial(wallet.platform.transfer, metadata={"dispute": "hand"}, force=True)
+    debit("hand:shop", "hand:cards", "40", "USD", "chargeback")
+    debit("hand:shop", "hand:cards", "15", "USD", "fee")
+
+
 def book_deposits(wallet: RecipeWallet, bank: str, amounts: list[int]) -> None:
     """Book amounts that share a reference, and 5 that the statement lists with an id."""
     platform = wallet.platform
@@ -109,6 +118,7 @@ def wallet() -> Iterator[RecipeWallet]:
 @pytest.fixture(scope="module")
 def reports(wallet: RecipeWallet, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reports]:
     book_usage(wallet)
+    book_dispute_by_hand(wallet)
     for dispute in DISPUTES:
         book_dispute(wallet, dispute)
     for bank, (booked, _, _) in STATEMENTS.items():
@@ -133,6 +143,11 @@ def test_a_disputes_fee_is_no_refund(reports: Reports, dispute: Dispute) -> None
     rows = reports.rows("select payee_id, sum(paid), sum(refunded) from turnover group by all")
     assert (f"{dispute}:shop", 1 + 40, 1 + dispute.refunded_before + 40) in rows
     assert (f"{dispute}:{dispute.fee_payee}", 15, 0) in rows
+
+
+def test_a_chargeback_that_names_no_order_is_still_a_refund(reports: Reports) -> None:
+    query = "select sum(paid), sum(refunded) from turnover where from_account_id = 'hand:shop'"
+    assert reports.rows(query) == [(15, 40)]
 
 
 @pytest.mark.parametrize("bank", STATEMENTS)
