@@ -220,12 +220,12 @@ groups:
           runbook_url: docs/operate/runbook.md#ewalletleaderflapping
 
       - alert: EwalletDegraded
-        # The problems that have no alert of their own. A failing archive counts as `server_unhealthy`.
+        # The problems that don't stop payments. Release 2.3 reports a failing backup as `server_unhealthy`.
         expr: |
           max by (job, namespace, code) (
             ewallet_problems{code="server_unhealthy"} > 0
             unless on (job, namespace) ewallet_nats_server_healthy == 0
-            or ewallet_problems{code=~"jwks_.*|history_downloading"} > 0
+            or ewallet_problems{code=~"backup_failing|low_disk|jwks_.*|history_downloading"} > 0
           )
         for: 5m
         labels: {severity: warning}

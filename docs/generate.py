@@ -122,8 +122,8 @@ negative time counts as 0.
 ## Disks
 
 Writers and readers report the file system of their data folder as `data`, and that of the
-backup's folder as `backup`. With `ewallet up`, NATS's store is on `data` too.
-A bucket, or a folder that doesn't exist, has no series.
+backup's folder as `backup`. With `ewallet up`, NATS's store is on `data` too, and has no other
+limit. A bucket, or a folder that doesn't exist, has no series.
 
 NATS doesn't report its disk. `jetstream` is a server's storage limit (`max_file_store`) and what is
 left of it, with the server's monitoring address as `process`. Other files may fill that disk before

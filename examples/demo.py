@@ -253,7 +253,8 @@ async def settled_leaders(client: AsyncWalletClient, without: str = "") -> dict[
         leaders |= {each["name"]: each["writer"] for each in status["coordinators"]}
         journals = (*status["partitions"], *status["coordinators"])
         has_standbys = all(each["standbys"] for each in journals)
-        if not status["missing"] and has_standbys and without not in leaders.values():
+        missing = {each["code"] for each in status["missing"]} - {"low_disk"}
+        if not missing and has_standbys and without not in leaders.values():
             return leaders
         await asyncio.sleep(POLL_S)
 

@@ -35,11 +35,11 @@ class Monitor:
         """`hops` are the stages of a transfer that this process times."""
         self.hops: Final = {hop: Histogram() for hop in hops}
         self._loop_delay = Histogram()
-        self._disks: dict[str, Disk] = {}
+        self.disks: dict[str, Disk] = {}
 
     def report(self) -> ProcessMetrics:
         """Return the present measurements. They keep changing, so use them before awaiting."""
-        return ProcessMetrics(_version(), self.hops, self._loop_delay, fault_counts(), self._disks)
+        return ProcessMetrics(_version(), self.hops, self._loop_delay, fault_counts(), self.disks)
 
     async def probe_loop(self) -> None:
         """Measure how late the event loop runs a timer, and log stalls, until cancelled."""
@@ -65,7 +65,7 @@ class Monitor:
         if isinstance(settings.backup, Folder):
             folders["backup"] = settings.backup.path
         while True:
-            self._disks = await asyncio.to_thread(_disks, folders)
+            self.disks = await asyncio.to_thread(_disks, folders)
             await asyncio.sleep(_DISKS_EVERY_S)
 
 

@@ -332,6 +332,7 @@ def is_ready(overview: Overview) -> bool:
     return stops <= quarantined and len(quarantined) < len(overview["partitions"])
 
 
+_DISK_FREE_PERCENT_MIN: Final = 5
 _COORDINATOR: Final = "coordinator"
 _STOPPING: Final = frozenset(
     {"not_connected", "no_stream_leader", "no_writer", "no_reader", "jwks_unavailable"}
@@ -356,6 +357,8 @@ _WITHOUT_ADDRESSES: Final = (*_DETAILS, "no_stream_leader")
 PROBLEM_CODES: Final = (
     *_WITHOUT_ADDRESSES,
     "server_unhealthy",
+    "backup_failing",
+    "low_disk",
     "clock_skew",
     "low_memory",
     "history_downloading",
@@ -414,13 +417,34 @@ def _missing_parts(
         for each in missing:
             each["detail"] = _DETAILS_WITHOUT_LEADER.get(each["code"], each["detail"])
         missing.insert(0, _no_stream_leader(leaderless))
-    faults = {("nats", "server_unhealthy", fault) for each in writers for fault in each.nats_errors}
+    backup_errors = {error for each in writers for error in each.backup_errors}
+    nats_errors = {error for each in writers for error in each.nats_errors} - backup_errors
+    faults = {("nats", "server_unhealthy", error) for error in nats_errors}
+    faults |= {("backup", "backup_failing", error) for error in backup_errors}
     faults |= {("clock", "clock_skew", each.clock_error) for each in writers if each.clock_error}
     if status.is_full:
         faults.add(("memory", "low_memory", _too_full(status)))
     for field, code, detail in sorted(faults):
         missing.append({"field": field, "code": code, "detail": detail})
-    return [*missing, *_downloads(status)]
+    return [*missing, *_low_disks(status), *_downloads(status)]
+
+
+def _low_disks(status: GatewayStatus) -> Iterator[FieldProblem]:
+    """Yield one problem for each kind of disk that is nearly full, since processes may share it."""
+    processes: list[WriterStatus | ReaderStatus] = [*status.writers, *status.readers]
+    ids_by_disk: dict[str, list[str]] = {}
+    for process in processes:
+        for name, disk in process.disks.items():
+            if 100 * disk.free_bytes < _DISK_FREE_PERCENT_MIN * disk.size_bytes:
+                ids_by_disk.setdefault(name, []).append(process.id)
+    for name, ids in sorted(ids_by_disk.items()):
+        yield {
+            "field": "disk",
+            "code": "low_disk",
+            "detail": f"The {name} disk of {', '.join(sorted(ids))} has less than"
+            f" {_DISK_FREE_PERCENT_MIN} % free. Enlarge it, or remove files that are not the"
+            " wallet's.",
+        }
 
 
 def _downloads(status: GatewayStatus) -> Iterator[FieldProblem]:

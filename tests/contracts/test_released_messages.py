@@ -17,7 +17,11 @@ from tests.contracts.wire_format import RECORDING, type_facts, wire_format
 
 RECORDED_RELEASE, *RELEASED = RECORDING.read_text().splitlines()
 
-ADDED: Final[dict[str, str]] = {}
+ADDED: Final[dict[str, str]] = {
+    "WriterStatus.backup_errors": "an old proxy ignores it, and finds the same in `nats_errors`",
+    "WriterStatus.disks": "an old proxy ignores it",
+    "ReaderStatus.disks": "an old proxy ignores it",
+}
 """The beginning of each new fact → why the previous release ignores it, or never meets it."""
 
 GATED: Final[tuple[str, ...]] = ()

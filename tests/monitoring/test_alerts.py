@@ -382,7 +382,13 @@ FIRING: Final = [
             {f'ewallet_problems{{code="{code}"}}': "0x9 1x14"},
             Alert("EwalletDegraded", f"The wallet's status reports {code}.", {"code": code}),
         )
-        for code in ("server_unhealthy", "jwks_stale", "history_downloading")
+        for code in (
+            "server_unhealthy",
+            "backup_failing",
+            "low_disk",
+            "jwks_stale",
+            "history_downloading",
+        )
     ),
     Case("a process finds damage", {FAULTS: "0x9 1x14"}, FAULT),
     Case("a process finds damage before its first scrape", {FAULTS: "_x10 1x14"}, FAULT),

@@ -40,7 +40,7 @@ SELECTORS: Final = {
     selector
     for rule in ALERTS.values()
     for selector in re.findall(r"\b(?:up|ewallet_\w+)(?:\{.*?\})?", rule["expr"])
-    if not re.search("certificate|backup|webhook|round_trip|fsync", selector)  # it has none
+    if not re.search("certificate|[-_]backup|webhook|round_trip|fsync", selector)  # it has none
 }
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contracts.messages.status import (
+    Disk,
     LeaderlessStream,
     ReaderPartition,
     ReaderStatus,
@@ -154,6 +155,23 @@ def test_a_nats_server_that_does_not_work_is_reported_once_and_leaves_the_wallet
     found = overview(writers, [ReaderStatus("r", [followed(0), followed(1)])])
     assert found["missing"] == [{"field": "nats", "code": "server_unhealthy", "detail": detail}]
     assert is_ready(found)
+
+
+def test_a_fault_of_the_backup_is_not_blamed_on_nats_even_beside_a_writer_of_2_3() -> None:
+    errors = ["The backup in s3://private is not being updated."]
+    new = WriterStatus("new", [led(0, 1)], [run(1)], nats_errors=errors, backup_errors=errors)
+    old = WriterStatus("old", [led(1, 1)], [], nats_errors=errors)
+    found = overview([new, old], BOTH_FOLLOWED)
+    assert (is_ready(found), named(found)) == (True, [("backup", "backup_failing")])
+    assert "private" not in str(without_addresses(found["missing"]))
+
+
+def test_a_disk_with_less_than_5_percent_free_is_reported_once_and_stops_no_transfers() -> None:
+    disks = {"data": Disk(49, 1_000), "backup": Disk(50, 1_000)}
+    writers = [WriterStatus("w", [led(0, 1), led(1, 1)], [run(1)], disks=disks)]
+    found = overview(writers, [ReaderStatus("r", [followed(0), followed(1)], disks=disks)])
+    assert (is_ready(found), named(found)) == (True, [("disk", "low_disk")])
+    assert found["missing"][0]["detail"].startswith("The data disk of r, w has")
 
 
 def test_a_stream_without_a_leader_is_named_to_any_client_and_the_wallet_is_not_ready() -> None:
