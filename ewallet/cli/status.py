@@ -1,5 +1,6 @@
 """`ewallet status`: the writers, readers and coordinators, and unfinished transfers."""
 
+import sys
 from datetime import UTC, datetime
 from typing import Final
 
@@ -26,8 +27,15 @@ def status(wallet: Wallet) -> None:
 
     "unfinished" counts cross-partition transfers that have no outcome yet. "oldest" is the age of
     the oldest one, by this machine's clock.
+
+    Exits with 1 if it lists a problem, or the wallet doesn't respond. A partition without a standby
+    gets only a note, because that is normal on one machine.
     """
-    wallet.show(lambda client: client.status(), lambda seen: status_text(seen, datetime.now(UTC)))
+    shown = wallet.show(
+        lambda client: client.status(), lambda seen: status_text(seen, datetime.now(UTC))
+    )
+    if shown["missing"]:
+        sys.exit(1)
 
 
 def status_text(seen: WalletStatus, now: datetime) -> str:
@@ -43,7 +51,8 @@ def status_text(seen: WalletStatus, now: datetime) -> str:
     ]
     missing = [f"{each['field']}: {each['detail']}" for each in seen["missing"]]
     if seen["without_standby"]:
-        missing.insert(0, f"no standby for partitions {format_ranges(seen['without_standby'])}")
+        partitions = format_ranges(seen["without_standby"])
+        missing.insert(0, f"note: no standby for partitions {partitions}")
     tables = [
         render_table(STATUS_HEADER, rows),
         render_table(COORDINATOR_HEADER, coordinators),

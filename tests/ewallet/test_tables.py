@@ -125,7 +125,7 @@ def test_the_status_shows_the_groups_and_names_partitions_without_a_standby() ->
     assert status_text(seen, NOW).splitlines()[-3:] == [
         "group serves  writers  readers",
         "0-3           w1 w2    none",
-        "no standby for partitions 1-2",
+        "note: no standby for partitions 1-2",
     ]
 
 

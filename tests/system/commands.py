@@ -6,6 +6,10 @@ import sys
 import time
 from typing import Final
 
+from click.testing import CliRunner, Result
+
+from ewallet.cli.main import main
+
 COMMAND_S_MAX: Final = 240.0
 """Hang guard."""
 
@@ -38,6 +42,13 @@ def run(*words: object, stdin: str = "", **settings: str) -> subprocess.Complete
             return ended
         if time.monotonic() > deadline_s:
             raise TimeoutError(ended.stderr)
+
+
+def status_of(url: str, *options: str) -> Result:
+    """Run `ewallet status` once, in this process. `run` would retry while it lists a problem."""
+    forgotten = {name: None for name in os.environ if "EWALLET" in name}
+    words = ["status", "--url", url, *options]
+    return CliRunner().invoke(main, words, env=forgotten, catch_exceptions=False)
 
 
 def ewallet(*words: object, stdin: str = "", **settings: str) -> str:

@@ -13,7 +13,7 @@ from infra.backup.snapshot_store import unfinished_download
 from infra.storage.partition_store import history_folder
 from tests.support.backup_settings import backup_in
 from tests.support.polling import until
-from tests.system.commands import COMMAND_S_MAX, ewallet
+from tests.system.commands import COMMAND_S_MAX, ewallet, status_of
 from tests.system.embedded_stack import Stack
 
 pytestmark = [pytest.mark.server, pytest.mark.slow, pytest.mark.nightly]
@@ -50,7 +50,7 @@ def test_a_restored_wallet_pays_while_it_downloads_its_history(
             new.kill("reader")
             client.transfer("bank", "ann", "1.00", "USD", "second")
             assert client.account("ann")["balance"] == "7.00"
-            until(lambda: ewallet("status", "--url", new.url), lambda text: "downloaded" in text)
+            until(lambda: status_of(new.url).stdout, lambda text: "downloaded" in text)
             with pytest.raises(HTTPError, match="503") as failure:
                 build_opener(ProxyHandler({})).open(f"{new.url}/wallet/accounts/bank/transfers/old")
             with failure.value as response:

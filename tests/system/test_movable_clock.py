@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from ewallet_client import RejectedError, WalletClient
-from tests.system.commands import ewallet, run
+from tests.system.commands import ewallet, run, status_of
 from tests.system.embedded_stack import Stack
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
@@ -35,9 +35,7 @@ def test_a_test_wallet_survives_a_crash_a_split_and_a_restore(stack: Stack, tmp_
         client.open_account("ann", "USD")
     assert pay(stack, "first").startswith("2020-01-31T23:")
     move(stack, "2021-06-01T00:00:00Z")
-    assert "This is a test wallet. Its clock says 2021-06-01" in ewallet(
-        "status", "--url", stack.url
-    )
+    assert "This is a test wallet. Its clock says 2021-06-01" in status_of(stack.url).stdout
 
     stack.kill_everything()
     assert "has a wallet already" in stack.refuses_to_start(START)

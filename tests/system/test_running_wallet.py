@@ -99,8 +99,11 @@ def test_commands_show_what_the_wallet_knows(wallet: Stack) -> None:
     assert re.search(r"bank +USD +-2\.50", output_of(wallet, f"accounts list --at {totals['at']}"))
     # A status may be 300 ms old or lack a process that responded late. A listing is linearizable.
     accounts = _listed_count(wallet)
-    until(lambda: document(wallet, "status"), lambda status: _account_count(status) == accounts)
-    status = until(lambda: output_of(wallet, "status"), lambda text: "none" not in text.split())
+    until(
+        lambda: json.loads(ewallet(wallet, "status --json").stdout),
+        lambda status: _account_count(status) == accounts,
+    )
+    status = until(lambda: ewallet(wallet, "status"), lambda ended: ended.exit_code == 0).stdout
     assert len(status.splitlines()) == 10
     assert re.search(r"^0-1 +writer-\w+ +reader-", status, re.MULTILINE)
     assert re.search(r"^c0 +writer-", status, re.MULTILINE)
@@ -305,7 +308,7 @@ def test_the_terminal_reports_a_childs_crash_and_restart(wallet: Stack, role: st
 def test_second_instance_leaves_the_first_alone(wallet: Stack) -> None:
     second = Stack(wallet.data, EWALLET_PARTITIONS="2")
     assert "or its nats-server runs on the data folder" in second.refuses_to_start()
-    assert output_of(wallet, "status")
+    assert output_of(wallet, "accounts list")
 
 
 def test_a_role_joins_the_running_wallet_without_configuration(wallet: Stack) -> None:

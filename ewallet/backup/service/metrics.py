@@ -13,6 +13,7 @@ from prometheus_client import (
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
+from ewallet.history.stored_cuts import STALE_CUT_S
 from infra.runtime.memory import memory_percent
 from infra.runtime.wall_clock import unix_ms
 
@@ -23,7 +24,6 @@ LAG_SUMMARY: Final = (
 FAILURES_METRIC: Final = "ewallet_backup_failures_total"
 FAILURES_SUMMARY: Final = "Failed attempts, by `operation`. The service's log has the reason."
 
-_HEALTHY_LAG_S_MAX: Final = 60
 _PROCESS: Final = "backup-service"
 
 
@@ -73,7 +73,7 @@ class BackupMetrics:
     @property
     def is_healthy(self) -> bool:
         """Whether the backup is recent and has no known holes."""
-        is_current = self._covered_ms() > 0 and self.lag_s() <= _HEALTHY_LAG_S_MAX
+        is_current = self._covered_ms() > 0 and self.lag_s() <= STALE_CUT_S
         return is_current and self.missing_parts == 0
 
     def lag_s(self) -> float:
