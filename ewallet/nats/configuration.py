@@ -24,6 +24,10 @@ _QUEUES_BYTES_MAX: Final = (PARTITION_COUNT_MAX + 1) * COMMAND_QUEUE_BYTES_MAX
 a queue only if its limit fits, though an empty queue needs no memory. Its default is a share of the
 machine's memory or of GOMEMLIMIT, which is too little for many partitions."""
 
+_EMBEDDED_STORE_BYTES_MAX: Final = 2**50
+"""More than any disk. By default, nats-server fixes its limit at a share of the space that is free
+when it starts, and so would never use space that is freed or added later."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class NatsSettings:
@@ -71,12 +75,14 @@ def render(settings: NatsSettings, permissions: Mapping[Role, Permissions]) -> s
         reader = permissions[Role.READER]
         requesters.append(_user(ONLY_READER_USER, settings.only_reader_password, reader))
         permissions = {**permissions, Role.READER: without_serving(reader)}
+    shared = _shared(settings.store, settings.passwords, permissions, *requesters)
+    shared["jetstream"]["max_file_store"] = _EMBEDDED_STORE_BYTES_MAX
     return _text(
         {
             "server_name": settings.server_name,
             "listen": f"{HOST}:{settings.port}",
             "http": f"{HOST}:{settings.monitor_port}",
-            **_shared(settings.store, settings.passwords, permissions, *requesters),
+            **shared,
         }
     )
 

@@ -256,7 +256,7 @@ class ServiceSettings(ServerSettings):
     )
     ready_file: str | None = setting(
         "EWALLET_READY_FILE",
-        "File to touch every second while ready, for health checks.",
+        "File to touch every second while ready, for health checks. `up` sets its own.",
         default=None,
     )
     """Read by `infra.runtime.process` before the settings are loaded."""

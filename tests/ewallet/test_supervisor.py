@@ -124,6 +124,23 @@ async def test_a_child_without_a_log_file_says_on_stderr_why_it_cannot_run(
     assert "The broker is not fit: repair it." in capfd.readouterr().err
 
 
+async def test_a_child_is_checked_only_once_it_is_ready_and_replaced_even_without_its_log(
+    stage: Stage, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def fail(_process_id: int) -> str:
+        (stage.folder / "a.log").unlink(missing_ok=True)
+        return "it is stuck"
+
+    program = replace(stage.child("a", "run", "hang").program, liveness_checks=[fail])
+    caplog.set_level("INFO")
+    running = stage.supervise(Child(program, still_starting_s=0.05))
+    await until(lambda: "still starting. Last log line: the disk is full" in caplog.text)
+    stage.stop.set()
+    assert await running is True
+    assert stage.trace() == ["started a", "started a", "stopped a"]
+    assert caplog.text.count("a is replaced, because it is stuck.") == 1
+
+
 async def test_children_start_and_stop_in_order(stage: Stage) -> None:
     running = stage.supervise(stage.child("a"), stage.child("b"), stage.child("c"))
     await until(lambda: stage.was_ready)

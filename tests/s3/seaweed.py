@@ -43,14 +43,17 @@ class Seaweed:
             "AWS_ACCESS_KEY_ID": "writer",
             "AWS_SECRET_ACCESS_KEY": SECRET,
         }
+
+    def start(self, secret: str = SECRET) -> None:
+        """Start the server, and return when all its buckets store objects.
+
+        Another `secret` revokes the keys of all clients. Then this doesn't wait.
+        """
         identities = [
-            {"name": key, "credentials": [{"accessKey": key, "secretKey": SECRET}], "actions": may}
+            {"name": key, "credentials": [{"accessKey": key, "secretKey": secret}], "actions": may}
             for key, may in _ACTIONS.items()
         ]
-        (folder / "s3.json").write_text(json.dumps({"identities": identities}))
-
-    def start(self) -> None:
-        """Start the server, and return when all its buckets store objects."""
+        (self._folder / "s3.json").write_text(json.dumps({"identities": identities}))
         options = self._ports | {
             "dir": ".",
             "ip": "127.0.0.1",
@@ -67,9 +70,13 @@ class Seaweed:
             "s3.port.iceberg": 0,
         }
         command = ["weed", "server", *(f"-{name}={value}" for name, value in options.items())]
+        environment = os.environ | {"AWS_SECRET_ACCESS_KEY": secret}  # it accepts that key too
         with (self._folder / "log").open("ab") as log:
-            self._process = subprocess.Popen(command, cwd=self._folder, stdout=log, stderr=log)
-        wait_until(self._is_ready, (self._folder / "log").read_text)
+            self._process = subprocess.Popen(
+                command, cwd=self._folder, env=environment, stdout=log, stderr=log
+            )
+        if secret == SECRET:
+            wait_until(self._is_ready, (self._folder / "log").read_text)
 
     def kill(self) -> None:
         self._process.kill()
