@@ -13,7 +13,7 @@ from contracts.timestamps import format_timestamp
 from ewallet_client import AsyncWalletClient, WalletClient
 from infra.runtime.wall_clock import unix_ms
 from tests.container.machine import IMAGE, Machine, block, build_image, shell
-from tests.e2e.cluster import gateway, missing_for_docker
+from tests.e2e.cluster import REPOSITORY, gateway, missing_for_docker
 from tests.s3.seaweed import SECRET, new_prefix, running_seaweed
 from tests.support.polling import until
 from tests.system.commands import COMMAND_S_MAX
@@ -177,6 +177,16 @@ def test_with_only_a_port_it_requires_a_key_runs_without_root_and_stops_cleanly(
 
     machine.run("docker stop wallet -t 150")
     assert machine.run("docker inspect wallet --format '{{.State.ExitCode}}'") == "0\n"
+
+
+def test_the_readmes_trial_leaves_no_volume_for_production_to_find(machine: Machine) -> None:
+    (options,) = re.findall(r"docker run (.*) ewallet`", (REPOSITORY / "README.md").read_text())
+    options = options.replace(":8080:", f":{machine.port}:")
+    machine.run(f"docker run --detach {options} {IMAGE}")
+    machine.await_healthy()
+    (volume,) = machine.run("docker inspect wallet -f '{{range .Mounts}}{{.Name}} {{end}}'").split()
+    machine.run("docker stop wallet -t 150")
+    until(lambda: shell("docker volume ls --quiet").split(), lambda names: volume not in names)
 
 
 def test_a_volume_that_it_cannot_write_gets_a_remedy_that_works(machine: Machine) -> None:
