@@ -6,7 +6,7 @@ have ended.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from ewallet.host.child import Child
@@ -23,6 +23,8 @@ class Children:
 
     start_order: Stages
     stop_order: Stages
+    checks: Mapping[Child, Callable[[], Awaitable[None]]] = field(default_factory=dict)
+    """Each runs once, after its child is ready and before the next stage. See `supervise`."""
     tasks: dict[Child, asyncio.Task[None]] = field(default_factory=dict)
 
 
@@ -31,8 +33,8 @@ async def supervise(
 ) -> bool:
     """Run the children until `stop` is set. Return False if one had to be killed.
 
-    Call `when_ready` once all are ready. If a child refuses to run, stop the others and raise
-    FatalError.
+    Call `when_ready` once all are ready. If a child refuses to run, or a check raises FatalError,
+    stop all children and raise FatalError.
     """
     stop_requested = asyncio.create_task(stop.wait())
     try:
@@ -54,22 +56,25 @@ async def _start(children: Children, stop_requested: asyncio.Task[bool]) -> bool
     """Start stage by stage. Return False if a child refuses to run or a stop is requested."""
     for stage in children.start_order:
         children.tasks.update({child: asyncio.create_task(child.run()) for child in stage})
-        ready = asyncio.create_task(_all_ready(stage))
+        ready = asyncio.create_task(_all_ready(children, stage))
         try:
             await asyncio.wait(
                 {ready, stop_requested, *children.tasks.values()}, return_when="FIRST_COMPLETED"
             )
             if not ready.done():
                 return False
+            ready.result()
         finally:
             ready.cancel()
     return True
 
 
-async def _all_ready(stage: Sequence[Child]) -> None:
+async def _all_ready(children: Children, stage: Sequence[Child]) -> None:
     for child in stage:
         if not child.program.optional:
             await child.ready.wait()
+        if check := children.checks.get(child):
+            await check()
 
 
 async def _stop(children: Children) -> None:

@@ -90,10 +90,10 @@ class Stack:
             self.output += line
 
     def refuses_to_start(self, *options: str) -> str:
-        """Start the wallet, check that it exits with an error, and return its output."""
+        """Start the wallet, check that it exits with 78, and return its output."""
         before = len(self.errors()) if self._stderr.exists() else 0
         self._process = self._spawn(*options)
-        assert self._wait() != 0
+        assert self._wait() == os.EX_CONFIG
         return self.errors()[before:]
 
     def send_signal(self, number: signal.Signals) -> None:

@@ -1,0 +1,85 @@
+"""Detects a wallet that its backup has left behind, such as a disk's clone or earlier snapshot.
+
+The only evidence is an authentic cut of the wallet's timeline. Either it has events that NATS
+lacks, or another copy of the data folder has counted it (`infra.backup.cut_counter`).
+"""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from infra.backup.archive import in_archive_thread
+from infra.backup.cut_counter import CutCounter
+from infra.backup.locations import Location
+from infra.backup.succession import CutEnds, read_cut_ends
+from infra.backup.timeline import cut_numbers
+from infra.broker.high_water_mark import HighWaterMark
+from infra.broker.port import Broker, FatalBrokerError
+from infra.recovery.backup_check import wallet_timeline
+from infra.recovery.journal_check import JournalMismatchError, check_mark, checked_mark
+
+_CUTS_TRIED: Final = 3
+"""The newest objects may be stray, damaged or too large."""
+
+
+async def why_left_behind(
+    broker: Broker,
+    location: Location,
+    secret: str,
+    data_dir: Path | None,
+    *,
+    numbers: Sequence[int] | None = None,
+    cut_bytes_max: int | None = None,
+) -> str:
+    """Return why a wallet can't continue its backup, or "". Raise BrokerError or OSError.
+
+    `numbers` are those of its newest cuts, if the caller has listed them. A cut that is larger than
+    `cut_bytes_max` is skipped.
+    """
+    timeline = await wallet_timeline(broker)
+    if numbers is None:
+        numbers = await in_archive_thread(cut_numbers, location, timeline)
+    for number in reversed(numbers[-_CUTS_TRIED:]):
+        with suppress(FileNotFoundError):
+            cut = await in_archive_thread(
+                read_cut_ends, location, timeline, number, secret, cut_bytes_max
+            )
+            if cut is not None:
+                is_behind = await _is_behind(broker, location, cut, data_dir)
+                return left_behind_message(location) if is_behind else ""
+    return ""
+
+
+def left_behind_message(location: Location) -> str:
+    """Return what to tell the operator of a wallet that its backup has left behind."""
+    return (
+        f"This wallet is not backed up, because the backup in {location} has gone on without it."
+        " Its disk may be a clone, or have returned to an earlier snapshot. Either side may have"
+        " payments that the other lacks, so delete neither. To go on from the backup, stop every"
+        f" copy of the wallet, and run `ewallet restore {location} --supersede` with a new data"
+        " folder. To keep this data instead, start it with an empty location in EWALLET_BACKUP, and"
+        " run `ewallet backup base`. Never let clients use both."
+    )
+
+
+async def _is_behind(
+    broker: Broker, location: Location, cut: CutEnds, data_dir: Path | None
+) -> bool:
+    if data_dir is not None:
+        counter = CutCounter(data_dir, location)
+        if await in_archive_thread(counter.is_behind, cut.count):
+            return True
+    for partition, journal in cut.journals.items():
+        try:
+            await checked_mark(broker, partition, data_dir)
+        except (JournalMismatchError, FatalBrokerError):
+            continue  # a damaged journal is quarantined, and the other partitions go on
+        end = HighWaterMark(journal.tip.sequence, journal.tip.hash, journal.stream_sequence)
+        try:
+            await check_mark(broker, partition, end, "the last cut")
+        except JournalMismatchError:
+            return True
+        except FatalBrokerError:
+            continue  # so is a lost one
+    return False

@@ -1,0 +1,58 @@
+"""Remembers why a wallet refused to run, for the starts that can't read its backup's location."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import NoReturn
+
+from infra.backup.archive import in_archive_thread
+from infra.backup.locations import Folder, Location
+from infra.broker.port import BrokerError
+from infra.runtime.process import FatalError
+from infra.storage.checked_file import make_folder, sync_folder
+
+_log = logging.getLogger(__name__)
+
+
+class Refusal:
+    """The last result of one check of one timeline. Its file exists if the wallet must not run."""
+
+    def __init__(self, data_dir: Path, check_name: str, timeline: str) -> None:
+        self._path = data_dir / f"refusal-{check_name}-{timeline}"
+
+    async def decide(
+        self, location: Location, why_refused: Callable[[], Awaitable[str]], timeout_s: float
+    ) -> None:
+        """Raise FatalError if the check gives a reason. If it fails, its last result stands."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                if isinstance(location, Folder):  # an unmounted one would be listed as empty
+                    await in_archive_thread(location.path.stat)
+                reason = await why_refused()
+        except (BrokerError, OSError) as error:
+            if self._path.exists():
+                raise FatalError(
+                    f"This wallet has refused to run before, and {location} can't be read to check"
+                    f" again: {str(error) or 'it timed out'}. Make it readable, and start again."
+                    f" {self._path.read_text(errors='replace')}"
+                ) from error
+            _log.warning("Starting without a look at the backup: %r", error)
+            return
+        if reason:
+            self.refuse(reason)
+        with suppress(OSError):
+            self._path.unlink()
+            sync_folder(self._path.parent)
+
+    def refuse(self, reason: str) -> NoReturn:
+        """Record a reason, and raise it as FatalError."""
+        try:
+            make_folder(self._path.parent)
+            self._path.touch()  # an empty file is enough, and fits on a full disk
+            sync_folder(self._path.parent)
+            self._path.write_text(f"The reason was: {reason}")
+        except OSError as error:
+            _log.warning("The reason to stop can't be recorded in %s: %s", self._path, error)
+        raise FatalError(reason)
