@@ -127,6 +127,31 @@ async def test_only_a_caller_who_may_read_the_original_sees_the_legs_or_chooses_
     assert await returned(wallet) == ("5.00", "0.00")
 
 
+async def test_a_repeat_without_a_guessed_source_does_not_confirm_the_guess(
+    wallet: HttpWallet,
+) -> None:
+    use_key(wallet, "seller")
+    guesses = {"a": ("missing", PROMO), "b": ("order", f"{ANN}@missing"), "c": ("order", PROMO)}
+    for name, (order_id, source_id) in guesses.items():
+        original = ORDER | {"transaction_id": order_id}
+        legs = [leg(SHOP, ANN, "1"), leg(ANN, source_id, "1")]
+        await refund(wallet, name, "1", refund_of=original, transfers=legs)
+        repeat = await refund(wallet, name, "1", refund_of=original)
+        assert repeat.error == (422, "idempotency_conflict", 0), name
+
+
+async def test_a_refund_takes_no_legs_from_another_request_with_its_id(wallet: HttpWallet) -> None:
+    """Together their references are too long, and a writer would drop the whole queued message."""
+    longest = {"reference": "🧾" * 140}
+    back = leg(SHOP, ANN, "1")
+    first = await refund(
+        wallet, "a", "1", transfers=[back] * 16 + [leg(ANN, PROMO, "1") | longest] * 16
+    )
+    assert first.status == 201
+    other = await refund(wallet, "a", "1", transfers=[back | longest] * 16)
+    assert other.error == (422, "idempotency_conflict", 0)
+
+
 async def test_a_frozen_customer_or_a_closed_source_rejects_the_refund(wallet: HttpWallet) -> None:
     await wallet.open("bank", overdraft="50")
     await wallet.transfer("settle", "50", from_account_id="bank", to_account_id=PROMO)
