@@ -85,7 +85,7 @@ class Customer:
         """Return "paid", or the code of the rejection."""
         try:
             self.recipe.charge(client or self.wallet.platform, order_id, Decimal(price), today)
-        except RejectedError as error:
+        except (RejectedError, ConflictError) as error:
             return str(error.code)
         return "paid"
 
