@@ -175,3 +175,10 @@ def test_a_transaction_that_no_leg_made_fail_names_none() -> None:
     record = {"status": "rejected", "code": "hold_voided", "leg": None, "transfers": [{}]}
     text = transfer_text(record | {"partition": 0, "sequence": 1, "rejected_at": "noon"})
     assert text.startswith("rejected (hold_voided): 1 transfer (")
+
+
+def test_a_recorded_conflict_is_not_shown_as_a_plain_decline() -> None:
+    record: dict[str, object]
+    record = {"status": "rejected", "code": "idempotency_conflict", "leg": 1, "transfers": [{}, {}]}
+    text = transfer_text(record | {"partition": 0, "sequence": 1, "rejected_at": "noon"})
+    assert "may have moved or reserved money" in text
