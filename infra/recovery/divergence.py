@@ -81,5 +81,5 @@ async def _is_behind(
         except JournalMismatchError:
             return True
         except FatalBrokerError:
-            continue  # so is a lost one
+            continue  # a lost journal is quarantined too
     return False

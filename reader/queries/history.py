@@ -92,7 +92,7 @@ class History:
 
     @property
     def entry_search_rows(self) -> int:
-        """The same for a search of an account's entries, which skips the parts that have none."""
+        """Like `search_rows`, but for an account's entries: parts without any are skipped."""
         return self._search_rows(self._memtable.part_count // _SKIPPED_PARTS_PER_ROW)
 
     def _search_rows(self, memtable_rows: int) -> int:

@@ -64,7 +64,7 @@ public class Checkout {
     ApiResponse<T> send() throws ApiException;
   }
 
-  /** Sends the same request until it succeeds or is rejected, for up to two minutes. */
+  /** Sends the same request until it succeeds, is rejected or conflicts, for up to two minutes. */
   static <T> T retry(Request<T> request)
       throws Rejection, Conflict, UnknownOutcome, InterruptedException {
     var deadline = Instant.now().plusSeconds(120);
