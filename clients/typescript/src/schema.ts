@@ -709,7 +709,7 @@ export interface components {
             code: components["schemas"]["ErrorCode"];
             /** @description Where the event feed can resume after a restore. */
             cursor?: string;
-            /** @description `true` if the ledger rejected the request: its transaction id has paid nothing, and never will. After any other error, `idempotency_conflict` included, an earlier request may have paid. */
+            /** @description `true` if the ledger rejected the request: its transaction id has paid nothing from the (first) payer's account, and never will. After any other error, `idempotency_conflict` included, an earlier request may have paid. */
             decided?: boolean;
             detail: string;
             /** @description One entry per invalid field. */
