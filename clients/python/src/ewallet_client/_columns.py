@@ -51,6 +51,7 @@ TERMS: Final = {
 
 _UNSUPPORTED: Final = {
     "refundof": TERMS["refund_of"],
+    "returncredit": TERMS["refund_of"],
     "force": TERMS["force"],
     "forced": TERMS["force"],
     "upto": TERMS["up_to"],
