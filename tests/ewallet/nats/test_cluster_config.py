@@ -42,6 +42,7 @@ def test_a_cluster_has_the_embedded_servers_permissions_and_durability(directory
         server_name="x", port=1, monitor_port=2, store=Path("/data"), passwords=passwords
     )
     alone = json.loads(render(embedded, permissions_of_roles(PARTITIONS)))
+    del alone["jetstream"]["max_file_store"]  # only an embedded server may use its whole disk
     own = {"server_name", "listen", "http"}
     assert {name: alone[name] for name in set(alone) - own} == {
         name: cluster[name] for name in set(cluster) - own - {"cluster", "lame_duck_grace_period"}
