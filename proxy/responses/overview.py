@@ -6,6 +6,7 @@ from typing import Annotated, Final, Literal, TypedDict
 from msgspec import Meta, Struct
 
 from contracts.messages.status import (
+    Disk,
     LeaderlessStream,
     ProxyStatus,
     ReaderStatus,
@@ -332,7 +333,8 @@ def is_ready(overview: Overview) -> bool:
     return stops <= quarantined and len(quarantined) < len(overview["partitions"])
 
 
-_DISK_FREE_PERCENT_MIN: Final = 5
+_AMPLE_FREE_BYTES: Final = 5 * 10**9
+"""Room for about a million payments."""
 _COORDINATOR: Final = "coordinator"
 _STOPPING: Final = frozenset(
     {"not_connected", "no_stream_leader", "no_writer", "no_reader", "jwks_unavailable"}
@@ -435,16 +437,21 @@ def _low_disks(status: GatewayStatus) -> Iterator[FieldProblem]:
     ids_by_disk: dict[str, list[str]] = {}
     for process in processes:
         for name, disk in process.disks.items():
-            if 100 * disk.free_bytes < _DISK_FREE_PERCENT_MIN * disk.size_bytes:
+            if _is_nearly_full(disk):
                 ids_by_disk.setdefault(name, []).append(process.id)
     for name, ids in sorted(ids_by_disk.items()):
         yield {
             "field": "disk",
             "code": "low_disk",
-            "detail": f"The {name} disk of {', '.join(sorted(ids))} has less than"
-            f" {_DISK_FREE_PERCENT_MIN} % free. Enlarge it, or remove files that are not the"
-            " wallet's.",
+            "detail": f"The {name} disk of {', '.join(sorted(ids))} is nearly full. Enlarge it, or"
+            " remove files that are not the wallet's.",
         }
+
+
+def _is_nearly_full(disk: Disk) -> bool:
+    """A large disk needs a share too, because compaction needs more room as a wallet grows."""
+    free_percent_min = 2 if disk.free_bytes >= _AMPLE_FREE_BYTES else 5
+    return 100 * disk.free_bytes < free_percent_min * disk.size_bytes
 
 
 def _downloads(status: GatewayStatus) -> Iterator[FieldProblem]:

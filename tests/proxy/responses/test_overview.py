@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from contracts.messages.status import (
     Disk,
     LeaderlessStream,
@@ -166,12 +168,24 @@ def test_a_fault_of_the_backup_is_not_blamed_on_nats_even_beside_a_writer_of_2_3
     assert "private" not in str(without_addresses(found["missing"]))
 
 
-def test_a_disk_with_less_than_5_percent_free_is_reported_once_and_stops_no_transfers() -> None:
+def test_a_nearly_full_disk_is_reported_once_and_stops_no_transfers() -> None:
     disks = {"data": Disk(49, 1_000), "backup": Disk(50, 1_000)}
     writers = [WriterStatus("w", [led(0, 1), led(1, 1)], [run(1)], disks=disks)]
     found = overview(writers, [ReaderStatus("r", [followed(0), followed(1)], disks=disks)])
     assert (is_ready(found), named(found)) == (True, [("disk", "low_disk")])
-    assert found["missing"][0]["detail"].startswith("The data disk of r, w has")
+    assert found["missing"][0]["detail"].startswith("The data disk of r, w is nearly full")
+
+
+@pytest.mark.parametrize(
+    ("free_gb", "size_gb", "is_low"),
+    [(1, 20, False), (4, 200, True), (5, 200, False), (90, 2_000, False), (20, 2_000, True)],
+)
+def test_a_large_disk_may_be_fuller_but_not_99_percent_full(
+    free_gb: int, size_gb: int, *, is_low: bool
+) -> None:
+    disks = {"data": Disk(free_gb * 10**9, size_gb * 10**9)}
+    writer = WriterStatus("w", [led(0, 1), led(1, 1)], [run(1)], disks=disks)
+    assert named(overview([writer], BOTH_FOLLOWED)) == ([("disk", "low_disk")] if is_low else [])
 
 
 def test_a_stream_without_a_leader_is_named_to_any_client_and_the_wallet_is_not_ready() -> None:
