@@ -1,7 +1,8 @@
 """Detects a child process that hangs.
 
 A missing sign of life is not enough, because a process that loads a large snapshot or waits for a
-slow disk gives none either. It must also be idle, or else stay silent for far longer.
+slow disk gives none either. It must also be idle. So an endless loop goes undetected: from outside,
+it looks like progress.
 
 Probes are counted, not timed, so a machine that was suspended for a day has missed at most one.
 """
@@ -15,8 +16,6 @@ from typing import Final
 
 PROBE_INTERVAL_S: Final = 2.0
 IDLE_PROBES_MAX: Final = 15
-SILENT_PROBES_MAX: Final = 300
-"""Ends an endless loop, which is never idle."""
 
 _BUSY_STATES: Final = ("R", "D")
 """Runnable, and waiting for a disk: see proc_pid_stat(5)."""
@@ -26,19 +25,14 @@ async def await_hang(
     is_alive: Callable[[], bool], process_id: int, *, interval_s: float = PROBE_INTERVAL_S
 ) -> str:
     """Wait until a process hangs, and return the evidence for the log. `is_alive` may block."""
-    silent_probes = 0
     idle_probes = 0
-    while idle_probes < IDLE_PROBES_MAX and silent_probes < SILENT_PROBES_MAX:
+    while idle_probes < IDLE_PROBES_MAX:
         has_sign, _ = await asyncio.gather(asyncio.to_thread(is_alive), asyncio.sleep(interval_s))
-        if has_sign:
-            silent_probes = 0
-        else:
-            silent_probes += 1
         if has_sign or _may_be_busy(process_id):
             idle_probes = 0
         else:
             idle_probes += 1
-    return f"it hangs: it has shown no sign of life for {silent_probes * interval_s:g} s"
+    return f"it hangs: it has been idle without a sign of life for {idle_probes * interval_s:g} s"
 
 
 def take_heartbeat(ready_file: Path) -> bool:

@@ -1,5 +1,6 @@
 """What counts as a hang. `tests/system/faults/test_hangs.py` tries it on a whole wallet."""
 
+import signal
 import subprocess
 from collections.abc import Iterator
 from itertools import chain, count, cycle
@@ -7,17 +8,18 @@ from pathlib import Path
 
 import pytest
 
-from ewallet.host.hangs import IDLE_PROBES_MAX, SILENT_PROBES_MAX, await_hang, take_heartbeat
+from ewallet.host.hangs import IDLE_PROBES_MAX, await_hang, take_heartbeat
 from tests.support.platforms import needs_linux
 
 pytestmark = [pytest.mark.slow, needs_linux("the states of threads in /proc")]
 
 
-async def probes_until_hang(script: str, signs: Iterator[bool]) -> int:
+async def probes_until_hang(script: str, signs: Iterator[bool], stops_at: int | None = None) -> int:
     probes = count()
 
     def is_alive() -> bool:
-        next(probes)
+        if next(probes) == stops_at:
+            process.send_signal(signal.SIGSTOP)
         return next(signs)
 
     with subprocess.Popen(["sh", "-c", script], stdin=subprocess.PIPE) as process:  # noqa: ASYNC220
@@ -28,9 +30,10 @@ async def probes_until_hang(script: str, signs: Iterator[bool]) -> int:
     return next(probes)
 
 
-async def test_a_silent_process_gets_far_longer_if_it_works_than_if_it_waits() -> None:
-    assert await probes_until_hang("while :; do :; done", cycle([False])) == SILENT_PROBES_MAX
-    assert await probes_until_hang("read line", cycle([False])) < SILENT_PROBES_MAX
+async def test_a_silent_process_hangs_only_once_it_has_stopped_working() -> None:
+    busy_probes = 30 * IDLE_PROBES_MAX
+    probes = await probes_until_hang("while :; do :; done", cycle([False]), stops_at=busy_probes)
+    assert probes >= busy_probes + IDLE_PROBES_MAX
 
 
 async def test_short_silences_do_not_add_up() -> None:
