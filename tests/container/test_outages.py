@@ -3,6 +3,7 @@
 import asyncio
 import json
 import operator
+import os
 import time
 from collections.abc import Iterator
 from functools import partial
@@ -65,6 +66,14 @@ def await_codes(machine: Machine, *codes: str) -> None:
         return {each["code"] for each in json.loads(body)["missing"]} if body else None
 
     until(named, lambda found: found == set(codes))
+
+
+def test_a_start_on_a_full_volume_exits_with_a_code_after_which_systemd_tries_again() -> None:
+    start = (
+        f"docker run --rm --entrypoint sh --tmpfs /data:size=1m,uid=10001,mode=700 {IMAGE}"
+        " -c 'cat /dev/zero > ballast; exec ewallet up'"
+    )
+    assert "Free up disk space" in shell(start, status=os.EX_TEMPFAIL)
 
 
 async def test_it_uses_space_that_is_freed_after_a_start_on_a_nearly_full_volume(
