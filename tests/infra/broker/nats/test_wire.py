@@ -4,6 +4,7 @@ The tests run on both event loops, because uvloop raises other errors than async
 """
 
 import asyncio
+import gc
 import socket
 import struct
 import sys
@@ -69,6 +70,8 @@ class Peer:
         """All lines that clients have sent."""
         self.greetings: list[bytes] = []
         """What the next connections get instead of INFO."""
+        self.logins_to_reset = 0
+        """So many of the next connections are reset when the client logs in."""
         self._writers: list[asyncio.StreamWriter] = []
 
     async def start(self) -> asyncio.Server:
@@ -101,6 +104,10 @@ class Peer:
                 self.lines.append(line)
                 if line != b"PING\r\n":
                     continue
+                if self.logins_to_reset and not is_greeted:
+                    self.logins_to_reset -= 1
+                    _reset(writer)
+                    return
                 if self.is_dropping and is_greeted:
                     _reset(writer)
                     self.dropped.release()
@@ -132,6 +139,31 @@ def test_writing_to_a_broken_connection_raises_nothing(run: Loop) -> None:
             wire.close()
 
     run(work)
+
+
+@pytest.mark.server
+@pytest.mark.parametrize("run", [on_asyncio, on_uvloop])
+def test_a_connection_that_is_reset_during_the_login_leaves_no_garbage(run: Loop) -> None:
+    def wire_count() -> int:
+        return sum(type(each) is Wire for each in gc.get_objects())
+
+    async def work() -> None:
+        peer = Peer()
+        async with await peer.start():
+            broker = await NatsBroker.connect(peer.url, name="test", role="test")
+            before = wire_count()
+            peer.logins_to_reset = 3
+            await peer.force_reconnect(broker)
+            after = wire_count()
+            await broker.close()
+        assert peer.logins_to_reset == 0
+        assert after <= before
+
+    gc.disable()
+    try:
+        run(work)
+    finally:
+        gc.enable()
 
 
 @pytest.mark.server
