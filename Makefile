@@ -93,10 +93,10 @@ SLOW   = slow or faults
 ELECTIONS = $(shell grep -rlw --include 'test_*.py' elections tests)
 PYTEST = $(NICE) $(BIN)/pytest --ignore tests/browser --dist loadgroup --durations 10
 
-test: $(DEV)          ## `make lint` and the quick tests: three to four minutes on two cores
-	$(MAKE) --no-print-directory --jobs 2 lint $(PYC)
+test: $(PYC)          ## the quick tests: three to four minutes on two cores
 	$(PYTEST) --numprocesses $$(($(CORES) + 1)) --hypothesis-profile quick -m "not e2e and not external and not ($(SLOW))"
 	@echo "Left out:"
+	@echo "  make lint       style, types and layers"
 	@echo "  make test-slow  fault injection, whole wallets, more seeds and examples; make test-all includes them"
 	@echo "  .ci/run         also the TypeScript client and a cluster under Docker; CONTRIBUTING.md lists its other phases"
 

@@ -21,6 +21,7 @@ RUN: Final = Path(__file__).parent.parent / ".ci" / "run"
 DEADLINE_S: Final = 60.0
 
 MAKE: Final = 'echo "make $*" >>$CALLS; [ "$*" != "$FAILS" ]'
+LINT: Final = "--jobs 2 lint .venv/.compiled"
 LAST: Final = (
     "--jobs 2 --output-sync e2e-kills test-slow TESTS=not server and not nightly "
     "NICE=nice WORKERS=auto"
@@ -28,6 +29,7 @@ LAST: Final = (
 """The arguments of the call that needs a Docker engine."""
 PHASES: Final = [
     "make install",
+    f"make {LINT}",
     "make test",
     "make --jobs 2 --output-sync test-slow typescript TESTS=server and not nightly",
     f"make {LAST}",
@@ -158,6 +160,7 @@ def test_a_misspelt_phase_fails_the_build(machine: Machine) -> None:
     ("fails", "phases"),
     [
         ("", ["install", "quick", "servers", "kills", "total"]),
+        (LINT, ["install", "quick, FAILED", "total"]),
         ("test", ["install", "quick, FAILED", "total"]),
     ],
 )

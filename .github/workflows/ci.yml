@@ -51,10 +51,16 @@ jobs:
           sudo ln -s "$shell" /usr/local/bin/chromium-headless-shell
       - run: .ci/run ${{ matrix.phase }}
 
-  macos:
-    name: quick, macOS
-    runs-on: macos-15
+  platforms:
+    name: quick, ${{ matrix.platform }}
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 20
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {platform: Linux on Arm, runner: ubuntu-24.04-arm}
+          - {platform: macOS, runner: macos-15}
     steps:
       - uses: actions/checkout@v6
         with:
