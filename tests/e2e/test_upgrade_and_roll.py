@@ -14,6 +14,7 @@ from tests.e2e.clients.audit import check
 from tests.e2e.clients.costs import Cost
 from tests.e2e.clients.draws import check_draws_work, refund_draw
 from tests.e2e.clients.load import LATENCY, STOPPED, UNREACHABLE, Load, connected
+from tests.e2e.clients.watcher import check_reported, watched
 from tests.e2e.cluster import (
     TAG,
     WORKING_TREE,
@@ -156,13 +157,15 @@ async def test_a_cluster_rolls_forward_and_back_and_survives_a_lost_host_once_fi
     cluster = old_cluster
     books = ScheduledBank(cluster.url, pause_s=0.5)
     await open_accounts(cluster.url)
-    async with connected() as session:
+    async with connected() as session, watched(cluster) as first, watched(cluster) as second:
         try:
             async with loaded_on_schedule(books, session) as load:
                 await upgrade(cluster, load, previous, bucket_access)
                 await serve_without_a_host(cluster, load)
             await check_draws_work(cluster.url)  # replayed, by the leaders that took over
             await check(session, books)
+            for subscriber in (first, second):  # the load balancer gave each proxy one
+                await check_reported(subscriber, books.history.statements)
         finally:
             reported_costs += books.costs[1:]  # the first row is the load's start
             keep_logs(cluster, books, "the upgrade", Path("e2e-report"))
@@ -170,4 +173,5 @@ async def test_a_cluster_rolls_forward_and_back_and_survives_a_lost_host_once_fi
     cluster.await_snapshots()
     cluster.start(*services_on(1))
     cluster.await_ready()
+    cluster.verify_backup()  # its bucket has been in use since before the finalization
     assert cluster.left_to_do() == []

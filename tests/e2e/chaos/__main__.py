@@ -54,7 +54,6 @@ from tests.e2e.cluster import gateway, missing_for_docker
 from tests.e2e.faults import KINDS, RUN_S_MAX, Fault, inflict, random_pair, together
 from tests.e2e.journals import assert_all_whole_and_equal
 from tests.s3.seaweed import running_seaweed
-from tests.support.polling import until
 from tests.system.bank import ACCOUNTS, open_accounts
 from tests.system.market import TRADERS
 
@@ -308,7 +307,7 @@ class Run:
             "one order": lambda: check_order(self._session, self._books),
             "identical journals": lambda: asyncio.to_thread(assert_all_whole_and_equal, hosts),
             "verify": lambda: asyncio.to_thread(hosts.run_in, "writer-1", "ewallet", "verify"),
-            "verify --backup": lambda: asyncio.to_thread(self._verify_backup),
+            "verify --backup": lambda: asyncio.to_thread(hosts.verify_backup),
             "a rebuilt reader agrees": self._check_rebuilt_reader,
             "no quarantine": lambda: asyncio.to_thread(hosts.check_no_quarantine),
         }
@@ -331,12 +330,6 @@ class Run:
             "The wallet stalled, or this machine can't carry the load. The report shows the"
             " machine's state in each bad second. If it had no idle time, halve --rate."
         )
-
-    def _verify_backup(self) -> str:
-        checkpoint = self._hosts.run_in("writer-1", "ewallet", "checkpoint")
-        taken_s = time.monotonic()
-        until(lambda: time.monotonic() - self._hosts.backup_lag_s(), lambda s: s > taken_s)
-        return self._hosts.verify_backup(checkpoint)
 
     async def _check_rebuilt_reader(self) -> None:
         before = dict(self._books.history.statements)

@@ -64,12 +64,6 @@ class BackedUpHosts(Hosts):
             for process in _process_tree(service, container["State"]["Pid"])
         ]
 
-    def verify_backup(self, checkpoint: str) -> str:
-        """Verify that the backup is valid and extends a checkpoint, and return the report."""
-        options = ("--backup", self.location, "--checkpoint", "/dev/stdin")
-        command = ("docker", "compose", "exec", "-T", "writer-1", "ewallet", "verify", *options)
-        return self._run(*command, stdin=checkpoint, timeout_s=240)
-
 
 def _process_tree(name: str, pid: int) -> Iterator[Process]:
     with suppress(OSError, KeyError):  # it has ended
