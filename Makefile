@@ -280,9 +280,15 @@ aged: $(DEV)          ## disk, queries, replays and recovery of wallets with a l
 	$(BIN)/python -m bench.recovery
 	$(BIN)/python -m bench.document
 
+.PHONY: million
+million: $(DEV)       ## what a million transfers a second would take
+	$(BIN)/python -m bench.million
+	$(BIN)/python -m bench.million.check
+	$(BIN)/python -m bench.document
+
 .PHONY: release-check
-release-check: $(DEV) ## every long check that hasn't passed yet, or the named ones: make release-check CHECKS="seeds soak"
-	$(BIN)/python .ci/release_check.py $(CHECKS)
+release-check: $(DEV) ## every long check that is due, or the named ones: make release-check CHECKS="seeds soak"
+	$(BIN)/python .ci/release_check.py $(OPTIONS) $(CHECKS)
 
 requirements: export CUSTOM_COMPILE_COMMAND = make requirements
 requirements: $(DEV)  ## regenerate the lock files, with hashes and without index URLs

@@ -1,9 +1,10 @@
 """Run the long checks of a release, and write their results to docs/release-checks.md.
 
-Without arguments, run every check that the page doesn't list as passed for this version. A second
-run resumes the first, in any clone. Named checks run even if they have passed. A failure doesn't
+Without arguments, run every check that is due: see "Making a release" in CONTRIBUTING.md. A second
+run resumes the first, in any clone. Named checks run even if they are not due. A failure doesn't
 stop the others. Its output and the services' logs are kept in a folder of their own.
-Exits with 0 if every selected check has passed.
+Exits with 0 if every selected check has passed, and with 1 if not. If a prerequisite of one is
+missing, runs none, and exits with 2.
 """
 
 import argparse
@@ -11,11 +12,20 @@ import shlex
 import shutil
 import subprocess
 import sys
+import textwrap
 import time
 import tomllib
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple
+
+# With PYTHONPATH, the previous release that some checks run would import this one's code.
+sys.path.insert(0, str(Path(__file__).parents[1]))
+
+from tests.k8s.prerequisites import kubernetes
+from tests.support import prerequisites
+from tests.support.prerequisites import Prerequisite, fetched, installed
+from tests.support.previous_release import PREVIOUS_COMMIT
 
 PAGE: Final = Path("docs/release-checks.md")
 VERSION: Final = tomllib.loads(Path("pyproject.toml").read_text())["project"]["version"]
@@ -24,78 +34,283 @@ FOLDER: Final = Path(".release-check", VERSION)
 _START: Final = f"<!-- results of {VERSION} -->\n"
 _END: Final = f"<!-- end of {VERSION} -->\n"
 
+_PASSED: Final = "passed"
+_FAILED: Final = "**failed**"
+_UNFINISHED: Final = "**unfinished**"
+_NOT_RUN: Final = "not run: "
+"""The beginning of an outcome, which the reason follows."""
+_DUE: Final = f"{_NOT_RUN}**still due**"
+
 
 class Result(NamedTuple):
     """A check's row on the page."""
 
-    outcome: str = "not run"
+    command: str
+    outcome: str
     commit: str = ""
     date: str = ""
     minutes: str = ""
 
 
+class Check(NamedTuple):
+    """A command, what it needs, and when it runs. By default, it runs for every release."""
+
+    command: str
+    needs: tuple[Prerequisite, ...] = ()
+    subject: tuple[str, ...] = ()
+    """Git pathspecs. If there are any, `command` runs only after a change to them."""
+    short_command: str = ""
+    """Runs instead if the subject is unchanged."""
+    after_failed: str = ""
+    """The name of an earlier check. This one runs only if that fails."""
+
+
+# --- the checks ---
+
 _FIRST_SEED: Final = int(VERSION.replace(".", "")) * 10_000
 """Each release gets fresh seeds."""
-_PHASES: Final = (
-    "nightly",
-    "browser",
-    "s3",
-    "nginx",
-    "chart",
-    "monitoring",
-    "go-java",
-    "packages",
-    "container",
-    "cluster",
+
+_NODE: Final = (fetched("node"), fetched("npm"))
+_S3: Final = fetched("weed")
+_WRK: Final = installed("wrk", "wrk")
+_CURL: Final = installed("curl", "curl")
+_FIREWALL: Final = (
+    prerequisites.root,
+    installed("iptables", "iptables"),
+    installed("nsenter", "util-linux"),
 )
+_HOSTS: Final = (
+    *_FIREWALL,
+    prerequisites.images,
+    prerequisites.loop_device,
+    installed("mkfs.ext4", "e2fsprogs"),
+)
+_DELAY: Final = (prerequisites.bridge_firewall, installed("sysctl", "procps"))
+_PHASES: Final = {
+    "nightly": (_CURL,),
+    "browser": (prerequisites.chromium, fetched("nginx")),
+    "s3": (_S3,),
+    "nginx": (fetched("nginx"),),
+    "chart": (fetched("helm"),),
+    "monitoring": (fetched("prometheus"), fetched("promtool")),
+    "go-java": (fetched("go"), fetched("java"), fetched("mvn")),
+    "packages": (*_NODE, _CURL, fetched("helm"), fetched("actionlint")),
+    "container": (
+        prerequisites.phase_images,
+        _S3,
+        _CURL,
+        installed("openssl", "openssl"),
+        installed("systemd-analyze", "systemd"),
+    ),
+    "cluster": (prerequisites.phase_images, _S3, _CURL, prerequisites.previous_release),
+}
+"""The phases of `.ci/run` beyond the gate, with what they need."""
+
+_NATS_SERVER: Final = ("Dockerfile", "ewallet/nats/configuration.py")
+"""Its release and its settings."""
+_FAILOVER: Final = (
+    *_NATS_SERVER,
+    "ewallet/watchdog",
+    "infra/broker/nats",
+    "infra/runtime/connection.py",
+    "writer/leadership",
+    "writer/service/leader.py",
+    "writer/service/partition_writer.py",
+    "writer/service/standby.py",
+)
+_READS: Final = (
+    "infra/broker/committed_end.py",
+    "proxy/gateway/readers.py",
+    "reader/queries/read_index.py",
+    "writer/service/read_lease.py",
+)
+_COMMITS: Final = ("infra/broker/nats/appends.py", "writer/service/group_commit.py")
+_PARTITIONING: Final = (
+    "contracts/slot_map.py",
+    "proxy/gateway/batches",
+    "writer/core/batches.py",
+    "writer/core/credit_ranges.py",
+    "writer/core/outbox",
+    "writer/service/steps.py",
+)
+
 CHECKS: Final = {
-    "gate": ".ci/run",
-    **{phase: f".ci/run {phase}" for phase in _PHASES},
-    "seeds": f"make sim SEEDS=1000 SEED_START={_FIRST_SEED}",
-    "availability": 'make availability OPTIONS="--trials 1"',
-    "liveness": 'make liveness OPTIONS="--delay-ms 2"',
-    "stale-reads": 'make stale-reads OPTIONS="--delay-ms 2"',
-    "soak-control": 'make chaos OPTIONS="--minutes 15 --every 100 --seconds 80 --faults control"',
-    "soak": "make chaos",
-    "kubernetes": "make k8s",
-    "cost": "make cost",
-    "bench": "make bench",
-    "cluster-cost": "make cluster-cost",
-    "scale": "make scale",
-    "aged": "make aged",
+    "gate": Check(".ci/run", (prerequisites.phase_images, *_NODE, _CURL, fetched("nginx"))),
+    **{phase: Check(f".ci/run {phase}", needs) for phase, needs in _PHASES.items()},
+    "seeds": Check(f"make sim SEEDS=1000 SEED_START={_FIRST_SEED}"),
+    "availability": Check(
+        'make availability OPTIONS="--trials 1"',
+        _HOSTS,
+        subject=(*_FAILOVER, "deploy/entry.cfg", "docker-compose.yml", "proxy/gateway/outages.py"),
+    ),
+    "liveness": Check(
+        'make liveness OPTIONS="--delay-ms 2"',
+        (*_HOSTS, *_DELAY),
+        subject=(*_FAILOVER, *_READS),
+        short_command='make liveness OPTIONS="--delay-ms 2 --liveness 10"',
+    ),
+    "stale-reads": Check(
+        'make stale-reads OPTIONS="--delay-ms 2"',
+        (*_HOSTS, *_DELAY, installed("strace", "strace")),
+        subject=(*_FAILOVER, *_READS),
+        short_command='make stale-reads OPTIONS="--delay-ms 2 --trials 3"',
+    ),
+    "soak": Check("make chaos", (*_HOSTS, _S3)),
+    "soak-control": Check(
+        'make chaos OPTIONS="--minutes 15 --every 100 --seconds 80 --faults control"',
+        (*_HOSTS, _S3),
+        after_failed="soak",
+    ),
+    "kubernetes": Check(
+        "make k8s",
+        (prerequisites.images, prerequisites.previous_release, _S3, fetched("helm"), kubernetes),
+        # Every release changes the version in Chart.yaml.
+        subject=(*_NATS_SERVER, "deploy/helm", ":!deploy/helm/ewallet/Chart.yaml"),
+    ),
+    "cost": Check("make cost", (fetched("valgrind"),)),
+    "bench": Check("make bench", (_WRK, prerequisites.postgresql)),
+    "cluster-cost": Check(
+        "make cluster-cost",
+        (
+            *_FIREWALL,
+            *_DELAY,
+            _WRK,
+            installed("ip", "iproute2"),
+            prerequisites.perf,
+            prerequisites.previous_release,
+        ),
+        subject=(
+            *_NATS_SERVER,
+            *_COMMITS,
+            *_READS,
+            "infra/broker/nats/nearest.py",
+            "bench/cluster.py",
+            "bench/zones.py",
+        ),
+    ),
+    "scale": Check(
+        "make scale", (_WRK, prerequisites.cpu_quotas), subject=(*_PARTITIONING, "bench/scale.py")
+    ),
+    "aged": Check(
+        "make aged",
+        subject=(
+            "ewallet/audit",
+            "ewallet/restore",
+            "infra/backup",
+            "infra/recovery",
+            "infra/storage",
+            "reader/core",
+            "reader/queries",
+            "bench/history.py",
+            "bench/recovery.py",
+        ),
+    ),
+    "million": Check(
+        "make million",
+        subject=(
+            *_COMMITS,
+            *_PARTITIONING,
+            "ewallet/backup/service",
+            "reader/core",
+            "reader/service",
+            "bench/million*",
+        ),
+    ),
 }
 
 
-def main() -> int:
-    """Run the checks that the command line selects, and return the exit status."""
+# --- selecting and running them ---
+
+
+def main(arguments: list[str], checks: dict[str, Check], previous: str) -> int:
+    """Run the selected checks, and return the exit status. `previous` is a release's commit."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("checks", nargs="*", help=f"any of {', '.join(CHECKS)}")
-    names = parser.parse_args().checks
-    if unknown := set(names) - set(CHECKS):
+    parser.add_argument("checks", nargs="*", help=f"any of {', '.join(checks)}")
+    parser.add_argument("--dry-run", action="store_true", help="stop after the prerequisites")
+    options = parser.parse_args(arguments)
+    if unknown := set(options.checks) - set(checks):
         parser.error(f"there is no check {min(unknown)}")
-    if not names:
-        names = [name for name, result in _results().items() if result.outcome != "passed"]
+    results = _results(checks, previous)
+    names = options.checks or [name for name in checks if _is_due(checks[name], results[name])]
+    for name, check in checks.items():
+        plan = f"to run: {_command(check, previous)}" if name in names else results[name].outcome
+        print(f"{name:13} {plan.replace('*', '')}")
+    if not _has_prerequisites({name: checks[name] for name in names}):
+        return 2
+    if options.dry_run:
+        return 0
+    failed: set[str] = set()
+    for name, check in checks.items():
+        if name in names or check.after_failed in failed:
+            outcome = _run(name, checks, previous)
+            if outcome != _PASSED:
+                failed.add(name)
+    return 1 if failed else 0
+
+
+def _is_due(check: Check, result: Result) -> bool:
+    if result.outcome == _PASSED:
+        return _has_changed(check.subject, result.commit)
+    return not _is_exempt(result)
+
+
+def _is_exempt(result: Result) -> bool:
+    return result.outcome.startswith(_NOT_RUN) and result.outcome != _DUE
+
+
+def _command(check: Check, previous: str) -> str:
+    if check.short_command and not _has_changed(check.subject, previous):
+        return check.short_command
+    return check.command
+
+
+def _has_changed(subject: tuple[str, ...], commit: str) -> bool:
+    """Compare the working tree with a commit. One that is unknown or "modified" differs."""
+    if not subject:
+        return False
+    command = ["git", "diff", "--quiet", commit, "--", *subject]
+    return subprocess.run(command, capture_output=True, check=False).returncode != 0
+
+
+def _has_prerequisites(checks: dict[str, Check]) -> bool:
+    """Try each prerequisite once, and print all that is missing, with the checks that need it."""
+    print("\nChecking the prerequisites, which may fetch programs and build images.", flush=True)
+    needs = dict.fromkeys(need for check in checks.values() for need in check.needs)
+    missing: dict[str, set[str]] = {}
+    for need in needs:
+        names = {name for name, check in checks.items() if need in check.needs}
+        for advice in need():
+            missing.setdefault(advice, set()).update(names)
+    for advice, names in missing.items():
+        print(f"\nFor {', '.join(sorted(names))}:\n{textwrap.indent(advice, '  ')}")
+    if missing:
+        print("\nNo check has run. Provide what is missing, or name other checks in CHECKS.")
+        return False
+    print("Nothing is missing.")
+    return True
+
+
+def _run(name: str, checks: dict[str, Check], previous: str) -> str:
+    """Run a check, record its result, and return its outcome."""
     FOLDER.mkdir(parents=True, exist_ok=True)
-    for name in names:
-        _run(name)
-    return 0 if all(_results()[name].outcome == "passed" for name in names) else 1
-
-
-def _run(name: str) -> None:
     log = FOLDER / f"{name}.log"
     print(f"{name}: running, with its output in {log}", flush=True)
-    result = Result("**unfinished**", _commit(), f"{datetime.now(UTC):%Y-%m-%d}")
+    command = _command(checks[name], previous)
+    result = Result(command, _UNFINISHED, _commit(), f"{datetime.now(UTC):%Y-%m-%d}")
     began_unix_s = time.time()
+    _record(_results(checks, previous) | {name: result})  # stands if this process is killed
     with log.open("w") as output:
-        _record(name, result)  # stands if this process is killed
-        command = shlex.split(CHECKS[name])
-        run = subprocess.run(command, stdout=output, stderr=subprocess.STDOUT, check=False)
-    outcome = "passed" if run.returncode == 0 else "**failed**"
+        status = subprocess.call(
+            shlex.split(command), stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT
+        )
+    outcome = _PASSED if status == 0 else _FAILED
     minutes = (time.time() - began_unix_s) / 60
-    _record(name, result._replace(outcome=outcome, minutes=f"{minutes:.1f}"))
+    result = result._replace(outcome=outcome, minutes=f"{minutes:.1f}")
+    _record(_results(checks, previous) | {name: result})
     print(f"{name}: {outcome.strip('*')}", flush=True)
-    if run.returncode != 0:
+    if status != 0:
         _keep_logs(name, log, began_unix_s)
+    return outcome
 
 
 def _keep_logs(name: str, log: Path, began_unix_s: float) -> None:
@@ -115,20 +330,34 @@ def _commit() -> str:
     return f"{commit}, modified" if changes else commit
 
 
-def _results() -> dict[str, Result]:
-    """Read every check's result from this version's table."""
-    results = dict.fromkeys(CHECKS, Result())
+# --- the page ---
+
+
+def _results(checks: dict[str, Check], previous: str) -> dict[str, Result]:
+    """Return every check's row: its run in this version's table, or why it has none."""
+    runs = {}
     section = PAGE.read_text().partition(_START)[2].partition(_END)[0]
     for line in section.splitlines():
-        match [cell.strip() for cell in line.strip("|").split("|")]:
-            case [name, _command, *cells] if name in CHECKS:
-                results[name] = Result(*cells)
-    return results
+        match [cell.strip(" `") for cell in line.strip("|").split("|")]:
+            case [name, command, outcome, *cells] if not outcome.startswith(_NOT_RUN):
+                runs[name] = Result(command, outcome, *cells)
+    return {name: runs.get(name) or _not_run(check, previous) for name, check in checks.items()}
 
 
-def _record(name: str, result: Result) -> None:
-    """Rewrite the generated part of this version's section of the page, with a new result."""
-    report = _report(_results() | {name: result})
+def _not_run(check: Check, previous: str) -> Result:
+    if check.after_failed:
+        return Result(
+            check.command, f"{_NOT_RUN}it only follows a failed `{check.after_failed}` run"
+        )
+    is_optional = check.subject and not check.short_command
+    if is_optional and not _has_changed(check.subject, previous):
+        return Result(check.command, f"{_NOT_RUN}its subject is unchanged since {previous[:8]}")
+    return Result(_command(check, previous), _DUE)
+
+
+def _record(results: dict[str, Result]) -> None:
+    """Rewrite the generated part of this version's section of the page."""
+    report = _report(results)
     page = PAGE.read_text()
     if _START not in page:
         page = page.replace("\n## ", f"\n## {VERSION}\n\n{_START}{_END}\n## ", 1)
@@ -139,24 +368,24 @@ def _record(name: str, result: Result) -> None:
 
 def _report(results: dict[str, Result]) -> str:
     rows = ["| check | command | outcome | commit | date | minutes |", "|---|---|---|---|---|--:|"]
-    for name, command in CHECKS.items():
-        rows.append(f"| {name} | `{command}` | {' | '.join(results[name])} |")
+    for name, (command, *cells) in results.items():
+        rows.append(f"| {name} | `{command}` | {' | '.join(cells)} |")
     return "\n".join([_verdict(results), "", *rows])
 
 
 def _verdict(results: dict[str, Result]) -> str:
     """Return the section's first line, which names every check that has not passed."""
-    others: dict[str, list[str]] = {}
+    groups: dict[str, list[str]] = {}
     for name, result in results.items():
-        outcome = result.outcome.strip("*")
-        if outcome != "passed":
-            others.setdefault(outcome, []).append(f"`{name}`")
-    if not others:
-        return f"**All {len(CHECKS)} checks passed.**"
-    passed = len(CHECKS) - sum(map(len, others.values()))
-    lists = (f"{outcome.capitalize()}: {', '.join(names)}." for outcome, names in others.items())
-    return f"**Only {passed} of the {len(CHECKS)} checks passed.** {' '.join(lists)}"
+        outcome = "not required, and not run" if _is_exempt(result) else result.outcome
+        label = outcome.removeprefix(_NOT_RUN).strip("*")
+        groups.setdefault(label, []).append(f"`{name}`")
+    passed = len(groups.pop(_PASSED, []))
+    required = sum(not _is_exempt(result) for result in results.values())
+    share = f"All {required}" if passed == required else f"Only {passed} of the {required}"
+    lists = (f"{label.capitalize()}: {', '.join(names)}." for label, names in groups.items())
+    return " ".join([f"**{share} required checks passed.**", *lists])
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1:], CHECKS, PREVIOUS_COMMIT))

@@ -62,13 +62,7 @@ class Cluster:
         """Keep the certificate in `folder`. `values` are the chart's."""
         self.namespace = _new_namespace()
         self.values = _VALUES | values
-        addresses = {
-            node["metadata"]["name"]: each["address"]
-            for node in self._get("nodes")["items"]
-            for each in node["status"]["addresses"]
-            if each["type"] == "InternalIP"
-        }
-        self._entry_node, self._entry_address = min(addresses.items())
+        self._entry_node, self._entry_address = min(node_addresses().items())
         """Clients connect to this node, which is never disturbed."""
         hosts = [self._entry_address, *(f"wallet-nats-{number}" for number in range(3))]
         self.certificate = pair = make_certificate(folder, hosts=hosts)
@@ -85,11 +79,7 @@ class Cluster:
 
     def build(self, source: Path = REPOSITORY, tag_suffix: str = "") -> None:
         """Build the image of a source tree. Later upgrades use it, and that tree's chart."""
-        image = os.environ.get("K8S_IMAGE", "ewallet:k8s") + tag_suffix
-        base = os.environ.get("EWALLET_PYTHON_IMAGE")
-        options = [f"--build-arg=BASE={base}"] if base else []
-        _run("docker", "build", "--quiet", "--target=wallet", *options, "--tag", image, source)
-        _run_variable("K8S_LOAD_IMAGE", image)
+        image = build_image(source, tag_suffix)
         repository, _, tag = image.rpartition(":")
         self.values["image"] = {"repository": repository, "tag": tag}
         self._chart = source / CHART.relative_to(REPOSITORY)
@@ -259,6 +249,27 @@ def new_cluster(folder: Path, **values: object) -> Iterator[Cluster]:
         finally:
             if not os.environ.get("K8S_KEEP"):
                 cluster.remove()
+
+
+def node_addresses() -> dict[str, str]:
+    """Return each node's IP address, by its name."""
+    nodes = json.loads(_run("kubectl", "get", "nodes", "--output=json"))
+    return {
+        node["metadata"]["name"]: each["address"]
+        for node in nodes["items"]
+        for each in node["status"]["addresses"]
+        if each["type"] == "InternalIP"
+    }
+
+
+def build_image(source: Path = REPOSITORY, tag_suffix: str = "") -> str:
+    """Build the image of a source tree, make it available to the nodes, and return its name."""
+    image = os.environ.get("K8S_IMAGE", "ewallet:k8s") + tag_suffix
+    base = os.environ.get("EWALLET_PYTHON_IMAGE")
+    options = [f"--build-arg=BASE={base}"] if base else []
+    _run("docker", "build", "--quiet", "--target=wallet", *options, "--tag", image, source)
+    _run_variable("K8S_LOAD_IMAGE", image)
+    return image
 
 
 def _new_namespace() -> str:

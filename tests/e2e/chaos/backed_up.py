@@ -29,14 +29,13 @@ class BackedUpHosts(Hosts):
     def __init__(self, disks: dict[int, Disk], s3: Seaweed, snapshot_events: int) -> None:
         super().__init__(disks, partition_count=4)
         self.s3 = s3
-        self.location = str(new_prefix())
         self.patience = 1
         """A factor for the timeouts of commands."""
         self.files += ("deploy/backup.yml", "tests/e2e/chaos/snapshots.yml")
         self.variables = s3.variables | {
             "READER_ACCESS_KEY_ID": "reader",
             "READER_SECRET_ACCESS_KEY": SECRET,
-            "EWALLET_BACKUP": self.location,
+            "EWALLET_BACKUP": str(new_prefix()),
             "EWALLET_JOURNAL_KEEP": "1MB",  # so that truncation begins early in the hour
             "SNAPSHOT_EVENTS": str(snapshot_events),
         }

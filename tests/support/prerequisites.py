@@ -1,0 +1,145 @@
+"""What the long checks of a release need from the machine.
+
+Each prerequisite is a function that yields what is missing, and what to do about it. Whatever a
+check would fetch or build by itself is fetched or built here, because that can fail too.
+"""
+
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Callable, Iterator
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from bench.peers.postgresql import find_binaries
+from bench.rig.fsyncs import require_perf
+from bench.rig.quota import new_quota
+from bench.settings import BenchError
+from tests.e2e.cluster import BUILD_S_MAX, PYTHON_IMAGE, REPOSITORY, missing_for_docker
+from tests.support.previous_release import PREVIOUS_COMMIT
+
+Prerequisite = Callable[[], Iterator[str]]
+
+_SHOWN_LENGTH_MAX: Final = 600
+
+
+def failure_of(*command: str | Path) -> str | None:
+    """Run a command in the repository. Return why it failed, or None if it succeeded."""
+    try:
+        done = subprocess.run(
+            command,
+            cwd=REPOSITORY,
+            input="",
+            capture_output=True,
+            text=True,
+            timeout=BUILD_S_MAX,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return str(error)
+    if done.returncode == 0:
+        return None
+    return done.stderr.strip()[-_SHOWN_LENGTH_MAX:] or f"exit status {done.returncode}"
+
+
+# --- programs ---
+
+
+def installed(program: str, debian_package: str) -> Prerequisite:
+    """Require a program on PATH."""
+
+    def missing() -> Iterator[str]:
+        if not shutil.which(program):
+            yield f"{program} is not on PATH. On Debian, run `apt install {debian_package}`."
+
+    return missing
+
+
+@cache
+def fetched(program: str) -> Prerequisite:
+    """Require a program that the Makefile fetches, from the package that it names."""
+    makefile = (REPOSITORY / "Makefile").read_text()
+    (package,) = set(re.findall(rf"\ttests/provide-program {program} (\S+)", makefile))
+
+    def missing() -> Iterator[str]:
+        if failure := failure_of("tests/provide-program", program, package):
+            yield f"{program} can't be fetched. Install it on PATH. ({failure})"
+
+    return missing
+
+
+def chromium() -> Iterator[str]:
+    if failure := failure_of("tests/browser/provide-chromium"):
+        yield failure
+
+
+def postgresql() -> Iterator[str]:
+    """Without the peer, the benchmarks would succeed, but compare nothing."""
+    if not find_binaries():
+        yield "PostgreSQL's server is missing. On Debian, run `apt install postgresql`."
+
+
+def previous_release() -> Iterator[str]:
+    if failure_of("git", "cat-file", "-e", PREVIOUS_COMMIT):
+        yield "This clone lacks the previous release. Run `git fetch --unshallow`."
+
+
+# --- the kernel ---
+
+
+def root() -> Iterator[str]:
+    if os.geteuid() != 0:
+        yield "Only root can set up disks and firewall rules. Run this as root."
+
+
+def loop_device() -> Iterator[str]:
+    if failure := failure_of("losetup", "--find"):
+        yield f"No loop device is available. As root, run `modprobe loop`. ({failure})"
+
+
+def bridge_firewall() -> Iterator[str]:
+    setting = "net.bridge.bridge-nf-call-iptables"
+    path = Path("/proc/sys", *setting.split("."))
+    if not path.exists() or path.read_text().strip() != "1":
+        yield f"Packets can't be delayed. Run `modprobe br_netfilter && sysctl {setting}=1`."
+
+
+def perf() -> Iterator[str]:
+    try:
+        require_perf()
+    except BenchError as error:
+        yield str(error)
+
+
+def cpu_quotas() -> Iterator[str]:
+    try:
+        with new_quota("probe"):
+            pass
+    except BenchError as error:
+        yield str(error)
+
+
+# --- Docker ---
+
+
+def images(base: str = PYTHON_IMAGE) -> Iterator[str]:
+    """Require an engine that can build the wallet's images. The checks reuse their layers."""
+    if lack := missing_for_docker(base):
+        yield f"Containers can't run, because {lack}."
+        return
+    variables = ("EWALLET_TAG=probe", f"EWALLET_PYTHON_IMAGE={base}")
+    if failure := failure_of("env", *variables, "docker", "compose", "build", "--quiet"):
+        yield (
+            f"The images can't be built on {base}. Let builds reach Debian's packages,"
+            f" and a Python package index or the result of `make wheels`. ({failure})"
+        )
+
+
+def phase_images() -> Iterator[str]:
+    """Like `images`, for `.ci/run`, whose default base has the version of this machine's Python."""
+    program = "import sysconfig; print(sysconfig.get_python_version())"
+    python = os.environ.get("PYTHON") or "python3"
+    version = subprocess.check_output([python, "-c", program], text=True).strip()
+    yield from images(os.environ.get("EWALLET_PYTHON_IMAGE") or f"python:{version}-slim")
