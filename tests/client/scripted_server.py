@@ -46,11 +46,11 @@ class Socket:
 
 
 class Server:
-    """Each connection gets the next handler or HTTP status of the script. The last one repeats."""
+    """Each connection gets the script's next handler, response or status. The last repeats."""
 
     def __init__(self) -> None:
         self.url = ""
-        self.script: list[Handler | int] = []
+        self.script: list[Handler | web.Response | int] = []
         self.connections = 0
         self.losses: list[str] = []
 
@@ -59,7 +59,9 @@ class Server:
         handler = self.script.pop(0) if len(self.script) > 1 else self.script[0]
         if isinstance(handler, int):
             return web.Response(status=handler)
-        websocket = web.WebSocketResponse()
+        if isinstance(handler, web.Response):
+            return handler
+        websocket = web.WebSocketResponse(autoping=False)
         await websocket.prepare(request)
         await handler(Socket(websocket))
         await websocket.close()

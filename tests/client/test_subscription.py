@@ -306,17 +306,19 @@ async def test_a_missing_wallet_is_eventually_reported(unused_tcp_port: int) -> 
             await anext(live)
 
 
-async def test_a_long_outage_raises_and_iterating_again_continues(
+async def test_an_outage_longer_than_the_timeout_loses_nothing(
     wallet: LiveWallet, relay: Relay
 ) -> None:
     losses = Losses()
-    async with watching(relay.url, "ann", losses=losses, timeout_s=1.0) as live:
+    async with watching(relay.url, "ann", losses=losses, timeout_s=0.01) as live:
         await anext(live)
         relay.target = "http://127.0.0.1:1"
         relay.cut()
-        with pytest.raises(UnavailableError):
-            await anext(live)
-        assert losses.reasons, "it tried again"
-        relay.target = wallet.url
         sequence = await wallet.pay("ann", "t1")
-        assert (await anext(live))["sequence"] == sequence
+        while len(losses.reasons) < 3:  # each backoff is longer than the timeout
+            with pytest.raises(TimeoutError):
+                await live.receive(timeout_s=0.05)
+        relay.target = wallet.url
+        change, state = await take(live, 2)
+    assert (change["type"], change["sequence"]) == ("change", sequence)
+    assert (state["type"], state["balance"]) == ("state", "1.00")

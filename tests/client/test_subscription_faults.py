@@ -6,6 +6,7 @@ import asyncio
 
 import aiohttp
 import pytest
+from aiohttp import web
 
 from ewallet_client import AsyncWalletClient, RejectedError, _watched_accounts
 from proxy.live.requests import MESSAGE_ACCOUNTS_MAX
@@ -40,6 +41,34 @@ async def test_a_refused_connection_is_reported_at_once(
         with pytest.raises(RejectedError, match=str(status)):
             await anext(live)
     assert (server.connections, server.losses) == (1, [])
+
+
+async def begin_and_leave(socket: Socket) -> None:
+    await socket.receive_request()
+    await socket.state(1)
+
+
+@pytest.mark.parametrize("status", [200, 302, 403, 404, 502])
+async def test_a_captive_portal_or_a_load_balancer_does_not_end_a_subscription(
+    server: Server, client: AsyncWalletClient, status: int
+) -> None:
+    server.script = [begin_and_leave, status, begin]
+    async with watch(server, client) as live:
+        assert [(await anext(live))["type"] for _ in range(2)] == ["state", "state"]
+    assert f"HTTP status {status}" in server.losses[1]
+
+
+@pytest.mark.parametrize("status", [401, 403])
+async def test_a_key_that_is_no_longer_accepted_ends_a_subscription(
+    server: Server, client: AsyncWalletClient, status: int
+) -> None:
+    denial = web.json_response({}, status=status, content_type="application/problem+json")
+    server.script = [begin_and_leave, denial, begin]
+    async with watch(server, client) as live:
+        await anext(live)
+        with pytest.raises(RejectedError) as rejected:
+            await anext(live)
+    assert rejected.value.status == status
 
 
 async def test_after_a_close_with_a_reason_the_subscription_continues(

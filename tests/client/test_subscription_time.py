@@ -3,40 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 import pytest
+from aiohttp import WSMsgType
 
-from ewallet_client import AsyncSubscription, AsyncWalletClient, UnavailableError
+from ewallet_client import AsyncWalletClient, UnavailableError
 from ewallet_client._transport import ReconnectPolicy
-from ewallet_client.types import AccountUpdate
 from tests.client.reconnects import watching_with
 from tests.client.scripted_server import DEADLINE_S, Server, Socket, watch
 
 pytestmark = pytest.mark.server
-
-
-async def test_a_subscription_gives_up_on_a_wallet_that_lost_its_newest_changes(
-    server: Server,
-) -> None:
-    """A wallet that was restored from a backup never reaches the old sequence."""
-
-    async def back(socket: Socket) -> None:
-        await socket.receive_request()
-        await socket.reject("sequence_not_reached")
-        await socket.stay()
-
-    async def leave(socket: Socket) -> None:
-        await socket.receive_request()
-        await socket.state(5)
-
-    server.script = [leave, back]
-    async with (
-        AsyncWalletClient(server.url, timeout_s=1.0) as client,
-        watch(server, client) as live,
-    ):
-        await anext(live)
-        with pytest.raises(UnavailableError, match="sequence_not_reached"):
-            await anext(live)
 
 
 async def test_a_subscription_gives_up_on_a_wallet_that_connects_but_sends_nothing(
@@ -55,39 +32,40 @@ async def test_a_subscription_gives_up_on_a_wallet_that_connects_but_sends_nothi
     assert server.connections > 1
 
 
-async def test_iterating_again_later_gets_the_full_timeout(server: Server) -> None:
-    """The iteration had stopped between two attempts."""
-    timeout_s = 1.0
-    is_lost, is_later = asyncio.Event(), asyncio.Event()
+async def test_a_caller_that_polls_notices_silence_and_reconnects(server: Server) -> None:
+    """Each wait is shorter than the limit for silence, and than the backoff."""
 
+    async def fall_silent(socket: Socket) -> None:
+        await socket.receive_request()
+        await socket.state(1)
+        await socket.stay()
+
+    server.script = [fall_silent]
+    policy = ReconnectPolicy(silence_s=0.2)
+    async with watching_with(policy, server.url, "ann", on_loss=server.losses.append) as live:
+        await anext(live)
+        update = None
+        while update is None:
+            with suppress(TimeoutError):
+                update = await live.receive(timeout_s=0.001)
+    assert "was silent for 0.2 s" in server.losses[0]
+
+
+async def test_closing_ends_the_wait_for_the_next_attempt(server: Server) -> None:
     async def leave(socket: Socket) -> None:
         await socket.receive_request()
         await socket.state(1)
 
-    async def go_on(socket: Socket) -> None:
-        await socket.receive_request()
-        await socket.change(2, "1.00")
-        await socket.stay()
-
-    server.script = [leave, go_on]
-    async with (
-        asyncio.timeout(DEADLINE_S),
-        AsyncWalletClient(server.url, timeout_s=timeout_s) as client,
-        client.subscribe("ann", on_loss=lambda _: is_lost.set()) as live,
-    ):
+    server.script = [leave]
+    is_lost = asyncio.Event()
+    policy = ReconnectPolicy(first_delay_s=10 * DEADLINE_S)
+    async with watching_with(policy, server.url, "ann", on_loss=lambda _: is_lost.set()) as live:
         await anext(live)
-        waiting = asyncio.create_task(take_one(live))
+        waiting = asyncio.create_task(live.receive())
         await is_lost.wait()
-        waiting.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await waiting
-        asyncio.get_running_loop().call_later(timeout_s, is_later.set)
-        await is_later.wait()
-        assert (await anext(live))["sequence"] == 2
-
-
-async def take_one(live: AsyncSubscription) -> AccountUpdate:
-    return await anext(live)
+        await live.close()
+        assert await waiting is None
+    assert server.connections == 1
 
 
 async def test_pings_keep_a_quiet_connection(server: Server) -> None:
@@ -101,7 +79,8 @@ async def test_pings_keep_a_quiet_connection(server: Server) -> None:
         end_s = clock() + 2.5
         while clock() < end_s:
             await socket.websocket.ping()
-            with pytest.raises(TimeoutError):  # aiohttp consumes the response
+            assert (await socket.websocket.receive()).type is WSMsgType.PONG
+            with pytest.raises(TimeoutError):
                 await socket.websocket.receive(0.1)
         await socket.change(2, "1.00")
         await socket.stay()

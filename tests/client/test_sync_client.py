@@ -191,6 +191,19 @@ async def test_lost_connections_are_reported_on_the_callers_thread(server: Serve
     await asyncio.to_thread(use)
 
 
+async def test_a_subscription_outlasts_an_outage_longer_than_the_timeout(server: Server) -> None:
+    async def leave(socket: Socket) -> None:
+        await socket.receive_request()
+        await socket.state(server.connections)
+
+    def use() -> list[int]:
+        with WalletClient(server.url, timeout_s=0.01) as wallet, wallet.subscribe("ann") as live:
+            return [next(live)["sequence"] for _ in range(2)]
+
+    server.script = [leave, 502, 502, leave]
+    assert await asyncio.to_thread(use) == [1, 4]
+
+
 def test_a_query_without_a_wallet_raises_an_error_without_a_status() -> None:
     with WalletClient("http://127.0.0.1:9") as wallet, pytest.raises(UnavailableError) as failed:
         wallet.status()

@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping
 from concurrent.futures import Future
 from functools import partial, wraps
 from queue import Empty, SimpleQueue
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, Self, TypeVar
 
 from ewallet_client._async_client import (
     CONNECTIONS,
@@ -31,6 +31,8 @@ from ewallet_client.types import AccountOutcome, AccountUpdate, EventPage, Trans
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+_QUEUED_LOSSES_MAX: Final = 100
 
 
 def _blocking(
@@ -209,6 +211,12 @@ def _release(token: object) -> Future[None] | None:
     return loop.submit(client.close())
 
 
+def _queue_loss(events: SimpleQueue[object], reason: str) -> None:
+    """Pass a loss to the caller's thread, which may stay away for the whole of a long outage."""
+    if events.qsize() < _QUEUED_LOSSES_MAX:
+        events.put(reason)
+
+
 class Subscription:
     """A blocking iterator of account updates. Use it in `with`; see AsyncSubscription.
 
@@ -226,7 +234,7 @@ class Subscription:
         self._on_loss = on_loss
         self._events: SimpleQueue[object] = SimpleQueue()
         """Wakes the caller with the reason for a lost connection, or with a finished future."""
-        self._subscription = subscribe(on_loss=self._events.put)
+        self._subscription = subscribe(on_loss=partial(_queue_loss, self._events))
         self._next: Future[AccountUpdate | None] | None = None
 
     def __enter__(self) -> Self:
