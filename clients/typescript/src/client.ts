@@ -11,6 +11,7 @@ import {
 import { metadataFilters, withCheckedMetadata } from "./metadata.js";
 import { netAmountOf } from "./refunds.js";
 import { Backoff } from "./retries.js";
+import { throwIfAborted } from "./signals.js";
 import { subscribe } from "./subscription.js";
 import { Transport, documentWith } from "./transport.js";
 import type { QueryValues, Write } from "./transport.js";
@@ -203,7 +204,7 @@ export class WalletClient {
       if (!(cause instanceof RejectedError)) throw cause;
       throw new UnavailableError(`${unknown}: ${cause.message}`, { cause });
     }
-    options.signal?.throwIfAborted();
+    throwIfAborted(options.signal);
     throw new UnavailableError(`${unknown} yet. Try again`);
   }
 
@@ -278,10 +279,10 @@ export class WalletClient {
   /**
    * Yield live balances: the `state` of each account, and then every `change`, once and in order.
    *
-   * It reconnects and resumes automatically, after which each account's `state` comes again. If
-   * too many changes were missed, an update marked `conflated` replaces them. It ends with
-   * RejectedError if an account can't be watched, and with UnavailableError after an outage that
-   * lasts until the deadline. Leaving the loop closes the connection.
+   * After its first update, it reconnects until you leave the loop or abort `signal`. It then
+   * yields the missed changes and each account's `state`, which is marked `conflated` if there were
+   * too many. It ends with RejectedError if the key is rejected or an account can't be watched, and
+   * with UnavailableError only if it can't start by the deadline.
    */
   subscribe(accountIds: readonly string[], options: T.SubscribeOptions = {}) {
     return subscribe(this.#transport, accountIds, options);

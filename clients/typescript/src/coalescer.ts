@@ -10,6 +10,7 @@ import { isNextSignal } from "./errors.js";
 import { hasType, isRedirect, linesOf, readResponse } from "./http.js";
 import type { HttpRequest, HttpResponse } from "./http.js";
 import { isRetryable } from "./retries.js";
+import { reasonOf, throwIfAborted } from "./signals.js";
 import type { Schemas } from "./types.js";
 
 /** The API's limits for a coalesced request. */
@@ -86,7 +87,7 @@ export class Coalescer {
 
   /** Send a payment once. It shares a request only with those of equal path and headers. */
   async attempt(request: HttpRequest): Promise<HttpResponse> {
-    request.signal.throwIfAborted();
+    throwIfAborted(request.signal);
     if (this.isPaused) return readResponse(await this.send(request));
     const key = request.path + JSON.stringify(request.headers);
     const queue = this.#queues.get(key) ?? new Queue(this);
@@ -129,7 +130,7 @@ class Queue {
   }
 
   async #sendAlone(request: HttpRequest): Promise<HttpResponse> {
-    request.signal.throwIfAborted();
+    throwIfAborted(request.signal);
     this.#requestCount++;
     try {
       return await readResponse(await this.#coalescer.send(request));
@@ -146,7 +147,7 @@ class Queue {
       call = { request, bytes, send: inThisContext(this.#coalescer.send), resolve, reject };
     });
     request.signal.addEventListener("abort", () => {
-      call.reject(request.signal.reason);
+      call.reject(reasonOf(request.signal));
       call.onAbort?.();
     });
     this.#gathered.add(call);

@@ -3,6 +3,7 @@
 import WebSocket from "#websocket";
 
 import { within } from "./retries.js";
+import { throwIfAborted } from "./signals.js";
 import type { Transport } from "./transport.js";
 import type { Schemas } from "./types.js";
 
@@ -48,7 +49,7 @@ export class Connection {
   /** Return the next message. Throw if the connection has ended and all its messages were taken. */
   async receive(signal: AbortSignal | undefined): Promise<Schemas["ServerMessage"]> {
     for (let silences = 0; ; silences++) {
-      signal?.throwIfAborted();
+      throwIfAborted(signal);
       const text = this.#buffer.shift();
       if (text !== undefined) return JSON.parse(text);
       if (this.#loss !== undefined) throw new Error(this.#loss);

@@ -1,5 +1,7 @@
 /** The retry policy: which responses are retried, how soon, and for how long. */
 
+import { namedError, reasonOf, throwIfAborted } from "./signals.js";
+
 const BACKOFF_MS_FIRST = 100;
 const BACKOFF_MS_MAX = 2_000;
 
@@ -47,13 +49,17 @@ export async function within<T>(
   signal: AbortSignal | undefined,
   work: (signal: AbortSignal) => Promise<T>,
 ): Promise<T> {
-  signal?.throwIfAborted();
+  throwIfAborted(signal);
   const limit = new AbortController();
+  let end: (reason: unknown) => void;
   const ended = new Promise<never>((_, reject) => {
-    limit.signal.onabort = () => reject(limit.signal.reason);
+    end = (reason) => {
+      reject(reason);
+      limit.abort(reason);
+    };
   });
-  const abort = () => limit.abort(signal?.reason);
-  const expire = () => limit.abort(new DOMException("no response in time", "TimeoutError"));
+  const abort = () => end(reasonOf(signal!));
+  const expire = () => end(namedError("TimeoutError", "no response in time"));
   const timer = setTimeout(expire, Math.min(timeoutMs, 2 ** 31 - 1)); // longer timers fire at once
   signal?.addEventListener("abort", abort);
   try {

@@ -4,6 +4,8 @@
  *     disconnected ─▶ connected: each account resumes after the last update about it
  *           ▲              │
  *           └── backoff ───┘ lost, closed, silent, or temporarily unable to serve an account
+ *
+ * Only the start has a deadline. The first update proves that the address is a wallet's.
  */
 
 import { Connection } from "./connection.js";
@@ -15,6 +17,7 @@ import {
   describeProblem,
 } from "./errors.js";
 import { Backoff, within } from "./retries.js";
+import { throwIfAborted } from "./signals.js";
 import { documentWith, invalidKey } from "./transport.js";
 import type { Transport } from "./transport.js";
 import type { AccountUpdate, Schemas, SubscribeOptions } from "./types.js";
@@ -23,6 +26,9 @@ import type { AccountUpdate, Schemas, SubscribeOptions } from "./types.js";
 const MESSAGE_ACCOUNTS_MAX = 200;
 
 const BUFFER_SIZE = 10_000;
+
+/** On a dead network, the check of the key delays the next connection by this long. */
+const ACCESS_CHECK_MS_MAX = 10_000;
 
 /** Implement `WalletClient.subscribe`. */
 export async function* subscribe(
@@ -39,6 +45,7 @@ export async function* subscribe(
   const started = new Set<string>();
   /** Runs from a lost connection until every account has had an update. */
   let outage: Backoff | undefined;
+  const access = new AccessCheck(transport, signal);
   while (accounts.length > 0) {
     const unconfirmed = new Set(accounts);
     let connection: Connection | undefined;
@@ -57,28 +64,34 @@ export async function* subscribe(
         if (message.type === "error") throw errorOf(message, started);
         if (message.type !== "state" && message.type !== "change") continue;
         cursors.set(message.account_id, message.cursor);
-        started.add(message.account_id);
         unconfirmed.delete(message.account_id);
-        if (unconfirmed.size === 0) outage = undefined;
+        if (unconfirmed.size === 0 || started.size === 0) outage = undefined;
+        started.add(message.account_id);
         isSuspended = true;
         yield message;
         isSuspended = false;
       }
     } catch (error) {
       if (isSuspended) throw error; // from the consumer, as when a stream is destroyed
-      signal?.throwIfAborted();
+      throwIfAborted(signal);
       if (error instanceof RejectedError) throw error;
       loss = error instanceof UnavailableError ? error : transport.unreachable(error);
     } finally {
       signal?.removeEventListener("abort", close);
       close();
     }
+    if (connection?.wasOpen) access.reset();
     if (connection?.hasOverflowed && loss.problem === undefined) continue; // not an outage
-    outage ??= new Backoff(transport.timeoutMs);
-    if (connection?.wasOpen === false) await checkAccess(transport, outage, signal);
+    const hasStarted = started.size > 0;
+    outage ??= new Backoff(hasStarted ? Infinity : transport.timeoutMs);
+    if (connection?.wasOpen === false) {
+      if (hasStarted) await access.checkInOutage();
+      else await access.checkAtStart(outage.remainingMs);
+    }
+    throwIfAborted(signal);
     onLoss?.(loss);
     if (!(await outage.wait(signal))) {
-      signal?.throwIfAborted();
+      throwIfAborted(signal);
       throw loss;
     }
   }
@@ -105,14 +118,55 @@ function errorOf(problem: Schemas["LiveError"], started: Set<string>): Error {
   return new Kind(message, { problem });
 }
 
-/** Throw RejectedError if the key is why a handshake failed, which a WebSocket doesn't reveal. */
-async function checkAccess(transport: Transport, outage: Backoff, signal: AbortSignal | undefined) {
-  const parse = documentWith<Schemas["Session"]>("scopes");
-  const attempt = await transport.attempt("/session", {}, parse, outage.remainingMs, signal);
-  if ("error" in attempt) {
-    if (attempt.error instanceof RejectedError) throw attempt.error;
-  } else if (!attempt.document.scopes.includes("read")) {
+/** Finds out whether the key is why a handshake failed, which a WebSocket doesn't reveal. */
+class AccessCheck {
+  readonly #transport: Transport;
+  readonly #signal: AbortSignal | undefined;
+  /** Since when every check has got a `401`. */
+  #unauthenticatedSinceMs: number | undefined;
+
+  constructor(transport: Transport, signal: AbortSignal | undefined) {
+    this.#transport = transport;
+    this.#signal = signal;
+  }
+
+  /** Forget earlier rejections of the key. */
+  reset(): void {
+    this.#unauthenticatedSinceMs = undefined;
+  }
+
+  /** Throw any RejectedError, since the address may be wrong too. */
+  async checkAtStart(timeoutMs: number): Promise<void> {
+    const rejection = await this.#rejection(timeoutMs);
+    if (rejection) throw rejection;
+  }
+
+  /** Throw RejectedError only if the caller may no longer subscribe. */
+  async checkInOutage(): Promise<void> {
+    const rejection = await this.#rejection(ACCESS_CHECK_MS_MAX);
+    if (rejection?.status === 401) {
+      if (!this.#transport.canRenewKey) throw rejection;
+      // An application can replace a token that expired offline only once the network is back.
+      this.#unauthenticatedSinceMs ??= performance.now();
+      const waitedMs = performance.now() - this.#unauthenticatedSinceMs;
+      if (waitedMs >= this.#transport.timeoutMs) throw rejection;
+      return;
+    }
+    this.reset();
+    if (!rejection) return;
+    if (rejection.status === undefined) throw rejection; // the client's own finding
+    // A captive portal, or a load balancer without a backend, may respond with 403 or 404.
+    if (rejection.status === 403 && rejection.problem) throw rejection;
+  }
+
+  async #rejection(timeoutMs: number): Promise<RejectedError | undefined> {
+    const parse = documentWith<Schemas["Session"]>("scopes");
+    const attempt = await this.#transport.attempt("/session", {}, parse, timeoutMs, this.#signal);
+    if ("error" in attempt) {
+      return attempt.error instanceof RejectedError ? attempt.error : undefined;
+    }
+    if (attempt.document.scopes.includes("read")) return undefined;
     const detail = "Watching accounts requires the scope `read`. Ask an operator for it.";
-    throw new RejectedError(detail, { problem: { code: "insufficient_scope", detail } });
+    return new RejectedError(detail, { problem: { code: "insufficient_scope", detail } });
   }
 }

@@ -64,7 +64,7 @@ export type Problem = Pick<ProblemDocument, "code" | "detail"> & Partial<Problem
 export interface ClientOptions {
   /** An API key or a token. A function is called before each request, so it can renew a token. */
   key?: string | (() => string | Promise<string>) | undefined;
-  /** The deadline for a request with all its retries, and for each outage of a stream: 30,000. */
+  /** The deadline for a request with all its retries, and for the start of `subscribe`: 30,000. */
   timeoutMs?: number | undefined;
   /** Sends HTTP requests instead of the global `fetch`. It must pass on all of `init`. */
   fetch?: ((url: string, init: RequestInit) => Promise<Response>) | undefined;
@@ -93,7 +93,7 @@ export interface SubscribeOptions extends CallOptions {
   fromCursor?: Readonly<Record<string, string>> | undefined;
   /** How many updates may wait for the consumer, besides one state per account: 10,000. */
   bufferSize?: number | undefined;
-  /** Called with the reason before each attempt to reconnect after a failure. */
+  /** Called before each attempt to reconnect. The subscription is offline until its next update. */
   onLoss?: ((reason: Error) => void) | undefined;
 }
 

@@ -12,7 +12,10 @@ import type { TestContext } from "node:test";
 import { WALLET_URL } from "./wallet.js";
 
 /** `lose`: the wallet handles the request, and the connection drops instead of its response. */
-export type Fault = "lose" | "pass" | { status: number; body?: unknown; retryAfter?: string };
+export type Fault =
+  | "lose"
+  | "pass"
+  | { status: number; body?: unknown; retryAfter?: string; location?: string };
 
 export class Relay {
   url = "";
@@ -20,7 +23,9 @@ export class Relay {
   readonly bodies: string[] = [];
   /** The number of WebSocket handshakes so far. */
   handshakes = 0;
-  onRequest = () => {};
+  /** While set, handshakes get this HTTP status. */
+  handshakeStatus: number | undefined;
+  onRequest = (_request: IncomingMessage) => {};
   readonly #faults: Fault[];
   readonly #sockets = new Set<Duplex>();
   readonly #server = createServer((incoming, response) => void this.#relay(incoming, response));
@@ -64,9 +69,10 @@ export class Relay {
     if (body === undefined) return; // the client gave up
     const fault = this.#faults[this.bodies.length] ?? this.#faults.at(-1) ?? "pass";
     this.bodies.push(body);
-    this.onRequest();
+    this.onRequest(incoming);
     if (typeof fault === "object") {
-      response.writeHead(fault.status, { "Retry-After": fault.retryAfter ?? "0", Location: "/" });
+      const { status, retryAfter = "0", location = "/" } = fault;
+      response.writeHead(status, { "Retry-After": retryAfter, Location: location });
       response.end(JSON.stringify(fault.body));
       return;
     }
@@ -83,6 +89,11 @@ export class Relay {
 
   #tunnel({ url, headers }: IncomingMessage, client: Duplex): void {
     this.handshakes++;
+    if (this.handshakeStatus) {
+      client.on("error", () => {}).resume();
+      client.end(`HTTP/1.1 ${this.handshakeStatus} Failed\r\nContent-Length: 0\r\n\r\n`);
+      return;
+    }
     const wallet = connect(Number(new URL(WALLET_URL).port), "127.0.0.1");
     const lines = Object.entries(headers).map(([name, value]) => `${name}: ${value}\r\n`);
     wallet.write(`GET ${url} HTTP/1.1\r\n${lines.join("")}\r\n`);

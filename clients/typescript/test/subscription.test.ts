@@ -7,7 +7,7 @@ import { setImmediate } from "node:timers/promises";
 import type { AccountUpdate } from "ewallet-client";
 
 import { Relay } from "./relay.js";
-import { MONITOR_KEY, WALLET_URL, clientOf, twoAccounts, wallet } from "./wallet.js";
+import { KEY, MONITOR_KEY, WALLET_URL, clientOf, twoAccounts, wallet } from "./wallet.js";
 
 const ids = (count: number) => Array.from({ length: count }, (_, n) => `t${n}`);
 
@@ -102,7 +102,72 @@ test("a wrong key, a missing scope and an unknown account are rejections", async
   }
 });
 
-test("an outage that lasts until the deadline ends the subscription", async (t) => {
+test("an outage beyond the deadline loses nothing, whatever responds meanwhile", async (t) => {
+  const { payee, payment } = await twoAccounts();
+  for (const status of [200, 403, 404, 502]) {
+    const relay = await Relay.start(t, { status });
+    const onLoss = () => (relay.handshakeStatus = relay.handshakes < 2 ? status : undefined);
+    const live = clientOf(relay.url, { timeoutMs: 1 }).subscribe([payee], { onLoss });
+    await live.next();
+    relay.dropWebSockets();
+    await wallet.transfer(payment(`t${status}`));
+    assert.deepEqual(await changes(live, 1), [`t${status}`]);
+    assert.equal((await live.next()).value?.type, "state");
+    await live.return();
+    assert.equal(relay.handshakes, 3);
+  }
+});
+
+test("a key function may fail offline, and return an expired token at first", async (t) => {
+  const { payee, payment } = await twoAccounts();
+  const relay = await Relay.start(t);
+  const keys = [KEY, undefined, "expired", "expired"];
+  const key = async () => (keys.length > 0 ? (keys[0] ?? assert.fail("offline")) : KEY);
+  const live = clientOf(relay.url, { key }).subscribe([payee], { onLoss: () => keys.shift() });
+  await live.next();
+  relay.dropWebSockets();
+  await wallet.transfer(payment("t0"));
+  assert.deepEqual(await changes(live, 1), ["t0"]);
+  await live.return();
+});
+
+test("a key that stays rejected, or loses its scope, ends the subscription", async (t) => {
+  const { payee } = await twoAccounts();
+  for (const [later, code] of [
+    ["expired", "unauthenticated"],
+    [MONITOR_KEY, "insufficient_scope"],
+  ] as const) {
+    const relay = await Relay.start(t);
+    const key = () => (relay.handshakes === 0 ? KEY : later);
+    const live = clientOf(relay.url, { key, timeoutMs: 1 }).subscribe([payee]);
+    await live.next();
+    relay.dropWebSockets();
+    await assert.rejects(live.next(), { name: "RejectedError", code });
+  }
+});
+
+test("more missed changes than the wallet replays give one conflated state", async (t) => {
+  const { payee, payment } = await twoAccounts();
+  const relay = await Relay.start(t);
+  const live = clientOf(relay.url).subscribe([payee]);
+  await live.next();
+  relay.dropWebSockets();
+  await wallet.transferBatch(ids(1_001).map((id) => payment(id, "0.01")));
+  const { value } = await live.next();
+  await live.return();
+  assert.deepEqual([value?.type, value?.conflated, value?.balance], ["state", true, "10.01"]);
+});
+
+test("a signal ends a subscription that is offline", async (t) => {
+  const [relay, controller] = [await Relay.start(t), new AbortController()];
+  const options = { signal: controller.signal, onLoss: () => controller.abort() };
+  const live = clientOf(relay.url).subscribe([(await twoAccounts()).payee], options);
+  await live.next();
+  relay.stop();
+  await assert.rejects(live.next(), { name: "AbortError" });
+});
+
+test("a wrong address fails at the start", async (t) => {
   const relay = await Relay.start(t);
   relay.stop();
   const live = clientOf(relay.url, { timeoutMs: 200 }).subscribe(["alice"]);

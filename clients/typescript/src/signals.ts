@@ -1,0 +1,16 @@
+/** Abort signals. React Native's have no `reason` and no `throwIfAborted`. */
+
+/** Return why a signal was aborted. */
+export function reasonOf(signal: AbortSignal): unknown {
+  if (signal.reason !== undefined) return signal.reason;
+  return namedError("AbortError", "The call was aborted");
+}
+
+export function throwIfAborted(signal: AbortSignal | undefined): void {
+  if (signal?.aborted) throw reasonOf(signal);
+}
+
+/** Return an error in place of a DOMException, which not every platform has. */
+export function namedError(name: "AbortError" | "TimeoutError", message: string): Error {
+  return Object.assign(new Error(message), { name });
+}
