@@ -73,9 +73,7 @@ def accounts() -> None:
 @METADATA
 @click.option(
     "--file",
-    "files",
     type=click.File("rb"),
-    multiple=True,  # otherwise click would silently drop all but the last
     help=(
         "Open the accounts in a CSV file instead, or - for stdin. Its columns are account_id,"
         " currency and, optionally, overdraft_limit, owner, max_balance, spending_limit and"
@@ -83,16 +81,16 @@ def accounts() -> None:
     ),
 )
 @wallet_options
-def open_account(wallet: Wallet, *, files: tuple[IO[bytes], ...], **settings: Any) -> None:
+def open_account(wallet: Wallet, *, file: IO[bytes] | None, **settings: Any) -> None:
     """Open the account ID. The command is idempotent.
 
     With --file, exit code 1 means that an account was rejected, 2 that the file is malformed and
     nothing was sent, and 75 that an outcome is unknown: run the command again.
     """
-    if files:
-        if len(files) > 1 or any(value is not None for value in settings.values()):
+    if file is not None:
+        if any(value is not None for value in settings.values()):
             raise click.UsageError("Give either one --file or a single account.")
-        open_file(wallet, files[0])
+        open_file(wallet, file)
         return
     if None in {settings["account_id"], settings["currency"]}:
         raise click.UsageError("Missing argument: give ID and --currency, or --file.")
@@ -156,8 +154,9 @@ def change_account(wallet: Wallet, **settings: Any) -> None:
 def watch_accounts(wallet: Wallet, *, account_ids: tuple[str, ...]) -> None:
     """Show accounts and their changes until Ctrl-C.
 
-    The command reconnects automatically without missing changes, and exits if reconnecting takes
-    longer than --timeout. With --json, each line is a message as described in /openapi.json.
+    Once connected, the command reconnects for as long as it takes, without missing changes.
+    --timeout limits only the start. With --json, each line is a message as described in
+    /openapi.json.
     """
     width = max(map(len, account_ids))
     if not wallet.as_json:

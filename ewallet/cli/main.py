@@ -9,6 +9,7 @@ import gc
 import io
 import os
 import sys
+from collections import Counter
 from importlib import import_module
 from pathlib import Path
 from typing import Final
@@ -84,9 +85,12 @@ class LazyGroup(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find the subcommand, or suggest similar names. click knows only those that are loaded."""
         try:
-            return super().resolve_command(ctx, args)
+            name, command, rest = super().resolve_command(ctx, args)
         except click.NoSuchCommand as error:
             raise click.NoSuchCommand(error.command_name, possibilities=COMMANDS, ctx=ctx) from None
+        if command is not None and not ctx.resilient_parsing:
+            _reject_repeated_options(ctx, command, rest)
+        return name, command, rest
 
     def invoke(self, ctx: click.Context) -> object:
         """Run the subcommand. If its output is a pipe that was closed, click then exits quietly."""
@@ -106,6 +110,30 @@ class LazyGroup(click.Group):
             ]
             with formatter.section(heading):
                 formatter.write_dl(rows)
+
+
+def _reject_repeated_options(
+    parent: click.Context, command: click.Command, args: list[str]
+) -> None:
+    """Fail if an option with one value is repeated. click would silently keep only the last.
+
+    This only splits the arguments. It converts no value, and leaves all other errors to click.
+    """
+    ctx = click.Context(
+        command, parent, command.name, resilient_parsing=True, **command.context_settings
+    )
+    _, rest, given = command.make_parser(ctx).parse_args(list(args))
+    for option, count in Counter(given).items():
+        if count == 1 or not isinstance(option, click.Option) or option.multiple:
+            continue
+        if option.is_flag and not option.secondary_opts:
+            continue  # a flag without an opposite can't contradict itself
+        names = " / ".join([*option.opts, *option.secondary_opts])
+        ctx.fail(f"{names} has one value for the whole command, so give it only once.")
+    if isinstance(command, click.Group) and rest:
+        subcommand = command.get_command(ctx, rest[0])
+        if subcommand is not None:
+            _reject_repeated_options(ctx, subcommand, rest[1:])
 
 
 def _load(name: str) -> click.Command:

@@ -1,11 +1,13 @@
 """The CLI rejects invalid usage and reports a missing wallet."""
 
 import re
+from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from threading import Thread
 from typing import ClassVar
 
+import click
 import pytest
 from click.testing import CliRunner
 
@@ -29,8 +31,9 @@ from ewallet.nats.permissions import Role
         ("transaction --leg a b 1.00", "requires 4 arguments"),
         ("transfer --file /dev/null --hold-id h", "either one --file or a single transfer"),
         ("transaction --leg a b 1 USD --reference x --leg a c 1 USD --reference y", "only once"),
-        ("transfer a b 1 USD --hold-id x --hold-id y", "only once"),
-        ("transfer a b 1 USD --transaction-id x --transaction-id y", "only once"),
+        ("accounts change a --spending-limit 100/day --spending-limit=1000/month", "only once"),
+        ("transfer --file /dev/null --decimal-comma --decimal-point", "only once"),
+        ("transfer a b --json --json --reference --reference", "Missing argument"),
         ("transfer --file /dev/null --force", "either one --file or a single transfer"),
         ("transfer --file /dev/null --up-to", "either one --file or a single transfer"),
         ("transfer --file /dev/null --refund-of a t", "either one --file or a single transfer"),
@@ -62,6 +65,28 @@ def test_a_usage_error_has_a_one_line_message(line: str, sentence: str) -> None:
     result = CliRunner().invoke(main, line.split())
     assert result.exit_code == 2
     assert sentence in result.output
+
+
+def options_of(command: click.Command, *path: str) -> Iterator[tuple[list[str], click.Option]]:
+    """Yield the options of a command and its subcommands, each with the words that lead to it."""
+    yield from (([*path], each) for each in command.params if isinstance(each, click.Option))
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            subcommand = command.get_command(context, name)
+            assert subcommand is not None
+            yield from options_of(subcommand, *path, name)
+
+
+def test_every_command_rejects_a_repeated_option_that_takes_one_value() -> None:
+    """With --help, a command that accepts the repeat does not run."""
+    for path, option in options_of(main):
+        if option.is_flag:
+            continue
+        given = [option.opts[0], *["1"] * option.nargs]
+        result = CliRunner().invoke(main, [*path, *given, *given, "--help"])
+        expected = (0, False) if option.multiple else (2, True)
+        assert (result.exit_code, "only once" in result.stderr) == expected, (path, given)
 
 
 @pytest.mark.parametrize("command", COMMANDS)

@@ -238,7 +238,7 @@ def test_a_single_transfer_is_not_sent_with_an_option_for_files(option: str) -> 
 
 def test_a_second_file_is_an_error_instead_of_replacing_the_first() -> None:
     result = dry_run(PLAIN, "--file", "-")
-    assert (result.exit_code, "one --file" in result.stderr) == (2, True)
+    assert (result.exit_code, "only once" in result.stderr) == (2, True)
 
 
 @pytest.mark.slow

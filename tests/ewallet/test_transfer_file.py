@@ -35,8 +35,8 @@ async def wallet() -> AsyncIterator[HttpWallet]:
 async def pay(wallet: HttpWallet, file: Path, text: str, *options: str) -> Result:
     """Run the command with a file."""
     file.write_text(text, encoding="utf-8")  # noqa: ASYNC240  # a small file
-    line = ["transfer", "--file", str(file), "--url", wallet.url, *options]
-    return await asyncio.to_thread(CliRunner().invoke, main, line)
+    line = ["transfer", "--file", str(file), *options]
+    return await asyncio.to_thread(CliRunner().invoke, main, line, env={"EWALLET_URL": wallet.url})
 
 
 def payment(transaction_id: str, to_account_id: str) -> dict[str, str]:
