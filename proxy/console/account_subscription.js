@@ -3,7 +3,7 @@
 //
 //   resting                                  the connection is not wanted
 //   connecting ─▶ up                         the first message came
-//   connecting, up ─▶ lost                   closed, or silent for too long
+//   connecting, up ─▶ lost                   closed, silent for too long, or the proxy is full
 //   lost ─▶ up                               a new connection works
 //
 // With packet loss, a browser may take minutes to notice a dead connection, and scripts cannot see
@@ -28,7 +28,7 @@ export class AccountSubscription {
   #seen = null; // the last cursor
 
   /** `onMessage` is called with the account's state, then with each change; an `error` is the last call.
-   * `onState(state)` is called whenever the connection state changes. */
+   * `onState(state)` is called whenever the connection state changes, and after each failed attempt. */
   constructor(accountId, onMessage, onState) {
     this.#accountId = accountId;
     this.#onMessage = onMessage;
@@ -69,6 +69,10 @@ export class AccountSubscription {
   }
 
   #receive(message) {
+    if (message.code === "too_many_subscriptions") {
+      this.#lose();
+      return;
+    }
     this.#resetSilenceTimer();
     this.#pause = BACKOFF_MIN_MS;
     this.#setState("up");
@@ -99,7 +103,7 @@ export class AccountSubscription {
   }
 
   #setState(state) {
-    if (state === this.#state) return;
+    if (state === this.#state && state !== "lost") return;
     this.#state = state;
     this.#onState(state);
   }

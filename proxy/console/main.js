@@ -79,7 +79,6 @@ function reportState(name, state) {
   if (connection.dataset.state === now) return;
   connection.dataset.state = now;
   connection.textContent = WORDS[now];
-  if (now === "lost") session.check(); // browsers don't report why a connection ended
 }
 
 const isVisible = () => document.visibilityState === "visible";

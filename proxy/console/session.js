@@ -36,7 +36,7 @@ export class Session {
 
   /** Prompt for a key if the wallet no longer accepts the current one. */
   check() {
-    if (!this.#button.hidden) request("GET", "/session").catch(() => {}); // rechecked on the next disconnect
+    if (!this.#button.hidden) request("GET", "/session").catch(() => {}); // rechecked after the next attempt
   }
 
   may(...scopes) {

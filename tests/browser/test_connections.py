@@ -124,6 +124,22 @@ def test_a_balance_without_messages_is_not_shown_as_live(
     expect(statement(page)).to_contain_text(["mute-1"])
 
 
+def test_a_full_proxy_is_tried_again(visit: Visit, wallet: BrowsedWallet) -> None:
+    errors = ['{"type": "error", "code": "too_many_subscriptions"}']
+
+    def join(client: WebSocketRoute) -> None:
+        if errors:
+            error = errors.pop()
+            client.on_message(lambda _: client.send(error))
+        else:
+            client.connect_to_server()
+
+    visit.page.route_web_socket("**/wallet/subscribe", join)
+    page = visit.go(f"accounts/{wallet.open('crowded')}")
+    expect_account(page, "0.00 USD", is_live=True)
+    assert not errors
+
+
 def test_a_connection_on_which_nothing_changes_is_kept(visit: Visit, wallet: BrowsedWallet) -> None:
     account_id = wallet.open("quiet")
     connections: list[str] = []

@@ -1,13 +1,12 @@
 """Filtered lists, their downloads, and the sum of accounts with a prefix."""
 
-import csv
 from datetime import UTC, datetime, timedelta
 
 import pytest
 from playwright.sync_api import Page, Route, expect
 
 from tests.browser.browsing import WAIT_MS, Visit
-from tests.browser.views import statement
+from tests.browser.views import csv_rows, statement
 from tests.browser.wallet import BrowsedWallet
 
 pytestmark = [pytest.mark.browser, pytest.mark.server]
@@ -21,7 +20,7 @@ OVER_A_PAGE = 501
 def downloaded(page: Page) -> list[dict[str, str]]:
     with page.expect_download() as started:
         page.get_by_role("button", name="Download this list").click()
-    return [*csv.DictReader(started.value.path().read_text().splitlines())]
+    return csv_rows(started.value)
 
 
 def test_transfers_are_filtered_by_day_and_outcome_and_downloaded(

@@ -1,6 +1,5 @@
 """Transactions, holds, custom assets, refunds and CSV statements in the console."""
 
-import csv
 from datetime import datetime, timedelta
 from typing import Any
 from urllib.error import HTTPError
@@ -10,7 +9,16 @@ import pytest
 from playwright.sync_api import Browser, Locator, Page, Route, expect
 
 from tests.browser.browsing import WAIT_MS, Visit
-from tests.browser.views import balance, expect_paid, form, receipt, search, send, statement
+from tests.browser.views import (
+    balance,
+    csv_rows,
+    expect_paid,
+    form,
+    receipt,
+    search,
+    send,
+    statement,
+)
 from tests.browser.wallet import BrowsedWallet
 
 pytestmark = [pytest.mark.browser, pytest.mark.server]
@@ -367,21 +375,26 @@ def test_a_statement_is_downloaded_for_days_in_the_time_zone_that_the_console_na
     browser: Browser, wallet: BrowsedWallet
 ) -> None:
     payer, payee = wallet.open("csv-payer", "100"), wallet.open("csv-payee")
-    paid = wallet.pay(payer, payee, "2.50", "csv-1")
+    paid = wallet.pay(payer, payee, "2.50", "csv-1", "점심값")
     day = datetime.fromisoformat(paid["completed_at"]).astimezone(ZoneInfo("Asia/Tokyo")).date()
     visit = Visit(browser, wallet.url, timezone_id="Asia/Tokyo")
     page = visit.go(f"accounts/{payee}")
     expect(page.locator("footer")).to_contain_text("Times are in Asia/Tokyo")
-    visit.expected = "status of 4"
+    visit.expected = "Failed to load"
     page.get_by_role("button", name="Download statement").click()
     page.get_by_role("dialog").get_by_label("Last day").fill(str(day - timedelta(days=2)))
     page.get_by_role("button", name="Download CSV").click()
     expect(page.get_by_role("dialog")).to_contain_text("The account was not open yet.")
     page.get_by_role("dialog").get_by_label("First day").fill(str(day))
     page.get_by_role("dialog").get_by_label("Last day").fill(str(day))
+    page.route("**/statement?*", lambda route: route.abort(), times=1)
+    page.get_by_role("button", name="Download CSV").click()
+    expect(page.get_by_role("dialog")).to_contain_text("nothing was saved")
     with page.expect_download() as started:
         page.get_by_role("button", name="Download CSV").click()
-    opening, entry, closing = csv.DictReader(started.value.path().read_text().splitlines())
+    opening, entry, closing = csv_rows(started.value)
+    assert started.value.suggested_filename == f"statement-{payee}.csv"
+    assert entry["reference"] == "점심값"
     assert opening["at"] == f"{day - timedelta(days=1)}T15:00:00.000Z"
     assert (entry["transaction_id"], closing["balance"]) == ("csv-1", "2.50")
     statement(page).click()

@@ -143,6 +143,36 @@ def test_a_session_that_ends_while_money_is_sent_does_not_pay_twice(
     visit.check()
 
 
+def test_a_session_that_ends_while_offline_asks_for_a_key_and_the_balance_is_live_again(
+    browser: Browser, guarded: Stack
+) -> None:
+    """Without the scope `monitor`, no poll of the status reveals that the session has ended."""
+    key = make_key(guarded, "mina", "read", "open")
+    with WalletClient(guarded.url, key=key) as client:
+        client.open_account("mina", "USD")
+    visit = Visit(browser, guarded.url)
+    page = visit.page
+    page.add_init_script(
+        """window.WebSocket = class extends WebSocket {
+            constructor(url) { super(url); window.latestSocket = this; }
+        }"""
+    )
+    page.goto("/console#/accounts/mina")
+    sign_in(page, key)
+    balance = page.get_by_role("region", name="Balance now")
+    expect(balance).to_contain_text("live")
+    expect(page.get_by_role("region", name="Statement")).to_contain_text("No entries yet")
+    page.route(re.compile("/session|/wallet/"), lambda route: route.abort())
+    visit.context.clear_cookies()
+    with page.expect_event("requestfailed", lambda request: request.url.endswith("/session")):
+        page.evaluate("latestSocket.close()")
+    expect(balance).to_contain_text("last known")
+    page.route("**/session", lambda route: route.continue_())
+    sign_in(page, key)
+    expect(balance).to_contain_text("live")
+    visit.context.close()
+
+
 def test_a_key_without_the_right_to_operate_shows_its_own_accounts_only(
     browser: Browser, guarded: Stack
 ) -> None:

@@ -1,9 +1,10 @@
 """Fills in and checks the console's views."""
 
+import csv
 from typing import Final
 
 from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-untyped]
-from playwright.sync_api import Locator, Page, expect
+from playwright.sync_api import Download, Locator, Page, expect
 
 from tests.browser.wallet import BrowsedWallet
 
@@ -75,3 +76,10 @@ def expect_balance(page: Page, text: str) -> None:
 
 def statement(page: Page) -> Locator:
     return page.get_by_role("table", name="Statement").locator("tbody tr")
+
+
+def csv_rows(download: Download) -> list[dict[str, str]]:
+    """Return the rows of a file, which must begin with the byte order mark that Excel needs."""
+    text = download.path().read_text(encoding="utf-8")
+    assert text.startswith("\ufeff")
+    return [*csv.DictReader(text[1:].splitlines())]

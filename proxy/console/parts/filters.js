@@ -2,6 +2,7 @@
 
 import { pagesOf, problemText } from "../api.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
+import { saveCsv } from "./csv_file.js";
 import { dayFields } from "./fields.js";
 import { count, queryOf } from "./format.js";
 
@@ -67,9 +68,7 @@ export class Filters {
       this.#show(`Reading … ${count(lines.length)} so far`);
     }
     if (!isWanted()) return undefined;
-    const href = URL.createObjectURL(new Blob([`${columns.join()}\r\n`, ...lines], { type: "text/csv" }));
-    Object.assign(document.createElement("a"), { href, download: name }).click();
-    setTimeout(() => URL.revokeObjectURL(href), 60_000); // browsers don't report the end of a download
+    saveCsv(name, [`${columns.join()}\r\n`, ...lines]);
     return this.#finish(`Rows saved: ${count(lines.length)}. The times in the file are UTC.`);
   };
 

@@ -104,6 +104,7 @@ export class AccountView {
 
   #setState(state) {
     if (state !== "up") this.#isLive = false;
+    if (state === "lost") this.#app.session.check(); // browsers don't report why a connection failed
     this.#app.reportState("account", state);
     this.#app.update();
   }

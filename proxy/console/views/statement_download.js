@@ -1,25 +1,27 @@
 // A dialog that downloads an account's statement as CSV, for a range of days in the browser's time zone.
 
-import { accountPath, request, problemText, UnreachableError, urlOf } from "../api.js";
+import { accountPath, problemText, urlOf } from "../api.js";
+import { saveCsv } from "../parts/csv_file.js";
 import { formDialog } from "../parts/dialog.js";
 import { dayFields } from "../parts/fields.js";
 import { queryOf, TIME_ZONE } from "../parts/format.js";
 import { html } from "../vendor/lit-html/lit-html.js";
 
 export class StatementDownload {
-  #path;
+  #accountId;
   #update;
+  #controller = null; // of the latest download
   #feedback = "";
 
   constructor(accountId, update) {
-    this.#path = accountPath(accountId);
+    this.#accountId = accountId;
     this.#update = update;
   }
 
   template() {
     return formDialog({
       title: "Download statement", button: "Download CSV", feedback: this.#feedback, onSubmit: this.#download,
-      onClose: () => this.#showFeedback(""),
+      onClose: this.#cancel,
       fields: html`<div class="row">${dayFields()}</div>
         <p class="note">Days are in ${TIME_ZONE}; the times in the file are UTC. Leave both empty for the whole
           statement.</p>`,
@@ -28,28 +30,36 @@ export class StatementDownload {
 
   #download = async (event) => {
     event.preventDefault();
-    const range = queryOf(Object.fromEntries(new FormData(event.target)));
-    const obstacle = await this.#obstacle(range.until);
-    if (obstacle) return this.#showFeedback(obstacle);
-    const query = new URLSearchParams(range);
-    // A link lets the browser stream the file to disk, and report a download that breaks off.
-    const href = urlOf(`${this.#path}/statement?${query}`);
-    Object.assign(document.createElement("a"), { href, download: "" }).click();
-    return event.target.closest("dialog").close();
+    const form = event.target;
+    this.#controller?.abort();
+    this.#controller = new AbortController();
+    const { signal } = this.#controller;
+    this.#showFeedback("Downloading … Keep this dialog open.");
+    const obstacle = await this.#save(queryOf(Object.fromEntries(new FormData(form))), signal)
+      .catch(() => "The download failed, and nothing was saved. Try again.");
+    if (signal.aborted) return;
+    if (obstacle) this.#showFeedback(obstacle);
+    else form.closest("dialog").close();
   };
 
-  /** Return why there is no statement up to a time, or an empty text. A link would fail without saying why. */
-  async #obstacle(end) {
-    try {
-      const { ok, body } = await request("GET", end ? `${this.#path}?at=${end}` : this.#path);
-      if (ok) return "";
-      return body.code === "account_not_yet_open"
-        ? "The account was not open yet. Choose a later last day." : problemText(body);
-    } catch (error) {
-      if (!(error instanceof UnreachableError)) throw error;
-      return `${error.message} Try again.`;
+  /** Save the statement once all of it has arrived. Return why the wallet has none, or an empty text. */
+  async #save(range, signal) {
+    const url = urlOf(`${accountPath(this.#accountId)}/statement?${new URLSearchParams(range)}`);
+    const response = await fetch(url, { signal });
+    if (response.ok) {
+      saveCsv(`statement-${this.#accountId}.csv`, [await response.blob()]);
+      return "";
     }
+    if (response.status === 401) dispatchEvent(new Event("unauthenticated"));
+    const problem = await response.json();
+    return problem.code === "account_not_yet_open"
+      ? "The account was not open yet. Choose a later last day." : problemText(problem);
   }
+
+  #cancel = () => {
+    this.#controller?.abort();
+    this.#showFeedback("");
+  };
 
   #showFeedback(text) {
     this.#feedback = text;
