@@ -32,7 +32,7 @@ def job(tmp_path: Path) -> SnapshotJob:
     with asyncio.Runner(loop_factory=lambda: VirtualLoop(600)) as runner:
         runner.run(world.pay(5))
         cut = runner.run(world.cut())
-    return SnapshotJob(0, cut.slots, journal_base(None, 0), cut.journals[0], cut.taken_ms)
+    return SnapshotJob(0, "writer", cut.slots, journal_base(None, 0), cut.journals[0], cut.taken_ms)
 
 
 def builder_in(folder: Path) -> SnapshotBuilder:
