@@ -135,6 +135,10 @@ def _fairness(run: str, summaries: Sequence[Impact]) -> dict[str, str]:
     return {"fairness": f"{run}\n\n{markdown(FAIRNESS_HEAD, map(fairness_row, summaries))}"}
 
 
+def _contention(run: str, summaries: Sequence[Cost]) -> dict[str, str]:
+    return {"contention": f"{run}\n\n{markdown(COSTS_HEAD, map(cost_row, summaries))}"}
+
+
 def _sharding(run: str, summaries: Sequence[Cost]) -> dict[str, str]:
     return {
         "sharding": f"{run}\n\n{markdown(COSTS_HEAD, map(cost_row, summaries))}",
@@ -226,6 +230,7 @@ KINDS: Final = {
     "latency": Kind(Load, _latency, {"latency": latency_plot}),
     "cluster": Kind(PaymentCost, _cluster, {}),
     "fairness": Kind(Impact, _fairness, {}),
+    "contention": Kind(Cost, _contention, {}),
     "sharding": Kind(Cost, _sharding, {}),
     "paired": Kind(Pairs, _paired, {}),
     "million": Kind(Layout, _million, {}),

@@ -21,6 +21,8 @@ from bench.settings import BenchError
 SLOTS = 16_384
 CURRENCY = "USD"
 OVERDRAFT_LIMIT = "1000000000.00"
+TREASURY = "treasury"
+"""Funds the accounts that have no overdraft. It sorts after every UUID."""
 IN_FLIGHT = 256
 PAGE_ACCOUNTS = 500
 SETTLE_SECONDS_MAX = 15
@@ -81,9 +83,31 @@ def open_accounts(base_url: str, ids: list[str], headers: Headers = NO_HEADERS) 
 def open_in_batches(base_url: str, ids: list[str]) -> None:
     """Like `open_accounts`, but much faster. The PostgreSQL peer lacks this endpoint."""
     body = {"currency": CURRENCY, "overdraft_limit": OVERDRAFT_LIMIT}
+    _post_in_batches(base_url, "/wallet/accounts", [body | {"account_id": each} for each in ids])
+
+
+def open_with_funds(base_url: str, ids: list[str], funds_minor: Sequence[int]) -> None:
+    """Open accounts without an overdraft, and pay each its funds from TREASURY."""
+    body = {"currency": CURRENCY}
     openings = [body | {"account_id": each} for each in ids]
-    batches = (openings[start : start + BATCH_ITEMS] for start in range(0, len(ids), BATCH_ITEMS))
-    write_all(base_url, (Write("POST", "/wallet/accounts", each) for each in batches), in_flight=2)
+    openings.append(body | {"account_id": TREASURY, "overdraft_limit": _amount(sum(funds_minor))})
+    _post_in_batches(base_url, "/wallet/accounts", openings)
+    payment = body | {"from_account_id": TREASURY}
+    payments = [
+        payment | {"transaction_id": each, "to_account_id": each, "amount": _amount(minor)}
+        for each, minor in zip(ids, funds_minor, strict=True)
+        if minor
+    ]
+    _post_in_batches(base_url, "/wallet/transfers", payments)
+
+
+def _amount(minor: int) -> str:
+    return f"{Decimal(minor) / 100:.2f}"
+
+
+def _post_in_batches(base_url: str, path: str, items: list[dict[str, str]]) -> None:
+    batches = (items[start : start + BATCH_ITEMS] for start in range(0, len(items), BATCH_ITEMS))
+    write_all(base_url, (Write("POST", path, each) for each in batches), in_flight=2)
 
 
 def history(ids: Sequence[str]) -> Iterator[Write]:

@@ -9,6 +9,7 @@ import asyncio
 import json
 import math
 import time
+from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import uvloop
 
+from bench.loads.hot_accounts import Payments, hot_payments
+
 ARROW = "application/vnd.apache.arrow.stream"
 ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 ID_LENGTH = 24
@@ -28,23 +31,31 @@ ATTEMPTS_MAX = 10
 class Batches:
     """Generates batches of transfers between random accounts, whatever their partitions.
 
-    In a payroll, the first account pays all transfers, and each has a reference of its own.
+    In a payroll, the first account pays all transfers, and each has a reference of its own. With
+    `is_hot`, the transfers are the `hot_payments` of the same seed.
     """
 
-    def __init__(self, ids: list[str], items: int, seed: int, *, is_payroll: bool = False) -> None:
+    def __init__(
+        self,
+        ids: list[str],
+        items: int,
+        seed: int,
+        *,
+        is_payroll: bool = False,
+        is_hot: bool = False,
+    ) -> None:
         self._ids = pa.array(ids)
         self.items = items
         self._rng = np.random.default_rng(seed)
         self._is_payroll = is_payroll
+        self._payments = hot_payments(len(ids), items, seed) if is_hot else self._random_payments()
         self.net_minor = np.zeros(len(ids), np.int64)
         """The net amount that all batches so far move to each account."""
 
     def next(self) -> Any:
         """Return a record batch of transfers with fresh random transaction ids."""
-        rng, items, ids = self._rng, self.items, self._ids
-        payers = rng.integers(0, 1 if self._is_payroll else len(ids), items)
-        payees = (payers + rng.integers(1, len(ids), items)) % len(ids)
-        amounts = rng.integers(100, 1_000, items)
+        items, ids = self.items, self._ids
+        payers, payees, amounts = next(self._payments)
         np.subtract.at(self.net_minor, payers, amounts)
         np.add.at(self.net_minor, payees, amounts)
         columns = {
@@ -57,6 +68,13 @@ class Batches:
         if self._is_payroll:
             columns["reference"] = self._random_texts()
         return pa.record_batch(columns)
+
+    def _random_payments(self) -> Iterator[Payments]:
+        rng, items, ids = self._rng, self.items, self._ids
+        while True:
+            payers = rng.integers(0, 1 if self._is_payroll else len(ids), items)
+            payees = (payers + rng.integers(1, len(ids), items)) % len(ids)
+            yield Payments(payers, payees, rng.integers(100, 1_000, items))
 
     def _random_texts(self) -> Any:
         alphabet = np.frombuffer(ALPHABET, np.uint8)
@@ -147,11 +165,14 @@ def main() -> None:
     parser.add_argument("--transfers", type=int, default=0, help="instead of seconds")
     parser.add_argument("--per-second", type=float, default=0, help="transfers; 0 is no limit")
     parser.add_argument("--payroll", type=int, default=0, help="1 for one payer, with references")
+    parser.add_argument("--hot", type=int, default=0, help="1 for ten hot accounts")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--headers", type=json.loads, default={})
     given = parser.parse_args()
     ids = given.accounts.read_text().split()
-    batches = Batches(ids, given.items, given.seed, is_payroll=bool(given.payroll))
+    batches = Batches(
+        ids, given.items, given.seed, is_payroll=bool(given.payroll), is_hot=bool(given.hot)
+    )
     load = Load(batches, given.seconds, given.transfers, given.per_second)
     uvloop.run(load.run(given.urls.split(","), given.connections, given.headers))
 

@@ -150,6 +150,7 @@ def run_batches(
     transfers: int = 0,
     per_second: float = 0,
     is_payroll: bool = False,
+    is_hot: bool = False,
     headers: Mapping[str, str] = MappingProxyType({}),
 ) -> LoadResult:
     """Send Arrow batches back to back, or at `per_second` transfers per second.
@@ -163,6 +164,7 @@ def run_batches(
         "transfers": transfers,
         "per-second": per_second,
         "payroll": int(is_payroll),
+        "hot": int(is_hot),
         "seed": seed,
         "headers": json.dumps(dict(headers)),
     }

@@ -1,0 +1,116 @@
+"""`python -m bench.contention`: measure what short funds and hot accounts cost a batch.
+
+Each case gets a fresh wallet of four partitions, whose accounts have no overdraft:
+
+  ample funds   payers and payees are uniformly random, and no account can run short
+  hot, short    ten accounts take part in 63 % of the payments, and every account starts with
+                the least money with which all payments succeed in their order
+
+Arrow batches of 100,000 are sent one at a time, because concurrent batches have no order. Pending
+transfers are retried, and that time counts. Exits with 0 if no transfer was rejected, and every
+balance was right.
+"""
+
+import math
+import sys
+import tempfile
+from dataclasses import asdict
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from bench.loads import accounts
+from bench.loads.hot_accounts import HOT_ACCOUNTS, hot_payments, least_funds_minor
+from bench.loads.wrk import run_batches
+from bench.reports.comparison import table
+from bench.reports.results import write_document
+from bench.reports.sharding import COSTS_HEAD, cost_row, medians
+from bench.rig import machine
+from bench.rig.costs import BATCH_TRANSFERS, Cost, cost_of
+from bench.rig.signals import exit_on_signals
+from bench.rig.usage import usage_when_idle
+from bench.rig.wallet import wallet
+from bench.settings import BenchError, Settings, read_settings, take_no_arguments
+
+DEFAULTS: Final = Settings(rounds=2, transfers=200_000)
+_PARTITIONS: Final = 4
+_AMPLE_MINOR: Final = 10**9
+
+
+def main() -> int:
+    take_no_arguments(__doc__)
+    exit_on_signals()
+    try:
+        _run(read_settings(default=DEFAULTS))
+    except BenchError as error:
+        print(f"bench: {error}", file=sys.stderr)
+        return 1
+    return 0
+
+
+def _run(settings: Settings) -> None:
+    if settings.transfers < 1 or settings.accounts < HOT_ACCOUNTS + 2:
+        raise BenchError(f"BENCH_TRANSFERS must be >= 1, and BENCH_ACCOUNTS >= {HOT_ACCOUNTS + 2}")
+    description = machine.describe(settings.folder or Path(tempfile.gettempdir()))
+    costs = [
+        _measure(settings, seed, is_hot=is_hot)
+        for seed in range(settings.rounds)
+        for is_hot in (False, True)
+    ]
+    summaries = medians(costs)
+    print(f"\nCPU microseconds each\n{table(COSTS_HEAD, map(cost_row, summaries))}")
+    path = write_document(
+        "contention",
+        "bench.contention",
+        settings,
+        description,
+        has_loads=False,
+        summaries=[asdict(each) for each in summaries],
+        measurements=[asdict(each) for each in costs],
+    )
+    print(f"\nNo transfer was rejected, and every balance is right. Written to {path}")
+
+
+def _measure(settings: Settings, seed: int, *, is_hot: bool) -> Cost:
+    """Measure one case. Raise BenchError if a transfer is rejected, or a balance is wrong."""
+    case = "hot, short" if is_hot else "ample funds"
+    ids = accounts.account_ids(settings.accounts)
+    funds_minor = [_AMPLE_MINOR] * len(ids)
+    if is_hot:
+        batches = hot_payments(len(ids), BATCH_TRANSFERS, seed)
+        batch_count = math.ceil(settings.transfers / BATCH_TRANSFERS)
+        funds_minor = least_funds_minor(len(ids), islice(batches, batch_count))
+    with (
+        tempfile.TemporaryDirectory(prefix="bench-", dir=settings.folder) as folder,
+        wallet(Path(folder), _PARTITIONS) as running,
+    ):
+        print(f"{case} (`ewallet up` is process {running.root_pids[0]})", flush=True)
+        path = Path(folder) / "accounts.txt"
+        accounts.write_accounts(path, [ids])
+        accounts.open_with_funds(running.base_url, ids, funds_minor)
+        before = usage_when_idle(running)
+        result = run_batches(
+            running.base_url,
+            path,
+            seed=seed,
+            items=BATCH_TRANSFERS,
+            connections=1,
+            seconds=settings.seconds,
+            transfers=settings.transfers,
+            headers={"Prefer": "wait=60"},
+            is_hot=is_hot,
+        )
+        used = usage_when_idle(running) - before
+        result.require_success(case)
+        assert result.moved_minor is not None  # noqa: S101 - a load of batches reports it
+        accounts.check_books(
+            [*ids, accounts.TREASURY],
+            before=[*funds_minor, -sum(funds_minor)],
+            after=accounts.list_balances(running.base_url),
+            moved=[*result.moved_minor, 0],
+        )
+    return cost_of(case, used, result, BATCH_TRANSFERS)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
