@@ -92,7 +92,8 @@ class Inventory:
             holes += self._holes_in_parts(partition, start.first_part, end, may_read=may_read)
         if base:
             for partition, start in base.journals.items():
-                holes += self._holes_in_base(partition, start, may_read=may_read)
+                if partition in ends:
+                    holes += self._holes_in_base(partition, start, may_read=may_read)
         return holes
 
     def store(self, secret: str) -> None:

@@ -1,5 +1,6 @@
 """What a running wallet's backup has and lacks, as any process with its settings can tell."""
 
+from collections.abc import Collection
 from functools import partial
 from typing import NamedTuple
 
@@ -44,21 +45,27 @@ async def wallet_base(broker: Broker, location: Location | None, secret: str | N
 
 
 async def lasting_holes(
-    broker: Broker, archive: Archive, secret: str, partition_count: int, *, may_read: bool
+    broker: Broker,
+    archive: Archive,
+    secret: str,
+    partition_count: int,
+    *,
+    may_read: bool,
+    only: Collection[int] | None = None,
 ) -> HoleSearch:
     """Find the holes that the backup service can't fill from NATS. See `Inventory.holes`.
 
-    Raise BrokerError or OSError.
+    `only` limits the search to some partitions. Raise BrokerError or OSError.
     """
     ends = {}
-    for partition in all_partitions(partition_count):
+    for partition in only or all_partitions(partition_count):
         extent = await broker.extent(journal_stream(partition))
         is_whole_in_nats = extent.first <= 1
         needed_through = 0 if is_whole_in_nats else extent.first
         ends[partition] = StoredEnd(extent.archived_as, needed_through)
     if not any(each.stream_sequence for each in ends.values()):
         return HoleSearch([], is_complete=True)
-    timeline = timeline_of(ends[0].journal)
+    timeline = await wallet_timeline(broker)
     base = await in_archive_thread(read_base, archive.location, timeline, secret)
     if base is None and (digest := await broker.value(BASE_SUBJECT)):
         base = await in_archive_thread(_vouched_base, archive.location, timeline, digest.data)
@@ -78,20 +85,33 @@ def _vouched_base(location: Location, timeline: str, digest: bytes) -> Base | No
     return base
 
 
-async def backup_fault(broker: Broker, archive: Archive, secret: str, partition_count: int) -> str:
+async def backup_fault(
+    broker: Broker,
+    archive: Archive,
+    secret: str,
+    partition_count: int,
+    only: Collection[int] | None = None,
+) -> str:
     """Return why a wallet's backup can't be restored, or "" if listings show no reason.
 
-    Raise BrokerError or OSError.
+    See `lasting_holes` for `only`. Raise BrokerError or OSError.
     """
-    return (await check_backup(broker, archive, secret, partition_count, may_read=False)).fault
+    check = await check_backup(broker, archive, secret, partition_count, may_read=False, only=only)
+    return check.fault
 
 
 async def check_backup(
-    broker: Broker, archive: Archive, secret: str, partition_count: int, *, may_read: bool
+    broker: Broker,
+    archive: Archive,
+    secret: str,
+    partition_count: int,
+    *,
+    may_read: bool,
+    only: Collection[int] | None = None,
 ) -> BackupCheck:
     """Check a wallet's backup. With `may_read`, read the files that its service has not read yet.
 
-    Raise BrokerError or OSError.
+    See `lasting_holes` for `only`. Raise BrokerError or OSError.
     """
     location = archive.location
     if isinstance(location, Folder) and not await in_archive_thread(location.path.is_dir):
@@ -100,7 +120,9 @@ async def check_backup(
     journal = (await broker.extent(journal_stream(0))).archived_as
     if reason := await in_archive_thread(why_foreign, location, journal):
         return BackupCheck(reason)
-    search = await lasting_holes(broker, archive, secret, partition_count, may_read=may_read)
+    search = await lasting_holes(
+        broker, archive, secret, partition_count, may_read=may_read, only=only
+    )
     return BackupCheck(holes_message(location, search.holes), search.is_complete)
 
 

@@ -4,7 +4,7 @@ The only evidence is an authentic cut of the wallet's timeline. Either it has ev
 lacks, or another copy of the data folder has counted it (`infra.backup.cut_counter`).
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -31,11 +31,12 @@ async def why_left_behind(
     *,
     numbers: Sequence[int] | None = None,
     cut_bytes_max: int | None = None,
+    only: Collection[int] | None = None,
 ) -> str:
     """Return why a wallet can't continue its backup, or "". Raise BrokerError or OSError.
 
     `numbers` are those of its newest cuts, if the caller has listed them. A cut that is larger than
-    `cut_bytes_max` is skipped.
+    `cut_bytes_max` is skipped. `only` limits the comparison to some partitions' journals.
     """
     timeline = await wallet_timeline(broker)
     if numbers is None:
@@ -46,7 +47,7 @@ async def why_left_behind(
                 read_cut_ends, location, timeline, number, secret, cut_bytes_max
             )
             if cut is not None:
-                is_behind = await _is_behind(broker, location, cut, data_dir)
+                is_behind = await _is_behind(broker, location, cut, data_dir, only)
                 return left_behind_message(location) if is_behind else ""
     return ""
 
@@ -64,13 +65,19 @@ def left_behind_message(location: Location) -> str:
 
 
 async def _is_behind(
-    broker: Broker, location: Location, cut: CutEnds, data_dir: Path | None
+    broker: Broker,
+    location: Location,
+    cut: CutEnds,
+    data_dir: Path | None,
+    only: Collection[int] | None,
 ) -> bool:
     if data_dir is not None:
         counter = CutCounter(data_dir, location)
         if await in_archive_thread(counter.is_behind, cut.count):
             return True
     for partition, journal in cut.journals.items():
+        if only and partition not in only:
+            continue
         try:
             await checked_mark(broker, partition, data_dir)
         except (JournalMismatchError, FatalBrokerError):

@@ -3,10 +3,12 @@
 import asyncio
 import shutil
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from contracts.partitions import all_partitions
 from ewallet.backup.service.cut_writer import CutWriter
 from infra.backup.archive import Archive
 from infra.backup.cut_counter import CutCounter
@@ -15,6 +17,7 @@ from infra.backup.timeline import cut_name, cut_numbers
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.recovery.divergence import why_left_behind
 from infra.runtime.process import FatalError
+from tests.ewallet.backup.backup_world import PARTITIONS
 from tests.ewallet.backup.growing_wallet import SECRET, GrowingWallet, stored
 from tests.proxy.world import Services, running
 from tests.support.full_disk import full_disk
@@ -183,3 +186,13 @@ async def test_a_running_wallet_reports_that_a_copy_has_taken_its_backup_over(
         (original.location.path / cut_name("1", 2)).unlink()
         await asyncio.sleep(15)
         assert not faults
+
+
+async def test_a_writer_compares_only_its_own_journals_with_the_last_cut(
+    original: Machine, clone: Machine
+) -> None:
+    await clone.wallet.grow(1)
+    await clone.store_cut()
+    why = partial(why_left_behind, original.wallet.broker, original.location, SECRET, None)
+    behind = [each for each in all_partitions(PARTITIONS) if await why(only=[each])]
+    assert len(behind) == 1
